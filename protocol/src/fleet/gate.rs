@@ -57,7 +57,7 @@ impl Fleet {
     pub fn gated_stage(&self, group: &Group) -> Option<GatedStage> {
         let rollout = group.active().filter(|it| it.may_start() && !it.promoted)?;
         let is_gated = !group.open_gates().is_empty() && self.is_stage_complete(group);
-        is_gated.then(|| GatedStage {
+        is_gated.then_some(GatedStage {
             rollout: rollout.id,
             stage: rollout.stage,
             resumed: rollout.resumed,
