@@ -37,7 +37,7 @@ pub fn hosts_for(mutant: Mutant) -> usize {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 30] = [
+pub const MUTANTS: [Mutant; 35] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -68,4 +68,9 @@ pub const MUTANTS: [Mutant; 30] = [
     Mutant::OrderByAnybody,
     Mutant::GateWithoutResult,
     Mutant::GateTooEarly,
+    Mutant::WeightIgnored,
+    Mutant::WeightForgotten,
+    Mutant::ShareUnchecked,
+    Mutant::ShareUnseen,
+    Mutant::CookiesIgnored,
 ];

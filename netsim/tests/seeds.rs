@@ -110,6 +110,11 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::TaskSkipped
         | Mutant::TaskForgotten
         | Mutant::OrderByAnybody
+        | Mutant::WeightIgnored
+        | Mutant::WeightForgotten
+        | Mutant::ShareUnchecked
+        | Mutant::ShareUnseen
+        | Mutant::CookiesIgnored
         | Mutant::GateWithoutResult
         | Mutant::GateTooEarly => 40,
         Mutant::LateEcho => 80,

@@ -66,6 +66,16 @@ pub enum Mutant {
     GateWithoutResult,
     /// A result from before the end of the soak passes a gate.
     GateTooEarly,
+    /// A canary gets its full weight.
+    WeightIgnored,
+    /// A canary gets its full weight while its daemon has just started.
+    WeightForgotten,
+    /// Servers become canaries although the balancer cannot give them their share of the users.
+    ShareUnchecked,
+    /// A stage soaks although no balancer is seen to give the canaries their weight.
+    ShareUnseen,
+    /// A service counts as drained while clients with a cookie still reach it.
+    CookiesIgnored,
     /// An order takes effect without the signature of an operator.
     OrderByAnybody,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no

@@ -11,6 +11,7 @@
 //! * [`github`]: a stand-in for GitHub Enterprise
 //! * [`watched`]: a real load balancer, and a witness that reads it
 //! * [`trial`]: a mesh behind the balancer, under load, with the results of all of these
+//! * [`users`], [`canary`]: clients with cookies, and the share of them that a canary gets
 //! * [`soak`], [`mischief`]: rollout after rollout, with a fault in each
 //! * [`flood`]: an attacker who opens connections without end
 //! * [`namespace`]: a network namespace that can be muted
@@ -23,6 +24,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 pub mod api;
+pub mod canary;
 pub mod client;
 pub mod flood;
 pub mod github;
@@ -42,6 +44,7 @@ pub mod skip;
 pub mod soak;
 pub mod trial;
 pub mod upkeep;
+pub mod users;
 pub mod watched;
 
 /// Returns pseudo-random bytes in which no two chunks are equal, the same in every run.

@@ -38,6 +38,8 @@ pub struct Plan<'a> {
     pub min_healthy: &'a str,
     /// Load balancer in front of the services.
     pub balancer: Balancer,
+    /// Percentage of the users that a canary gets first; `None` for rolling rollouts.
+    pub canary: Option<u8>,
     /// The program under test.
     pub program: &'a Path,
     /// Name of the deliberate mistake that the daemons make, if the program knows any.
@@ -52,6 +54,7 @@ impl Default for Plan<'_> {
             address: "127.0.0.1",
             min_healthy: "1s",
             balancer: Balancer::None,
+            canary: None,
             program: baton(),
             mutant: None,
         }
@@ -187,6 +190,11 @@ impl Mesh {
         let (healthy, cap) = (plan.min_healthy, plan.max_unavailable);
         let policy = ["--min-healthy", healthy, "--max-unavailable", cap];
         mesh.cli(0, &[&["group", "set", "web"], &policy[..]].concat()).code(0);
+        if let Some(share) = plan.canary {
+            let policy =
+                ["--strategy", "canary", "--stages", &format!("{share},100"), "--soak", "3s"];
+            mesh.cli(0, &[&["group", "set", "web"], &policy[..]].concat()).code(0);
+        }
         mesh
     }
 
@@ -277,6 +285,16 @@ impl Mesh {
             .spawn()
             .unwrap();
         node.daemon = Some(daemon);
+    }
+
+    /// Adds tables to the configuration of a node, and restarts its daemon.
+    pub fn add_config(&mut self, at: usize, tables: &str) {
+        let path = self.data_dir(at).join("baton.toml");
+        let text = std::fs::read_to_string(&path).unwrap();
+        std::fs::write(path, format!("{text}\n{tables}")).unwrap();
+        self.kill(at);
+        self.up(at);
+        self.settle();
     }
 
     /// Kills only the daemon of a node.
@@ -373,7 +391,9 @@ impl Mesh {
         for at in 0..all {
             wait("the mesh is whole", || {
                 let status = self.json(at, "status")?;
-                (status["connected"] == all && status["leader"].is_string()).then_some(())
+                // A witness beside a balancer is connected, too.
+                (status["connected"].as_u64()? >= all as u64 && status["leader"].is_string())
+                    .then_some(())
             });
         }
     }

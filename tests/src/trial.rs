@@ -20,7 +20,8 @@ const REQUESTS_WITHIN: Duration = Duration::from_secs(600);
 
 /// Mesh whose services are balanced. Dropping it ends everything.
 pub struct Trial {
-    balancer: Watched,
+    /// HAProxy and its witness.
+    pub balancer: Watched,
     /// Mesh behind the balancer.
     pub mesh: Mesh,
 }

@@ -7,22 +7,13 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use baton_tests::haproxy::{self, Haproxy};
-use baton_tests::mesh::{Balancer, Mesh, Plan};
+use baton_tests::haproxy;
+use baton_tests::mesh::{Mesh, Plan};
 use baton_tests::prometheus::{self, Prometheus};
+use baton_tests::trial::Trial;
 
 /// Requests of the load, at most.
 const REQUESTS_MAX: u32 = 20_000;
-
-/// Adds gates to the configuration of a node, and restarts its daemon.
-fn add_gates(mesh: &mut Mesh, at: usize, gates: &str) {
-    let path = mesh.data_dir(at).join("baton.toml");
-    let text = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(path, format!("{text}\n{gates}")).unwrap();
-    mesh.kill(at);
-    mesh.up(at);
-    mesh.settle();
-}
 
 /// Returns a gate whose queries need no data.
 fn gate(name: &str, server: &str, query: &str, requests: &str) -> String {
@@ -54,7 +45,7 @@ fn only_one_finite_number_after_enough_requests_is_a_result() {
         .iter()
         .map(|(name, at, query, requests, ..)| gate(name, at, query, requests))
         .collect();
-    add_gates(&mut mesh, 1, &all);
+    mesh.add_config(1, &all);
     for (name, .., code, expected) in cases {
         let said = mesh.cli(1, &["gate", name, "-g", "web"]).code(code).stdout;
         assert!(said.contains(expected), "{name}: {said}");
@@ -82,13 +73,11 @@ fn load(front: u16, stop: &AtomicBool, sent: &AtomicU32) -> u32 {
 }
 
 #[test]
-fn a_release_that_is_ready_and_answers_with_errors_reaches_one_server() {
+fn a_release_that_is_ready_and_answers_with_errors_reaches_only_its_share() {
     let (Some(program), Some(balancer)) = (prometheus::find(), haproxy::find()) else { return };
-    let plan = Plan { nodes: 3, balancer: Balancer::Unread, ..Plan::default() };
-    let mut mesh = Mesh::start_as(plan);
-    mesh.deploy("v1");
-    let mut haproxy = Haproxy::unread(&balancer, &mesh);
-    let metrics = prometheus::expose(&mut haproxy, &balancer);
+    let mut trial = Trial::start(&balancer, Plan { nodes: 3, canary: Some(10), ..Plan::default() });
+    let (mesh, haproxy) = (&mut trial.mesh, &mut trial.balancer.haproxy);
+    let metrics = prometheus::expose(haproxy, &balancer);
     let prometheus = Prometheus::start(&program, mesh.dir(), &[metrics]);
     let count = |metric: &str, labels: &str| {
         format!("sum(increase(haproxy_server_{metric}_total{{{labels}}}[${{window}}]))")
@@ -101,9 +90,8 @@ fn a_release_that_is_ready_and_answers_with_errors_reaches_one_server() {
         count("sessions", updated)
     );
     let requests = count("sessions", "server=~'${servers}'");
-    add_gates(&mut mesh, 2, &gate("errors", &prometheus.address(), &query, &requests));
-    let stages = ["--stages", "10,100", "--soak", "3s", "--gates", "errors"];
-    mesh.cli(0, &[&["group", "set", "web"], &stages[..]].concat()).code(0);
+    mesh.add_config(2, &gate("errors", &prometheus.address(), &query, &requests));
+    mesh.cli(0, &["group", "set", "web", "--gates", "errors"]).code(0);
 
     let deploy = |version: &str, mode: &str| {
         let source = mesh.release(version, mode);
@@ -118,7 +106,7 @@ fn a_release_that_is_ready_and_answers_with_errors_reaches_one_server() {
         }
         stop.store(true, Relaxed);
         let (failed, sent) = (load.join().unwrap(), sent.load(Relaxed));
-        assert!(failed > 0 && failed <= sent / 3 + 1, "{failed} of {sent}: one of three servers");
+        assert!(failed > 0 && failed <= sent / 10, "{failed} of {sent} requests have failed");
     });
     mesh.assert_version("v1");
 

@@ -178,7 +178,7 @@ pub async fn begin(
         false => arguments.what.clone(),
     };
     let plan = planned(&client, group, Some(&release)).await?;
-    tell(shared, || plan_in_words(&plan));
+    announce(shared, &plan)?;
     rollout::start(shared, group.clone(), release, direction).await
 }
 
@@ -227,6 +227,15 @@ pub fn check_plan(plan: &Plan) -> Result<(), Failed> {
         (None, Some(why)) => Err(Failed::refused(why)),
         _ => Ok(()),
     }
+}
+
+/// Prints the plan for a release that is about to be rolled out, or refuses the release.
+pub fn announce(shared: &Shared, plan: &Plan) -> Result<(), Failed> {
+    if let Some(obstacle) = &plan.share_obstacle {
+        return Err(Failed::refused(obstacle));
+    }
+    tell(shared, || plan_in_words(plan));
+    Ok(())
 }
 
 /// Prints a line about the progress, for people.
@@ -388,7 +397,7 @@ fn in_words(seeded: &SeededView) -> String {
 }
 
 /// Describes a plan, line by line.
-pub fn plan_in_words(plan: &Plan) -> String {
+fn plan_in_words(plan: &Plan) -> String {
     let mut lines = Vec::new();
     let moving = plan.restarts.len() + plan.current.len();
     let total = moving + plan.installs.len();
@@ -404,9 +413,12 @@ pub fn plan_in_words(plan: &Plan) -> String {
     for task in &plan.tasks {
         lines.push(format!("runs the task {} once, {} the rollout", task.name, task.when));
     }
-    if plan.stages.len() > 1 {
-        let stages: Vec<_> = plan.stages.iter().map(ToString::to_string).collect();
-        lines.push(format!("in stages: {} of {total} servers", stages.join(", then ")));
+    for (number, stage) in (1..).zip(&plan.stages) {
+        let users = stage.share_of_users.map(|share| format!("{share} % of the users on "));
+        let soaks = number < plan.stages.len() && plan.soak_seconds > 0;
+        let soak = soaks.then(|| format!(", for {} s", plan.soak_seconds));
+        let (users, soak) = (users.unwrap_or_default(), soak.unwrap_or_default());
+        lines.push(format!("stage {number}: {users}{} of {total} servers{soak}", stage.servers));
     }
     if !plan.gates.is_empty() {
         let gates: Vec<_> = plan.gates.iter().map(GateName::as_str).collect();

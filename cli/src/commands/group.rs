@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use baton_node::api::request::{Accepted, GroupRequest};
 use baton_node::api::view::GroupView;
-use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange};
+use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
 use baton_protocol::id::{GateName, GroupName};
 
+use crate::commands::deploy::tell;
 use crate::commands::show::short_commit;
 use crate::context::{Shared, person};
 use crate::exit::{Exit, Outcome};
@@ -18,7 +19,11 @@ use crate::value::{named, parse_duration};
 pub enum Command {
     /// Set the rollout policy of a group. Options that you leave out keep their values.
     ///
-    /// Example:  baton group set web --max-unavailable 10% --min-healthy 10s
+    /// Examples:
+    ///
+    ///   baton group set web --max-unavailable 10% --min-healthy 10s
+    ///
+    ///   baton group set web --strategy canary --stages 5,25,100 --soak 10m
     Set(SetArguments),
     /// List the groups.
     List,
@@ -36,7 +41,10 @@ pub struct SetArguments {
     /// How long a service must stay ready before it counts as available.
     #[arg(long, value_parser = parse_duration)]
     min_healthy: Option<Duration>,
-    /// Stages of a rollout, as growing percentages of the group: 5,25,100.
+    /// Meaning of the stages: percentages of the servers (rolling), or of the users (canary, with HAProxy).
+    #[arg(long, value_parser = named::<Strategy>(["rolling", "canary"]))]
+    strategy: Option<Strategy>,
+    /// Stages of a rollout, as growing percentages: 5,25,100.
     #[arg(long, value_delimiter = ',')]
     stages: Option<Vec<u8>>,
     /// Length of the pause after each stage but the last.
@@ -74,6 +82,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         allow_downtime: arguments.allow_downtime,
         min_healthy: arguments.min_healthy,
         allow_unproven: arguments.allow_unproven,
+        strategy: arguments.strategy,
         stages: arguments.stages,
         soak: arguments.soak,
         gates: arguments.gates.map(chosen),
@@ -84,6 +93,13 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let groups: Vec<GroupView> = client.get("/v1/groups").await?;
     let set: Vec<_> = groups.into_iter().filter(|it| it.name == arguments.group.as_str()).collect();
     show(shared.output, &set, |groups| groups_table(groups));
+    if arguments.strategy == Some(Strategy::Canary) {
+        let apply =
+            format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", arguments.group);
+        tell(shared, || {
+            format!("next, to keep each user on one version, on HAProxy's server: {apply}")
+        });
+    }
     Ok(Exit::Done)
 }
 

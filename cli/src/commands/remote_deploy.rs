@@ -18,7 +18,7 @@ use baton_protocol::trust::credential::{KnownCredentials, Signer};
 use baton_protocol::trust::release::{self, TrustedRelease};
 
 use crate::client::Client;
-use crate::commands::deploy::{self, Arguments, Source, plan_in_words, tell};
+use crate::commands::deploy::{self, Arguments, Source, tell};
 use crate::commands::sign::{self, NewRelease, SignedRelease};
 use crate::commands::{build, rollout};
 use crate::context::{Shared, person};
@@ -44,7 +44,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         }
     };
     let plan = planned(shared, group, Some(&release.id)).await?;
-    tell(shared, || plan_in_words(&plan));
+    deploy::announce(shared, &plan)?;
     let (wanted, release) = (release.clone(), release.id);
     let request = DraftRequest { group: group.clone(), release, person: person() };
     let draft: Draft = shared.client().post("/v1/drafts", &request).await?;

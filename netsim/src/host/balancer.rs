@@ -4,14 +4,15 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use baton_protocol::agent::balancer::{AgentLink, BalancerStatus, Server as Seen};
+use baton_protocol::agent::balancer::{BalancerStatus, Server as Seen, Weighting};
+use baton_protocol::fleet::canary::Weight;
 use baton_protocol::node::Input;
 use baton_protocol::rng::Rng;
 use baton_protocol::time::Instant;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
-use crate::host::service::Spoken;
+use crate::host::service::{Service, Spoken};
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 use crate::run::shape::Shape;
@@ -30,6 +31,10 @@ pub(crate) struct Traits {
     check_ticks: u64,
     rise: u32,
     fall: u32,
+    /// Whether a cookie binds clients to their server.
+    pub(crate) sticky: bool,
+    /// Time until which the balancer ignores weights. An operator then corrects its configuration.
+    pub(crate) unweighted_until: Instant,
     rng: Rng,
 }
 
@@ -48,6 +53,8 @@ impl Traits {
             check_ticks: 2 + rng.below(7),
             rise: 1 + u32::try_from(rng.below(3)).unwrap_or_default(),
             fall: 2 + u32::try_from(rng.below(2)).unwrap_or_default(),
+            sticky: false,
+            unweighted_until: Instant::ZERO,
             rng,
         })
     }
@@ -61,8 +68,8 @@ pub(crate) struct Balancer {
 
 #[derive(Default)]
 struct Server {
-    /// Whether the agent last asked for traffic. It stays as it is while the agent answers nothing.
-    weight: bool,
+    /// Weight that the agent named last. It stays as it is while the agent answers nothing.
+    weight: Weight,
     agent_up: bool,
     up: bool,
     /// Consecutive checks that contradict `up`.
@@ -72,15 +79,19 @@ struct Server {
 }
 
 impl Server {
-    fn sends(&self) -> bool {
-        self.up && self.agent_up && self.weight && self.maintained_until.is_none()
+    fn is_up(&self) -> bool {
+        self.up && self.agent_up && self.maintained_until.is_none()
     }
 
-    fn hear(&mut self, word: Spoken) {
-        match word {
+    fn sends(&self) -> bool {
+        self.is_up() && self.weight > Weight(0)
+    }
+
+    fn hear(&mut self, service: &Service) {
+        match service.spoken {
             Spoken::Nothing => {}
-            Spoken::Up => (self.agent_up, self.weight) = (true, true),
-            Spoken::Drain => (self.agent_up, self.weight) = (true, false),
+            Spoken::Up => (self.agent_up, self.weight) = (true, service.weight),
+            Spoken::Drain => (self.agent_up, self.weight) = (true, Weight(0)),
             Spoken::Down => self.agent_up = false,
         }
     }
@@ -93,14 +104,25 @@ impl Server {
         }
     }
 
-    fn seen(&self) -> Seen {
+    fn seen(&self, now: Instant, traits: &Traits) -> Seen {
         let state = match (self.maintained_until, self.up && self.agent_up) {
             (Some(_), _) => "MAINT",
             (None, true) => "UP",
             (None, false) => "DOWN",
         };
-        let agent = AgentLink::Works;
-        Seen { sends: self.sends(), sessions: self.sessions, state: state.to_owned(), agent }
+        let weighting = match now < traits.unweighted_until {
+            true => Weighting::Ignored { algorithm: "leastconn".to_owned() },
+            false => Weighting::Exact(self.weight),
+        };
+        let (sends, sticky) = (self.sends(), traits.sticky && self.is_up());
+        Seen {
+            sends,
+            sticky,
+            weighting,
+            sessions: self.sessions,
+            state: state.to_owned(),
+            ..Seen::up()
+        }
     }
 }
 
@@ -112,12 +134,12 @@ impl Balancer {
     fn tick(&mut self, now: Instant, hosts: &mut [SimulatedHost]) {
         self.ticks += 1;
         for (host, rig) in (0..).zip(hosts) {
-            let fresh = || Server { weight: true, agent_up: true, up: true, ..Server::default() };
+            let fresh = || Server { agent_up: true, up: true, ..Server::default() };
             let server = self.servers.entry(host).or_insert_with(fresh);
             server.maintained_until = server.maintained_until.filter(|until| *until > now);
             let answers = rig.daemon.is_some() && rig.stopped.is_none();
             if answers && self.ticks.is_multiple_of(self.traits.agent_ticks) {
-                server.hear(rig.service.spoken);
+                server.hear(&rig.service);
             }
             if self.ticks.is_multiple_of(self.traits.check_ticks) {
                 server.check(rig.service.is_ready(), &self.traits);
@@ -131,9 +153,9 @@ impl Balancer {
         }
     }
 
-    fn sight(&self, hosts: &[SimulatedHost]) -> BalancerStatus {
+    fn sight(&self, now: Instant, hosts: &[SimulatedHost]) -> BalancerStatus {
         let named = |(host, server): (&Host, &Server)| {
-            hosts.get(*host).map(|rig| (rig.config.name.clone(), server.seen()))
+            hosts.get(*host).map(|rig| (rig.config.name.clone(), server.seen(now, &self.traits)))
         };
         BalancerStatus::Seen(self.servers.iter().filter_map(named).collect())
     }
@@ -151,10 +173,20 @@ impl World {
     pub(crate) fn balance(&mut self) {
         let Some(balancer) = &mut self.balancer else { return };
         balancer.tick(self.now, &mut self.hosts);
+        for (host, server) in &balancer.servers {
+            let is_reached = server.sends() || (balancer.traits.sticky && server.is_up());
+            self.judge.balanced(*host, is_reached.then_some(server.weight));
+            if server.sends() && server.weight < Weight::FULL {
+                self.tally.happened("canary");
+            }
+        }
+        if self.now < balancer.traits.unweighted_until {
+            self.judge.ignores_weights();
+        }
         let host = balancer.traits.host;
         let looks = balancer.ticks.is_multiple_of(LOOK_TICKS);
-        let sight =
-            (looks && self.hosts[host].stopped.is_none()).then(|| balancer.sight(&self.hosts));
+        let sight = (looks && self.hosts[host].stopped.is_none())
+            .then(|| balancer.sight(self.now, &self.hosts));
         self.after(TICK, Event::Balancer);
         if let Some(sight) = sight {
             self.feed(host, Input::Balancer(group(), sight));

@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::NodeId;
 use baton_protocol::node::{Input, Node};
 use baton_protocol::time::Instant;
@@ -38,7 +39,7 @@ impl World {
         if state.is_none() {
             rig.config.seed = seed;
         }
-        rig.service.spoken = Spoken::Nothing;
+        (rig.service.spoken, rig.service.weight) = (Spoken::Nothing, Weight::FULL);
         let (config, local) = (rig.config.clone(), rig.local(self.now));
         let disk = rig.disk.contents();
         let daemon = match state {

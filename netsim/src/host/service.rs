@@ -2,6 +2,7 @@
 
 use baton_protocol::agent::controller::{Balance, ServiceAction};
 use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::ReleaseId;
 
 use crate::engine::event::Step;
@@ -44,6 +45,8 @@ pub(crate) struct Service {
     /// Whether no balancer has sent to the service since it was taken down or started.
     pub(crate) unseen: bool,
     pub(crate) spoken: Spoken,
+    /// Weight that the agent names when it asks for traffic.
+    pub(crate) weight: Weight,
     watched: bool,
     pub(crate) starts: u64,
 }
@@ -68,6 +71,7 @@ impl Service {
             stopped: false,
             unseen: false,
             spoken: Spoken::Nothing,
+            weight: Weight::FULL,
             watched: false,
             starts: 0,
         }
@@ -129,6 +133,10 @@ impl Service {
                     Balance::Drain => Spoken::Drain,
                     Balance::Out | Balance::Down { .. } => Spoken::Down,
                 };
+                Follow::Nothing
+            }
+            ServiceAction::SetWeight(weight) => {
+                self.weight = *weight;
                 Follow::Nothing
             }
             ServiceAction::WatchConnections(on) => {

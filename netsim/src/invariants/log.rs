@@ -172,6 +172,7 @@ impl Judge {
         }
         let gated = self.gates.follow(now, before, &self.newest);
         self.check(gated);
+        self.check(self.weights.check(before, &self.newest));
         let mut results =
             vec![cap::grown(before, &self.newest), first::goes_alone(before, &self.newest)];
         for permit in before.permits().values() {

@@ -7,8 +7,10 @@
 mod admission;
 mod agreement;
 mod answers;
+mod canary;
 pub(crate) mod cap;
 mod closing;
+mod drain;
 mod durable;
 mod evidence;
 mod first;
@@ -88,6 +90,8 @@ pub(crate) struct Judge {
     works: BTreeSet<PermitId>,
     tasks: tasks::Tasks,
     gates: gates::Gates,
+    weights: canary::Weights,
+    drains: drain::Drains,
     answers: answers::Ledger,
     promises: durable::Promises,
     seats: seats::Seats,
@@ -285,6 +289,7 @@ impl Judge {
         self.note_downs(now, hosts, host);
         let truth = cap::ground_truth(&self.newest, hosts, &self.fenced);
         self.check(truth);
+        self.check(canary::check_agent(&self.newest, host, &hosts[host]));
     }
 
     /// Checks an action that a host's agent is about to take.
@@ -313,6 +318,8 @@ impl Judge {
         if !rig.service.is_disruptive(action) {
             return;
         }
+        let drained = self.drains.check(now, host, rig, action);
+        self.check(drained);
         let admitted = admission::check(self, now, hosts, host);
         self.check(admitted);
         if let Some(permit) = self.newest.permit_of(rig.config.node) {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use baton_protocol::fleet::command::{Direction, Order};
 use baton_protocol::fleet::group::Standing;
 use baton_protocol::fleet::permit::{Permit, RolloutStep};
-use baton_protocol::fleet::policy::{Cap, PolicyChange};
+use baton_protocol::fleet::policy::{Cap, PolicyChange, Strategy};
 use baton_protocol::fleet::rollout::RolloutPhase;
 use baton_protocol::id::{NodeId, NodeName, ReleaseId, RolloutId};
 use baton_protocol::node::Operation;
@@ -113,6 +113,7 @@ impl Director {
             self.put_back(world, host);
         }
         self.raise_cap(world);
+        self.give_up_canaries(world);
         self.seed_again(world);
         if self.outstanding(world).is_none() {
             self.go_back(world);
@@ -176,6 +177,18 @@ impl Director {
                     ..PolicyChange::default()
                 }),
             );
+        }
+    }
+
+    /// Goes on without canaries if the node beside the balancer is gone, or only one server is left.
+    fn give_up_canaries(&self, world: &mut World) {
+        let Some(group) = world.judge.newest().groups().get(&group()) else { return };
+        let is_impossible = group.watchers.is_empty() || group.counted().count() < 2;
+        if is_impossible && group.canary_stage().is_some() {
+            let change =
+                PolicyChange { strategy: Some(Strategy::Rolling), ..PolicyChange::default() };
+            let host = self.anybody(world);
+            ask(world, host, set_group(change));
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::canary::Weight;
 use baton_protocol::fleet::group::Standing;
 use baton_protocol::fleet::rollout::RolloutPhase;
 
@@ -74,6 +75,9 @@ fn unserved(fleet: &Fleet, host: Host, rig: &SimulatedHost, same: bool) -> Optio
         let standing = group.members.get(&rig.config.node).map(|it| it.standing);
         return Some(format!("host {host} is a server and {standing:?} in its group"));
     };
+    if same && rig.service.weight != Weight::FULL {
+        return Some(format!("host {host} still has the weight {}", rig.service.weight));
+    }
     let running = match rig.service.process {
         Process::Running { release, ready: true } => Some(release),
         _ => None,

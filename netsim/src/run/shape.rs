@@ -2,10 +2,11 @@
 
 use core::time::Duration;
 
-use baton_protocol::fleet::policy::{Cap, PolicyChange};
+use baton_protocol::fleet::policy::{Cap, PolicyChange, Strategy};
 use baton_protocol::limits::LOG_TAIL_ENTRIES;
 use baton_protocol::rng::Rng;
 use baton_protocol::swarm::Pace;
+use baton_protocol::time::Instant;
 
 use crate::engine::event::Host;
 use crate::host::balancer::Traits;
@@ -14,6 +15,9 @@ use crate::run::mesh::gate;
 
 /// Maximum drift of a host's clock, in millionths: twice that of a poor crystal.
 const DRIFT_PPM_MAX: u64 = 200;
+
+/// Time for which some balancers ignore weights: usually until the second rollout has begun.
+const UNWEIGHTED_FOR: Duration = Duration::from_secs(150);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Shape {
@@ -94,6 +98,22 @@ impl Shape {
             early_faults: rng.chance(2, 3),
             restarted_first: rng.chance(1, 6),
             balancer: None,
+        }
+    }
+
+    /// Draws the ways in which users reach a release. They have their own generator, so that runs without them stay the same.
+    pub(crate) fn draw_traffic(&mut self, seed: u64) {
+        let mut rng = Rng::new(seed ^ 0x0074_7261_6666_6963);
+        let Some(balancer) = &mut self.balancer else { return };
+        balancer.sticky = rng.chance(1, 3);
+        if rng.chance(1, 2) {
+            self.policy.strategy = Some(Strategy::Canary);
+            self.policy.stages = Some(vec![2, 4, 25, 100]);
+            self.policy.soak = Some(Duration::from_millis(1 + 2000 * rng.below(3)));
+            self.policy.gates = rng.chance(1, 2).then(|| vec![gate()]);
+            if rng.chance(1, 4) {
+                balancer.unweighted_until = Instant::ZERO.after(UNWEIGHTED_FOR);
+            }
         }
     }
 

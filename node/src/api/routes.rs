@@ -159,7 +159,8 @@ async fn past_rollouts(
 
 async fn balancer(State(node): Node, Path(group): Path<String>) -> Reply<view::BalancerView> {
     let name: GroupName = parsed(&group)?;
-    let viewed = look(&node, move |this, now| view::balancer(this, now, &name));
+    let state_file = crate::balancer::state_file_path(&node.haproxy_socket, &name);
+    let viewed = look(&node, move |this, now| view::balancer(this, now, &name, state_file));
     let found = viewed.await?.0;
     found.map(Json).ok_or_else(|| Problem::unknown(format!("there is no group {group}")))
 }

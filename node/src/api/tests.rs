@@ -112,7 +112,7 @@ fn a_node_without_the_release_knows_the_path_of_its_health_check() {
         founder.passes(1);
     }
     assert!(!founder.node.agent().library().is_staged(release));
-    let view = view::balancer(&founder.node, founder.now, &web()).unwrap();
+    let view = view::balancer(&founder.node, founder.now, &web(), Default::default()).unwrap();
     assert_eq!(view.check_path.as_deref(), Some("/ready"));
 }
 
@@ -127,7 +127,7 @@ fn a_plan_warns_of_a_balancer_that_nobody_reads_or_that_does_not_ask_the_agent()
 
     let mut founder = Founder::new(vec![web()]);
     let (state, agent) = ("UP".to_owned(), AgentLink::Missing);
-    let server = Server { sends: true, sessions: 0, state, agent };
+    let server = Server { state, agent, ..Server::up() };
     let status = BalancerStatus::Seen([("web1".parse().unwrap(), server)].into());
     for _ in 0..5 {
         founder.handle(Input::Balancer(web(), status.clone()));

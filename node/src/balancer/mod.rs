@@ -3,19 +3,23 @@
 //! HAProxy reports its state on its stats socket (management guide, section 9.3, "show stat"). A connection
 //! takes one command, so each reading opens its own.
 
+mod state_file;
 mod stats;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_protocol::agent::balancer::BalancerStatus;
-use baton_protocol::id::{GroupName, NodeName};
+use baton_protocol::id::GroupName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use state_file::StateFile;
+use stats::ConfiguredWeights;
 
 /// Pause between two readings.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -26,9 +30,9 @@ const LOOK_WITHIN: Duration = Duration::from_secs(1);
 /// Bytes of an answer that are read: some 600 for each server, for the largest accepted number of servers.
 const ANSWER_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Requests the statistics of all servers (4) of all proxies (-1). HAProxy would take the name of a backend for
-/// that of a frontend with the same name.
-const STATISTICS: &str = "show stat -1 4 -1\n";
+/// Requests the statistics of all backends and servers (6) of all proxies (-1). HAProxy would take the name of a backend
+/// for that of a frontend with the same name.
+const STATISTICS: &str = "show stat -1 6 -1\n";
 
 /// Requests the configured weights, which are not in the statistics, and other data.
 const SERVERS_STATE: &str = "show servers state\n";
@@ -40,17 +44,34 @@ pub(crate) struct HaProxy {
     pub(crate) backends: BTreeMap<GroupName, String>,
 }
 
+/// Answers of HAProxy to [`STATISTICS`] and [`SERVERS_STATE`].
+struct Answers {
+    statistics: String,
+    states: String,
+}
+
+/// Returns the path of a group's server-state file. It lies beside HAProxy's socket, where HAProxy may read it.
+pub(crate) fn state_file_path(socket: &Path, group: &GroupName) -> PathBuf {
+    socket.with_file_name(format!("baton-{group}.state"))
+}
+
 impl HaProxy {
     /// Reads the balancer again and again, until the receiver is dropped.
     pub(crate) async fn watch(self, tell: mpsc::Sender<(GroupName, BalancerStatus)>) {
         let mut looks = interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let file = |group| StateFile::new(state_file_path(&self.socket, group));
+        let mut files: Vec<_> = self.backends.keys().map(file).collect();
         loop {
             looks.tick().await;
-            let answer = self.look(STATISTICS).await;
-            for (group, backend) in &self.backends {
-                let sight = sight_of(backend, &answer);
-                if tell.send((group.clone(), sight)).await.is_err() {
+            let answers = self.read().await;
+            for ((group, backend), file) in self.backends.iter().zip(&mut files) {
+                let (status, _) = status_of(backend, &answers);
+                // The file comes first: once the leader knows of a drain, a restart of HAProxy must not undo it.
+                if let (Ok(answers), BalancerStatus::Seen(servers)) = (&answers, &status) {
+                    file.update(&answers.states, backend, servers);
+                }
+                if tell.send((group.clone(), status)).await.is_err() {
                     return;
                 }
             }
@@ -58,14 +79,14 @@ impl HaProxy {
     }
 
     /// Returns the servers of a group's backend, and the configured weight of each.
-    pub(crate) async fn inspect(
-        &self,
-        group: &GroupName,
-    ) -> (BalancerStatus, BTreeMap<NodeName, u32>) {
+    pub(crate) async fn inspect(&self, group: &GroupName) -> (BalancerStatus, ConfiguredWeights) {
         let backend = self.backends.get(group).map_or(group.as_str(), String::as_str);
-        let status = sight_of(backend, &self.look(STATISTICS).await);
-        let state = self.look(SERVERS_STATE).await.unwrap_or_default();
-        (status, stats::weights(&state, backend))
+        status_of(backend, &self.read().await)
+    }
+
+    async fn read(&self) -> Result<Answers, String> {
+        let statistics = self.look(STATISTICS).await?;
+        Ok(Answers { statistics, states: self.look(SERVERS_STATE).await? })
     }
 
     /// Returns the answer to a command, or says why there is none.
@@ -87,9 +108,15 @@ impl HaProxy {
 }
 
 /// Picks the servers of one backend.
-fn sight_of(backend: &str, answer: &Result<String, String>) -> BalancerStatus {
-    let servers = answer.as_ref().map_err(Clone::clone).and_then(|text| stats::read(text, backend));
-    servers.map_or_else(|reason| BalancerStatus::Unreadable { reason }, BalancerStatus::Seen)
+fn status_of(
+    backend: &str,
+    answers: &Result<Answers, String>,
+) -> (BalancerStatus, ConfiguredWeights) {
+    let read = answers.as_ref().map_err(Clone::clone).and_then(|answers| {
+        let weights = stats::weights(&answers.states, backend);
+        Ok((BalancerStatus::Seen(stats::read(&answers.statistics, backend, &weights)?), weights))
+    });
+    read.unwrap_or_else(|reason| (BalancerStatus::Unreadable { reason }, BTreeMap::new()))
 }
 
 #[cfg(test)]
@@ -106,14 +133,16 @@ mod tests {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut asked = [0; 64];
             let read = stream.read(&mut asked).await.unwrap();
-            assert_eq!(&asked[..read], b"show stat -1 4 -1\n");
+            assert_eq!(&asked[..read], b"show stat -1 6 -1\n");
             match answer {
                 Some(answer) => stream.write_all(answer.as_bytes()).await.unwrap(),
                 None => std::future::pending().await,
             }
         });
         let haproxy = HaProxy { socket, backends: BTreeMap::new() };
-        let sight = sight_of("shop", &haproxy.look(STATISTICS).await);
+        let statistics = haproxy.look(STATISTICS).await;
+        let answers = statistics.map(|statistics| Answers { statistics, states: String::new() });
+        let (sight, _) = status_of("shop", &answers);
         serving.abort();
         sight
     }
@@ -132,15 +161,14 @@ mod tests {
         assert_eq!(none, "HAProxy says: Permission denied");
         let nowhere = HaProxy { socket: "/nowhere/s".into(), backends: BTreeMap::new() };
         assert!(
-            reason(sight_of("shop", &nowhere.look(STATISTICS).await))
-                .contains("/nowhere/s: No such file")
+            reason(status_of("shop", &nowhere.read().await).0).contains("/nowhere/s: No such file")
         );
     }
 
     #[tokio::test]
     async fn an_answer_is_read_whole() {
         let sight = seen_of(Some(
-            "# pxname,svname,qcur,scur,status,weight,agent_status,\nshop,web1,0,0,UP,1,L7OK,\n\n",
+            "# pxname,svname,qcur,scur,status,weight,agent_status,cookie,algo,\nshop,web1,0,0,UP,1,L7OK,\n\n",
         ));
         let BalancerStatus::Seen(servers) = sight.await else { panic!("it was answered") };
         assert!(servers[&"web1".parse().unwrap()].sends);

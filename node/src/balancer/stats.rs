@@ -2,9 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::agent::balancer::{AgentLink, Server};
+use baton_protocol::agent::balancer::{AgentLink, Server, Weighting};
+use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::NodeName;
 use baton_protocol::limits::{BALANCER_SERVERS_MAX, BALANCER_STATE_BYTES_MAX};
+
+/// Weight of each server in HAProxy's configuration.
+pub(super) type ConfiguredWeights = BTreeMap<NodeName, u32>;
 
 /// Positions of the fields that are needed. HAProxy adds new fields only at the end.
 struct Columns {
@@ -15,6 +19,8 @@ struct Columns {
     status: usize,
     weight: usize,
     agent: usize,
+    cookie: usize,
+    algorithm: usize,
 }
 
 /// Splits a line into its fields. Text from other sources, such as the last answer to a check, is quoted and
@@ -38,11 +44,18 @@ impl Columns {
             status: place("status")?,
             weight: place("weight")?,
             agent: place("agent_status")?,
+            cookie: place("cookie")?,
+            algorithm: place("algo")?,
         })
     }
 
     /// Parses one line; `None` if it is incomplete or the name cannot be a node's.
-    fn server(&self, line: &str) -> Option<(NodeName, Server)> {
+    fn server(
+        &self,
+        line: &str,
+        algorithm: &str,
+        configured: &ConfiguredWeights,
+    ) -> Option<(NodeName, Server)> {
         let field = |place: usize| fields(line).nth(place);
         let count = |place: usize| field(place).and_then(|text| text.parse::<u32>().ok());
         let name = field(self.name)?.parse().ok()?;
@@ -53,7 +66,21 @@ impl Columns {
         let state =
             if up && weight == 0 { format!("{status}, weight 0") } else { status.to_owned() };
         let agent = agent_link(field(self.agent)?);
-        Some((name, Server { sends: up && weight > 0, sessions, state: cut(state), agent }))
+        let drains = status.starts_with("DRAIN") || status.starts_with("NOLB");
+        let sticky = (up || drains) && field(self.cookie).is_some_and(|it| !it.is_empty());
+        let weighting = weighting(algorithm, configured.get(&name).copied(), weight);
+        let (sends, state) = (up && weight > 0, cut(state));
+        Some((name, Server { sends, sticky, weighting, sessions, state, agent }))
+    }
+}
+
+/// Returns the effect of a server's present weight. Only `roundrobin` follows the weights whatever the load is. A socket
+/// of `level user` does not name the algorithm.
+fn weighting(algorithm: &str, configured: Option<u32>, weight: u32) -> Weighting {
+    match (algorithm, configured.unwrap_or_default()) {
+        ("roundrobin", 100) => Weighting::Exact(Weight(u8::try_from(weight).unwrap_or(u8::MAX))),
+        ("roundrobin", configured) => Weighting::Scaled { configured },
+        (algorithm, _) => Weighting::Ignored { algorithm: cut(algorithm.to_owned()) },
     }
 }
 
@@ -83,20 +110,27 @@ fn cut(mut state: String) -> String {
 }
 
 /// Returns the servers of a backend from an answer to `show stat`. The error quotes other answers.
-pub(super) fn read(answer: &str, backend: &str) -> Result<BTreeMap<NodeName, Server>, String> {
+pub(super) fn read(
+    answer: &str,
+    backend: &str,
+    configured: &ConfiguredWeights,
+) -> Result<BTreeMap<NodeName, Server>, String> {
     let (head, lines) = answer.split_once('\n').unwrap_or((answer, ""));
     let columns = head.strip_prefix("# ").and_then(Columns::of);
     let columns =
         columns.ok_or_else(|| format!("HAProxy says: {}", cut(head.trim().to_owned())))?;
     let is_own = |line: &&str| fields(line).nth(columns.backend) == Some(backend);
-    let mut own = lines.lines().filter(is_own).peekable();
-    if own.peek().is_none() {
+    let is_summary = |line: &&str| fields(line).nth(columns.name) == Some("BACKEND");
+    let (summary, own): (Vec<_>, Vec<_>) = lines.lines().filter(is_own).partition(is_summary);
+    let algorithm = summary.first().and_then(|line| fields(line).nth(columns.algorithm));
+    if own.is_empty() {
         return Err(format!(
             "HAProxy has no servers in a backend {backend}; to add them, run on its machine: \
              baton lb haproxy -g GROUP --apply /etc/haproxy/haproxy.cfg"
         ));
     }
-    let servers: BTreeMap<_, _> = own.filter_map(|line| columns.server(line)).collect();
+    let server = |line| columns.server(line, algorithm.unwrap_or_default(), configured);
+    let servers: BTreeMap<_, _> = own.into_iter().filter_map(server).collect();
     if servers.len() > BALANCER_SERVERS_MAX {
         return Err(format!("more than {BALANCER_SERVERS_MAX} servers"));
     }
@@ -105,7 +139,7 @@ pub(super) fn read(answer: &str, backend: &str) -> Result<BTreeMap<NodeName, Ser
 
 /// Returns the configured weight of each server of a backend from an answer to `show servers state` (management
 /// guide, section 9.3).
-pub(super) fn weights(answer: &str, backend: &str) -> BTreeMap<NodeName, u32> {
+pub(super) fn weights(answer: &str, backend: &str) -> ConfiguredWeights {
     let mut lines = answer.lines().skip_while(|line| !line.starts_with("# "));
     let head: Vec<_> = lines.next().into_iter().flat_map(|it| it.split(' ').skip(1)).collect();
     let place = |field| head.iter().position(|it| *it == field);
@@ -124,9 +158,13 @@ pub(super) fn weights(answer: &str, backend: &str) -> BTreeMap<NodeName, u32> {
 mod tests {
     use super::*;
 
-    /// First fields of the header that HAProxy 2.6 prints.
+    /// Some fields of the header that HAProxy 2.6 prints.
     const HEAD: &str = "# pxname,svname,qcur,qmax,scur,smax,slim,stot,bin,bout,dreq,dresp,ereq,econ,\
-                        eresp,wretr,wredis,status,weight,act,bck,last_chk,agent_status,";
+                        eresp,wretr,wredis,status,weight,act,bck,last_chk,agent_status,cookie,algo,";
+
+    fn read(answer: &str, backend: &str) -> Result<BTreeMap<NodeName, Server>, String> {
+        super::read(answer, backend, &ConfiguredWeights::new())
+    }
 
     fn server(status: &str, weight: u32) -> Server {
         server_with_agent(status, weight, "L7OK")

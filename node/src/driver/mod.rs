@@ -160,6 +160,7 @@ pub async fn start(
         shutdown: Shutdown::clone(&shutdown),
         store: Arc::clone(&store),
         gates: Arc::new(config.gates.clone()),
+        haproxy_socket: config.balancer.haproxy.clone(),
     };
     let Net { handle: net, events, bulk } = net;
     let (store_commands, stored) = storage::start(Arc::clone(&store), bulk)?;

@@ -10,6 +10,7 @@ use baton_protocol::agent::controller::{Balance, ServiceAction};
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::artifact::service::{Probe, Run};
 use baton_protocol::failpoint::{self, Failpoint};
+use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::{GroupName, ReleaseId};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep, sleep_until, timeout};
@@ -60,8 +61,9 @@ struct Service<S> {
     probing: bool,
     /// Whether the service has passed a probe since the daemon started.
     was_ready: bool,
-    /// Whether the balancer is to be told `up` after the first successful probe.
-    owes_up: bool,
+    /// Last instruction for the balancer.
+    balance: Option<Balance>,
+    weight: Weight,
     probed: mpsc::Sender<(ReleaseId, Result<(), String>)>,
 }
 
@@ -95,7 +97,8 @@ async fn run<S: Supervisor>(
         counting: false,
         probing: false,
         was_ready: false,
-        owes_up: false,
+        balance: None,
+        weight: Weight::FULL,
         probed,
     };
     let (ended, shutdown) = (service.setup.tell.clone(), service.setup.shutdown.begun.clone());
@@ -201,7 +204,14 @@ impl<S: Supervisor> Service<S> {
                 self.tell(event).await;
             }
             ServiceAction::Stop => self.stop().await,
-            ServiceAction::Balance(balance) => self.balance(balance),
+            ServiceAction::Balance(balance) => {
+                self.balance = Some(balance);
+                self.tell_balancer();
+            }
+            ServiceAction::SetWeight(weight) => {
+                self.weight = weight;
+                self.tell_balancer();
+            }
             ServiceAction::WatchConnections(on) => self.counting = on,
         }
     }
@@ -295,14 +305,12 @@ impl<S: Supervisor> Service<S> {
 
     /// Tells the balancer the new state. `Up` waits for the first successful probe: a daemon that has just
     /// started, perhaps together with its machine, does not know yet whether the service works.
-    fn balance(&mut self, balance: Balance) {
-        self.owes_up = balance == Balance::Up && !self.was_ready;
-        if self.owes_up {
-            return;
-        }
+    fn tell_balancer(&self) {
+        let Some(balance) = self.balance.clone() else { return };
         let drains = balance == Balance::Drain;
         let state = match balance {
-            Balance::Up => AgentState::Up { weight_percent: 100 },
+            Balance::Up if !self.was_ready => return,
+            Balance::Up => AgentState::Up { weight_percent: self.weight.0 },
             Balance::Drain => AgentState::Drain,
             Balance::Out => AgentState::DownDrain,
             Balance::Down { reason } => AgentState::Down { reason },
@@ -342,13 +350,9 @@ impl<S: Supervisor> Service<S> {
     async fn take_answer(&mut self, release: ReleaseId, answer: Result<(), String>) {
         self.probing = false;
         if self.running.as_ref().is_some_and(|running| running.release == release) {
-            self.was_ready |= answer.is_ok();
-            self.has_arrived |= answer.is_ok();
             if answer.is_ok() {
-                self.crash = None;
-            }
-            if self.owes_up {
-                self.balance(Balance::Up);
+                (self.was_ready, self.has_arrived, self.crash) = (true, true, None);
+                self.tell_balancer();
             }
             let answer = answer.map_err(|seen| self.crash.clone().unwrap_or(seen));
             self.tell(ServiceEvent::Probed(answer)).await;

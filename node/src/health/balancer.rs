@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn each_member_has_its_first_fault() {
-        let server = |agent| Server { sends: true, sessions: 0, state: "UP".to_owned(), agent };
+        let server = |agent| Server { agent, ..Server::up() };
         let seen = BalancerStatus::Seen(BTreeMap::from([
             (name("web1"), server(AgentLink::Works)),
             (name("web2"), server(AgentLink::Works)),

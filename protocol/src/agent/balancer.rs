@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::fleet::canary::Weight;
 use crate::id::{NodeName, Round};
+use crate::mutant::{self, Mutant};
 
 /// Status of one balancer for one group, as read by the node beside it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,12 +34,47 @@ pub struct BalancerReading {
 pub struct Server {
     /// Whether the balancer sends new requests.
     pub sends: bool,
+    /// Whether the balancer sends the requests of clients that a cookie binds to the server. A weight of 0 does not end that.
+    pub sticky: bool,
+    /// Weight with which the balancer sends.
+    pub weighting: Weighting,
     /// Requests that run on the server or wait for it.
     pub sessions: u32,
     /// State as the balancer names it, such as `UP` or `MAINT`.
     pub state: String,
     /// Connection from the balancer to the node's agent-check.
     pub agent: AgentLink,
+}
+
+impl Server {
+    /// Returns an idle server that is in use with its full weight.
+    pub fn up() -> Self {
+        Self {
+            sends: true,
+            sticky: false,
+            weighting: Weighting::Exact(Weight::FULL),
+            sessions: 0,
+            state: "UP".to_owned(),
+            agent: AgentLink::Works,
+        }
+    }
+}
+
+/// Effect of the weight that a node tells its balancer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Weighting {
+    /// The server gets requests in proportion to this weight.
+    Exact(Weight),
+    /// The balancer scales the weight and rounds it, because the configured weight is not 100.
+    Scaled {
+        /// Weight in the balancer's configuration.
+        configured: u32,
+    },
+    /// The balancer does not choose servers in proportion to their weights.
+    Ignored {
+        /// Name of its algorithm; empty if the balancer does not tell it.
+        algorithm: String,
+    },
 }
 
 /// Connection from a balancer to a node's agent-check. Without it, the balancer still sends during a drain.
@@ -66,6 +103,8 @@ pub enum Traffic {
         /// Requests in progress.
         sessions: u32,
     },
+    /// Only clients that a cookie binds to the node still reach it.
+    Sticky,
 }
 
 /// Traffic update from the leader to the holder of a permit.
@@ -86,6 +125,7 @@ pub struct ServerCounters {
     agent: AgentLink,
     sending: usize,
     silent: usize,
+    sticky: bool,
     unknown: usize,
     sessions: u32,
 }
@@ -104,6 +144,7 @@ impl ServerCounters {
             }
             server => {
                 self.silent += 1;
+                self.sticky |= server.is_some_and(|server| server.sticky);
                 let sessions = server.map_or(0, |server| server.sessions);
                 self.sessions = self.sessions.saturating_add(sessions);
             }
@@ -118,6 +159,7 @@ impl ServerCounters {
     /// Returns the summary.
     pub fn traffic(self) -> Traffic {
         match (self.sending, self.silent + self.unknown, self.unknown) {
+            (0, _, _) if self.sticky && !mutant::active(Mutant::CookiesIgnored) => Traffic::Sticky,
             (0, _, 0) => Traffic::Nowhere { sessions: self.sessions },
             (0, _, _) => Traffic::Unknown,
             (_, 0, _) => Traffic::Everywhere,
@@ -137,7 +179,7 @@ mod tests {
     }
 
     fn seen(sends: bool, sessions: u32) -> Option<BalancerStatus> {
-        let server = Server { sends, sessions, state: String::new(), agent: AgentLink::Works };
+        let server = Server { sends, sessions, ..Server::up() };
         Some(BalancerStatus::Seen([("web1".parse().unwrap(), server)].into()))
     }
 

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::fleet::canary::Weight;
 use crate::id::{Incarnation, PermitId, ReleaseId};
 
 /// Progress of a service, written before the step that it describes.
@@ -11,6 +12,8 @@ pub struct Journal {
     pub installed: Option<ReleaseId>,
     /// Progress under the last permit that the service held.
     pub step: JournalStep,
+    /// Weight of the service in its balancers. It applies after a restart, until the node knows the log again.
+    pub weight: Weight,
 }
 
 impl Journal {

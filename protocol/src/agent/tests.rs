@@ -49,6 +49,7 @@ fn desired(groups: &[GroupName]) -> Input {
         attempt: None,
         held: None,
         watched: false,
+        canary: None,
         outdated: None,
     };
     let assignments = groups.iter().map(|name| (name.clone(), assignment.clone())).collect();
@@ -117,6 +118,7 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
         min_healthy: Duration::from_secs(1),
         attempt: None,
         watched: false,
+        canary: None,
         outdated: None,
         held: Some(held),
     };

@@ -14,6 +14,7 @@ pub mod maintenance;
 mod returns;
 pub mod traffic;
 pub mod voters;
+mod weights;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};

@@ -132,7 +132,7 @@ impl Evidence {
     }
 
     /// Returns the servers in each freshly read balancer of a group, with the name of the node that reads it.
-    fn readings<'a>(
+    pub(super) fn readings<'a>(
         &'a self,
         now: Instant,
         fleet: &'a Fleet,
@@ -153,7 +153,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::agent::balancer::{AgentLink, BalancerReading};
+    use crate::agent::balancer::BalancerReading;
     use crate::agent::report::{Report, ServiceReport};
     use crate::fleet::command::Command;
     use crate::fleet::tests::{Mesh, node};
@@ -216,12 +216,8 @@ mod tests {
     }
 
     fn seen(states: &[(&str, &str)]) -> BalancerStatus {
-        let server = |state: &str| Server {
-            sends: state == "UP",
-            sessions: 0,
-            state: state.to_owned(),
-            agent: AgentLink::Works,
-        };
+        let server =
+            |state: &str| Server { sends: state == "UP", state: state.to_owned(), ..Server::up() };
         let named = states.iter().map(|(name, state)| (name.parse().unwrap(), server(state)));
         BalancerStatus::Seen(named.collect())
     }

@@ -10,7 +10,7 @@ use crate::artifact::task::TaskTime;
 use crate::fleet::Fleet;
 use crate::fleet::command::Direction;
 use crate::fleet::event::{Event, Refusal};
-use crate::fleet::policy::{Policy, PolicyChange};
+use crate::fleet::policy::{Policy, PolicyChange, Strategy};
 use crate::fleet::rollout::Rollout;
 use crate::id::{Generation, GroupName, NodeId, ReleaseId, RolloutId, Sequence, ServiceName};
 use crate::limits::{GROUPS_MAX, REASON_BYTES_MAX, WATCHERS_MAX};
@@ -362,6 +362,11 @@ fn check_policy(policy: &Policy) -> Result<(), Refusal> {
     }
     if !gates.is_empty() && stages.len() < 2 {
         let text = "gates are measured between two stages: add --stages, such as 10,100, or remove them: --gates none";
+        return Err(Refusal::Policy(text.to_owned()));
+    }
+    let has_pause = !gates.is_empty() || !policy.soak.is_zero();
+    if policy.strategy == Strategy::Canary && (stages.len() < 2 || !has_pause) {
+        let text = "a canary needs shares of the users, and time or a gate for each: add for example --stages 5,25,100 --soak 5m";
         return Err(Refusal::Policy(text.to_owned()));
     }
     if policy.min_healthy.is_zero() && !policy.allow_unproven {

@@ -9,11 +9,13 @@
 //! * [`roster`]: members and voters; [`join_token`]: tokens with which servers join
 //! * [`group`] and [`policy`]: groups; [`release`]: releases
 //! * [`rollout`] with [`rollout_lifecycle`]: rollouts; [`permit`] with [`permit_lifecycle`]: permits
+//! * [`canary`]: weights that give a release a share of the users; [`gate`]: checks between two stages
 //! * [`maintenance`]: work of people on whole servers; [`task`]: commands that run once for each release
 //! * [`cap`]: members out of service in each protected set; `takeover`: return after the majority of the voters was lost
 
 pub mod audit;
 pub mod authority;
+pub mod canary;
 pub mod cap;
 pub mod command;
 pub mod event;

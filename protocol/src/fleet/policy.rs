@@ -18,8 +18,10 @@ pub struct Policy {
     pub min_healthy: Duration,
     /// Whether `min_healthy` may be zero. The first successful probe is then enough.
     pub allow_unproven: bool,
-    /// Growing percentages of the members, ending with 100. The rollout soaks after each stage. The number of nodes
-    /// in a stage is rounded up, and is at least one.
+    /// Way in which a new release reaches the users.
+    pub strategy: Strategy,
+    /// Growing percentages of the members, and for canaries also of the users, ending with 100. The rollout soaks after
+    /// each stage. The number of nodes in a stage is rounded up, and is at least one.
     pub stages: Vec<u8>,
     /// Time for which all updated members must stay healthy after each stage except the last.
     pub soak: Duration,
@@ -27,6 +29,17 @@ pub struct Policy {
     pub gates: Vec<GateName>,
     /// Reaction to a failed node or gate.
     pub on_failure: OnFailure,
+}
+
+/// Way in which a new release reaches the users.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Strategy {
+    /// Each updated server gets as many users as every other server.
+    #[default]
+    Rolling,
+    /// All updated servers together get only the stage's percentage of the users.
+    Canary,
 }
 
 /// Reaction to a node that does not get ready on a new release.
@@ -45,6 +58,7 @@ impl Default for Policy {
             max_unavailable: Cap::default(),
             min_healthy: Duration::from_secs(10),
             allow_unproven: false,
+            strategy: Strategy::default(),
             stages: vec![100],
             soak: Duration::ZERO,
             gates: Vec::new(),
@@ -70,6 +84,8 @@ pub struct PolicyChange {
     /// See [`Policy`].
     pub allow_unproven: Option<bool>,
     /// See [`Policy`].
+    pub strategy: Option<Strategy>,
+    /// See [`Policy`].
     pub stages: Option<Vec<u8>>,
     /// See [`Policy`].
     #[serde(with = "readable::milliseconds", rename = "soak_ms")]
@@ -92,6 +108,7 @@ impl PolicyChange {
             },
             min_healthy: self.min_healthy.unwrap_or(before.min_healthy),
             allow_unproven: self.allow_unproven.unwrap_or(before.allow_unproven),
+            strategy: self.strategy.unwrap_or(before.strategy),
             stages: self.stages.clone().unwrap_or_else(|| before.stages.clone()),
             soak: self.soak.unwrap_or(before.soak),
             gates: self.gates.clone().unwrap_or_else(|| before.gates.clone()),

@@ -18,7 +18,9 @@ fn address_book() -> BTreeMap<NodeId, Vec<Address>> {
 fn what_a_node_keeps_has_its_form() {
     let group = "web".parse().unwrap();
     let begun = PermitId { granted_at: LogIndex(300), ordinal: 1 };
-    let journal = |step| codec::encode(&Journal { installed: Some(ReleaseId([7; 32])), step });
+    let journal = |step| {
+        codec::encode(&Journal { installed: Some(ReleaseId([7; 32])), step, ..Journal::default() })
+    };
     let values = [
         ("key HardState", codec::encode(&Key::HardState)),
         ("key Snapshot", codec::encode(&Key::Snapshot)),

@@ -30,9 +30,8 @@ impl PendingUpdates {
         Self { any: true, roster: true, desired_state: true }
     }
 
-    /// Records the changes of an entry that was applied on node `me`. A node that measures gates follows all permits: a
-    /// stage is complete when the last one is closed.
-    pub(super) fn note(&mut self, me: NodeId, has_gates: bool, applied: &Applied) {
+    /// Records the changes of an entry that was applied on node `me`.
+    pub(super) fn note(&mut self, me: NodeId, follows_all_permits: bool, applied: &Applied) {
         self.any = true;
         for event in applied.outcome.iter().flatten() {
             match event {
@@ -43,7 +42,7 @@ impl PendingUpdates {
                     self.desired_state = true;
                 }
                 Event::PermitChanged(_, node) | Event::MaintenanceChanged(_, node) => {
-                    self.desired_state |= *node == me || has_gates;
+                    self.desired_state |= *node == me || follows_all_permits;
                 }
             }
         }
@@ -53,8 +52,10 @@ impl PendingUpdates {
 impl Node {
     /// Handles an entry that was applied on this node.
     pub(super) fn applied(&mut self, now: Instant, applied: &Applied) {
-        let has_gates = !self.config.gates.is_empty();
-        self.pending_updates.note(self.config.node, has_gates, applied);
+        // Gates are measured once the last permit of a stage is closed. The weight of a canary depends on their number.
+        let has_canaries = self.fleet().groups().values().any(|it| it.canary_stage().is_some());
+        let follows_all_permits = has_canaries || !self.config.gates.is_empty();
+        self.pending_updates.note(self.config.node, follows_all_permits, applied);
         if let Some((by, request)) = applied.origin
             && by == self.config.node
             && request != OWN

@@ -123,7 +123,7 @@ fn reports() -> Vec<(&'static str, Message)> {
 fn balancers() -> Vec<(&'static str, Message)> {
     let web: GroupName = "web".parse().unwrap();
     let (state, agent) = ("UP".to_owned(), AgentLink::Missing);
-    let server = Server { sends: true, sessions: 3, state, agent };
+    let server = Server { sessions: 3, state, agent, ..Server::up() };
     let seen = BalancerStatus::Seen([("n1".parse().unwrap(), server)].into());
     let torn = BalancerStatus::Unreadable { reason: "no".to_owned() };
     let look = |status| BalancerReading { round: Round { term: Term(2), number: 4 }, status };

@@ -12,8 +12,13 @@ use baton_protocol::mutant::{Mutant, set_everywhere};
 use nix::sys::signal::{Signal, raise};
 
 /// Mistakes that show from outside, in the services' ports and the requests to them.
-const MUTANTS: [Mutant; 4] =
-    [Mutant::CapIgnored, Mutant::DrainLeftOut, Mutant::UnseenByBalancer, Mutant::PermitExpires];
+const MUTANTS: [Mutant; 5] = [
+    Mutant::CapIgnored,
+    Mutant::DrainLeftOut,
+    Mutant::UnseenByBalancer,
+    Mutant::PermitExpires,
+    Mutant::GateWithoutResult,
+];
 
 fn main() -> ExitCode {
     match (named("BATON_MUTANT", &MUTANTS), named("BATON_FAILPOINT", &Failpoint::ALL)) {

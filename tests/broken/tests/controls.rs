@@ -52,6 +52,17 @@ fn a_drain_that_is_left_out_is_seen() {
     assert!(judged.logged.failed > 0, "by HAProxy: {judged}");
 }
 
+/// The test of gates expects exit code 4 here, and a server on the old version.
+#[test]
+fn a_gate_that_passes_on_missing_data_is_seen() {
+    let mutant = Some("GateWithoutResult");
+    let mut mesh = Mesh::start_as(Plan { nodes: 2, program: broken(), mutant, ..Plan::default() });
+    mesh.deploy("v1");
+    mesh.add_config(1, "[gates.errors]\nhttp = \"http://127.0.0.1:1/\"\n");
+    mesh.cli(0, &["group", "set", "web", "--stages", "10,100", "--gates", "errors"]).code(0);
+    mesh.deploy("v2");
+}
+
 /// Returns how many requests fail in a rollout of two nodes. The balancer sends requests to a service again only
 /// long after it is ready. `None` if HAProxy is not installed.
 fn failed_behind_a_slow_balancer(mutant: Option<&str>) -> Option<u64> {

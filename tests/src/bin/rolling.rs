@@ -28,18 +28,34 @@ struct Arguments {
     /// Minimum number of requests during each rollout.
     #[arg(long, default_value_t = 20_000)]
     requests: u64,
+    /// Begin each rollout with a canary for this percentage of the users. An extra rollout measures that share first.
+    #[arg(long)]
+    canary: Option<u8>,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let Some(program) = haproxy::find() else { return ExitCode::FAILURE };
     let cap = arguments.cap.to_string();
-    let plan = Plan { nodes: arguments.nodes, max_unavailable: &cap, ..Plan::default() };
+    let plan = Plan {
+        nodes: arguments.nodes,
+        max_unavailable: &cap,
+        canary: arguments.canary,
+        ..Plan::default()
+    };
     let mut trial = Trial::start(&program, plan);
     println!(
         "{} nodes behind HAProxy, cap {cap}, {} requests a second",
         plan.nodes, arguments.rate
     );
+    if let Some(share) = arguments.canary {
+        let shares = trial.first_stage("canary", share, arguments.requests.try_into().unwrap());
+        println!("{shares}");
+        if !shares.held() {
+            return ExitCode::FAILURE;
+        }
+        trial.promote();
+    }
     let mut broken = 0;
     for time in 1..=arguments.times {
         let version = format!("v{}", time + 1);

@@ -3,6 +3,7 @@
 mod log;
 
 use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -72,6 +73,8 @@ impl Haproxy {
         let apply = ["lb", "haproxy", "-g", "web", "--reload", "true", "--apply", config];
         mesh.cli(0, &apply).code(0);
         let text = std::fs::read_to_string(&self.config).unwrap();
+        // The node that wrote the backend is not the one beside HAProxy, and assumed the usual directory.
+        let text = text.replace("/run/haproxy", self.dir.to_str().unwrap());
         std::fs::write(&self.config, change(text)).unwrap();
     }
 
@@ -91,6 +94,7 @@ impl Haproxy {
             process.wait().unwrap();
         }
         self.run(program);
+        wait("HAProxy listens", || TcpStream::connect(("127.0.0.1", self.front)).ok());
     }
 
     /// Starts HAProxy in front of all services of a mesh with agents, and waits until it sends requests to each. No

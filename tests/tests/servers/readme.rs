@@ -1,4 +1,4 @@
-//! The setup in README.md, word for word, on three new servers.
+//! The setup in README.md, word for word, on three new servers. The guide to canaries continues from there.
 
 use std::time::Instant;
 
@@ -7,6 +7,7 @@ use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
 
 const README: &str = include_str!("../../../README.md");
+const CANARY_GUIDE: &str = include_str!("../../../docs/guide/canary.md");
 
 /// Most commands that the setup may take.
 const COMMANDS_MAX: usize = 12;
@@ -32,7 +33,12 @@ enum Step<'a> {
 /// Returns the instructions in the code blocks of a section.
 fn steps<'a>(readme: &'a str, section: &str) -> Vec<Step<'a>> {
     let (_, section) = readme.split_once(&format!("\n## {section}\n")).expect("the section exists");
-    let section = section.split("\n## ").next().unwrap();
+    first_steps(section)
+}
+
+/// Returns the instructions before the next heading.
+fn first_steps(text: &str) -> Vec<Step<'_>> {
+    let section = text.split("\n## ").next().unwrap();
     // Every second part lies between two fences. Its first line names the language.
     let blocks = section.split("```").skip(1).step_by(2);
     blocks
@@ -75,10 +81,28 @@ fn the_setup_leads_three_new_servers_to_a_rollback_without_a_failed_request() {
         reader.follow(step);
     }
     assert_eq!(reader.served, ["v1", "v2", "v1"]);
+    try_a_canary(&lab);
     let served = reader.client.expect("a deployment").finish();
     eprintln!("{:.1} s: {served:?}", begun.elapsed().as_secs_f32());
     assert!(served.requests > 500, "{served:?} is no load");
     assert_eq!(served.failed, 0, "{served:?}");
+}
+
+/// Follows the guide to canaries, and counts how many of 200 requests the new version answers in each stage.
+fn try_a_canary(lab: &Lab) {
+    lab["web1"].put_file("/root/build/VERSION", "v3");
+    let mut counts = Vec::new();
+    for step in first_steps(CANARY_GUIDE) {
+        let Step::Run { server, command } = step else { panic!("{step:?}") };
+        let waits = command.starts_with("baton deploy");
+        eprintln!("{}", lab[server].shell(command).code(if waits { 4 } else { 0 }).stdout);
+        if waits || command.ends_with("--wait") {
+            let pages = lab["lb1"].shell("curl --silent --fail 'http://lb1/?[1-200]'").code(0);
+            counts.push(pages.stdout.matches("v3").count());
+        }
+    }
+    // The visitors take turns with these requests, so that the share is not exact.
+    assert!(matches!(counts[..], [1..=25, 200]), "{counts:?}");
 }
 
 /// Somebody who does what the README says, and nothing else.

@@ -63,7 +63,7 @@ mod tests {
         let (name, host) = ("web1".to_owned(), Some("10.0.0.1".to_owned()));
         let servers = vec![BalancerServer { name, host, port, agent_port, state: None }];
         let group = "web".to_owned();
-        BalancerView { group, check_path: None, read_here: true, watched: true, servers }
+        BalancerView { group, read_here: true, watched: true, servers, ..BalancerView::default() }
     }
 
     #[test]

@@ -56,22 +56,37 @@ pub fn with_agents(
     Ok(Some((name, all.join("\n") + "\n")))
 }
 
+/// Returns whether a line is the first one of a section.
+pub fn begins_section(line: &str) -> bool {
+    SECTIONS.contains(&line.split_whitespace().next().unwrap_or_default())
+}
+
+/// Returns the lines of the backend `name`, whoever has written it.
+pub fn lines_of(lines: &[&str], name: &str) -> Option<Range<usize>> {
+    sections(lines)
+        .into_iter()
+        .find(|section| lines.get(section.start).and_then(|it| backend_name(it)) == Some(name))
+}
+
+/// Returns the name of the section that a line begins, if it can have servers.
+fn backend_name(line: &str) -> Option<&str> {
+    let mut words = line.split_whitespace();
+    matches!(words.next(), Some("backend" | "listen")).then(|| words.next())?
+}
+
 /// Returns the lines of each section.
 fn sections(lines: &[&str]) -> Vec<Range<usize>> {
     let starts =
-        |line: &str| SECTIONS.contains(&line.split_whitespace().next().unwrap_or_default());
-    let starts = lines.iter().enumerate().filter(|(_, line)| starts(line)).map(|(at, _)| at);
+        lines.iter().enumerate().filter(|(_, line)| begins_section(line)).map(|(at, _)| at);
     let starts: Vec<_> = starts.chain([lines.len()]).collect();
     starts.iter().zip(starts.iter().skip(1)).map(|(from, to)| *from..*to).collect()
 }
 
 /// Returns the name of a section, if it has servers and baton has not written it.
 fn name_of<'a>(section: &Range<usize>, lines: &[&'a str]) -> Option<&'a str> {
-    let mut words = lines.get(section.start)?.split_whitespace();
-    let has_servers = matches!(words.next(), Some("backend" | "listen"));
     let above = section.start.checked_sub(1).and_then(|at| lines.get(at)).unwrap_or(&"");
     let is_ours = above.trim().starts_with("# baton: begin of backend");
-    words.next().filter(|_| has_servers && !is_ours)
+    backend_name(lines.get(section.start)?).filter(|_| !is_ours)
 }
 
 /// Whether a line defines this server. Servers of two groups can have the same name, but not the same port.
@@ -152,10 +167,8 @@ mod tests {
         };
         BalancerView {
             group: "web".to_owned(),
-            check_path: None,
-            read_here: false,
-            watched: false,
             servers: vec![server("web1"), server("web2")],
+            ..BalancerView::default()
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod apply;
 mod backend;
+mod canary;
 mod existing;
 mod section;
 
@@ -38,6 +39,9 @@ pub struct Arguments {
     /// HAProxy only tries to connect].
     #[arg(long)]
     httpchk: Option<String>,
+    /// Set no cookie in a group with canaries. Each request may then reach either version. A backend in TCP mode needs this.
+    #[arg(long)]
+    no_cookie: bool,
     /// Show how this configuration file would change, without changing it.
     #[arg(long, value_name = "FILE")]
     diff: Option<PathBuf>,
@@ -65,7 +69,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let check_path = arguments.httpchk.as_deref().or(view.check_path.as_deref());
     let text = backend::text(name, &view, check_path).map_err(Failed::refused)?;
     let Some(file) = arguments.diff.as_ref().or(arguments.apply.as_ref()) else {
-        print_line(text.trim_end());
+        print_line(canary::placed(&text, name, &view, !arguments.no_cookie).trim_end());
         return Ok(Exit::Done);
     };
     let before = read(file)?;
@@ -78,6 +82,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             (name.to_owned(), after)
         }
     };
+    let after = canary::placed(&after, &name, &view, !arguments.no_cookie);
     if arguments.diff.is_some() {
         print_line(&section::difference(&before, &after));
         return Ok(Exit::Done);

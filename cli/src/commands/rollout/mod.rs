@@ -246,13 +246,12 @@ fn in_rows(view: &RolloutView) -> String {
     let gate = |gate: &GateView| format!("\n{}", gate::in_words(gate));
     let tasks: String = view.tasks.iter().map(task).chain(view.gates.iter().map(gate)).collect();
     format!(
-        "{} of {} on {}: {}, stage {} of {}, {} of {} done, permits {} of {}{}{tasks}\n\n{}",
+        "{} of {} on {}: {}{}, {} of {} done, permits {} of {}{}{tasks}\n\n{}",
         view.id,
         view.version,
         view.group,
         view.phase,
-        view.stage,
-        view.stages,
+        report::stage(view),
         view.arrived,
         view.total,
         view.permits,

@@ -94,13 +94,21 @@ fn headline(view: &RolloutView) -> String {
     let task = view.tasks.iter().find_map(|task| Some((task, task.node.as_ref()?)));
     let task = task.map(|(task, node)| format!(", task {} on {node}", task.name));
     let task = task.unwrap_or_default();
-    let stage = match view.stages {
-        0 | 1 => String::new(),
-        stages => format!(", stage {} of {stages}", view.stage),
-    };
+    let stage = stage(view);
     let gates: String =
         view.gates.iter().map(|gate| format!(", gate {} {}", gate.name, gate.state)).collect();
     format!("{}{stage}{reason}{}{task}{gates} {}", view.phase, staging(view), moving.join(", "))
+}
+
+/// Names the current stage, if there are several.
+pub(super) fn stage(view: &RolloutView) -> String {
+    match (view.stages, view.share_of_users) {
+        (0 | 1, _) => String::new(),
+        (stages, None) => format!(", stage {} of {stages}", view.stage),
+        (stages, Some(share)) => {
+            format!(", stage {} of {stages} ({share} % of the users)", view.stage)
+        }
+    }
 }
 
 /// Returns how far the release has spread, or nothing once all nodes known to the leader have it.
@@ -130,10 +138,7 @@ fn node_in_words(node: &RolloutNode) -> String {
 fn events(view: &RolloutView) -> Vec<String> {
     let mut events = Vec::new();
     let reason = view.reason.as_ref().map(|reason| format!(": {}", first_line(reason)));
-    let stage = match view.stages {
-        0 | 1 => String::new(),
-        stages => format!(", stage {} of {stages}", view.stage),
-    };
+    let stage = stage(view);
     let phase = match view.phase {
         RolloutState::Forward if view.restart => "restarts the services".to_owned(),
         RolloutState::Forward => "updates the servers".to_owned(),

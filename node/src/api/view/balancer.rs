@@ -1,7 +1,10 @@
 //! Group data that the configuration of a load balancer needs.
 
+use std::path::PathBuf;
+
 use baton_protocol::agent::balancer::BalancerStatus;
 use baton_protocol::fleet::group::Ports;
+use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::fleet::roster::Member;
 use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
@@ -9,7 +12,7 @@ use baton_protocol::time::Instant;
 use serde::{Deserialize, Serialize};
 
 /// Group, as a load balancer in front of it needs to know it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct BalancerView {
     /// Name of the group.
     pub group: String,
@@ -20,6 +23,10 @@ pub struct BalancerView {
     /// Whether any node reads a balancer in front of the group.
     #[serde(default)]
     pub watched: bool,
+    /// Strategy of the group's rollouts.
+    pub strategy: Strategy,
+    /// Server-state file that this node keeps for HAProxy.
+    pub state_file: PathBuf,
     /// Members of the group.
     pub servers: Vec<BalancerServer>,
 }
@@ -40,7 +47,12 @@ pub struct BalancerServer {
 }
 
 /// Returns a group; `None` if there is none of that name.
-pub fn balancer(this: &Node, now: Instant, name: &GroupName) -> Option<BalancerView> {
+pub fn balancer(
+    this: &Node,
+    now: Instant,
+    name: &GroupName,
+    state_file: PathBuf,
+) -> Option<BalancerView> {
     let fleet = this.fleet();
     let group = fleet.groups().get(name)?;
     let sight = this.agent().report(now).balancers.remove(name).map(|reading| reading.status);
@@ -56,6 +68,8 @@ pub fn balancer(this: &Node, now: Instant, name: &GroupName) -> Option<BalancerV
         check_path: header.and_then(|header| header.ready_path),
         watched: !group.watchers.is_empty(),
         read_here: group.watchers.contains(&this.id()),
+        strategy: group.policy.strategy,
+        state_file,
         servers,
     })
 }

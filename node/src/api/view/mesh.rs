@@ -7,7 +7,7 @@ use baton_protocol::agent::report::Condition;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::{Group, Standing};
-use baton_protocol::fleet::policy::{OnFailure, Policy};
+use baton_protocol::fleet::policy::{OnFailure, Policy, Strategy};
 use baton_protocol::fleet::roster::Member;
 use baton_protocol::id::{GateName, GroupName, NodeId};
 use baton_protocol::node::Node;
@@ -169,7 +169,9 @@ pub struct PolicyView {
     pub min_healthy_ms: u64,
     /// Whether that time may be zero.
     pub allow_unproven: bool,
-    /// Stages of a rollout, as growing percentages of the members.
+    /// Way in which a new release reaches the users.
+    pub strategy: Strategy,
+    /// Stages of a rollout, as growing percentages of the members, and for canaries also of the users.
     pub stages: Vec<u8>,
     /// Length of the pause after each stage but the last, in milliseconds.
     pub soak_ms: u64,
@@ -188,6 +190,7 @@ impl From<&Policy> for PolicyView {
             allow_downtime: policy.max_unavailable.allow_downtime,
             min_healthy_ms: milliseconds(policy.min_healthy),
             allow_unproven: policy.allow_unproven,
+            strategy: policy.strategy,
             stages: policy.stages.clone(),
             soak_ms: milliseconds(policy.soak),
             gates: policy.gates.clone(),

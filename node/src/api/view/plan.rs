@@ -37,9 +37,12 @@ pub struct Plan {
     /// Tasks that would run once, on one server.
     #[serde(default)]
     pub tasks: Vec<TaskTitle>,
-    /// Stages, with the number of servers that run the release at the end of each.
+    /// Stages; empty if the release goes everywhere without a pause.
     #[serde(default)]
-    pub stages: Vec<usize>,
+    pub stages: Vec<PlannedStage>,
+    /// Length of the pause after each stage but the last, in seconds.
+    #[serde(default)]
+    pub soak_seconds: u64,
     /// Gates that the release must pass after each stage but the last.
     #[serde(default)]
     pub gates: Vec<GateName>,
@@ -57,9 +60,20 @@ pub struct Plan {
     /// Another rollout that is under way, as the reason to refuse this one.
     #[serde(default)]
     pub conflict: Option<String>,
+    /// Reason why the release cannot get its shares of the users, and is refused.
+    pub share_obstacle: Option<String>,
     /// Problems at the balancer, each with a remedy.
     #[serde(default)]
     pub warnings: Vec<String>,
+}
+
+/// Stage of a planned rollout.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct PlannedStage {
+    /// Number of servers that run the release at the end of the stage.
+    pub servers: usize,
+    /// Percentage of the users that these servers get, if they are canaries.
+    pub share_of_users: Option<u8>,
 }
 
 /// Release to roll out.
@@ -102,7 +116,10 @@ pub fn plan(
     // A group's first release goes everywhere, and so does one that the group returns to.
     let is_known = release.is_some_and(|release| group.completed.contains(&release));
     let in_stages = group.stable.is_some() && !is_known && group.policy.stages.len() > 1;
-    let stages = (0..group.policy.stages.len()).map(|stage| group.quota(stage));
+    let stages = (0..group.policy.stages.len()).map(|stage| PlannedStage {
+        servers: group.quota(stage),
+        share_of_users: group.share_of_users(stage),
+    });
     let mut plan = Plan {
         group: group_name.to_string(),
         version: release.map(|release| version(fleet, release)),
@@ -112,6 +129,7 @@ pub fn plan(
         current: Vec::new(),
         tasks: tasks(fleet, group, planned, release),
         stages: if in_stages { stages.collect() } else { Vec::new() },
+        soak_seconds: group.policy.soak.as_secs(),
         gates: if in_stages { group.policy.gates.clone() } else { Vec::new() },
         max_unavailable: group.policy.max_unavailable.to_string(),
         limit: fleet.planned_limit(group).ok(),
@@ -119,6 +137,7 @@ pub fn plan(
         unavailable: None,
         blocked: None,
         conflict: group.active().map(|active| active.conflict().to_string()),
+        share_obstacle: None,
         warnings: balancer_warnings(this, now, group_name, group),
     };
     for (node, member) in group.members.iter() {
@@ -139,7 +158,12 @@ pub fn plan(
         let unavailable = coordinator.evidence().unavailable(now, fleet, group_name, group);
         plan.unavailable = Some(unavailable.into_iter().map(|node| name(fleet, node)).collect());
     }
-    let obstacles = obstacles(this, now, group_name, group, planned, release);
+    if let Some(coordinator) = this.coordinator().filter(|_| in_stages) {
+        plan.share_obstacle = coordinator.evidence().share_obstacle(now, fleet, group_name, group);
+        plan.warnings.extend(foreign_cookie(this, now, group_name, group));
+    }
+    let mut obstacles = obstacles(this, now, group_name, group, planned, release);
+    obstacles.extend(plan.share_obstacle.clone());
     plan.blocked = (!obstacles.is_empty()).then(|| obstacles.join("; "));
     Ok(plan)
 }
@@ -206,6 +230,17 @@ fn balancer_warnings(
         )),
     };
     links.filter_map(warning).collect()
+}
+
+/// Names a balancer whose own cookie sends more users to a canary than its share.
+fn foreign_cookie(this: &Node, now: Instant, name: &GroupName, group: &Group) -> Option<String> {
+    group.share_of_users(0)?;
+    let lb = this.coordinator()?.evidence().sticky_balancer(now, this.fleet(), name)?;
+    Some(format!(
+        "HAProxy on {lb} binds users to servers with `cookie`, so earlier users of a canary's server return to it, beyond \
+         its share. To let baton bind them, remove that option, and on {lb}: baton lb haproxy -g {name} --apply \
+         /etc/haproxy/haproxy.cfg"
+    ))
 }
 
 /// Reasons to refuse a rollout, or to wait for a person.

@@ -47,6 +47,8 @@ pub struct RolloutView {
     pub stage: usize,
     /// Number of stages.
     pub stages: usize,
+    /// Percentage of the users that the canaries get in this stage.
+    pub share_of_users: Option<u8>,
     /// Members that count for the cap.
     pub total: usize,
     /// Members that have reached the rollout's target.
@@ -322,6 +324,7 @@ pub fn rollout(
         Some(id) => group.rollouts.iter().find(|rollout| rollout.id == id)?,
         None => group.rollouts.last()?,
     };
+    let canary = group.canary_stage().filter(|_| group.last_rollout() == Some(rollout.id));
     let target = rollout.target();
     let total = group.counted().count();
     let behind = target.map_or(0, |target| fleet.behind(group, target).count());
@@ -364,6 +367,7 @@ pub fn rollout(
         leader: this.leader().map(|node| name(fleet, node)),
         stage: rollout.stage + 1,
         stages: group.policy.stages.len(),
+        share_of_users: canary.map(|stage| stage.share),
         total,
         arrived: total.saturating_sub(behind),
         limit: fleet.limit(group).ok(),

@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use crate::fleet::canary::CanaryStage;
 use crate::fleet::group::Standing;
 use crate::fleet::permit::PermitPhase;
 use crate::id::{PermitId, ReleaseId, RolloutId};
@@ -23,6 +24,8 @@ pub struct Assignment {
     pub held: Option<HeldPermit>,
     /// Whether any node reads the balancers in front of the group.
     pub watched: bool,
+    /// Stage that limits the weight of a new release.
+    pub canary: Option<CanaryStage>,
     /// Names of the changed settings that the log records for the service.
     pub outdated: Option<String>,
 }

@@ -40,7 +40,7 @@ impl ServiceController {
     ) {
         // While the node slept, no balancer could query it, so that time does not count.
         let slept = at.now.since(awake) > SLEEPS_FROM;
-        let since = if slept { at.now } else { since };
+        let since = if self.move_sticky_clients(at) || slept { at.now } else { since };
         if self.process.release().is_none() {
             return self.record_and_start();
         }
@@ -60,6 +60,21 @@ impl ServiceController {
         }
     }
 
+    /// Tells the balancers to send clients with a cookie elsewhere, if only these are left. Returns whether they were told
+    /// just now. Other drains do without this step, because HAProxy can be set to cut running requests at it.
+    pub(super) fn move_sticky_clients(&mut self, at: Context<'_>) -> bool {
+        let is_due = self.traffic(at.now) == Traffic::Sticky && !self.is_told(&Balance::Out);
+        if is_due {
+            self.tell_balancer(at.now, at.round, Balance::Out);
+        }
+        is_due
+    }
+
+    /// Returns whether this was the last instruction to the balancers.
+    pub(super) fn is_told(&self, balance: &Balance) -> bool {
+        self.balance.as_ref().is_some_and(|(told, _)| told == balance)
+    }
+
     /// Returns whether the balancers no longer send to the running service, by their readings or after enough time
     /// `since` they were told, and whether no requests are left there.
     pub(super) fn drained(&self, at: Context<'_>, since: Instant) -> (bool, bool) {
@@ -67,7 +82,7 @@ impl ServiceController {
         let counts = spec.is_some_and(|spec| spec.drain.listen.is_some());
         match self.traffic(at.now) {
             Traffic::Nowhere { sessions } => (true, sessions == 0),
-            Traffic::Everywhere | Traffic::Somewhere => (false, false),
+            Traffic::Everywhere | Traffic::Somewhere | Traffic::Sticky => (false, false),
             Traffic::Unknown => (at.now >= since.after(self.blind_wait(spec)), !counts),
         }
     }
@@ -115,16 +130,17 @@ impl ServiceController {
         self.advance(at);
     }
 
-    /// Instructs the balancers. During maintenance, they are never told to send. Once no request is left, they must not
-    /// send for sticky sessions either.
+    /// Instructs the balancers. During maintenance, they are never told to send.
     pub(super) fn tell_balancer(&mut self, now: Instant, round: Round, balance: Balance) {
         let balance = match (self.usage, balance) {
             (Usage::Undecided, Balance::Up) => return,
-            (Usage::Withdrawn, _) if self.is_withdrawn() => Balance::Out,
+            // A drain would let the clients with a cookie back in.
+            (Usage::Withdrawn, _) | (_, Balance::Drain) if self.is_told(&Balance::Out) => return,
+            (_, Balance::Out) => Balance::Out,
             (Usage::Withdrawn, _) => Balance::Drain,
             (_, balance) => balance,
         };
-        if self.balance.as_ref().is_none_or(|(told, _)| *told != balance) {
+        if !self.is_told(&balance) {
             self.service(ServiceAction::Balance(balance.clone()));
             self.balance = Some((balance, round));
             self.told_at = now;

@@ -6,7 +6,7 @@
 //! * `state`: states of the controller, and every transition between them; `timing`: when the clock changes something
 //! * [`assignment`]: the part of the log for the service; [`output`]: outputs of the controller; `condition`: its
 //!   report
-//! * [`withdrawal`]: out of use during maintenance
+//! * [`withdrawal`]: out of use during maintenance; `weight`: share of the users
 //! * `supervision`: without a permit; `permit`: from the grant to the first disruptive step; `replacement`: from the
 //!   old release to the new one; `drain`: until no balancer sends to the old one; `readiness`: until the new one is proven
 //!   ready
@@ -21,6 +21,7 @@ mod replacement;
 mod state;
 mod supervision;
 pub(super) mod timing;
+mod weight;
 pub mod withdrawal;
 
 use std::collections::VecDeque;
@@ -31,6 +32,7 @@ use crate::agent::releases::ReleaseManager;
 use crate::agent::service::{Process, RestartPolicy, ServiceEvent};
 use crate::artifact::service::ServiceSpec;
 use crate::failpoint::{self, Failpoint};
+use crate::fleet::canary::Weight;
 use crate::fleet::command::Command;
 use crate::fleet::group::Standing;
 use crate::id::{GroupName, Incarnation, Nonce, PermitId, ReleaseId, Round};
@@ -77,6 +79,8 @@ pub struct ServiceController {
     balance: Option<(Balance, Round)>,
     /// Time of that instruction.
     told_at: Instant,
+    /// Weight that the balancer was told last.
+    weight: Weight,
     /// Latest traffic update from the leader, and its arrival.
     traffic_update: Option<(Instant, TrafficUpdate)>,
     handed_back: Option<PermitId>,
@@ -116,6 +120,7 @@ impl ServiceController {
             outdated: None,
             balance: None,
             told_at: Instant::ZERO,
+            weight: Weight::FULL,
             traffic_update: None,
             handed_back: None,
             repeat_at: Instant::ZERO,
@@ -127,6 +132,7 @@ impl ServiceController {
             nonce,
             outputs: VecDeque::new(),
         };
+        controller.restore_weight();
         // While an agent-check is down, the balancer keeps its last answer. If that may have been a drain, nothing is
         // sent until the process is known: the permit may be closed by now, and a wrong guess would take a working
         // service out.

@@ -1,6 +1,7 @@
 //! Outputs of a service controller.
 
 use crate::agent::journal::Journal;
+use crate::fleet::canary::Weight;
 use crate::fleet::command::Command;
 use crate::id::ReleaseId;
 
@@ -28,6 +29,8 @@ pub enum ServiceAction {
     Stop,
     /// Instruct the load balancer. Not answered.
     Balance(Balance),
+    /// Set the weight with which the balancer sends while it is told [`Balance::Up`]. At first it is full. Not answered.
+    SetWeight(Weight),
     /// Start or stop reporting established connections.
     WatchConnections(bool),
 }
@@ -39,7 +42,7 @@ pub enum Balance {
     Up,
     /// Send no new requests; running ones may end.
     Drain,
-    /// Send nothing, not even for clients that are bound to this server. All earlier requests have ended.
+    /// Send nothing, not even for clients that are bound to this server.
     Out,
     /// Send nothing.
     Down {

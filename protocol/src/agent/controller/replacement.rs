@@ -82,6 +82,7 @@ impl ServiceController {
             (self.target, self.renewed) = (Some(held.release), Some(held.id));
         }
         self.journal.installed = self.target.or(self.journal.installed);
+        self.journal.weight = self.assigned_weight();
         self.record(AfterRecording::Start);
     }
 

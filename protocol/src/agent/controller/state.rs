@@ -124,6 +124,7 @@ impl ServiceController {
     /// Takes every step that is due now.
     pub fn advance(&mut self, at: Context<'_>) {
         self.suspect(at);
+        self.follow_weight(at);
         self.retarget(at);
         self.follow_withdrawal(at);
         match self.state.clone() {

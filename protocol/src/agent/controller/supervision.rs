@@ -1,6 +1,6 @@
 //! Supervision without a permit: keeps the service running, and installs the release of a new member.
 
-use crate::agent::journal::JournalStep;
+use crate::agent::journal::{Journal, JournalStep};
 use crate::agent::service::Process;
 use crate::fleet::command::Command;
 use crate::fleet::group::Standing;
@@ -27,9 +27,11 @@ impl ServiceController {
         // Until the log has confirmed this incarnation, its state is old: a permit may have come since, and the node
         // may count by now.
         if at.incarnation.is_some() {
-            if self.journal.step != JournalStep::Nothing {
-                // The permit is closed, so nothing is asked or begun under it.
-                self.journal.step = JournalStep::Nothing;
+            // The permit is closed, so nothing is asked or begun under it.
+            let journal =
+                Journal { step: JournalStep::Nothing, weight: self.weight, ..self.journal };
+            if self.journal != journal {
+                self.journal = journal;
                 self.persist();
             }
             if self.adopts_what_runs(at) || self.installs_without_permit(at) {

@@ -92,7 +92,7 @@ impl ServiceController {
         let Some(withdrawal) = self.withdrawal.filter(|it| !it.is_complete) else { return };
         // While the node slept, no balancer could query it, so that time does not count.
         let slept = at.now.since(withdrawal.awake) > SLEEPS_FROM;
-        let since = if slept { at.now } else { withdrawal.since };
+        let since = if self.move_sticky_clients(at) || slept { at.now } else { withdrawal.since };
         let (settled, idle) = self.drained(at, since);
         let quiet = withdrawal.quiet && settled;
         let is_complete = self.process.release().is_none() || (settled && (quiet || idle));

@@ -111,7 +111,7 @@ impl Holder {
         maintenance: Option<PermitId>,
     ) -> Self {
         let [old, new] = [signed(1), signed(2)];
-        let journal = Journal { installed: Some(old.id()), step };
+        let journal = Journal { installed: Some(old.id()), step, ..Journal::default() };
         let mut holder = Self {
             agent: Agent::new(
                 mesh(),
@@ -130,6 +130,7 @@ impl Holder {
                 attempt: None,
                 held: None,
                 watched: false,
+                canary: None,
                 outdated: None,
             },
             incarnation: INCARNATION,

@@ -6,7 +6,7 @@ use super::holder::{Holder, PERMIT};
 use super::web;
 use crate::agent::Input;
 use crate::agent::balancer::{AgentLink, Traffic, TrafficUpdate};
-use crate::agent::controller::ServiceAction;
+use crate::agent::controller::{Balance, ServiceAction};
 use crate::agent::service::ServiceEvent;
 use crate::fleet::command::{CloseProof, Command};
 use crate::id::{LogIndex, PermitId, Round, Term};
@@ -90,6 +90,18 @@ fn it_stops_once_no_balancer_sends_and_no_session_is_left() {
         assert!(!stops(&holder), "{traffic:?}");
     }
     hears(&mut holder, 6, Traffic::Nowhere { sessions: 0 });
+    assert!(stops(&holder));
+}
+
+#[test]
+fn clients_with_a_cookie_are_moved_before_the_service_stops() {
+    let mut holder = draining();
+    holder.take(Input::Asked(round(6)));
+    hears(&mut holder, 6, Traffic::Sticky);
+    assert_eq!(holder.actions.last(), Some(&ServiceAction::Balance(Balance::Out)));
+    holder.passes(1);
+    assert!(!stops(&holder));
+    hears(&mut holder, 7, Traffic::Nowhere { sessions: 0 });
     assert!(stops(&holder));
 }
 

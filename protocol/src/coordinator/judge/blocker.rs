@@ -29,6 +29,7 @@ impl<'a> RolloutEvaluation<'a> {
             .or_else(|| self.evidence.blindness(self.now, self.fleet, self.name, self.group))
             .or_else(|| self.unlisted())
             .or_else(|| self.out_of_service())
+            .or_else(|| self.wrong_share(behind))
             .or_else(|| self.elsewhere(behind))
             .unwrap_or_else(|| self.not_staged(behind, target));
         Some(reason)

@@ -1,5 +1,6 @@
 //! Judgment of one group's rollout: a verdict, and the permits that follow from it.
 //!
+//! * `rolling`, `canary`: the strategies, each a function from the rollout and its evidence to a decision
 //! * `progress`: state that is kept from one judgment to the next; `starts`: how long servers take to get ready
 //! * `budget`: whether the caps let one more member go; `blocker`: why a rollout does not move
 //! * `tasks`: which server runs the next task of the release
@@ -8,9 +9,11 @@
 
 mod blocker;
 mod budget;
+mod canary;
 mod failure;
 mod gates;
 mod progress;
+mod rolling;
 mod starts;
 mod tasks;
 #[cfg(test)]
@@ -27,6 +30,7 @@ use crate::fleet::cap::has_room;
 use crate::fleet::command::{Decision, Verdict};
 use crate::fleet::group::{Group, Standing};
 use crate::fleet::permit::{Permit, PermitKind};
+use crate::fleet::policy::Strategy;
 use crate::fleet::rollout::{Rollout, RolloutPhase};
 use crate::id::{GroupName, NodeId, ReleaseId};
 use crate::limits::REASON_BYTES_MAX;
@@ -84,38 +88,10 @@ impl<'a> RolloutEvaluation<'a> {
         if !found.is_empty() {
             return Some(Decision { found_on_target: found, ..self.decision() });
         }
-        let total = self.group.counted().count();
-        let arrived = total - behind.len();
-        let quota = self.group.quota(self.rollout.stage);
-        let last_stage =
-            behind.is_empty() || self.rollout.stage + 1 >= self.group.policy.stages.len();
-        if arrived >= quota && self.permits().next().is_none() {
-            if !last_stage {
-                return self.soak(progress, &behind);
-            }
-            if total > 0 && behind.is_empty() && !self.awaits_newcomers(progress) {
-                if self.awaits_task(TaskTime::After) {
-                    return self.with_block(progress, &behind, self.run_task());
-                }
-                return Some(self.verdict(Verdict::Done));
-            }
+        match self.group.policy.strategy {
+            Strategy::Rolling => self.rolling(progress, &behind),
+            Strategy::Canary => self.canary(progress, &behind),
         }
-        progress.stop_soaking(); // the stage has further servers
-        // A removed holder is not among the members that are to arrive.
-        let on_their_way = self.permits().filter(|permit| self.group.counts(permit.node)).count();
-        let wanted = quota.saturating_sub(arrived + on_their_way).min(self.followers(progress));
-        let decision = self.grants(&behind, target, wanted);
-        self.with_block(progress, &behind, decision)
-    }
-
-    /// Returns how many servers may start the release now, by its results on earlier ones. The first server goes alone,
-    /// and none follows while another one is overdue.
-    fn followers(self, progress: &RolloutProgress) -> usize {
-        let is_one_overdue = progress.starts.overdue(self.now).next().is_some();
-        if is_one_overdue || self.fleet.first_is_on_its_way(self.name, self.rollout.id) {
-            return 0;
-        }
-        if self.group.awaits_first_proof() { 1 } else { usize::MAX }
     }
 
     /// Returns the progress of `node` with the release. Nothing starts there before its permit has begun.
@@ -277,6 +253,11 @@ impl<'a> RolloutEvaluation<'a> {
                 ill.push((node, PermitKind::Restart));
             }
         }
+        // Canaries of an aborted rollout are replaced first. Otherwise no server might be left on the stable release.
+        if let Some(stage) = self.group.canary_stage() {
+            let running = |node: &NodeId| self.group.members.get(node).and_then(|it| it.running);
+            well.sort_by_key(|(node, _)| running(node) == Some(stage.stable));
+        }
         [idle, ill, well].concat()
     }
 
@@ -289,7 +270,8 @@ impl<'a> RolloutEvaluation<'a> {
     ) -> Option<Decision> {
         let newest = self.permits().map(|permit| permit.id).max();
         let fetched = if newest.is_none() { self.fetched(behind) } else { 0 };
-        let moved = progress.moved(self.now, Mark { newest, behind: behind.len(), fetched });
+        let mark = Mark { stage: self.rollout.stage, newest, behind: behind.len(), fetched };
+        let moved = progress.moved(self.now, mark);
         if !grants.grants.is_empty() || grants.task.is_some() {
             let verdict = self.is_blocked().then_some(Verdict::Unblock);
             return Some(Decision { verdict, ..grants });

@@ -20,6 +20,8 @@ const FIRST_WORD_WITHIN: Duration = Duration::from_secs(5);
 /// Values that change with any progress of a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
+    /// Index of the stage. A canary may begin the next one without any permit.
+    pub(super) stage: usize,
     /// Permit that was granted last.
     pub(super) newest: Option<PermitId>,
     /// Servers that are not on the release yet.

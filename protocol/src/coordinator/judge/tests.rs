@@ -1,11 +1,12 @@
 //! Decisions of a leader on its members' reports.
 
+mod canary;
 mod gates;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::agent::balancer::{AgentLink, BalancerReading, BalancerStatus, Server};
+use crate::agent::balancer::{BalancerReading, BalancerStatus, Server, Weighting};
 use crate::agent::gates::GateResult;
 use crate::agent::report::{Condition, Report, ServiceReport};
 use crate::coordinator::maintenance::judge;
@@ -31,6 +32,8 @@ struct Lead {
     services: BTreeMap<NodeId, BTreeMap<GroupName, ServiceReport>>,
     /// Servers in the balancer beside the first node, if it is read.
     listed: Option<Vec<u8>>,
+    /// Weight of each of these servers.
+    weighting: Weighting,
     silent: BTreeSet<NodeId>,
     /// Result of the gate `errors` on each node that measures it.
     measured: BTreeMap<NodeId, GateResult>,
@@ -58,6 +61,7 @@ impl Lead {
             round: Round::default(),
             services: BTreeMap::new(),
             listed: None,
+            weighting: Server::up().weighting,
             silent: BTreeSet::new(),
             measured: BTreeMap::new(),
             first: mesh.fleet.groups()[&mesh.group].stable.unwrap(),
@@ -99,8 +103,7 @@ impl Lead {
 
     fn reading(&self, watcher: NodeId) -> Option<(GroupName, BalancerReading)> {
         let listed = self.listed.as_ref().filter(|_| watcher == node(1))?;
-        let (state, agent) = ("UP".to_owned(), AgentLink::Works);
-        let server = || Server { sends: true, sessions: 0, state: state.clone(), agent };
+        let server = || Server { weighting: self.weighting.clone(), ..Server::up() };
         let servers = listed.iter().map(|it| (format!("n{it}").parse().unwrap(), server()));
         let look =
             BalancerReading { round: self.round, status: BalancerStatus::Seen(servers.collect()) };

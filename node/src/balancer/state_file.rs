@@ -1,0 +1,120 @@
+//! Server-state file, which HAProxy loads at its start (configuration manual, "load-server-state-from-file").
+//!
+//! Without the file, HAProxy gives every server its full weight until the server's agent has answered.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+
+use baton_protocol::agent::balancer::Server;
+use baton_protocol::id::NodeName;
+
+/// First line of the file: the version of its format.
+const VERSION: &str = "1";
+
+/// Positions of the fields in a line of this version (management guide, section 9.3, "show servers state").
+const BACKEND: usize = 1;
+const NAME: usize = 3;
+const ADDRESS: usize = 4;
+const WEIGHT: usize = 7;
+const CONFIGURED_WEIGHT: usize = 8;
+
+/// Number of fields that HAProxy requires. The further ones would override settings for TLS and for checks.
+const FIELDS: usize = 20;
+
+/// File for one backend. It is deleted with this value, because a file that nobody updates does harm.
+pub(super) struct StateFile {
+    path: PathBuf,
+    /// Content that was written last.
+    written: String,
+    has_failed: bool,
+}
+
+impl StateFile {
+    pub(super) fn new(path: PathBuf) -> Self {
+        Self { path, written: String::new(), has_failed: false }
+    }
+
+    /// Updates the file from an answer to `show servers state`. A lasting error is logged once.
+    pub(super) fn update(
+        &mut self,
+        states: &str,
+        backend: &str,
+        servers: &BTreeMap<NodeName, Server>,
+    ) {
+        let text = text(states, backend, servers);
+        if text == self.written && !self.has_failed && self.path.exists() {
+            return;
+        }
+        let result = self.replace(&text);
+        if let (Err(error), false) = (&result, self.has_failed) {
+            let path = self.path.display();
+            tracing::warn!(%path, %error, "a restart of HAProxy will reset the weights for a second");
+        }
+        (self.written, self.has_failed) = (text, result.is_err());
+    }
+
+    fn replace(&self, text: &str) -> io::Result<()> {
+        // The directory belongs to HAProxy's user. Only a new file is sure not to be a link to some other file.
+        let new = self.path.with_extension("new");
+        let _ = fs::remove_file(&new);
+        fs::File::create_new(&new)?.write_all(text.as_bytes())?;
+        fs::rename(new, &self.path)
+    }
+}
+
+impl Drop for StateFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+/// Returns the content of the file. HAProxy prefers the addresses and ports in the file to those in its configuration. So
+/// the file has no addresses, and only the servers that an agent keeps from their full weight.
+fn text(states: &str, backend: &str, servers: &BTreeMap<NodeName, Server>) -> String {
+    let kept = |line: &str| {
+        let mut fields: [&str; FIELDS] =
+            line.split(' ').take(FIELDS).collect::<Vec<_>>().try_into().ok()?;
+        let server = servers.get(&fields[NAME].parse().ok()?)?;
+        let is_limited =
+            fields[WEIGHT] != fields[CONFIGURED_WEIGHT] || server.state == "DOWN (agent)";
+        fields[ADDRESS] = "-";
+        (fields[BACKEND] == backend && is_limited).then(|| fields.join(" ") + "\n")
+    };
+    let lines = states.split_once('\n').filter(|(version, _)| *version == VERSION);
+    let lines: String = lines.into_iter().flat_map(|(_, it)| it.lines()).filter_map(kept).collect();
+    format!("{VERSION}\n{lines}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_agents_have_said_is_kept() {
+        let line = |backend: &str, name: &str, weight: u8| {
+            format!(
+                "5 {backend} 1 {name} 10.0.0.1 2 0 {weight} 100 2 6 3 4 6 22 0 0 - 80 - 0 0 - - 7401\n"
+            )
+        };
+        let lines = [
+            line("web", "a", 5),
+            line("web", "b", 100),
+            line("web", "c", 100),
+            line("api", "a", 7),
+        ];
+        let servers = [("a", "UP"), ("b", "DOWN"), ("c", "DOWN (agent)")];
+        let servers = servers.map(|(name, state)| {
+            (name.parse().unwrap(), Server { state: state.to_owned(), ..Server::up() })
+        });
+        assert_eq!(
+            text(
+                &format!("1\n# be_id be_name\n{}5 web 1 a\n", lines.concat()),
+                "web",
+                &servers.into()
+            ),
+            "1\n5 web 1 a - 2 0 5 100 2 6 3 4 6 22 0 0 - 80 -\n5 web 1 c - 2 0 100 100 2 6 3 4 6 22 0 0 - 80 -\n"
+        );
+    }
+}

@@ -1,0 +1,36 @@
+//! Weight of the service in its balancers: full, unless the service is a canary.
+
+use crate::fleet::canary::Weight;
+use crate::mutant::{self, Mutant};
+
+use super::output::ServiceAction;
+use super::{Context, ServiceController};
+
+impl ServiceController {
+    /// Continues with the weight of the previous incarnation. The log on this node's disk may be older than the rollout.
+    pub(super) fn restore_weight(&mut self) {
+        if !mutant::active(Mutant::WeightForgotten) {
+            self.set_weight(self.journal.weight);
+        }
+    }
+
+    /// Passes on the weight that follows from the log, once this incarnation knows the log.
+    pub(super) fn follow_weight(&mut self, at: Context<'_>) {
+        if at.incarnation.is_some() {
+            self.set_weight(self.assigned_weight());
+        }
+    }
+
+    /// Returns the weight of the release that runs, or is about to.
+    pub(super) fn assigned_weight(&self) -> Weight {
+        let stage = self.assignment.canary.filter(|_| !mutant::active(Mutant::WeightIgnored));
+        let release = self.process.release().or(self.journal.installed);
+        stage.zip(release).map_or(Weight::FULL, |(stage, release)| stage.weight_of(release))
+    }
+
+    fn set_weight(&mut self, weight: Weight) {
+        if core::mem::replace(&mut self.weight, weight) != weight {
+            self.service(ServiceAction::SetWeight(weight));
+        }
+    }
+}

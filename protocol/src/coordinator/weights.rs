@@ -1,0 +1,93 @@
+//! Weights in the load balancers of a group: whether they can give a release a share of the users, and whether they do.
+
+use crate::agent::balancer::{AgentLink, Server, Weighting};
+use crate::coordinator::evidence::Evidence;
+use crate::fleet::Fleet;
+use crate::fleet::canary::Weight;
+use crate::fleet::group::Group;
+use crate::id::{GroupName, NodeId, NodeName};
+use crate::time::Instant;
+
+impl Evidence {
+    /// Returns why a new release cannot get the shares of the users in the group's policy, with the remedy.
+    pub fn share_obstacle(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        name: &GroupName,
+        group: &Group,
+    ) -> Option<String> {
+        group.share_of_users(0)?;
+        let obstacle = if let Some(share) = group.impossible_share() {
+            format!(
+                "{share} % of the users need all servers of {name}: add a server, or choose smaller --stages"
+            )
+        } else if group.watchers.is_empty() {
+            format!(
+                "only HAProxy can send a share of the users to a canary, and no node reads one for {name}. On its server, \
+                 run: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg"
+            )
+        } else {
+            let (lb, change) = self.readings(now, fleet, name).find_map(|(lb, servers)| {
+                let mut members = group.counted().filter_map(|node| fleet.members().get(&node));
+                Some((lb, members.find_map(|it| needed_change(&it.name, servers.get(&it.name)?))?))
+            })?;
+            format!(
+                "HAProxy on {lb} cannot send a share of the users to a canary. In its backend for {name}, {change}, and \
+                 reload HAProxy"
+            )
+        };
+        Some(format!(
+            "{obstacle}. To do without canaries: baton group set {name} --strategy rolling"
+        ))
+    }
+
+    /// Names a balancer that does not send to `node` with this weight.
+    pub(super) fn other_weight(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        name: &GroupName,
+        node: NodeId,
+        weight: Weight,
+    ) -> Option<String> {
+        let called = &fleet.members().get(&node)?.name;
+        let is_right = |it: &Server| it.sends && it.weighting == Weighting::Exact(weight);
+        let mut readings = self.readings(now, fleet, name);
+        let (lb, _) = readings.find(|(_, servers)| !servers.get(called).is_some_and(is_right))?;
+        Some(format!(
+            "{lb}'s balancer does not send to the canary {called} with the weight {weight}. To find the cause, on {lb}: \
+             baton doctor"
+        ))
+    }
+
+    /// Names a balancer that binds users to the servers of a group by a cookie of its own.
+    pub fn sticky_balancer<'a>(
+        &'a self,
+        now: Instant,
+        fleet: &'a Fleet,
+        name: &'a GroupName,
+    ) -> Option<&'a NodeName> {
+        let mut readings = self.readings(now, fleet, name);
+        readings.find(|(_, servers)| servers.values().any(|it| it.sticky)).map(|(lb, _)| lb)
+    }
+}
+
+/// Returns the change in HAProxy's configuration without which a server cannot get an exact weight.
+fn needed_change(name: &NodeName, server: &Server) -> Option<String> {
+    match (&server.weighting, server.agent) {
+        (Weighting::Ignored { algorithm }, _) if algorithm.is_empty() => {
+            Some("baton cannot see the algorithm: give the line `stats socket` the option `level operator`".to_owned())
+        }
+        (Weighting::Ignored { algorithm }, _) => {
+            Some(format!("change `balance {algorithm}` to `balance roundrobin`"))
+        }
+        (Weighting::Scaled { configured }, _) => {
+            Some(format!("give the line `server {name}` the option `weight 100` (it has {configured})"))
+        }
+        (Weighting::Exact(_), AgentLink::Missing) => {
+            Some(format!("give the line `server {name}` the `agent-check` that baton lb haproxy prints"))
+        }
+        (Weighting::Exact(_), AgentLink::Works | AgentLink::Unreachable) => None,
+    }
+}

@@ -1,0 +1,73 @@
+//! Users whose browsers keep cookies, and who notice which version serves them.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+/// Time limit for the answer to a request.
+const WITHIN: Duration = Duration::from_secs(5);
+
+/// Pause between two visits during an action, and the time after which the visits end in any case.
+const VISIT_EVERY: Duration = Duration::from_millis(3);
+const VISITS_FOR: Duration = Duration::from_secs(600);
+
+/// User of the service.
+#[derive(Clone, Debug, Default)]
+pub struct User {
+    cookie: String,
+    /// Versions that have served the user, in order and without repetitions in a row.
+    pub versions: Vec<String>,
+}
+
+impl User {
+    /// Sends one request to a port of this host, and returns the version that answers. Panics if the request fails.
+    pub fn visit(&mut self, front: u16) -> String {
+        let answer = self.request(front).expect("a user gets an answer");
+        assert!(answer.starts_with("HTTP/1.1 200"), "a user gets {answer:?}");
+        let (head, version) = answer.split_once("\r\n\r\n").unwrap();
+        if let Some(cookie) = head.lines().find_map(|line| line.strip_prefix("set-cookie: ")) {
+            cookie.split(';').next().unwrap().clone_into(&mut self.cookie);
+        }
+        self.versions.push(version.to_owned());
+        self.versions.dedup();
+        version.to_owned()
+    }
+
+    fn request(&self, front: u16) -> io::Result<String> {
+        let mut stream = TcpStream::connect(("127.0.0.1", front))?;
+        stream.set_read_timeout(Some(WITHIN))?;
+        let cookie = &self.cookie;
+        let request = format!(
+            "GET /ready HTTP/1.1\r\nhost: shop\r\nconnection: close\r\ncookie: {cookie}\r\n\r\n"
+        );
+        stream.write_all(request.as_bytes())?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer)?;
+        Ok(answer)
+    }
+}
+
+/// Returns users who have never visited the service.
+pub fn new(count: usize) -> Vec<User> {
+    vec![User::default(); count]
+}
+
+/// Lets each user visit once, and returns the percentage that `version` has served.
+pub fn share_of(version: &str, users: &mut [User], front: u16) -> f64 {
+    let served = users.iter_mut().map(|user| user.visit(front)).filter(|it| it == version).count();
+    100.0 * served as f64 / users.len() as f64
+}
+
+/// Lets the users visit in turn while an action lasts.
+pub fn visit_during(users: &mut [User], front: u16, action: impl FnOnce() + Send) {
+    std::thread::scope(|scope| {
+        let (action, begun) = (scope.spawn(action), Instant::now());
+        for at in (0..users.len()).cycle() {
+            if action.is_finished() || begun.elapsed() > VISITS_FOR {
+                break;
+            }
+            users[at].visit(front);
+            std::thread::sleep(VISIT_EVERY);
+        }
+    });
+}
