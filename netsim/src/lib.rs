@@ -37,7 +37,7 @@ pub fn hosts_for(mutant: Mutant) -> usize {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 35] = [
+pub const MUTANTS: [Mutant; 37] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -73,4 +73,6 @@ pub const MUTANTS: [Mutant; 35] = [
     Mutant::ShareUnchecked,
     Mutant::ShareUnseen,
     Mutant::CookiesIgnored,
+    Mutant::StopBeforeHook,
+    Mutant::CloseBeforeHook,
 ];

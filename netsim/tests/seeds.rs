@@ -115,6 +115,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::ShareUnchecked
         | Mutant::ShareUnseen
         | Mutant::CookiesIgnored
+        | Mutant::StopBeforeHook
+        | Mutant::CloseBeforeHook
         | Mutant::GateWithoutResult
         | Mutant::GateTooEarly => 40,
         Mutant::LateEcho => 80,

@@ -76,6 +76,10 @@ pub enum Mutant {
     ShareUnseen,
     /// A service counts as drained while clients with a cookie still reach it.
     CookiesIgnored,
+    /// A service stops before its hook has taken it out of use.
+    StopBeforeHook,
+    /// A permit closes before the hook has put the service into use.
+    CloseBeforeHook,
     /// An order takes effect without the signature of an operator.
     OrderByAnybody,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no

@@ -456,6 +456,15 @@ impl Mesh {
         source.to_str().unwrap().to_owned()
     }
 
+    /// Writes the directory of a good release with this `[drain]` table.
+    pub fn release_with(&self, version: &str, drain: &str) -> String {
+        let source = self.release(version, "");
+        let path = Path::new(&source).join("baton.toml");
+        let spec = std::fs::read_to_string(&path).unwrap();
+        std::fs::write(path, spec.split("[drain]").next().unwrap().to_owned() + drain).unwrap();
+        source
+    }
+
     /// Deploys a good release, and asserts that every service runs it.
     pub fn deploy(&self, version: &str) {
         self.deploy_as(version, "");

@@ -20,7 +20,7 @@ pub fn free_port() -> u16 {
         let port = FIRST + u16::try_from((start + offset) % usize::from(COUNT)).unwrap();
         let Some(claim) = claim(port) else { continue };
         given.push(claim);
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        if TcpListener::bind(("0.0.0.0", port)).is_ok() {
             return port;
         }
     }

@@ -17,6 +17,18 @@ pub fn service() -> &'static Path {
     SERVICE.get_or_init(|| build(&["--bin", "testd"], "testd"))
 }
 
+/// Returns the path of a program of the system. Distributions put some where only root's path leads, so these places are
+/// searched, too. Skips the calling test if the program is not installed.
+pub fn installed(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let places = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/usr/local/sbin".into()]);
+    let found = places.map(|place| place.join(name)).find(|file| file.is_file());
+    if found.is_none() {
+        crate::skip::skip(&format!("{name} is not installed"));
+    }
+    found
+}
+
 /// Builds a program of the workspace, in the profile of the running one. If `BATON_PROGRAMS` names a directory,
 /// takes the program from there, so that later builds do not get into a long run.
 pub fn build(arguments: &[&str], name: &str) -> PathBuf {

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use crate::haproxy::Haproxy;
 use crate::mesh::wait;
 use crate::ports::free_port;
-use crate::skip::skip;
+use crate::programs::installed;
 
 /// Prometheus process that ends when this value is dropped.
 pub struct Prometheus {
@@ -16,13 +16,7 @@ pub struct Prometheus {
 
 /// Returns the path of Prometheus. Skips the calling test if it is not installed.
 pub fn find() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found =
-        std::env::split_paths(&path).map(|it| it.join("prometheus")).find(|file| file.is_file());
-    if found.is_none() {
-        skip("no Prometheus is installed");
-    }
-    found
+    installed("prometheus")
 }
 
 /// Makes HAProxy offer its metrics, and returns the port.

@@ -1,5 +1,6 @@
 //! Events of the simulation.
 
+use baton_protocol::agent::controller::TrafficHook;
 use baton_protocol::id::PermitId;
 use baton_protocol::membership::Address;
 use baton_protocol::node::Operation;
@@ -31,6 +32,8 @@ pub(crate) enum Event {
     Corrupt { conn: ConnId, from: Host, to: Host, object: ObjectId, index: u32 },
     /// The process of a service takes a step. It survives its daemon.
     Service { host: Host, process: u64, step: Step },
+    /// A hook ends that the daemon of a host has started.
+    HookEnded { host: Host, life: u64, hook: TrafficHook },
     /// A task ends, unless its machine went down.
     TaskEnds { host: Host, permit: PermitId },
     /// The runtime has found out about a task for a daemon that has restarted.

@@ -192,6 +192,7 @@ impl World {
             Event::Corrupt { conn, from, to, object, index } => {
                 self.corrupt(conn, [from, to], object, index);
             }
+            Event::HookEnded { host, life, hook } => self.hook_ended(host, life, hook),
             Event::Service { host, process, step } => self.service_step(host, process, step),
             Event::TaskEnds { host, permit } => self.task_ends(host, permit),
             Event::TaskFound { host, permit } => self.task_found(host, permit),

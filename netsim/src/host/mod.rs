@@ -8,6 +8,7 @@
 pub mod balancer;
 pub mod disk;
 pub mod gates;
+mod hooks;
 pub mod lifecycle;
 pub mod service;
 pub mod service_steps;

@@ -1,6 +1,6 @@
 //! Model of a service and its balancer: what really runs, whatever the nodes believe.
 
-use baton_protocol::agent::controller::{Balance, ServiceAction};
+use baton_protocol::agent::controller::{Balance, ServiceAction, TrafficHook};
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::ReleaseId;
@@ -47,6 +47,8 @@ pub(crate) struct Service {
     pub(crate) spoken: Spoken,
     /// Weight that the agent names when it asks for traffic.
     pub(crate) weight: Weight,
+    /// Hook that has succeeded last.
+    pub(crate) last_hook: Option<TrafficHook>,
     watched: bool,
     pub(crate) starts: u64,
 }
@@ -59,6 +61,8 @@ pub(crate) enum Follow {
     Later(Step),
     /// The runtime answers at once that there is no process.
     Gone,
+    /// The daemon runs this hook.
+    Hook(TrafficHook),
 }
 
 impl Service {
@@ -72,6 +76,7 @@ impl Service {
             unseen: false,
             spoken: Spoken::Nothing,
             weight: Weight::FULL,
+            last_hook: None,
             watched: false,
             starts: 0,
         }
@@ -135,6 +140,7 @@ impl Service {
                 };
                 Follow::Nothing
             }
+            ServiceAction::RunHook(hook) => Follow::Hook(*hook),
             ServiceAction::SetWeight(weight) => {
                 self.weight = *weight;
                 Follow::Nothing

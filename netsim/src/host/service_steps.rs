@@ -44,6 +44,7 @@ impl World {
         let life = self.hosts[host].life;
         match follow {
             Follow::Nothing => {}
+            Follow::Hook(hook) => self.run_hook(host, hook),
             Follow::Gone => {
                 let event = ServiceEvent::Exited { reason: "there was none".to_owned() };
                 self.after(Duration::from_millis(1), Event::News(host, News::Seen { life, event }));

@@ -16,6 +16,7 @@ mod evidence;
 mod first;
 mod gates;
 mod history;
+mod hooks;
 mod log;
 mod maintenance;
 mod operators;
@@ -160,6 +161,7 @@ impl Judge {
         if let Command::Close { permit, incarnation, proof } = command {
             let result = proofs::check(self, now, rig, host, *permit, proof);
             self.check(result);
+            self.check(hooks::check_proof(host, rig, proof));
             self.proofs.said(rig.config.node, *permit, *incarnation, proof);
         }
     }
@@ -320,6 +322,7 @@ impl Judge {
         }
         let drained = self.drains.check(now, host, rig, action);
         self.check(drained);
+        self.check(hooks::check_action(host, rig, action));
         let admitted = admission::check(self, now, hosts, host);
         self.check(admitted);
         if let Some(permit) = self.newest.permit_of(rig.config.node) {

@@ -131,6 +131,7 @@ impl Mesh {
             },
             watches: if shape.watches(host) { vec![group()] } else { Vec::new() },
             gates: [gate()].into(),
+            hooks: shape.hooks.then(group).into_iter().collect(),
             seed: rng.next_u64(),
             log_tail: shape.log_tail,
             pace: shape.pace,

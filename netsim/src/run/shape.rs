@@ -44,6 +44,8 @@ pub(crate) struct Shape {
     pub(crate) restarted_first: bool,
     /// Balancer beside one of the hosts, whose daemon reads it.
     pub(crate) balancer: Option<Traits>,
+    /// Whether hooks take the services out of use and put them back.
+    pub(crate) hooks: bool,
 }
 
 impl Shape {
@@ -63,6 +65,7 @@ impl Shape {
             early_faults: false,
             restarted_first: false,
             balancer: None,
+            hooks: false,
         }
     }
 
@@ -98,12 +101,14 @@ impl Shape {
             early_faults: rng.chance(2, 3),
             restarted_first: rng.chance(1, 6),
             balancer: None,
+            hooks: false,
         }
     }
 
     /// Draws the ways in which users reach a release. They have their own generator, so that runs without them stay the same.
     pub(crate) fn draw_traffic(&mut self, seed: u64) {
         let mut rng = Rng::new(seed ^ 0x0074_7261_6666_6963);
+        self.hooks = rng.chance(1, 5);
         let Some(balancer) = &mut self.balancer else { return };
         balancer.sticky = rng.chance(1, 3);
         if rng.chance(1, 2) {

@@ -56,6 +56,7 @@ impl Founder {
             groups: [(web(), Ports::default())].into(),
             watches,
             gates: Default::default(),
+            hooks: Default::default(),
             seed: 4,
             log_tail: LOG_TAIL_ENTRIES,
             pace: Pace::default(),

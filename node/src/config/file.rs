@@ -13,6 +13,7 @@ use toml::de::{DeTable, DeValue};
 use crate::config::error::{ConfigError, Source};
 use crate::config::gate::{self, GateConfig, GateSettings};
 use crate::config::group::{self, GroupSettings};
+use crate::config::hooks::{self, Hook, HooksConfig};
 use crate::config::layers::{Layers, Value};
 use crate::config::table::{self, KEYS, Shape};
 use crate::config::unit;
@@ -191,6 +192,7 @@ impl Text<'_> {
                     environment.command = self.parsed_list(&key, value, |it| Ok(it.to_owned()))?
                 }
                 "credentials" => environment.credentials = self.credentials(&key, value)?,
+                "hooks" => group.hooks = self.hooks(&key, value)?,
                 // The likely mistake is a variable outside the `vars` table.
                 _ => {
                     let known = nearest(word, &group::KEYS);
@@ -205,6 +207,32 @@ impl Text<'_> {
         };
         group.check().map_err(wrong)?;
         Ok(group)
+    }
+
+    fn hooks(&self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<HooksConfig, ConfigError> {
+        let mut hooks = HooksConfig::default();
+        for (name, value) in self.table(key, value, "a table such as [groups.web.hooks]")? {
+            let word = name.get_ref().as_ref();
+            let key = format!("{key}.{word}");
+            match Hook::named(word) {
+                Some(_) if value.get_ref().as_array().is_none() => {
+                    return Err(self.wrong(
+                        &key,
+                        value,
+                        "a program and its arguments, such as [\"ssh\", \"lb1\"]",
+                    ));
+                }
+                Some(hook) => {
+                    let words = self.parsed_list(&key, value, |it| Ok(it.to_owned()))?;
+                    hooks.commands.insert(hook, words);
+                }
+                None if word == "timeout" => {
+                    hooks.timeout = self.parsed(&key, value, gate::time)?
+                }
+                None => return Err(self.unknown(name, key, nearest(word, &hooks::KEYS))),
+            }
+        }
+        Ok(hooks)
     }
 
     fn gates(&self, value: &Spanned<DeValue<'_>>) -> Result<Gates, ConfigError> {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::GroupName;
 
+use super::hooks::HooksConfig;
 use super::unit::{Environment, UnitConfig, UnitOrigin, generated_name};
 
 /// Settings of one node for one group.
@@ -14,6 +15,8 @@ pub struct GroupConfig {
     pub vars: BTreeMap<String, String>,
     /// Systemd unit that runs the service, where systemd runs services.
     pub unit: UnitConfig,
+    /// Commands that run at the steps of the service.
+    pub hooks: HooksConfig,
 }
 
 /// Keys of `[groups.NAME]`, as they were written.
@@ -25,11 +28,21 @@ pub(super) struct GroupSettings {
     pub(super) persist: Vec<PathBuf>,
     pub(super) user: Option<String>,
     pub(super) environment: Environment,
+    pub(super) hooks: HooksConfig,
 }
 
 /// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 8] =
-    ["unit", "directory", "persist", "user", "env_file", "env_command", "credentials", "vars"];
+pub(super) const KEYS: [&str; 9] = [
+    "unit",
+    "directory",
+    "persist",
+    "user",
+    "env_file",
+    "env_command",
+    "credentials",
+    "vars",
+    "hooks",
+];
 
 impl GroupSettings {
     /// Refuses keys that contradict each other, with the reason.
@@ -59,6 +72,6 @@ impl GroupSettings {
             origin,
             environment: self.environment,
         };
-        GroupConfig { vars: self.vars, unit }
+        GroupConfig { vars: self.vars, unit, hooks: self.hooks }
     }
 }

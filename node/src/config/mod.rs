@@ -9,6 +9,7 @@ mod error;
 mod file;
 mod gate;
 mod group;
+mod hooks;
 mod layers;
 mod table;
 #[cfg(test)]
@@ -28,6 +29,7 @@ pub use table::{KEYS, Key, Shape};
 
 pub use gate::{Condition, GateCheck, GateConfig, PrometheusCheck};
 pub use group::GroupConfig;
+pub use hooks::{Hook, HooksConfig};
 pub use unit::{Environment, UnitConfig, UnitOrigin};
 
 use file::Tables;
@@ -103,6 +105,11 @@ impl Config {
     pub fn adopted(&self) -> impl Iterator<Item = (&GroupName, &UnitConfig)> {
         let units = self.groups.iter().map(|(name, group)| (name, &group.unit));
         units.filter(|(_, unit)| unit.is_adopted())
+    }
+
+    /// Returns the groups whose service has any hook.
+    pub fn groups_with_hooks(&self) -> impl Iterator<Item = &GroupName> {
+        self.groups.iter().filter(|(_, it)| !it.hooks.commands.is_empty()).map(|(name, _)| name)
     }
 
     /// Returns a commented file that sets every key to its default.

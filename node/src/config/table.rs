@@ -215,6 +215,12 @@ const GROUPS: &str = "
 #env_file = \"/etc/shop.env\"
 #env_command = [\"sops\", \"decrypt\", \"/etc/shop.env.sops\"]
 #credentials = { tls-key = \"/etc/shop/tls.key\" }
+# Commands that run as root at the steps of the service, and the time limit of each. They must be safe to repeat.
+#[groups.web.hooks]
+#before_drain = [\"/usr/local/bin/leave-balancer\"]
+#before_start = [\"/usr/local/bin/clear-cache\"]
+#after_ready = [\"/usr/local/bin/join-balancer\"]
+#timeout = \"20s\"
 # A service that has a systemd unit already. `baton adopt` writes this.
 #[groups.shop]
 #unit = \"shop.service\"

@@ -86,6 +86,7 @@ fn node_config(
         groups: config.groups.iter().map(|(name, it)| (name.clone(), ports(config, it))).collect(),
         watches: config.balancer.backends.keys().cloned().collect(),
         gates: config.gates.keys().cloned().collect(),
+        hooks: config.groups_with_hooks().cloned().collect(),
         seed,
         log_tail: LOG_TAIL_ENTRIES,
         pace: Pace::default(),

@@ -18,6 +18,7 @@ mod error;
 mod gates;
 mod handle;
 mod health;
+mod hooks;
 mod identity;
 mod launch;
 mod network;
@@ -444,7 +445,7 @@ impl Driver {
 
     /// Returns what runs commands in the environment of a group's service; `None` if this server has none.
     fn task_runner(&self, group: &GroupName) -> Option<(Launcher, TaskRunner)> {
-        let GroupConfig { vars, unit } = self.config.groups.get(group)?.clone();
+        let GroupConfig { vars, unit, .. } = self.config.groups.get(group)?.clone();
         let dir = self.config.run_dir.join(group.as_str());
         let store = Arc::clone(&self.means.store);
         let launcher = Launcher { group: group.clone(), vars, store };
@@ -461,7 +462,7 @@ impl Driver {
     /// Returns the task of the group's service; `None` if the config no longer has the group. The node is then about to
     /// leave it, and nothing may happen to the service.
     fn service(&mut self, group: &GroupName) -> Option<&mpsc::UnboundedSender<ServiceAction>> {
-        let GroupConfig { vars, unit } = self.config.groups.get(group)?.clone();
+        let GroupConfig { vars, unit, hooks } = self.config.groups.get(group)?.clone();
         Some(self.services.entry(group.clone()).or_insert_with(|| {
             let dir = self.config.run_dir.join(group.as_str());
             let store = Arc::clone(&self.means.store);
@@ -470,6 +471,7 @@ impl Driver {
                 group: group.clone(),
                 dir: dir.clone(),
                 launcher: launcher.clone(),
+                hooks: hooks::Hooks::new(hooks, self.config.name.clone(), group.clone()),
                 settings_key: self.means.settings_key,
                 agent_check: self.means.agent_check.clone(),
                 shutdown: self.means.shutdown.clone(),

@@ -15,10 +15,12 @@ use baton_protocol::id::{GroupName, ReleaseId};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep, sleep_until, timeout};
 
+use super::hooks::Hooks;
 use super::launch::{Launch, Launcher};
 use super::settings::{SETTINGS_FILE, Settings, SettingsKey};
 use super::shutdown::Shutdown;
 use super::supervisor::{ProcessState, Supervisor};
+use crate::config::Hook;
 use crate::runtime::agent_check::{AgentCheck, AgentState};
 use crate::runtime::drain;
 use crate::runtime::probe::probe;
@@ -39,6 +41,7 @@ pub(super) struct Setup {
     pub(super) group: GroupName,
     pub(super) dir: PathBuf,
     pub(super) launcher: Launcher,
+    pub(super) hooks: Hooks,
     pub(super) settings_key: SettingsKey,
     pub(super) agent_check: Option<Arc<AgentCheck>>,
     pub(super) shutdown: Shutdown,
@@ -212,13 +215,22 @@ impl<S: Supervisor> Service<S> {
                 self.weight = weight;
                 self.tell_balancer();
             }
+            ServiceAction::RunHook(hook) => self.start_hook(hook.into()),
             ServiceAction::WatchConnections(on) => self.counting = on,
         }
+    }
+
+    /// Runs a hook in the background, so that the probes go on.
+    fn start_hook(&self, hook: Hook) {
+        let run = self.setup.hooks.run(hook, self.running.as_ref());
+        let (tell, group) = (self.setup.tell.clone(), self.setup.group.clone());
+        tokio::spawn(async move { tell.send((group, ServiceEvent::HookEnded(run.await))).await });
     }
 
     async fn begin(&mut self, release: ReleaseId) -> Result<(), String> {
         failpoint::reach(Failpoint::StartRecorded);
         let launch = self.setup.launcher.load(release)?;
+        self.setup.hooks.run(Hook::BeforeStart, Some(&launch)).await?;
         let (store, group) = (Arc::clone(&self.setup.launcher.store), self.setup.group.clone());
         let pointed = tokio::task::spawn_blocking(move || store.set_current(&group, release)).await;
         pointed.map_err(|it| it.to_string())?.map_err(|it| it.to_string())?;
@@ -259,6 +271,8 @@ impl<S: Supervisor> Service<S> {
             agent_check.set(group.clone(), AgentState::DownDrain);
             delay = delay.max(BALANCER_SEES_WITHIN);
         }
+        // A failure is logged, and cannot hold up the shutdown.
+        let _ = self.setup.hooks.run(Hook::BeforeDrain, Some(running)).await;
         sleep(delay).await;
         if timeout(drain.timeout, self.all_answered()).await.is_err() {
             tracing::warn!(%group, "requests are not answered within {:?}", drain.timeout);
@@ -398,6 +412,7 @@ mod tests {
         let setup = Setup {
             group: group.clone(),
             dir: dir.path().join("run"),
+            hooks: Hooks::new(Default::default(), "web1".parse().unwrap(), group.clone()),
             launcher: Launcher {
                 group,
                 vars: BTreeMap::new(),

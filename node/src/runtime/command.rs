@@ -9,9 +9,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use tracing::Instrument as _;
 
 /// Bytes of a line of output that are kept.
 const SHOWN: usize = 200;
+
+/// Lines of each output stream that [`run_logged`] writes to the daemon's log.
+const LOGGED_MAX: usize = 100;
 
 /// Time for output to arrive after a command has ended. A process that still holds the pipe then was started by
 /// the command, and is killed.
@@ -36,13 +40,22 @@ impl fmt::Display for Ended {
 }
 
 /// Runs a command to its end. Dropping the future kills it.
-pub(crate) async fn run(mut command: Command) -> std::io::Result<Ended> {
+pub(crate) async fn run(command: Command) -> std::io::Result<Ended> {
+    run_with(command, 0).await
+}
+
+/// Runs a command like [`run`], and writes the first lines of its output to the daemon's log.
+pub(crate) async fn run_logged(command: Command) -> std::io::Result<Ended> {
+    run_with(command, LOGGED_MAX).await
+}
+
+async fn run_with(mut command: Command, lines_to_log: usize) -> std::io::Result<Ended> {
     command.process_group(0).kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
     let group = KillGroupOnDrop::of(&child);
-    let output = tokio::spawn(last_line_of(child.stdout.take()));
-    let errors = tokio::spawn(last_line_of(child.stderr.take()));
+    let output = tokio::spawn(last_line_of(child.stdout.take(), lines_to_log).in_current_span());
+    let errors = tokio::spawn(last_line_of(child.stderr.take(), lines_to_log).in_current_span());
     let status = child.wait().await?;
     let (errors, output) = (line(errors).await, line(output).await);
     drop(group);
@@ -58,21 +71,32 @@ async fn line(reader: JoinHandle<Option<String>>) -> Option<String> {
 
 /// Returns the last line that is not empty. Reads everything, so that a command with much output does not hang,
 /// but keeps no more than one line.
-async fn last_line_of(reader: Option<impl AsyncRead + Unpin>) -> Option<String> {
+async fn last_line_of(
+    reader: Option<impl AsyncRead + Unpin>,
+    mut lines_to_log: usize,
+) -> Option<String> {
+    let mut finish = |line: &[u8]| {
+        let output = text(line)?;
+        if lines_to_log > 0 {
+            lines_to_log -= 1;
+            tracing::info!(output);
+        }
+        Some(output)
+    };
     let mut reader = reader?;
     let (mut last, mut current) = (None, Vec::new());
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = reader.read(&mut buffer).await {
         for byte in buffer.iter().take(count) {
             if *byte == b'\n' {
-                last = text(&current).or(last);
+                last = finish(&current).or(last);
                 current.clear();
             } else if current.len() < SHOWN {
                 current.push(*byte);
             }
         }
     }
-    text(&current).or(last)
+    finish(&current).or(last)
 }
 
 fn text(line: &[u8]) -> Option<String> {

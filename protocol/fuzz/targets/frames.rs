@@ -52,6 +52,7 @@ impl Target {
             groups: [("web".parse().unwrap(), Default::default())].into(),
             watches: Vec::new(),
             gates: Default::default(),
+            hooks: Default::default(),
             seed: 7,
             log_tail: 100,
             pace: Default::default(),

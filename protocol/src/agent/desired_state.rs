@@ -79,6 +79,7 @@ impl DesiredState {
             attempt: group.active().map(|active| (active.id, active.resumed)),
             held: held.map(|(permit, step)| held_permit(group, permit, step)),
             watched: !group.watchers.is_empty(),
+            has_hooks: false,
             canary: group.canary_stage(),
             outdated: member.outdated.clone(),
         };

@@ -46,6 +46,8 @@ pub enum ServiceEvent {
     Connections(u32),
     /// Names of the settings that the node has changed since the process was started; `None` if there are none.
     Outdated(Option<String>),
+    /// Result of the hook that was started last; `Err` describes the problem.
+    HookEnded(Result<(), String>),
     /// The process ended, and its supervisor has given up restarting it.
     GivenUp {
         /// Cause, with the last lines of output.
@@ -113,7 +115,9 @@ impl Process {
                 *self = Self::SwitchedOff { reason: reason.clone() };
             }
             ServiceEvent::Probed(result) => self.probed(now, result),
-            ServiceEvent::Connections(_) | ServiceEvent::Outdated(_) => {}
+            ServiceEvent::Connections(_)
+            | ServiceEvent::Outdated(_)
+            | ServiceEvent::HookEnded(_) => {}
         }
     }
 

@@ -49,6 +49,7 @@ fn desired(groups: &[GroupName]) -> Input {
         attempt: None,
         held: None,
         watched: false,
+        has_hooks: false,
         canary: None,
         outdated: None,
     };
@@ -118,6 +119,7 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
         min_healthy: Duration::from_secs(1),
         attempt: None,
         watched: false,
+        has_hooks: false,
         canary: None,
         outdated: None,
         held: Some(held),

@@ -70,6 +70,8 @@ pub struct NodeConfig {
     pub watches: Vec<GroupName>,
     /// Gates that the node can measure.
     pub gates: BTreeSet<GateName>,
+    /// Groups whose services the node takes out of use and puts back by hooks.
+    pub hooks: BTreeSet<GroupName>,
     /// Seed of the node's random generator. It must never be used twice.
     pub seed: u64,
     /// Number of log entries between two snapshots, which are also kept for followers. Usually

@@ -41,6 +41,7 @@ fn config(key: SecretKey, mesh: MeshId, certificate: Certificate, name: &str) ->
         groups: [("web".parse().unwrap(), Ports::default())].into(),
         watches: Vec::new(),
         gates: Default::default(),
+        hooks: Default::default(),
         seed: u64::from(node.0[0]),
         log_tail: LOG_TAIL_ENTRIES,
         pace: Pace::default(),

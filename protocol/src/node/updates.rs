@@ -113,6 +113,9 @@ impl Node {
             if !self.config.gates.is_empty() {
                 desired.gated = self.replica.fleet().gated_stages();
             }
+            for (name, assignment) in &mut desired.assignments {
+                assignment.has_hooks = self.config.hooks.contains(name);
+            }
             self.agent.handle(now, agent::Input::DesiredState(Box::new(desired)));
         }
         if let Some(coordinator) = &mut self.coordinator {

@@ -11,7 +11,7 @@ use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use rustix::process::{Resource, Rlimit, setrlimit};
-use tokio::net::TcpListener;
+use tokio::net::TcpSocket;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Time that `/slow` takes: long for a request, short for a drain.
@@ -56,7 +56,12 @@ async fn main() {
         .route("/slow", get(slow))
         .route("/echo", post(async |body: Bytes| body));
     let mut ended = signal(SignalKind::terminate()).unwrap();
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.unwrap();
+    // Every loopback address reaches the service, and no other.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind_device(Some(b"lo")).unwrap();
+    socket.bind((Ipv4Addr::UNSPECIFIED, port).into()).unwrap();
+    let listener = socket.listen(1024).unwrap();
     if mode == "leak" {
         leak();
     }

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::mesh::{Mesh, wait};
 use crate::ports::free_port;
-use crate::skip::skip;
+use crate::programs::installed;
 
 pub use log::Logged;
 
@@ -25,16 +25,9 @@ pub struct Haproxy {
     process: Option<Child>,
 }
 
-/// Returns the path of HAProxy. Distributions put it where only root's path leads, so this place is searched, too.
-/// Skips the calling test if HAProxy is not installed.
+/// Returns the path of HAProxy. Skips the calling test if it is not installed.
 pub fn find() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let places = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/usr/local/sbin".into()]);
-    let found = places.map(|place| place.join("haproxy")).find(|file| file.is_file());
-    if found.is_none() {
-        skip("no HAProxy is installed");
-    }
-    found
+    installed("haproxy")
 }
 
 /// Returns the configuration without the backend. Each request has one try (`retries 0`, no redispatch), so that a

@@ -24,6 +24,8 @@ pub struct Assignment {
     pub held: Option<HeldPermit>,
     /// Whether any node reads the balancers in front of the group.
     pub watched: bool,
+    /// Whether the node's configuration has hooks that change the traffic to the service. The log does not know this.
+    pub has_hooks: bool,
     /// Stage that limits the weight of a new release.
     pub canary: Option<CanaryStage>,
     /// Names of the changed settings that the log records for the service.

@@ -36,7 +36,7 @@ impl ServiceController {
             // Reported with the proof, not after it, so that the next permit can follow as soon as the log has it.
             ServiceState::Probing { proven: true, .. } => Condition::Available,
             ServiceState::Probing { .. } if self.waits_for_balancer(now) => {
-                Condition::AwaitsBalancer
+                self.hook_condition().unwrap_or(Condition::AwaitsBalancer)
             }
             ServiceState::Probing { .. } if self.is_target_ready() => Condition::Settling,
             ServiceState::Probing { .. } => moving("probing"),
@@ -55,7 +55,9 @@ impl ServiceController {
             return Condition::Dead { reason: self.process.complaint() };
         }
         match self.installed_ready_since() {
-            Some(since) if now >= since.after(self.assignment.min_healthy) => Condition::Available,
+            Some(since) if now >= since.after(self.assignment.min_healthy) => {
+                self.hook_condition().unwrap_or(Condition::Available)
+            }
             Some(_) => Condition::Settling,
             None if self.process.is_unseen() => Condition::Unseen,
             None => Condition::Unready { reason: self.process.complaint() },

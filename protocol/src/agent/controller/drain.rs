@@ -8,7 +8,7 @@ use crate::id::Round;
 use crate::limits::EVIDENCE_AGE_MAX;
 use crate::time::Instant;
 
-use super::output::{Balance, ServiceAction};
+use super::output::{Balance, ServiceAction, TrafficHook};
 use super::state::ServiceState;
 use super::timing::last_probe;
 use super::withdrawal::Usage;
@@ -78,6 +78,10 @@ impl ServiceController {
     /// Returns whether the balancers no longer send to the running service, by their readings or after enough time
     /// `since` they were told, and whether no requests are left there.
     pub(super) fn drained(&self, at: Context<'_>, since: Instant) -> (bool, bool) {
+        if self.awaits_hook(TrafficHook::BeforeDrain) {
+            return (false, false);
+        }
+        let since = since.max(self.told_at);
         let spec = self.process.release().and_then(|release| at.library.service(release));
         let counts = spec.is_some_and(|spec| spec.drain.listen.is_some());
         match self.traffic(at.now) {
@@ -89,6 +93,11 @@ impl ServiceController {
 
     /// Describes why a drain takes too long, and the remedy.
     pub(super) fn drain_obstacle(&self, settled: bool) -> String {
+        if self.awaits_hook(TrafficHook::BeforeDrain) {
+            return self
+                .hook_error()
+                .unwrap_or_else(|| "the hook before_drain has not ended".to_owned());
+        }
         let group = &self.group;
         let agent = self.traffic_update.map(|(_, update)| update.agent).unwrap_or_default();
         match (settled, agent) {

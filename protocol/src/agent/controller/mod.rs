@@ -6,7 +6,7 @@
 //! * `state`: states of the controller, and every transition between them; `timing`: when the clock changes something
 //! * [`assignment`]: the part of the log for the service; [`output`]: outputs of the controller; `condition`: its
 //!   report
-//! * [`withdrawal`]: out of use during maintenance; `weight`: share of the users
+//! * [`withdrawal`]: out of use during maintenance; `weight`: share of the users; `hooks`: commands that change the traffic
 //! * `supervision`: without a permit; `permit`: from the grant to the first disruptive step; `replacement`: from the
 //!   old release to the new one; `drain`: until no balancer sends to the old one; `readiness`: until the new one is proven
 //!   ready
@@ -14,6 +14,7 @@
 pub mod assignment;
 mod condition;
 mod drain;
+mod hooks;
 pub mod output;
 pub(super) mod permit;
 mod readiness;
@@ -42,7 +43,8 @@ use crate::text;
 use crate::time::Instant;
 
 pub use assignment::{Assignment, HeldPermit};
-pub use output::{Balance, ControllerOutput, ServiceAction};
+use hooks::HookRun;
+pub use output::{Balance, ControllerOutput, ServiceAction, TrafficHook};
 use permit::ECHO_MAX;
 use state::{AfterRecording, ServiceState};
 use withdrawal::{Usage, Withdrawal};
@@ -77,10 +79,11 @@ pub struct ServiceController {
     outdated: Option<String>,
     /// Last instruction to the balancer, and the last round in which a leader had asked before it.
     balance: Option<(Balance, Round)>,
-    /// Time of that instruction.
+    /// Time of that instruction, or the end of its hook.
     told_at: Instant,
     /// Weight that the balancer was told last.
     weight: Weight,
+    hook: Option<HookRun>,
     /// Latest traffic update from the leader, and its arrival.
     traffic_update: Option<(Instant, TrafficUpdate)>,
     handed_back: Option<PermitId>,
@@ -121,6 +124,7 @@ impl ServiceController {
             balance: None,
             told_at: Instant::ZERO,
             weight: Weight::FULL,
+            hook: None,
             traffic_update: None,
             handed_back: None,
             repeat_at: Instant::ZERO,
@@ -170,6 +174,7 @@ impl ServiceController {
                 self.outdated = changed.as_ref().map(shorten);
             }
             ServiceEvent::Started { .. } => self.outdated = None,
+            ServiceEvent::HookEnded(result) => self.hook_ended(at.now, result),
             _ => {}
         }
         match (&mut self.state, event) {

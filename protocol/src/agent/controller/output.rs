@@ -31,8 +31,19 @@ pub enum ServiceAction {
     Balance(Balance),
     /// Set the weight with which the balancer sends while it is told [`Balance::Up`]. At first it is full. Not answered.
     SetWeight(Weight),
+    /// Run a command of the node's configuration. Answered by `HookEnded`.
+    RunHook(TrafficHook),
     /// Start or stop reporting established connections.
     WatchConnections(bool),
+}
+
+/// Command of the administrator that changes the traffic to a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TrafficHook {
+    /// Takes the service out of use.
+    BeforeDrain,
+    /// Puts the service into use.
+    AfterReady,
 }
 
 /// Instructions for a balancer about one service.

@@ -12,7 +12,7 @@ use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 
 use super::drain::balancer_delay;
-use super::output::{Balance, ServiceAction};
+use super::output::{Balance, ServiceAction, TrafficHook};
 use super::state::ServiceState;
 use super::timing::{REPEAT, last_probe};
 use super::{Context, ServiceController};
@@ -76,11 +76,12 @@ impl ServiceController {
         healthy.max(ready.max(self.told_at).after(balancer_delay(spec)))
     }
 
-    /// Whether all balancers that are read send to the service again.
+    /// Whether all balancers that are read send to the service again, and its hook has put it into use.
     pub(super) fn is_sent_to(&self, now: Instant) -> bool {
-        !self.assignment.watched
+        let is_seen = !self.assignment.watched
             || self.traffic(now) == Traffic::Everywhere
-            || mutant::active(Mutant::UnseenByBalancer)
+            || mutant::active(Mutant::UnseenByBalancer);
+        is_seen && !self.awaits_hook(TrafficHook::AfterReady)
     }
 
     /// Whether only the balancers keep the service from being proven under its permit.

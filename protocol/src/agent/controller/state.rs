@@ -141,6 +141,7 @@ impl ServiceController {
             ServiceState::Probing { since, .. } => self.probing(at, since),
             ServiceState::Failed { reason, told } => self.failed(at, reason, told),
         }
+        self.follow_hooks(at.now);
         self.wake_at = self.next_wake(at);
     }
 

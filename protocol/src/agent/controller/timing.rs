@@ -62,7 +62,7 @@ impl ServiceController {
                 [None; 3]
             }
         };
-        let moments = moments.into_iter().chain([self.withdrawal_due(at.now)]);
+        let moments = moments.into_iter().chain([self.withdrawal_due(at.now), self.hook_due()]);
         moments.flatten().filter(|moment| *moment > at.now).min()
     }
 

@@ -130,6 +130,7 @@ impl Holder {
                 attempt: None,
                 held: None,
                 watched: false,
+                has_hooks: false,
                 canary: None,
                 outdated: None,
             },

@@ -1,0 +1,42 @@
+//! Hooks, as hosts run them: they take their time, and some fail.
+
+use core::time::Duration;
+
+use baton_protocol::agent::controller::TrafficHook;
+use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::node::Input;
+
+use crate::engine::event::{Event, Host};
+use crate::engine::world::World;
+use crate::run::mesh::group;
+
+/// Longest time that most hooks take.
+const HOOK_MAX: Duration = Duration::from_secs(1);
+
+/// Longest time that any takes: longer than a drain or a proof of readiness.
+const SLOW_MAX: Duration = Duration::from_secs(12);
+
+impl World {
+    /// Starts a hook for the daemon of `host`.
+    pub(crate) fn run_hook(&mut self, host: Host, hook: TrafficHook) {
+        let is_slow = self.rng.chance(1, 10);
+        let length = self.within(if is_slow { SLOW_MAX } else { HOOK_MAX });
+        self.after(length, Event::HookEnded { host, life: self.hosts[host].life, hook });
+    }
+
+    /// Ends a hook, unless its daemon has ended.
+    pub(crate) fn hook_ended(&mut self, host: Host, life: u64, hook: TrafficHook) {
+        if self.hosts[host].life != life || self.hosts[host].daemon.is_none() {
+            return;
+        }
+        let result = if self.rng.chance(1, 20) {
+            self.tally.happened("hook failed");
+            Err("exit code 1".to_owned())
+        } else {
+            self.hosts[host].service.last_hook = Some(hook);
+            Ok(())
+        };
+        self.note(&format!("host {host} hook {hook:?}: {result:?}"));
+        self.feed(host, Input::Service(group(), ServiceEvent::HookEnded(result)));
+    }
+}

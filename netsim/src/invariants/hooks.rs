@@ -1,0 +1,36 @@
+//! Rules Drain and Closing for services with hooks: a service stops only after one hook has taken it out of use, and its
+//! holder claims success only after the other has put it back.
+
+use baton_protocol::agent::controller::{ServiceAction, TrafficHook};
+use baton_protocol::fleet::command::CloseProof;
+
+use crate::engine::event::Host;
+use crate::host::simulated_host::SimulatedHost;
+
+/// Checks an action that the agent of `host` is about to take.
+pub(super) fn check_action(
+    host: Host,
+    rig: &SimulatedHost,
+    action: &ServiceAction,
+) -> Result<(), String> {
+    match (action, rig.service.last_hook) {
+        (ServiceAction::Stop, Some(TrafficHook::AfterReady)) => {
+            Err(format!("rule Drain: host {host} stops, and no hook has taken it out of use"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks a proof with which `host` asks to close its permit.
+pub(super) fn check_proof(
+    host: Host,
+    rig: &SimulatedHost,
+    proof: &CloseProof,
+) -> Result<(), String> {
+    match (proof, rig.service.last_hook) {
+        (CloseProof::Ready { .. }, Some(TrafficHook::BeforeDrain)) => Err(format!(
+            "rule Closing: host {host} claims to serve, and no hook has put it into use"
+        )),
+        _ => Ok(()),
+    }
+}
