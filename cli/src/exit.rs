@@ -25,6 +25,8 @@ pub enum Exit {
     NoQuorum = 6,
     /// The wait timed out; the rollout continues.
     TimedOut = 7,
+    /// The group is in a freeze window.
+    Frozen = 8,
     /// The rollback did not reach every node.
     RollbackIncomplete = 9,
 }
@@ -67,6 +69,7 @@ impl From<Problem> for Failed {
         let exit = match problem.kind {
             ProblemKind::Refused | ProblemKind::Unknown => Exit::Refused,
             ProblemKind::Conflict => Exit::Conflict,
+            ProblemKind::Frozen => Exit::Frozen,
             ProblemKind::NoQuorum => Exit::NoQuorum,
             ProblemKind::Busy => Exit::Error,
         };

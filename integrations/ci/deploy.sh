@@ -181,6 +181,7 @@ case $code in
   5) finish 5 conflict "$version was not deployed to $group" "${reason:-$error}" ;;
   6) finish 6 no-quorum "$version is not on all servers of $group: too few voting servers are connected" "${reason:-$error}" ;;
   7) finish 7 timeout "The job has stopped waiting for $version on $group" "${reason:-$error}" ;;
+  8) finish 8 frozen "$version was not deployed to $group" "${reason:-$error}" ;;
   9) finish 9 rollback-incomplete "$version failed, and not all servers of $group are back on $previous" "${reason:-$error}" "$status" ;;
   *) finish "$code" error "The deployment of $version to $group ended with an error" "${reason:-$error}" "$status" ;;
 esac

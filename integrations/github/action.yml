@@ -46,7 +46,7 @@ outputs:
     value: ${{ steps.deploy.outputs.BATON_ROLLOUT }}
   result:
     description: >-
-      One of done, started, refused, rolled-back, paused, conflict, no-quorum, timeout, rollback-incomplete and error.
+      One of done, started, refused, rolled-back, paused, conflict, no-quorum, timeout, frozen, rollback-incomplete and error.
     value: ${{ steps.deploy.outputs.BATON_RESULT }}
   message:
     description: Result as a sentence, with the reason of a failure.

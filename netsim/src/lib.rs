@@ -37,7 +37,7 @@ pub fn hosts_for(mutant: Mutant) -> usize {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 37] = [
+pub const MUTANTS: [Mutant; 39] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -75,4 +75,6 @@ pub const MUTANTS: [Mutant; 37] = [
     Mutant::CookiesIgnored,
     Mutant::StopBeforeHook,
     Mutant::CloseBeforeHook,
+    Mutant::FreezeIgnored,
+    Mutant::StageInFreeze,
 ];

@@ -117,6 +117,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::CookiesIgnored
         | Mutant::StopBeforeHook
         | Mutant::CloseBeforeHook
+        | Mutant::FreezeIgnored
+        | Mutant::StageInFreeze
         | Mutant::GateWithoutResult
         | Mutant::GateTooEarly => 40,
         Mutant::LateEcho => 80,

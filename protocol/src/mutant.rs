@@ -80,6 +80,10 @@ pub enum Mutant {
     StopBeforeHook,
     /// A permit closes before the hook has put the service into use.
     CloseBeforeHook,
+    /// A rollout of a new release begins in a freeze window.
+    FreezeIgnored,
+    /// The next stage of a rollout begins in a freeze window, without an order.
+    StageInFreeze,
     /// An order takes effect without the signature of an operator.
     OrderByAnybody,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no

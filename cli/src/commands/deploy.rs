@@ -88,6 +88,9 @@ pub struct Arguments {
     /// Version of the release that is made from the directory.
     #[arg(long)]
     pub version: Option<Version>,
+    /// Deploy also in a freeze window. The audit log records this. Not with --remote.
+    #[arg(long)]
+    pub ignore_freeze: bool,
     /// Exit without waiting for the end of the rollout.
     #[arg(long)]
     pub no_wait: bool,
@@ -130,9 +133,10 @@ pub async fn plan(shared: &Shared, arguments: PlanArguments) -> Outcome {
     let request = PlanRequest { group: group.clone(), release, directory };
     let plan: Plan = shared.client().post("/v1/plan", &request).await?;
     show(shared.output, &plan, plan_in_words);
-    match &plan.blocked {
-        Some(_) => Ok(Exit::Refused),
-        None => Ok(Exit::Done),
+    match (&plan.blocked, &plan.frozen) {
+        (Some(_), _) => Ok(Exit::Refused),
+        (None, Some(_)) => Ok(Exit::Frozen),
+        (None, None) => Ok(Exit::Done),
     }
 }
 
@@ -146,13 +150,14 @@ impl Arguments {
     pub fn of(what: String, group: GroupName) -> Self {
         let (service, version, timeout) = (None, None, Duration::ZERO);
         let asset = AssetArguments::default();
-        Self { what, group, service, version, no_wait: true, timeout, asset }
+        Self { what, group, service, version, ignore_freeze: false, no_wait: true, timeout, asset }
     }
 }
 
 /// `baton deploy`.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let started = begin(shared, &arguments, None, Direction::Forward).await?;
+    let direction = if arguments.ignore_freeze { Direction::Urgent } else { Direction::Forward };
+    let started = begin(shared, &arguments, None, direction).await?;
     rollout::follow(shared, &arguments.group, started, arguments.no_wait, arguments.timeout).await
 }
 
@@ -177,7 +182,8 @@ pub async fn begin(
         }
         false => arguments.what.clone(),
     };
-    let plan = planned(&client, group, Some(&release)).await?;
+    let mut plan = planned(&client, group, Some(&release)).await?;
+    plan.frozen.take_if(|_| direction == Direction::Urgent);
     announce(shared, &plan)?;
     rollout::start(shared, group.clone(), release, direction).await
 }
@@ -231,11 +237,17 @@ pub fn check_plan(plan: &Plan) -> Result<(), Failed> {
 
 /// Prints the plan for a release that is about to be rolled out, or refuses the release.
 pub fn announce(shared: &Shared, plan: &Plan) -> Result<(), Failed> {
+    check_freeze(plan)?;
     if let Some(obstacle) = &plan.share_obstacle {
         return Err(Failed::refused(obstacle));
     }
     tell(shared, || plan_in_words(plan));
     Ok(())
+}
+
+/// Refuses a release that a freeze window holds back.
+pub fn check_freeze(plan: &Plan) -> Result<(), Failed> {
+    plan.frozen.clone().map_or(Ok(()), |message| Err(Failed { message, exit: Exit::Frozen }))
 }
 
 /// Prints a line about the progress, for people.
@@ -245,7 +257,8 @@ pub fn tell(shared: &Shared, text: impl FnOnce() -> String) {
     }
 }
 
-async fn planned(
+/// Returns the plan for a release; without one, for any new release.
+pub async fn planned(
     client: &Client,
     group: &GroupName,
     release: Option<&str>,
@@ -441,6 +454,6 @@ fn plan_in_words(plan: &Plan) -> String {
         lines.push(format!("down already, and counted: {}", out.join(", ")));
     }
     lines.extend(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
-    lines.extend(plan.blocked.iter().map(|why| format!("blocked: {why}")));
+    lines.extend(plan.blocked.iter().chain(&plan.frozen).map(|why| format!("blocked: {why}")));
     lines.join("\n")
 }

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use baton_node::api::request::{Accepted, GroupRequest};
 use baton_node::api::view::GroupView;
+use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
 use baton_protocol::id::{GateName, GroupName};
 
 use crate::commands::deploy::tell;
 use crate::commands::show::short_commit;
 use crate::context::{Shared, person};
-use crate::exit::{Exit, Outcome};
+use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{dash_or, or_dash, show, table};
 use crate::value::{named, parse_duration};
 
@@ -24,6 +25,8 @@ pub enum Command {
     ///   baton group set web --max-unavailable 10% --min-healthy 10s
     ///
     ///   baton group set web --strategy canary --stages 5,25,100 --soak 10m
+    ///
+    ///   baton group set web --freeze "Fri 15:00..Mon 08:00" --time-zone Europe/Berlin
     Set(SetArguments),
     /// List the groups.
     List,
@@ -57,6 +60,13 @@ pub struct SetArguments {
     /// How a rollout reacts when a node or a gate fails.
     #[arg(long, value_parser = named::<OnFailure>(["rollback", "pause"]))]
     on_failure: Option<OnFailure>,
+    /// Times at which the group takes no new release, separated by commas, or none: "18:00..08:00", "Fri 15:00..Mon 08:00"
+    /// or "2030-12-24 00:00..2031-01-02 08:00". They replace the earlier ones.
+    #[arg(long, value_delimiter = ',', value_name = "WINDOWS")]
+    freeze: Option<Vec<String>>,
+    /// Time zone of the freeze windows, such as Europe/Berlin. A new group has UTC.
+    #[arg(long, value_parser = time_zone)]
+    time_zone: Option<TimeZone>,
     /// Allow half of the group or more to be down at once; `--allow-half=false` revokes this.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_half: Option<bool>,
@@ -87,6 +97,8 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         soak: arguments.soak,
         gates: arguments.gates.map(chosen),
         on_failure: arguments.on_failure,
+        freeze: arguments.freeze.as_deref().map(windows).transpose()?,
+        time_zone: arguments.time_zone,
     };
     let path = format!("/v1/groups/{}", arguments.group);
     let _: Accepted = client.post(&path, &GroupRequest { change, person: person() }).await?;
@@ -106,6 +118,41 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
 /// Returns the gates that a person has named. The word `none` stands for no gate.
 fn chosen(gates: Vec<GateName>) -> Vec<GateName> {
     gates.into_iter().filter(|gate| !gate.is_none()).collect()
+}
+
+/// Parses the freeze windows that a person has named. The word `none` stands for no window.
+fn windows(texts: &[String]) -> Result<Vec<FreezeWindow>, Failed> {
+    let parse = |text: &String| {
+        text.parse().map_err(|why| Failed::refused(format!("--freeze \"{text}\": {why}")))
+    };
+    texts.iter().filter(|text| *text != "none").map(parse).collect()
+}
+
+/// Finds a time zone in the system's database. The last line of its file is its present rule (RFC 8536, section 3.3).
+fn time_zone(name: &str) -> Result<TimeZone, String> {
+    if name == TimeZone::default().name {
+        return Ok(TimeZone::default());
+    }
+    let file = std::fs::read(format!("/usr/share/zoneinfo/{name}")).unwrap_or_default();
+    let rule = String::from_utf8_lossy(&file).lines().last().unwrap_or_default().to_owned();
+    let zone = Some(TimeZone { name: name.to_owned(), rule }).filter(TimeZone::is_valid);
+    zone.ok_or_else(|| "this machine has no such time zone; to list those of the package tzdata: timedatectl list-timezones".to_owned())
+}
+
+/// Describes the stages and the freeze windows of a group, if it has any.
+fn policy_lines(group: &GroupView) -> String {
+    let (name, Some(policy)) = (&group.name, &group.policy) else { return String::new() };
+    let mut lines = String::new();
+    if policy.stages.len() > 1 {
+        let stages: Vec<_> = policy.stages.iter().map(|stage| format!("{stage} %")).collect();
+        let whom = if policy.strategy == Strategy::Canary { "users" } else { "servers" };
+        lines +=
+            &format!("\n{name}: a new release goes to {} of the {whom}", stages.join(", then "));
+    }
+    for window in &policy.freeze {
+        lines += &format!("\n{name}: freeze window {window} ({})", policy.time_zone);
+    }
+    lines
 }
 
 /// Formats a number that only the leader knows.
@@ -158,7 +205,7 @@ pub fn groups_table(groups: &[GroupView]) -> String {
         "ROLLOUT",
         "BALANCER READ BY",
     ];
-    table(&head, &rows)
+    table(&head, &rows) + &groups.iter().map(policy_lines).collect::<String>()
 }
 
 #[cfg(test)]

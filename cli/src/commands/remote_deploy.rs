@@ -30,6 +30,11 @@ use crate::value::since_1970;
 
 /// Uploads a release, signs the order to deploy it, and waits for the end of the rollout.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    if arguments.ignore_freeze {
+        return Err(Failed::refused(
+            "--ignore-freeze works only on a server of the mesh, without --remote",
+        ));
+    }
     let signer = sign::signer(None)?;
     let server = Arc::new(RemoteServer::new(&shared.remote, signer.clone()));
     let shared =

@@ -198,6 +198,7 @@ fn said(outcome: Result<Vec<Event>, Refusal>) -> Result<Answer, Failure> {
             | Refusal::InMaintenance { .. }
             | Refusal::Repeated),
         ) => Err(Failure::Conflict(refusal.to_string())),
+        Err(refusal @ Refusal::Frozen { .. }) => Err(Failure::Frozen(refusal.to_string())),
         Err(refusal) => Err(Failure::Refused(refusal.to_string())),
     }
 }

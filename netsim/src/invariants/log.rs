@@ -12,7 +12,7 @@ use baton_protocol::id::{LogIndex, NodeId};
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 
-use super::{Judge, cap, closing, evidence, first, maintenance, operators};
+use super::{Judge, cap, closing, evidence, first, freeze, maintenance, operators};
 use crate::engine::event::Host;
 use crate::faults::triggered_actions::Moment;
 use crate::host::simulated_host::SimulatedHost;
@@ -149,6 +149,7 @@ impl Judge {
         self.decided = self.decided.split_off(&index);
         let Ok(verified) = VerifiedCommand::read(bytes) else { return };
         self.check(operators::check(&verified, &applied));
+        self.check(freeze::check(&before, &self.newest, verified.at));
         self.check(maintenance::check_reboot(&before, hosts, &verified, &applied));
         self.moved_on(now, hosts, &before, Some(&Committed { decided, verified: &verified }));
         self.answers.committed(verified, applied);

@@ -14,6 +14,7 @@ mod drain;
 mod durable;
 mod evidence;
 mod first;
+pub(crate) mod freeze;
 mod gates;
 mod history;
 mod hooks;

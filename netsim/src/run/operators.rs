@@ -15,6 +15,7 @@ use baton_protocol::node::Operation;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::host::store::ReleaseBehavior;
+use crate::invariants::freeze;
 use crate::run::mesh::{group, name};
 use crate::run::stages::Director;
 
@@ -48,6 +49,15 @@ impl Director {
                     ask(world, host, Operation::Register { header });
                 }
                 ask(world, host, deploy_of(release));
+            }
+            Some((_, RolloutPhase::Paused { reason, .. })) if reason.contains(freeze::WINDOW) => {
+                world.tally.happened("stage held by a freeze window");
+                let order = if world.rng.chance(1, 3) { Order::Promote } else { Order::Resume };
+                ask(
+                    world,
+                    host,
+                    Operation::Steer { group: group(), order, person: "ann".to_owned() },
+                );
             }
             Some((id, RolloutPhase::Paused { back, .. })) => {
                 if back.is_none() && self.settle_task(world, host) {

@@ -63,6 +63,7 @@ fn answer_kind(answer: &Result<Answer, Failure>) -> &'static str {
         Ok(_) => "done",
         Err(Failure::Refused(_)) => "refused",
         Err(Failure::Conflict(_)) => "conflict",
+        Err(Failure::Frozen(_)) => "frozen",
         Err(Failure::NoQuorum(_)) => "no quorum",
         Err(Failure::Busy) => "busy",
     }

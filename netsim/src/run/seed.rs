@@ -127,7 +127,7 @@ fn run_to_end(seed: u64, options: &Options) -> Result<Summary, Failure> {
     };
     if options.faults && options.story.is_none() {
         shape.balancer = Traits::drawn(seed, &shape);
-        shape.draw_traffic(seed);
+        shape.draw_options(seed);
     }
     let mut world = World::new(rng, &shape, options.loud);
     world.timeline = options.picture.then(Timeline::default);

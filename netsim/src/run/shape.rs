@@ -10,8 +10,9 @@ use baton_protocol::time::Instant;
 
 use crate::engine::event::Host;
 use crate::host::balancer::Traits;
+use crate::invariants::freeze;
 use crate::network::link::{Latency, ZONES};
-use crate::run::mesh::gate;
+use crate::run::mesh::{gate, name};
 
 /// Maximum drift of a host's clock, in millionths: twice that of a poor crystal.
 const DRIFT_PPM_MAX: u64 = 200;
@@ -105,10 +106,11 @@ impl Shape {
         }
     }
 
-    /// Draws the ways in which users reach a release. They have their own generator, so that runs without them stay the same.
-    pub(crate) fn draw_traffic(&mut self, seed: u64) {
+    /// Draws hooks, freeze windows, cookies and canaries. They have their own generator, so that runs without them stay the same.
+    pub(crate) fn draw_options(&mut self, seed: u64) {
         let mut rng = Rng::new(seed ^ 0x0074_7261_6666_6963);
         self.hooks = rng.chance(1, 5);
+        self.policy.freeze = rng.chance(1, 4).then(|| vec![name(freeze::WINDOW)]);
         let Some(balancer) = &mut self.balancer else { return };
         balancer.sticky = rng.chance(1, 3);
         if rng.chance(1, 2) {

@@ -24,6 +24,8 @@ pub enum ProblemKind {
     Refused,
     /// Another rollout or change conflicts with the request.
     Conflict,
+    /// The group is in a freeze window.
+    Frozen,
     /// No majority of the voters can be reached.
     NoQuorum,
     /// The node handles too many requests, or is shutting down.
@@ -58,7 +60,7 @@ impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let status = match self.kind {
             ProblemKind::Refused => StatusCode::UNPROCESSABLE_ENTITY,
-            ProblemKind::Conflict => StatusCode::CONFLICT,
+            ProblemKind::Conflict | ProblemKind::Frozen => StatusCode::CONFLICT,
             ProblemKind::NoQuorum | ProblemKind::Busy => StatusCode::SERVICE_UNAVAILABLE,
             ProblemKind::Unknown => StatusCode::NOT_FOUND,
         };
@@ -83,6 +85,7 @@ impl From<Failure> for Problem {
         let kind = match &failure {
             Failure::Refused(_) => ProblemKind::Refused,
             Failure::Conflict(_) => ProblemKind::Conflict,
+            Failure::Frozen(_) => ProblemKind::Frozen,
             Failure::NoQuorum(_) => ProblemKind::NoQuorum,
             Failure::Busy => ProblemKind::Busy,
         };

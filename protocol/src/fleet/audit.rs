@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::Fleet;
-use crate::fleet::command::{CloseProof, Command, Direction};
+use crate::fleet::command::{CloseProof, Command, Direction, Verdict};
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::maintenance::WorkState;
 use crate::fleet::signed_command::VerifiedCommand;
@@ -114,7 +114,11 @@ pub(super) fn describe(
         Command::JoinGroup { group, .. } => (None, format!("join group {group}")),
         Command::Register { header } => (None, format!("publish {}", release(&header.id()))),
         Command::CreateRollout(new) => {
-            let verb = if new.direction == Direction::Back { "go back to" } else { "roll out" };
+            let verb = match new.direction {
+                Direction::Forward | Direction::Once => "roll out",
+                Direction::Back => "go back to",
+                Direction::Urgent => "ignore freeze windows, and roll out",
+            };
             (Some(&new.person), format!("{verb} {} on {}", release(&new.release), new.group))
         }
         Command::Decide(decision) => {
@@ -122,6 +126,12 @@ pub(super) fn describe(
             let rollouts = fleet.groups.values().flat_map(|group| &group.rollouts);
             let rollout = rollouts.into_iter().find(|rollout| rollout.id == decision.rollout)?;
             let (what, group) = (release(&rollout.release), &rollout.group);
+            let is_frozen = is_applied && *verdict == Verdict::Advance && !rollout.may_start();
+            let verdict = if is_frozen {
+                "paused by a freeze window".to_owned()
+            } else {
+                verdict.to_string()
+            };
             (None, format!("rollout of {what} on {group}: {verdict}"))
         }
         Command::Restart { group, person, only: None, .. } => {

@@ -2,7 +2,7 @@
 //! commands are orders, which need the signature of an operator.
 
 use crate::fleet::Fleet;
-use crate::fleet::command::{Command, NewRollout};
+use crate::fleet::command::{Command, Direction, NewRollout};
 use crate::fleet::event::Refusal;
 use crate::fleet::roster::Member;
 use crate::id::{GroupName, NodeId};
@@ -64,6 +64,9 @@ impl Command {
             | Self::Steer { group, .. }
             | Self::Quarantine { group, .. }
             | Self::SettleTask { group, .. } => Authority::Operator(Some(group)),
+            Self::CreateRollout(new) if new.direction == Direction::Urgent => {
+                Authority::Operator(Some(&new.group))
+            }
             Self::CreateRollout(new) => Authority::Deployer(new),
             Self::Override { .. }
             | Self::Remove { .. }
@@ -164,7 +167,7 @@ impl Fleet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fleet::command::{Direction, Order};
+    use crate::fleet::command::Order;
     use crate::fleet::permit::PermitKind;
     use crate::fleet::policy::PolicyChange;
     use crate::fleet::signed_command::{Author, SignedCommand};
@@ -345,6 +348,14 @@ mod tests {
             assert!(copy.is_ok() == (number < 255), "{number}: {copy:?}");
             assert_eq!(mesh.cap(), cap);
         }
+    }
+
+    #[test]
+    fn only_an_operator_may_ignore_a_freeze_window() {
+        let mesh = Mesh::new(2, "1");
+        let urgent = NewRollout { direction: Direction::Urgent, ..mesh.rollback(mesh.new) };
+        let command = Command::CreateRollout(urgent);
+        assert_eq!(command.authority(node(1)), Authority::Operator(Some(&mesh.group)));
     }
 
     #[test]

@@ -333,6 +333,8 @@ pub enum Direction {
     Once,
     /// The group completed the release earlier, and goes back to it.
     Back,
+    /// Like `Forward`, but also in a freeze window. A key that may only deploy cannot order this.
+    Urgent,
 }
 
 /// Request for a rollout.

@@ -162,6 +162,16 @@ pub enum Refusal {
         /// Group of the rollout.
         group: GroupName,
     },
+    /// New release in a freeze window.
+    #[error(
+        "{group} takes no new release in its freeze window {window}. Wait for its end, or on a server: baton deploy --ignore-freeze"
+    )]
+    Frozen {
+        /// Group of the rollout.
+        group: GroupName,
+        /// Window and its time zone.
+        window: String,
+    },
     /// Request for a server that is in maintenance already, or waits for it.
     #[error("the server is in maintenance already, for {person}: {work}")]
     InMaintenance {

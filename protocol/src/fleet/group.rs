@@ -28,6 +28,9 @@ const STAGES_MAX: usize = 32;
 /// Maximum number of gates in a policy.
 const GATES_MAX: usize = 16;
 
+/// Maximum number of freeze windows in a policy.
+const FREEZE_WINDOWS_MAX: usize = 64;
+
 /// Group of nodes that run the same service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
@@ -368,6 +371,11 @@ fn check_policy(policy: &Policy) -> Result<(), Refusal> {
     if policy.strategy == Strategy::Canary && (stages.len() < 2 || !has_pause) {
         let text = "a canary needs shares of the users, and time or a gate for each: add for example --stages 5,25,100 --soak 5m";
         return Err(Refusal::Policy(text.to_owned()));
+    }
+    if policy.freeze.len() > FREEZE_WINDOWS_MAX || !policy.time_zone.is_valid() {
+        let text =
+            format!("a group has up to {FREEZE_WINDOWS_MAX} freeze windows, in a valid time zone");
+        return Err(Refusal::Policy(text));
     }
     if policy.min_healthy.is_zero() && !policy.allow_unproven {
         let text = "min_healthy 0 takes a service's first good answer for a proof, and the next one is \

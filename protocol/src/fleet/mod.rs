@@ -7,7 +7,7 @@
 //! * [`command`]: commands in the log; [`signed_command`]: their signatures; [`authority`]: who may give which; [`event`]: their
 //!   results
 //! * [`roster`]: members and voters; [`join_token`]: tokens with which servers join
-//! * [`group`] and [`policy`]: groups; [`release`]: releases
+//! * [`group`] and [`policy`]: groups; [`freeze`]: times without new releases; [`release`]: releases
 //! * [`rollout`] with [`rollout_lifecycle`]: rollouts; [`permit`] with [`permit_lifecycle`]: permits
 //! * [`canary`]: weights that give a release a share of the users; [`gate`]: checks between two stages
 //! * [`maintenance`]: work of people on whole servers; [`task`]: commands that run once for each release
@@ -19,6 +19,7 @@ pub mod canary;
 pub mod cap;
 pub mod command;
 pub mod event;
+pub mod freeze;
 pub mod gate;
 pub mod group;
 pub mod join_token;

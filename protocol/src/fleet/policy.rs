@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::fleet::freeze::{FreezeWindow, TimeZone};
 use crate::id::GateName;
 use crate::readable;
 
@@ -29,6 +30,10 @@ pub struct Policy {
     pub gates: Vec<GateName>,
     /// Reaction to a failed node or gate.
     pub on_failure: OnFailure,
+    /// Times at which no rollout of a new release begins, and no next stage.
+    pub freeze: Vec<FreezeWindow>,
+    /// Time zone of these times.
+    pub time_zone: TimeZone,
 }
 
 /// Way in which a new release reaches the users.
@@ -63,6 +68,8 @@ impl Default for Policy {
             soak: Duration::ZERO,
             gates: Vec::new(),
             on_failure: OnFailure::Rollback,
+            freeze: Vec::new(),
+            time_zone: TimeZone::default(),
         }
     }
 }
@@ -94,6 +101,10 @@ pub struct PolicyChange {
     pub gates: Option<Vec<GateName>>,
     /// See [`Policy`].
     pub on_failure: Option<OnFailure>,
+    /// See [`Policy`].
+    pub freeze: Option<Vec<FreezeWindow>>,
+    /// See [`Policy`].
+    pub time_zone: Option<TimeZone>,
 }
 
 impl PolicyChange {
@@ -113,6 +124,8 @@ impl PolicyChange {
             soak: self.soak.unwrap_or(before.soak),
             gates: self.gates.clone().unwrap_or_else(|| before.gates.clone()),
             on_failure: self.on_failure.unwrap_or(before.on_failure),
+            freeze: self.freeze.clone().unwrap_or_else(|| before.freeze.clone()),
+            time_zone: self.time_zone.clone().unwrap_or_else(|| before.time_zone.clone()),
         }
     }
 }

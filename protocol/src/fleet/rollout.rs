@@ -40,6 +40,8 @@ pub struct Rollout {
     pub ended_at: Option<UnixTime>,
     /// Whether the rollout restarts services on the release that they already run.
     pub restart: bool,
+    /// Whether the rollout ignores freeze windows.
+    pub urgent: bool,
     /// Tasks of the release, in order.
     pub tasks: Vec<Task>,
 }

@@ -10,6 +10,7 @@ use crate::fleet::signed_command::VerifiedCommand;
 use crate::fleet::task::TaskOutcome;
 use crate::id::{Generation, GroupName, LogIndex, NodeId, ReleaseId, RolloutId};
 use crate::limits::ROLLOUT_HISTORY;
+use crate::mutant::{self, Mutant};
 use crate::time::UnixTime;
 use crate::trust::release::ReleaseError;
 
@@ -62,6 +63,7 @@ impl Fleet {
             created_at: verified.at,
             ended_at: None,
             restart: false,
+            urgent: new.direction == Direction::Urgent,
             tasks,
         };
         rollout.pause_for_task();
@@ -207,7 +209,11 @@ impl Fleet {
             );
             return Err(Refusal::NotForward(text));
         }
-        Ok(())
+        let is_urgent = new.direction == Direction::Urgent || mutant::active(Mutant::FreezeIgnored);
+        match group.freeze_for(new.release, now).filter(|_| !is_urgent) {
+            Some(window) => Err(Refusal::Frozen { group: new.group.clone(), window }),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn decide(
@@ -275,12 +281,7 @@ impl Fleet {
     ) -> Result<Vec<Event>, Refusal> {
         let mut events = vec![Event::GroupChanged(name.clone())];
         match verdict {
-            Verdict::Advance => {
-                let last = self.group(name)?.policy.stages.len().saturating_sub(1);
-                let rollout = self.active_mut(name)?;
-                rollout.stage = (rollout.stage + 1).min(last);
-                rollout.promoted = false;
-            }
+            Verdict::Advance => self.advance(name, now)?,
             Verdict::Done => self.complete(name, now)?,
             Verdict::Block { reason } => {
                 let rollout = self.active_mut(name)?;
@@ -300,6 +301,26 @@ impl Fleet {
         let group = self.group_mut(name)?;
         group.generation = group.generation.next();
         Ok(events)
+    }
+
+    /// Begins the next stage. In a freeze window, only a person can order that.
+    fn advance(&mut self, name: &GroupName, now: UnixTime) -> Result<(), Refusal> {
+        let (group, rollout) = (self.group(name)?, self.active(name)?);
+        let last = group.policy.stages.len().saturating_sub(1);
+        let is_ordered =
+            rollout.promoted || rollout.urgent || mutant::active(Mutant::StageInFreeze);
+        let window = group.freeze_for(rollout.release, now).filter(|_| !is_ordered);
+        let rollout = self.active_mut(name)?;
+        if let Some(window) = window {
+            let reason = format!(
+                "the freeze window {window} has begun. After its end: baton rollout resume -g {name}. To begin the next \
+                 stage now: baton rollout promote -g {name}"
+            );
+            rollout.pause(&reason, false);
+        } else {
+            (rollout.stage, rollout.promoted) = ((rollout.stage + 1).min(last), false);
+        }
+        Ok(())
     }
 
     /// Turns the rollout back, together with its open permits. A holder that has begun ends on the previous

@@ -332,6 +332,9 @@ pub enum Failure {
     /// Another rollout or change conflicts with the request. Exit code 5.
     #[error("{0}")]
     Conflict(String),
+    /// The group is in a freeze window. Exit code 8.
+    #[error("{0}")]
+    Frozen(String),
     /// No majority of the voters can be reached. Exit code 6.
     #[error(
         "no quorum: {0}; nothing was changed that this node knows of. Chunks still spread; permits \

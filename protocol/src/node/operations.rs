@@ -211,6 +211,7 @@ pub(super) fn answer(applied: &Applied) -> Result<Answer, Failure> {
         | Refusal::HadRollout(_)
         | Refusal::InMaintenance { .. }
         | Refusal::Repeated => Failure::Conflict(refusal.to_string()),
+        Refusal::Frozen { .. } => Failure::Frozen(refusal.to_string()),
         _ => Failure::Refused(refusal.to_string()),
     })?;
     let about = events.iter().find_map(|event| match event {

@@ -190,7 +190,10 @@ impl<'a> Follower<'a> {
         let mut last_obstacle = String::new();
         loop {
             let waits = match self.check().await {
-                Ok(waits) => waits,
+                Ok(waits) => {
+                    last_obstacle.clear();
+                    waits
+                }
                 Err(failed) => {
                     // An obstacle that lasts is reported once.
                     if failed.message != last_obstacle {
@@ -265,6 +268,8 @@ impl<'a> Follower<'a> {
         if self.refused.as_ref().is_some_and(|it| is_same(it) && Instant::now() < it.again_at) {
             return Ok(false);
         }
+        // The first check after a freeze window deploys whatever is the latest by then.
+        deploy::check_freeze(&deploy::planned(&self.shared.client(), self.group, None).await?)?;
         let last = self.refused.take().filter(is_same);
         print_line(&format!("new {target}"));
         let known = self.release_of(target).await?;

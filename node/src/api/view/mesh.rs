@@ -6,6 +6,7 @@ use std::time::Duration;
 use baton_protocol::agent::report::Condition;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::freeze::FreezeWindow;
 use baton_protocol::fleet::group::{Group, Standing};
 use baton_protocol::fleet::policy::{OnFailure, Policy, Strategy};
 use baton_protocol::fleet::roster::Member;
@@ -180,6 +181,10 @@ pub struct PolicyView {
     pub gates: Vec<GateName>,
     /// Reaction to a node that fails.
     pub on_failure: OnFailure,
+    /// Times at which the group takes no new release.
+    pub freeze: Vec<FreezeWindow>,
+    /// Time zone of these times.
+    pub time_zone: String,
 }
 
 impl From<&Policy> for PolicyView {
@@ -195,6 +200,8 @@ impl From<&Policy> for PolicyView {
             soak_ms: milliseconds(policy.soak),
             gates: policy.gates.clone(),
             on_failure: policy.on_failure,
+            freeze: policy.freeze.clone(),
+            time_zone: policy.time_zone.name.clone(),
         }
     }
 }

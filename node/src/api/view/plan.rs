@@ -62,6 +62,8 @@ pub struct Plan {
     pub conflict: Option<String>,
     /// Reason why the release cannot get its shares of the users, and is refused.
     pub share_obstacle: Option<String>,
+    /// Freeze window that the group is in, as the reason to refuse the release.
+    pub frozen: Option<String>,
     /// Problems at the balancer, each with a remedy.
     #[serde(default)]
     pub warnings: Vec<String>,
@@ -120,6 +122,7 @@ pub fn plan(
         servers: group.quota(stage),
         share_of_users: group.share_of_users(stage),
     });
+    let window = group.freeze_at(clock::wall()).filter(|_| !is_known);
     let mut plan = Plan {
         group: group_name.to_string(),
         version: release.map(|release| version(fleet, release)),
@@ -138,6 +141,8 @@ pub fn plan(
         blocked: None,
         conflict: group.active().map(|active| active.conflict().to_string()),
         share_obstacle: None,
+        frozen: window
+            .map(|window| Refusal::Frozen { group: group_name.clone(), window }.to_string()),
         warnings: balancer_warnings(this, now, group_name, group),
     };
     for (node, member) in group.members.iter() {
@@ -281,7 +286,7 @@ fn obstacles(
     obstacles
 }
 
-/// Returns why the log would refuse the rollout now.
+/// Returns why the log would refuse the rollout now, apart from a freeze window.
 fn refusal(
     this: &Node,
     name: &GroupName,
@@ -291,7 +296,8 @@ fn refusal(
 ) -> Option<Refusal> {
     let (group_name, expected, person) = (name.clone(), group.generation, String::new());
     let new = NewRollout { group: group_name, release, expected, direction, person };
-    this.fleet().check_rollout(group, &new, clock::wall()).err()
+    let refusal = this.fleet().check_rollout(group, &new, clock::wall()).err();
+    refusal.filter(|it| !matches!(it, Refusal::Frozen { .. }))
 }
 
 /// Names a balancer that its node cannot read. Then no member that is in service gets a permit.

@@ -1,0 +1,33 @@
+//! Rule Freeze: in a freeze window, no rollout of a new release begins, and no next stage unless a person orders it.
+
+use core::ops::Range;
+
+use baton_protocol::fleet::Fleet;
+use baton_protocol::time::UnixTime;
+
+use crate::run::mesh::{EPOCH, group};
+
+/// Freeze window of the runs that have one.
+pub(crate) const WINDOW: &str = "Fri 08:02..Fri 08:04";
+
+/// The same window in seconds since 1970, so that the check needs no calendar.
+const SECONDS: Range<u64> = EPOCH + 120..EPOCH + 240;
+
+/// Checks the change by one entry, which has the time `at`.
+pub(super) fn check(before: &Fleet, after: &Fleet, at: UnixTime) -> Result<(), String> {
+    let (Some(old), Some(new)) = (before.groups().get(&group()), after.groups().get(&group()))
+    else {
+        return Ok(());
+    };
+    let Some(rollout) = new.active().filter(|it| !old.completed.contains(&it.release)) else {
+        return Ok(());
+    };
+    let goes_on = old.active().is_none_or(|last| rollout.stage > last.stage && !last.promoted);
+    if goes_on && !old.policy.freeze.is_empty() && SECONDS.contains(&at.0) {
+        return Err(format!(
+            "rule Freeze: {} begins stage {} at {at:?}",
+            rollout.id, rollout.stage
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,205 @@
+//! Freeze windows: times at which a group takes no new release. The leader's wall clock decides, as the log records it.
+
+use core::fmt;
+use core::str::FromStr;
+
+use jiff::Timestamp;
+use jiff::civil::{DateTime, Time};
+use serde::{Deserialize, Serialize};
+
+use crate::fleet::group::Group;
+use crate::id::ReleaseId;
+use crate::limits::NAME_BYTES_MAX;
+use crate::time::UnixTime;
+
+const WEEKDAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
+
+const DATE_FORMAT: &str = "%Y-%m-%d %H:%M";
+const TIME_FORMAT: &str = "%H:%M";
+
+/// Span of local time, from its start to just before its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum FreezeWindow {
+    /// Every day: `18:00..08:00`.
+    Daily(Time, Time),
+    /// Every week: `Fri 15:00..Mon 08:00`.
+    Weekly(WeekTime, WeekTime),
+    /// Once: `2030-12-24 00:00..2031-01-02 08:00`.
+    Once(DateTime, DateTime),
+}
+
+/// Time within a week.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WeekTime {
+    /// Days since Monday.
+    day: usize,
+    time: Time,
+}
+
+impl FreezeWindow {
+    fn contains(self, now: DateTime) -> bool {
+        let day = now.weekday().to_monday_zero_offset().unsigned_abs().into();
+        match self {
+            Self::Daily(start, end) => is_within(start, now.time(), end),
+            Self::Weekly(start, end) => is_within(start, WeekTime { day, time: now.time() }, end),
+            Self::Once(start, end) => (start..end).contains(&now),
+        }
+    }
+}
+
+/// Returns whether `now` is within a span that repeats. An end before the start lies in the next day or week.
+fn is_within<T: Ord>(start: T, now: T, end: T) -> bool {
+    if start < end { (start..end).contains(&now) } else { !(end..start).contains(&now) }
+}
+
+/// Text that is not a valid freeze window.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a freeze window has a start and an end, such as \"18:00..08:00\", \"Fri 15:00..Mon 08:00\" or \
+     \"2030-12-24 00:00..2031-01-02 08:00\""
+)]
+pub struct WindowSyntax;
+
+impl FromStr for FreezeWindow {
+    type Err = WindowSyntax;
+
+    fn from_str(text: &str) -> Result<Self, WindowSyntax> {
+        let time = |text: &str| Time::strptime(TIME_FORMAT, text).ok();
+        let date =
+            |text: &str| DateTime::strptime(DATE_FORMAT, text).ok().filter(|it| it.year() >= 1970);
+        let in_week = |text: &str| {
+            let (day, rest) = text.split_once(' ')?;
+            let day = WEEKDAYS.iter().position(|name| name.eq_ignore_ascii_case(day))?;
+            Some(WeekTime { day, time: time(rest)? })
+        };
+        if let Some((start, end)) = ends(text, time) {
+            return Ok(Self::Daily(start, end));
+        }
+        if let Some((start, end)) = ends(text, in_week) {
+            return Ok(Self::Weekly(start, end));
+        }
+        let (start, end) =
+            ends(text, date).filter(|(start, end)| start < end).ok_or(WindowSyntax)?;
+        Ok(Self::Once(start, end))
+    }
+}
+
+/// Parses the start and the end of a window, which must differ.
+fn ends<T: Eq>(text: &str, parse: impl Fn(&str) -> Option<T>) -> Option<(T, T)> {
+    let (start, end) = text.split_once("..")?;
+    parse(start.trim()).zip(parse(end.trim())).filter(|(start, end)| start != end)
+}
+
+impl fmt::Display for FreezeWindow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Daily(start, end) => {
+                write!(f, "{}..{}", start.strftime(TIME_FORMAT), end.strftime(TIME_FORMAT))
+            }
+            Self::Weekly(start, end) => write!(f, "{start}..{end}"),
+            Self::Once(start, end) => {
+                write!(f, "{}..{}", start.strftime(DATE_FORMAT), end.strftime(DATE_FORMAT))
+            }
+        }
+    }
+}
+
+impl fmt::Display for WeekTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let day = WEEKDAYS.get(self.day).ok_or(fmt::Error)?;
+        write!(f, "{day} {}", self.time.strftime(TIME_FORMAT))
+    }
+}
+
+impl TryFrom<String> for FreezeWindow {
+    type Error = WindowSyntax;
+
+    fn try_from(text: String) -> Result<Self, WindowSyntax> {
+        text.parse()
+    }
+}
+
+impl From<FreezeWindow> for String {
+    fn from(window: FreezeWindow) -> Self {
+        window.to_string()
+    }
+}
+
+/// Time zone of the freeze windows. The log holds its rule, because servers may have different databases of time zones, and
+/// all of them must come to the same result.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimeZone {
+    /// Name for people, such as `Europe/Berlin`.
+    pub name: String,
+    /// Offset and daylight saving time in the format of POSIX, such as `CET-1CEST,M3.5.0,M10.5.0/3`.
+    pub rule: String,
+}
+
+impl Default for TimeZone {
+    fn default() -> Self {
+        Self { name: "UTC".to_owned(), rule: "UTC0".to_owned() }
+    }
+}
+
+impl TimeZone {
+    /// Returns whether the rule can be applied, and both texts are short.
+    pub fn is_valid(&self) -> bool {
+        self.name.len().max(self.rule.len()) <= NAME_BYTES_MAX && self.local(UnixTime(0)).is_some()
+    }
+
+    fn local(&self, now: UnixTime) -> Option<DateTime> {
+        let now = Timestamp::from_second(now.0.try_into().ok()?).ok()?;
+        Some(jiff::tz::TimeZone::posix(&self.rule).ok()?.to_datetime(now))
+    }
+}
+
+impl Group {
+    /// Names the freeze window that the group is in, with its time zone.
+    pub fn freeze_at(&self, now: UnixTime) -> Option<String> {
+        let zone = &self.policy.time_zone;
+        let local = zone.local(now)?;
+        let window = self.policy.freeze.iter().find(|window| window.contains(local))?;
+        Some(format!("{window} ({})", zone.name))
+    }
+
+    /// Names the freeze window that holds back a release. No window holds back a restart or the way back.
+    pub fn freeze_for(&self, release: ReleaseId, now: UnixTime) -> Option<String> {
+        self.freeze_at(now).filter(|_| !self.completed.contains(&release))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn windows_wrap_around_and_follow_daylight_saving_time() {
+        let berlin =
+            TimeZone { rule: "CET-1CEST,M3.5.0,M10.5.0/3".to_owned(), ..TimeZone::default() };
+        for (text, utc, expected) in [
+            ("Fri 15:00..Mon 08:00", "2030-01-04T13:59Z", false),
+            ("Fri 15:00..Mon 08:00", "2030-01-04T14:00Z", true),
+            ("Fri 15:00..Mon 08:00", "2030-07-05T13:00Z", true),
+            ("Fri 15:00..Mon 08:00", "2030-01-07T06:59Z", true),
+            ("Fri 15:00..Mon 08:00", "2030-01-07T07:00Z", false),
+            ("18:00..08:00", "2030-01-02T01:00Z", true),
+            ("08:00..18:00", "2030-01-02T01:00Z", false),
+            ("2030-12-24 00:00..2031-01-02 08:00", "2030-12-23T23:00Z", true),
+            ("2030-12-24 00:00..2031-01-02 08:00", "2031-12-25T00:00Z", false),
+        ] {
+            let window: FreezeWindow = text.parse().unwrap();
+            assert_eq!(window.to_string(), text);
+            let now = UnixTime(utc.parse::<Timestamp>().unwrap().as_second().unsigned_abs());
+            assert_eq!(window.contains(berlin.local(now).unwrap()), expected, "{text} at {utc}");
+        }
+    }
+
+    #[test]
+    fn unclear_and_empty_windows_are_refused() {
+        let backward = "2031-01-02 00:00..2030-12-24 00:00";
+        for text in ["", "Fri..Mon", "Fri 15:00..08:00", "25:00..08:00", "08:00..08:00", backward] {
+            assert_eq!(text.parse::<FreezeWindow>(), Err(WindowSyntax), "{text}");
+        }
+    }
+}
