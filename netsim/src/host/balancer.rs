@@ -175,7 +175,7 @@ impl World {
         balancer.tick(self.now, &mut self.hosts);
         for (host, server) in &balancer.servers {
             let is_reached = server.sends() || (balancer.traits.sticky && server.is_up());
-            self.judge.balanced(*host, is_reached.then_some(server.weight));
+            self.judge.balanced(self.now, *host, is_reached.then_some(server.weight));
             if server.sends() && server.weight < Weight::FULL {
                 self.tally.happened("canary");
             }

@@ -8,6 +8,7 @@ use baton_protocol::fleet::canary::Weight;
 use baton_protocol::fleet::group::Group;
 use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::fleet::rollout::Rollout;
+use baton_protocol::time::Instant;
 
 use super::Judge;
 use crate::engine::event::Host;
@@ -21,10 +22,10 @@ pub(super) struct Weights(BTreeSet<Weight>);
 
 impl Judge {
     /// Records the weight with which the balancer sends to `host`; `None` if it sends nothing at all.
-    pub(crate) fn balanced(&mut self, host: Host, weight: Option<Weight>) {
+    pub(crate) fn balanced(&mut self, now: Instant, host: Host, weight: Option<Weight>) {
         match weight {
             Some(weight) => self.weights.0.extend([weight]),
-            None => self.drains.cut_off(host),
+            None => self.drains.cut_off(now, host),
         }
     }
 

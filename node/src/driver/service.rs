@@ -33,6 +33,9 @@ const COUNT_EVERY: Duration = Duration::from_millis(100);
 /// agent every 2 s by default. A longer `balancer_delay` wins.
 const BALANCER_SEES_WITHIN: Duration = Duration::from_secs(3);
 
+/// Time for the hook at the machine's shutdown. The drain and the stop must still fit into systemd's 90 s.
+const SHUTDOWN_HOOK_WITHIN: Duration = Duration::from_secs(10);
+
 /// Pause between two comparisons of the settings with those that the service was started with.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
 
@@ -271,8 +274,10 @@ impl<S: Supervisor> Service<S> {
             agent_check.set(group.clone(), AgentState::DownDrain);
             delay = delay.max(BALANCER_SEES_WITHIN);
         }
-        // A failure is logged, and cannot hold up the shutdown.
-        let _ = self.setup.hooks.run(Hook::BeforeDrain, Some(running)).await;
+        let hook = self.setup.hooks.run(Hook::BeforeDrain, Some(running));
+        if timeout(SHUTDOWN_HOOK_WITHIN, hook).await.is_err() {
+            tracing::warn!(%group, "the hook before_drain has not ended within {SHUTDOWN_HOOK_WITHIN:?}");
+        }
         sleep(delay).await;
         if timeout(drain.timeout, self.all_answered()).await.is_err() {
             tracing::warn!(%group, "requests are not answered within {:?}", drain.timeout);

@@ -33,12 +33,12 @@ impl Evidence {
                 Some((lb, members.find_map(|it| needed_change(&it.name, servers.get(&it.name)?))?))
             })?;
             format!(
-                "HAProxy on {lb} cannot send a share of the users to a canary. In its backend for {name}, {change}, and \
-                 reload HAProxy"
+                "HAProxy on {lb} cannot send a share of the users to a canary of {name}. In its configuration, {change}, \
+                 and reload HAProxy"
             )
         };
         Some(format!(
-            "{obstacle}. To do without canaries: baton group set {name} --strategy rolling"
+            "{obstacle}. To give all servers their full weight instead: baton group set {name} --strategy rolling"
         ))
     }
 
@@ -77,7 +77,7 @@ impl Evidence {
 fn needed_change(name: &NodeName, server: &Server) -> Option<String> {
     match (&server.weighting, server.agent) {
         (Weighting::Ignored { algorithm }, _) if algorithm.is_empty() => {
-            Some("baton cannot see the algorithm: give the line `stats socket` the option `level operator`".to_owned())
+            Some("give the line `stats socket` the option `level operator`, so that baton sees the algorithm".to_owned())
         }
         (Weighting::Ignored { algorithm }, _) => {
             Some(format!("change `balance {algorithm}` to `balance roundrobin`"))

@@ -4,9 +4,10 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::fleet::event::Refusal;
 use crate::fleet::group::{Group, Standing};
 use crate::fleet::policy::Strategy;
-use crate::fleet::rollout::RolloutPhase;
+use crate::fleet::rollout::{Rollout, RolloutPhase};
 use crate::id::ReleaseId;
 
 /// Weight of a server in its balancers, as a percentage of its usual weight.
@@ -45,6 +46,8 @@ impl fmt::Display for Weight {
 pub struct CanaryStage {
     /// Release that serves all other users.
     pub stable: ReleaseId,
+    /// Earlier release that the group is going back to.
+    returns_to: Option<ReleaseId>,
     /// Percentage of the users that all canaries get together.
     pub share: u8,
     /// Weight of each canary.
@@ -54,7 +57,11 @@ pub struct CanaryStage {
 impl CanaryStage {
     /// Returns the weight of a server that runs `release`. A server that an aborted rollout has left behind is a canary, too.
     pub fn weight_of(self, release: ReleaseId) -> Weight {
-        if release == self.stable { Weight::FULL } else { self.weight }
+        if release == self.stable || Some(release) == self.returns_to {
+            Weight::FULL
+        } else {
+            self.weight
+        }
     }
 }
 
@@ -62,19 +69,41 @@ impl Group {
     /// Returns the canary stage that the group is in. The stage outlasts a pause, an abort and the way back: none of them
     /// may send more users to a release that is in doubt.
     pub fn canary_stage(&self) -> Option<CanaryStage> {
-        let rollout = self.rollouts.last()?;
-        let share = self.share_of_users(rollout.stage)?;
-        let is_gone = matches!(rollout.phase, RolloutPhase::RolledBack { .. });
-        if is_gone || self.completed.contains(&rollout.release) {
-            return None;
-        }
-        let stable = self.stable?;
+        let is_unproven = |release: &ReleaseId| !self.completed.contains(release);
+        let (stable, last) = (self.stable?, self.rollouts.last()?);
         let counted = self.members.values().filter(|it| it.standing == Standing::Counted);
-        let updated = counted.filter(|it| it.running.is_some_and(|release| release != stable));
+        let updated = counted.filter_map(|it| it.running).filter(is_unproven);
+        let is_present = |it: &Rollout| {
+            let may_spread =
+                it.id == last.id && !matches!(it.phase, RolloutPhase::RolledBack { .. });
+            may_spread || updated.clone().any(|release| release == it.release)
+        };
+        let rollout = self.rollouts.iter().rfind(|it| is_unproven(&it.release))?;
+        let share = self.share_of_users(rollout.stage).filter(|_| is_present(rollout))?;
+        let returns_to = Some(last.release).filter(|release| !is_unproven(release));
         // Servers that are still to come count already, so that the share grows to its value and never exceeds it.
         let canaries = updated.count().max(self.quota(rollout.stage));
         let weight = Weight::for_share(share, canaries, self.counted().count() - canaries);
-        Some(CanaryStage { stable, share, weight })
+        Some(CanaryStage { stable, returns_to, share, weight })
+    }
+
+    /// Returns the canary stage of the rollout under way, unless the group goes back.
+    pub fn stage_on_trial(&self) -> Option<CanaryStage> {
+        self.active().filter(|it| !it.is_back())?;
+        self.canary_stage().filter(|stage| stage.returns_to.is_none())
+    }
+
+    /// Refuses other stages that would give the present canaries more users. That is up to the gates, or to a promotion.
+    pub(super) fn check_share_kept(&self, changed: &Self) -> Result<(), Refusal> {
+        let Some(CanaryStage { share, .. }) = self.canary_stage() else { return Ok(()) };
+        let is_kept = changed.canary_stage().is_some_and(|stage| stage.share <= share);
+        if is_kept || changed.policy.strategy != Strategy::Canary {
+            return Ok(());
+        }
+        Err(Refusal::Policy(format!(
+            "a canary has {share} % of the users, and these stages would give it more. First complete its rollout, or \
+             deploy the previous release again"
+        )))
     }
 
     /// Returns the percentage of the users that a new release gets in a stage; `None` if all servers have full weight then.
@@ -132,6 +161,20 @@ mod tests {
         }
         let mesh = with_canaries(2, &[5, 75, 100]);
         assert_eq!(mesh.fleet.groups()[&mesh.group].impossible_share(), Some(75));
+    }
+
+    #[test]
+    fn an_aborted_canary_gets_no_more_users_by_other_stages_or_on_the_way_back() {
+        let mut mesh = with_canaries(2, &[5, 100]);
+        mesh.update(2);
+        mesh.steer(Order::Abort).unwrap();
+        let change = PolicyChange { stages: Some(vec![25, 100]), ..PolicyChange::default() };
+        let (group, person) = (mesh.group.clone(), String::new());
+        assert!(mesh.say(1, Command::SetGroup { group, change, person }).outcome.is_err());
+        let stable = mesh.fleet.groups()[&mesh.group].stable.unwrap();
+        mesh.ok(1, Command::CreateRollout(mesh.rollback(stable)));
+        assert_eq!(weight(&mesh), Some(5));
+        assert_eq!(mesh.fleet.groups()[&mesh.group].stage_on_trial(), None);
     }
 
     #[test]

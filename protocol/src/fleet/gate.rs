@@ -107,7 +107,7 @@ mod tests {
 
     impl Mesh {
         /// Lets a server restart on the new release.
-        fn update(&mut self, number: u8) {
+        pub(crate) fn update(&mut self, number: u8) {
             self.grant(&[number], PermitKind::Restart, &[]).unwrap();
             self.begin(number).unwrap();
             let gated = self.fleet.gated_stage(&self.fleet.groups()[&self.group]);

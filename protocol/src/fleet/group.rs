@@ -205,6 +205,7 @@ impl Fleet {
         let group = self.groups.get(name).cloned().unwrap_or_else(Group::new);
         let group = Group { policy, generation: group.generation.next(), ..group };
         self.planned_limit(&group)?;
+        self.groups.get(name).map_or(Ok(()), |before| before.check_share_kept(&group))?;
         *self.group_or_new(name)? = group;
         Ok(vec![Event::GroupChanged(name.clone())])
     }

@@ -23,12 +23,17 @@ pub fn placed(config: &str, name: &str, view: &BalancerView, with_cookie: bool) 
         let defaults = lines.iter().take(section.start).rposition(|it| keyword(it) == "defaults");
         let defaults = lines.iter().skip(defaults.map_or(usize::MAX, |at| at + 1));
         let defaults = defaults.take_while(|it| !begins_section(it));
-        let settings: Vec<_> = defaults.chain(&backend).map(|it| keyword(it)).collect();
+        let all: Vec<_> = defaults.chain(&backend).collect();
+        let mode = all
+            .iter()
+            .rfind(|it| keyword(it) == "mode")
+            .and_then(|it| it.split_whitespace().nth(1));
+        let settings: Vec<_> = all.iter().map(|it| keyword(it)).collect();
         if !settings.contains(&"load-server-state-from-file") {
             wanted.push("load-server-state-from-file local".to_owned());
             wanted.push(format!("server-state-file-name {}", view.state_file.display()));
         }
-        if with_cookie && !BINDS.iter().any(|word| settings.contains(word)) {
+        if with_cookie && mode != Some("tcp") && !BINDS.iter().any(|word| settings.contains(word)) {
             wanted.extend(cookie_rules(view));
         }
     }
@@ -67,12 +72,15 @@ fn cookie_rules(view: &BalancerView) -> Vec<String> {
         ]);
     }
     rules.extend([
-        "acl baton_bound var(txn.baton_sent),strcmp(txn.baton) -m int eq 0".to_owned(),
+        // No cookie is set if the user has it already, if no server has answered, or if the answer is for shared caches.
+        "acl baton_skip var(txn.baton_sent),strcmp(txn.baton) -m int eq 0".to_owned(),
+        "acl baton_served var(txn.baton) -m found".to_owned(),
+        "acl baton_skip res.hdr(cache-control) -m beg -i public s-maxage".to_owned(),
         format!(
-            "http-response add-header Set-Cookie \"{cookie}=%[var(txn.baton)]; Path=/; HttpOnly\" unless baton_bound"
+            "http-response add-header Set-Cookie \"{cookie}=%[var(txn.baton)]; Path=/; HttpOnly\" if baton_served !baton_skip"
         ),
         // A shared cache would hand the same cookie to everybody.
-        "http-response add-header Cache-Control private unless baton_bound".to_owned(),
+        "http-response add-header Cache-Control private if baton_served !baton_skip".to_owned(),
     ]);
     rules
 }

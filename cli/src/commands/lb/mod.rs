@@ -39,7 +39,7 @@ pub struct Arguments {
     /// HAProxy only tries to connect].
     #[arg(long)]
     httpchk: Option<String>,
-    /// Set no cookie in a group with canaries. Each request may then reach either version. A backend in TCP mode needs this.
+    /// Set no cookie in a group with canaries. Each request may then reach either version.
     #[arg(long)]
     no_cookie: bool,
     /// Show how this configuration file would change, without changing it.

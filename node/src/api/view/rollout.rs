@@ -324,7 +324,7 @@ pub fn rollout(
         Some(id) => group.rollouts.iter().find(|rollout| rollout.id == id)?,
         None => group.rollouts.last()?,
     };
-    let canary = group.canary_stage().filter(|_| group.last_rollout() == Some(rollout.id));
+    let canary = group.stage_on_trial().filter(|_| group.last_rollout() == Some(rollout.id));
     let target = rollout.target();
     let total = group.counted().count();
     let behind = target.map_or(0, |target| fleet.behind(group, target).count());

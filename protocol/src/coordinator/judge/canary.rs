@@ -30,7 +30,7 @@ impl RolloutEvaluation<'_> {
     /// Returns why the release would not get its share of the users, or does not get it yet.
     pub(super) fn wrong_share(self, behind: &BTreeSet<NodeId>) -> Option<String> {
         let Self { now, fleet, evidence, name, group, rollout } = self;
-        let stage = group.canary_stage().filter(|_| !rollout.is_back() && !behind.is_empty())?;
+        let stage = group.stage_on_trial().filter(|_| !behind.is_empty())?;
         let obstacle = evidence.share_obstacle(now, fleet, name, group);
         let obstacle = obstacle.or_else(|| evidence.blindness(now, fleet, name, group));
         if obstacle.is_some() {

@@ -81,11 +81,8 @@ impl<'a> RolloutEvaluation<'a> {
         }
         let target = self.rollout.release;
         let behind: BTreeSet<_> = self.fleet.behind(self.group, target).collect();
-        if self.awaits_task(TaskTime::Before) {
-            return self.with_block(progress, &behind, self.run_task());
-        }
         let found = self.found(&behind, target);
-        if !found.is_empty() {
+        if !found.is_empty() && !self.awaits_task(TaskTime::Before) {
             return Some(Decision { found_on_target: found, ..self.decision() });
         }
         match self.group.policy.strategy {

@@ -14,6 +14,9 @@ impl RolloutEvaluation<'_> {
         progress: &mut RolloutProgress,
         behind: &BTreeSet<NodeId>,
     ) -> Option<Decision> {
+        if self.awaits_task(TaskTime::Before) {
+            return self.with_block(progress, behind, self.run_task());
+        }
         let total = self.group.counted().count();
         let arrived = total - behind.len();
         let quota = self.group.quota(self.rollout.stage);
