@@ -15,8 +15,8 @@ use crate::limits::{AUDIT_ENTRIES, REASON_BYTES_MAX};
 use crate::text;
 use crate::time::UnixTime;
 
-/// Number of entries without an operator's key above which the oldest of them is removed first.
-const KEYLESS_ENTRIES_MAX: usize = AUDIT_ENTRIES / 2;
+/// Number of minor entries above which the oldest of them is removed first. Minor are all but the orders that were carried out.
+const MINOR_ENTRIES_MAX: usize = AUDIT_ENTRIES / 2;
 
 /// Last entries of the audit log, and the hash over all entries since the mesh was founded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,14 +80,15 @@ impl Audit {
         self.make_room();
     }
 
-    /// Removes one entry if there are too many. Commands that need no operator remove each other, so that no server can
-    /// push out the orders of people.
+    /// Removes one entry if there are too many. Refused commands and those without an operator remove each other, so that
+    /// they cannot push out the orders of people.
     fn make_room(&mut self) {
         if self.tail.len() <= AUDIT_ENTRIES {
             return;
         }
-        let keyless = || self.tail.iter().enumerate().filter(|(_, entry)| entry.key.is_none());
-        let oldest = keyless().next().filter(|_| keyless().count() > KEYLESS_ENTRIES_MAX);
+        let is_minor = |entry: &AuditEntry| entry.key.is_none() || entry.refused.is_some();
+        let minor = || self.tail.iter().enumerate().filter(|(_, entry)| is_minor(entry));
+        let oldest = minor().next().filter(|_| minor().count() > MINOR_ENTRIES_MAX);
         self.tail.remove(oldest.map_or(0, |(at, _)| at));
     }
 }

@@ -359,6 +359,17 @@ mod tests {
     }
 
     #[test]
+    fn refused_orders_push_no_other_order_out_of_the_audit_log() {
+        let (mut mesh, all) = (Mesh::new(8, "1"), operator(Scope::All));
+        mesh.give(2, Some(&all), mesh.set_cap("2")).unwrap();
+        let order = mesh.fleet.applied();
+        for _ in 0..crate::limits::AUDIT_ENTRIES {
+            mesh.give(2, Some(&all), mesh.set_cap("0")).unwrap_err();
+        }
+        assert!(mesh.fleet.audit().tail().any(|entry| entry.index == order));
+    }
+
+    #[test]
     fn a_repeated_order_gets_the_same_answer() {
         let mut mesh = Mesh::new(8, "1");
         let (group, release) = (mesh.group.clone(), mesh.new);
