@@ -37,7 +37,7 @@ pub fn hosts_for(mutant: Mutant) -> usize {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 39] = [
+pub const MUTANTS: [Mutant; 40] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -66,6 +66,7 @@ pub const MUTANTS: [Mutant; 39] = [
     Mutant::TaskSkipped,
     Mutant::TaskForgotten,
     Mutant::OrderByAnybody,
+    Mutant::SignatureUnchecked,
     Mutant::GateWithoutResult,
     Mutant::GateTooEarly,
     Mutant::WeightIgnored,

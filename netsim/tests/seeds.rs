@@ -119,6 +119,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::CloseBeforeHook
         | Mutant::FreezeIgnored
         | Mutant::StageInFreeze
+        | Mutant::SignatureUnchecked
         | Mutant::GateWithoutResult
         | Mutant::GateTooEarly => 40,
         Mutant::LateEcho => 80,

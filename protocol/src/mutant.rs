@@ -84,6 +84,8 @@ pub enum Mutant {
     FreezeIgnored,
     /// The next stage of a rollout begins in a freeze window, without an order.
     StageInFreeze,
+    /// A publisher's signature is accepted for any release.
+    SignatureUnchecked,
     /// An order takes effect without the signature of an operator.
     OrderByAnybody,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no

@@ -7,6 +7,7 @@ use baton_protocol::fleet::command::Command;
 use baton_protocol::fleet::policy::PolicyChange;
 use baton_protocol::fleet::signed_command::{Author, SignedCommand};
 use baton_protocol::id::NodeId;
+use baton_protocol::node::Operation;
 use baton_protocol::rng::Rng;
 use baton_protocol::swarm::{Bitmap, ObjectId, SwarmMessage};
 use baton_protocol::wire::Message;
@@ -17,6 +18,7 @@ use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::faults::timed_effects::TimedEffect;
 use crate::run::mesh::{group, name};
+use crate::run::operators::{ask, deploy_of};
 
 /// Number of frames that a liar remembers and repeats: a random sample of all that it sent while it lied.
 const REMEMBERED: usize = 64;
@@ -25,6 +27,9 @@ const REMEMBERED: usize = 64;
 const FLOOD_EVERY: Duration = Duration::from_millis(20);
 
 const FLOOD: usize = 8;
+
+/// Sequence of a forged release: newer than all real ones.
+const FORGED_SEQUENCE: u64 = 1_000;
 
 /// Pause between two orders of a liar.
 const ORDER_EVERY: Duration = Duration::from_millis(300);
@@ -43,7 +48,8 @@ pub(crate) enum Manner {
     Replays,
     /// Sends old frames without end.
     Floods,
-    /// Gives orders that no operator has signed. As the leader, it also puts those of others into the log.
+    /// Offers a forged release, and gives orders that no operator has signed. As the leader, it also puts those of others
+    /// into the log.
     Orders,
 }
 
@@ -118,7 +124,31 @@ impl World {
         if matches!(manner, Manner::Floods | Manner::Orders) {
             self.after(FLOOD_EVERY, Event::Flood { host, lie });
         }
+        if manner == Manner::Orders && self.hosts[host].daemon.is_some() {
+            self.forge_release(host);
+        }
         !self.hosts[host].lost
+    }
+
+    /// Announces and registers a release with the signature of another one. A careless operator then deploys it.
+    fn forge_release(&mut self, liar: Host) {
+        let mut forged = self.mesh.plain_release(FORGED_SEQUENCE, 1, 4096);
+        forged.signed.signatures =
+            self.mesh.plain_release(FORGED_SEQUENCE + 1, 1, 4096).signed.signatures;
+        let (release, header) = (forged.signed.id(), forged.signed.clone());
+        self.judge.forged = Some(release);
+        self.seed(liar, forged);
+        ask(self, liar, Operation::Register { header });
+        let operation = Box::new(deploy_of(release));
+        self.after(Duration::from_secs(3), Event::Operate { host: liar, operation, tries: 0 });
+        let config = &self.hosts[liar].config;
+        self.tally.happened(
+            match (config.groups.is_empty(), self.judge.newest().votes(config.node)) {
+                (true, _) => "forgery by a witness",
+                (false, true) => "forgery by a voter",
+                (false, false) => "forgery by a member",
+            },
+        );
     }
 
     /// Returns the frame that `from` sends instead of `frame`. Additional frames are sent at once.

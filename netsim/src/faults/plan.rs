@@ -222,6 +222,9 @@ impl Plan {
                     Manner::Orders,
                 ];
                 let manner = self.rng.pick(&manners).copied().unwrap_or(Manner::Replays);
+                // The last host may be the only witness, which would hardly ever be drawn.
+                let is_last = manner == Manner::Orders && host.is_multiple_of(3);
+                let host = if is_last { self.hosts - 1 } else { host };
                 Fault::Lies { host, manner, wait: seconds(5..60, &mut self.rng) }
             }
         }

@@ -22,6 +22,7 @@ mod log;
 mod maintenance;
 mod operators;
 mod proofs;
+mod publishers;
 mod seats;
 mod steps;
 mod tasks;
@@ -36,7 +37,7 @@ use baton_protocol::disk::{Batch, Key};
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::command::Command;
 use baton_protocol::fleet::signed_command::Statement;
-use baton_protocol::id::{Incarnation, LogIndex, NodeId, Nonce, PermitId};
+use baton_protocol::id::{Incarnation, LogIndex, NodeId, Nonce, PermitId, ReleaseId};
 use baton_protocol::node::{Answer, Failure, Node, Operation};
 use baton_protocol::time::Instant;
 use baton_protocol::wire::Message;
@@ -94,6 +95,8 @@ pub(crate) struct Judge {
     gates: gates::Gates,
     weights: canary::Weights,
     drains: drain::Drains,
+    /// Release that no publisher has signed, once a liar has made it.
+    pub(crate) forged: Option<ReleaseId>,
     answers: answers::Ledger,
     promises: durable::Promises,
     seats: seats::Seats,
@@ -269,6 +272,9 @@ impl Judge {
         self.note_downs(now, hosts, host);
         let Some(rig) = hosts.get(host) else { return };
         let Some(daemon) = &rig.daemon else { return };
+        self.check(
+            self.forged.map_or(Ok(()), |forged| publishers::check(host, rig, daemon, forged)),
+        );
         let seated = self.seats.leads(host, daemon);
         self.check(seated);
         let fleet = daemon.fleet();

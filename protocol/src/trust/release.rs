@@ -8,6 +8,7 @@ use crate::artifact::header::{Header, ReleaseSignature, SignedHeader};
 use crate::codec::{self, DecodeError};
 use crate::id::{KeyName, MeshId, ServiceName};
 use crate::limits::COMMAND_BYTES_MAX;
+use crate::mutant::{self, Mutant};
 use crate::time::UnixTime;
 use crate::trust::credential::{Credential, KnownCredentials, Scope, Signer};
 use crate::trust::key::{self, Purpose};
@@ -144,7 +145,9 @@ pub fn check(credential: &Credential, service: &ServiceName) -> Result<(), Relea
 fn signer(bytes: &[u8], signature: &ReleaseSignature, mesh: MeshId) -> Option<Credential> {
     let credential = signature.credential.verify(mesh).ok()?;
     let key = &credential.key.0;
-    key::verify(key, Purpose::Release, bytes, &signature.by_publisher).ok()?;
+    if !mutant::active(Mutant::SignatureUnchecked) {
+        key::verify(key, Purpose::Release, bytes, &signature.by_publisher).ok()?;
+    }
     Some(credential)
 }
 

@@ -1,0 +1,25 @@
+//! Rule Trust: no server registers, fetches or starts a release that no publisher has signed.
+
+use baton_protocol::id::ReleaseId;
+use baton_protocol::node::Node;
+
+use crate::engine::event::Host;
+use crate::host::simulated_host::SimulatedHost;
+
+/// Checks that `host` has not accepted the forged release in any way.
+pub(super) fn check(
+    host: Host,
+    rig: &SimulatedHost,
+    daemon: &Node,
+    forged: ReleaseId,
+) -> Result<(), String> {
+    let is_accepted = daemon.fleet().releases().contains_key(&forged)
+        || daemon.agent().library().fetching().any(|release| release == forged)
+        || rig.service.release() == Some(forged);
+    if is_accepted {
+        return Err(format!(
+            "rule Trust: host {host} accepts a release that no publisher has signed"
+        ));
+    }
+    Ok(())
+}
