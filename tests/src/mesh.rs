@@ -246,6 +246,13 @@ impl Mesh {
         &self.nodes[at].dir
     }
 
+    /// Returns the address on which a node listens for the others.
+    pub fn address(&self, at: usize) -> String {
+        let config = std::fs::read_to_string(self.data_dir(at).join("baton.toml")).unwrap();
+        let listen = config.lines().find_map(|line| line.strip_prefix("listen = ")).unwrap();
+        listen.trim_matches('"').to_owned()
+    }
+
     /// Returns the ports of all services.
     pub fn ports(&self) -> Vec<u16> {
         self.nodes.iter().map(|node| node.service_port).collect()

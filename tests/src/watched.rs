@@ -34,9 +34,7 @@ impl Watched {
     }
 
     fn join(&mut self, mesh: &Mesh) {
-        let founder = std::fs::read_to_string(mesh.data_dir(0).join("baton.toml")).unwrap();
-        let listen = founder.lines().find_map(|line| line.strip_prefix("listen = ")).unwrap();
-        let token = mesh.cli(0, &["token", "--address", listen.trim_matches('"')]).code(0);
+        let token = mesh.cli(0, &["token", "--address", &mesh.address(0)]).code(0);
         let token_file = self.haproxy.dir().join("token");
         std::fs::write(&token_file, token.stdout).unwrap();
         let text = format!(

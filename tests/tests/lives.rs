@@ -201,7 +201,16 @@ fn the_recovery_key_lets_another_server_take_the_place_of_a_lost_founder() {
     for at in 1..4 {
         assert_eq!(probe(mesh.nodes[at].service_port).as_deref(), Some("v2"));
     }
-    mesh.cli(1, &["token"]).code(0);
+    a_new_server_gets_v2(&mut mesh, 1);
+}
+
+/// Adds a server, with a token of the node `at`.
+fn a_new_server_gets_v2(mesh: &mut Mesh, at: usize) {
+    mesh.renew_token(at, &[]);
+    let new = mesh.grow();
+    wait("the new server runs the release", || {
+        (probe(mesh.nodes[new].service_port).as_deref() == Some("v2")).then_some(())
+    });
 }
 
 /// The founder and one more of the three voters are lost. No rollout could ever go on.
@@ -217,6 +226,7 @@ fn a_mesh_that_has_lost_the_majority_of_its_voters_goes_on_after_one_command() {
         mesh.kill_service(at);
     }
     let next = left[0];
+    let prober = Prober::start(&[next, left[1]].map(|at| mesh.nodes[at].service_port));
     run_with_input(&mut mesh.command(next, &["recover"]), &mesh.recovery_key).code(0);
     mesh.kill(next);
     mesh.up(next);
@@ -230,16 +240,14 @@ fn a_mesh_that_has_lost_the_majority_of_its_voters_goes_on_after_one_command() {
     let words: Vec<_> = command.split(' ').collect();
     mesh.cli(next, &words).code(0);
 
-    let source = mesh.release("v2", "");
+    let source = mesh.release("v2", "slow");
     mesh.cli(next, &["deploy", &source, "-g", "web", "--version", "v2"]).code(0);
     for at in &left {
         assert_eq!(probe(mesh.nodes[*at].service_port).as_deref(), Some("v2"));
     }
-    mesh.renew_token(next, &[]);
-    let new = mesh.grow();
-    wait("the new server runs the release", || {
-        (probe(mesh.nodes[new].service_port).as_deref() == Some("v2")).then_some(())
-    });
+    let seen = prober.finish();
+    assert!(seen.most_down <= 1, "{seen:?}");
+    a_new_server_gets_v2(&mut mesh, next);
     wait("three voters", || {
         (mesh.json(next, "status")?["voters"].as_array()?.len() == 3).then_some(())
     });
