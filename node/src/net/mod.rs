@@ -10,6 +10,7 @@
 //! * `stream`: frames on one stream
 
 mod behaviour;
+mod bulk_frame;
 mod pairs;
 pub(crate) mod socket;
 mod stream;
@@ -23,11 +24,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use baton_protocol::id::{NodeId, ReleaseId};
+use baton_protocol::id::NodeId;
 use baton_protocol::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::quota::Source;
+pub use bulk_frame::BulkFrame;
 use stream::Outlet;
 pub(crate) use task::node_of_peer;
 
@@ -120,19 +122,6 @@ pub struct BulkEvent {
     pub frame: BulkFrame,
     /// Share of the bytes that may wait.
     pub room: OwnedSemaphorePermit,
-}
-
-/// Chunk as sent over the network.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BulkFrame {
-    /// Release of the chunk.
-    pub release: ReleaseId,
-    /// Whether the chunk is a piece of the manifest.
-    pub manifest: bool,
-    /// Position in the object.
-    pub index: u32,
-    /// Content of the chunk.
-    pub bytes: Vec<u8>,
 }
 
 /// Reason why the network could not be started.

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use baton_protocol::id::{NodeId, ReleaseId};
+use baton_protocol::id::NodeId;
 use baton_protocol::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
 use futures::io::{ReadHalf, WriteHalf};
 use futures::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -14,6 +14,7 @@ use libp2p::swarm::Stream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
+use super::bulk_frame::BULK_HEADER_BYTES;
 use super::task::Told;
 use super::{BulkEvent, BulkFrame, NetEvent};
 
@@ -31,9 +32,6 @@ const UNPROVEN_FRAMES_MAX: u32 = 8;
 
 /// Largest of these frames in bytes. Longer ones are not read before the proof.
 const UNPROVEN_FRAME_BYTES_MAX: usize = 64 * 1024;
-
-/// Bytes of a bulk frame before the chunk: release, part, index.
-const BULK_HEADER_BYTES: usize = 32 + 1 + 4;
 
 /// Control frame in a queue, with its share of the queue's bytes.
 struct Queued {
@@ -245,29 +243,11 @@ async fn read_bulk(
 ) -> io::Result<()> {
     admission.granted().await?;
     loop {
-        let mut frame = read_frame(&mut stream, CHUNK_BYTES_MAX + BULK_HEADER_BYTES).await?;
-        let bytes = frame.split_off(BULK_HEADER_BYTES.min(frame.len()));
-        let frame = parse(&frame, bytes).ok_or_else(|| too_large(0))?;
+        let frame = read_frame(&mut stream, CHUNK_BYTES_MAX + BULK_HEADER_BYTES).await?;
+        let frame = BulkFrame::decode(frame).ok_or_else(|| too_large(0))?;
         let room = room_for(frame.bytes.len(), &told.bulk_room).await?;
         let _ = told.bulk.send(BulkEvent { from, frame, room }).await;
     }
-}
-
-fn parse(header: &[u8], bytes: Vec<u8>) -> Option<BulkFrame> {
-    let (release, rest) = header.split_first_chunk::<32>()?;
-    let (part, rest) = rest.split_first()?;
-    let (index, _) = rest.split_first_chunk::<4>()?;
-    let release = ReleaseId(*release);
-    Some(BulkFrame { release, manifest: *part == 0, index: u32::from_le_bytes(*index), bytes })
-}
-
-fn header(frame: &BulkFrame) -> Vec<u8> {
-    let length = BULK_HEADER_BYTES + frame.bytes.len();
-    let mut header = u32::try_from(length).unwrap_or(u32::MAX).to_le_bytes().to_vec();
-    header.extend_from_slice(&frame.release.0);
-    header.push(u8::from(!frame.manifest));
-    header.extend_from_slice(&frame.index.to_le_bytes());
-    header
 }
 
 async fn write_bulk(
@@ -283,25 +263,10 @@ async fn write_bulk(
             let _ = events.send(NetEvent::BulkDropped { to, ticket }).await;
             continue;
         }
-        stream.write_all(&header(&frame)).await?;
+        stream.write_all(&frame.header()).await?;
         stream.write_all(&frame.bytes).await?;
         stream.flush().await?;
         let _ = events.send(NetEvent::BulkSent { to, ticket }).await;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_head_of_a_chunk_keeps_its_form() {
-        let release = ReleaseId([7; 32]);
-        let frame = BulkFrame { release, manifest: false, index: 300, bytes: vec![1; 10] };
-        let bytes = header(&frame);
-        let golden = format!("2f000000{}012c010000", "07".repeat(32));
-        assert_eq!(data_encoding::HEXLOWER.encode(&bytes), golden);
-        assert_eq!(parse(&bytes[4..], vec![1; 10]), Some(frame));
-    }
 }

@@ -21,7 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::http_check;
+use super::{check_request, http_check};
 use crate::quota::Places;
 
 /// Connections that are answered at the same time. HAProxy asks every two seconds and hangs up at once, so even
@@ -151,7 +151,7 @@ async fn serve(listener: TcpListener, states: States) {
 
 async fn answer(mut stream: TcpStream, states: &States) -> io::Result<()> {
     let line = read_line(&mut stream).await;
-    let answer = match http_check::group_asked_for(&line) {
+    let answer = match check_request::group_asked_for(&line) {
         Some(group) => http_check::response(state_for(group, states).as_ref()),
         None => match state_for(&line, states) {
             Some(state) => state.to_string(),

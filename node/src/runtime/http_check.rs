@@ -6,14 +6,6 @@
 
 use super::agent_check::{AgentState, one_line};
 
-/// Returns the group that an HTTP request asks for, empty for all groups; `None` if the line is no such
-/// request.
-pub(super) fn group_asked_for(line: &str) -> Option<&str> {
-    let (method, rest) = line.split_once(' ')?;
-    let (target, _) = rest.split_once(' ')?;
-    matches!(method, "GET" | "HEAD").then(|| target.strip_prefix('/'))?
-}
-
 /// Returns the whole HTTP response.
 pub(super) fn response(state: Option<&AgentState>) -> String {
     let status = match state {
@@ -30,15 +22,6 @@ pub(super) fn response(state: Option<&AgentState>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_http_requests_name_a_group() {
-        assert_eq!(group_asked_for("GET /web HTTP/1.1"), Some("web"));
-        assert_eq!(group_asked_for("HEAD / HTTP/1.0"), Some(""));
-        for other in ["web", "", "POST /web HTTP/1.1", "GET web HTTP/1.1", "GET /web"] {
-            assert_eq!(group_asked_for(other), None, "{other}");
-        }
-    }
 
     #[test]
     fn only_a_service_that_is_up_is_answered_for_with_200() {

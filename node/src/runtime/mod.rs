@@ -9,6 +9,7 @@
 //! * [`logs`]: its output; `command`: a short command whose end is waited for
 
 pub mod agent_check;
+mod check_request;
 pub(crate) mod command;
 pub mod drain;
 pub mod exec;

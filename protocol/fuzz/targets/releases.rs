@@ -1,11 +1,16 @@
-//! Headers and manifests of releases, as a member sends them.
+//! Headers, manifests and chunks of releases, as a member sends them, and a stranger's request to the agent-check.
 
 #![no_main]
+
+#[path = "../../../node/src/net/bulk_frame.rs"]
+mod bulk_frame;
+#[path = "../../../node/src/runtime/check_request.rs"]
+mod check_request;
 
 use baton_protocol::artifact::header::{Header, SignedHeader};
 use baton_protocol::artifact::manifest::Manifest;
 use baton_protocol::codec;
-use baton_protocol::id::MeshId;
+use baton_protocol::id::{GroupName, MeshId};
 use baton_protocol::trust::credential::KnownCredentials;
 use baton_protocol::trust::release;
 use libfuzzer_sys::fuzz_target;
@@ -15,6 +20,11 @@ fuzz_target!(|data: &[u8]| {
         let _ = (manifest.places(), manifest.chunk_indexes(), manifest.size_bytes());
         assert_eq!(Manifest::decode(&manifest.encode()).as_ref(), Ok(&manifest));
     }
+    if let Some(frame) = bulk_frame::BulkFrame::decode(data.to_vec()) {
+        assert_eq!(frame.header().len() + frame.bytes.len(), size_of::<u32>() + data.len());
+    }
+    let line = String::from_utf8_lossy(data);
+    let _ = check_request::group_asked_for(&line).unwrap_or(&line).parse::<GroupName>();
     let _ = codec::decode::<Header>(data);
     if let Ok(signed) = codec::decode::<SignedHeader>(data) {
         let _ = release::verify(&signed, MeshId([1; 32]), &KnownCredentials::default());

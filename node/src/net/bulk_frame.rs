@@ -1,0 +1,55 @@
+//! Frame of one chunk. The fuzzer includes this file, so it uses nothing else of this crate.
+
+use baton_protocol::id::ReleaseId;
+
+/// Bytes of a bulk frame before the chunk: release, part, index.
+pub(super) const BULK_HEADER_BYTES: usize = 32 + 1 + 4;
+
+/// Chunk as sent over the network.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BulkFrame {
+    /// Release of the chunk.
+    pub release: ReleaseId,
+    /// Whether the chunk is a piece of the manifest.
+    pub manifest: bool,
+    /// Position in the object.
+    pub index: u32,
+    /// Content of the chunk.
+    pub bytes: Vec<u8>,
+}
+
+impl BulkFrame {
+    /// Decodes the bytes that follow the length of a frame; `None` if there are too few.
+    pub(super) fn decode(mut frame: Vec<u8>) -> Option<Self> {
+        let bytes = frame.split_off(BULK_HEADER_BYTES.min(frame.len()));
+        let (release, rest) = frame.split_first_chunk::<32>()?;
+        let (part, rest) = rest.split_first()?;
+        let (index, _) = rest.split_first_chunk::<4>()?;
+        let release = ReleaseId(*release);
+        Some(Self { release, manifest: *part == 0, index: u32::from_le_bytes(*index), bytes })
+    }
+
+    /// Returns the bytes before the chunk, beginning with the length of the frame.
+    pub(super) fn header(&self) -> Vec<u8> {
+        let length = BULK_HEADER_BYTES + self.bytes.len();
+        let mut header = u32::try_from(length).unwrap_or(u32::MAX).to_le_bytes().to_vec();
+        header.extend_from_slice(&self.release.0);
+        header.push(u8::from(!self.manifest));
+        header.extend_from_slice(&self.index.to_le_bytes());
+        header
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_is_read_as_it_was_written() {
+        let frame =
+            BulkFrame { release: ReleaseId([7; 32]), manifest: true, index: 9, bytes: vec![1; 10] };
+        let header = frame.header();
+        assert_eq!(header[..4], [47, 0, 0, 0]);
+        assert_eq!(BulkFrame::decode([&header[4..], &frame.bytes].concat()), Some(frame));
+    }
+}
