@@ -14,6 +14,7 @@ use indicatif::ProgressBar;
 use tempfile::TempDir;
 
 use crate::client::Client;
+use crate::commands::adopt::changes;
 use crate::commands::asset::AssetArguments;
 use crate::commands::build::{self, Built};
 use crate::commands::{definition, rollout};
@@ -133,6 +134,7 @@ pub async fn plan(shared: &Shared, arguments: PlanArguments) -> Outcome {
     let request = PlanRequest { group: group.clone(), release, directory };
     let plan: Plan = shared.client().post("/v1/plan", &request).await?;
     show(shared.output, &plan, plan_in_words);
+    changes::warn_before_deploy(shared, group);
     match (&plan.blocked, &plan.frozen) {
         (Some(_), _) => Ok(Exit::Refused),
         (None, Some(_)) => Ok(Exit::Frozen),
@@ -185,6 +187,7 @@ pub async fn begin(
     let mut plan = planned(&client, group, Some(&release)).await?;
     plan.frozen.take_if(|_| direction == Direction::Urgent);
     announce(shared, &plan)?;
+    changes::warn_before_deploy(shared, group);
     rollout::start(shared, group.clone(), release, direction).await
 }
 

@@ -11,7 +11,7 @@ use baton_node::store::release_of_tree;
 use baton_protocol::fleet::policy::PolicyChange;
 use baton_protocol::id::GroupName;
 
-use crate::commands::adopt::{leave, load, restart_here};
+use crate::commands::adopt::{changes, leave, load, restart_here};
 use crate::commands::node::DEFAULT_CONFIG;
 use crate::context::{Shared, person};
 use crate::exit::{Exit, Failed, Outcome};
@@ -52,6 +52,13 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     // Before the first deployment, the service runs from its own files.
     if current.exists() {
         check_last(shared, group, *last).await?;
+        if let Some(warning) = changes::describe(
+            &config,
+            group,
+            "The release replaces them, and they are kept beside the directory",
+        ) {
+            print_line(&warning);
+        }
         let exit = give_back(shared, group, &unit, &current, &state).await?;
         if exit != Exit::Done {
             return Ok(exit);

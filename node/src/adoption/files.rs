@@ -5,6 +5,7 @@ use std::fs::{self, File, Metadata};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 /// Directories that are the same for nobody: Python writes the time of its sources into them.
 const UNEQUAL: &str = "__pycache__";
@@ -85,6 +86,19 @@ pub fn renew(
         }
     }
     Ok(moved)
+}
+
+/// Returns the files in a service's own `directory` that were written after `since`, except for the paths in `except`.
+pub(super) fn written_after(
+    directory: &Path,
+    except: &[PathBuf],
+    since: SystemTime,
+) -> io::Result<Vec<PathBuf>> {
+    let except = [except, &[SERVICE_FILE.into(), ".git".into()]].concat();
+    let is_newer =
+        |file: Metadata| !file.is_dir() && file.modified().is_ok_and(|time| time > since);
+    let paths = paths(directory, &except)?.into_iter();
+    Ok(paths.filter(|path| directory.join(path).symlink_metadata().is_ok_and(is_newer)).collect())
 }
 
 /// Returns the paths below `directory`, parents first.

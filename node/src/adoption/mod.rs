@@ -6,10 +6,11 @@
 pub mod files;
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use baton_protocol::id::ReleaseId;
 
+use crate::config::UnitConfig;
 use crate::store::write_atomically;
 
 /// File in the directory of a group's state on a node.
@@ -45,6 +46,16 @@ impl OwnFiles {
         let leaves = if self.leaves { LEAVES } else { "" };
         let text = format!("{} {leaves}\n", self.release);
         write_atomically(&dir.join(FILE), text.as_bytes()).map_err(io::Error::other)
+    }
+
+    /// Returns the files that somebody has changed in the service's own directory since the record was written. The
+    /// release of the record may be deleted by now, so the times of the files decide.
+    ///
+    /// # Errors
+    /// There is no record, or the directory cannot be read.
+    pub fn changed(dir: &Path, unit: &UnitConfig) -> io::Result<Vec<PathBuf>> {
+        let since = dir.join(FILE).metadata()?.modified()?;
+        files::written_after(&unit.directory, &unit.persist, since)
     }
 
     /// Removes the record.

@@ -151,6 +151,7 @@ fn follow_the_guide(shop: &Shop) {
                 shop.source.replace("VERSION = \"0\"", &format!("VERSION = \"{version}\""));
             lab[server].put_file(&format!("/root/build/{}", shop.file), source);
             if version == "v2" {
+                web.iter().for_each(|server| server.put_file("/srv/shop/pulled.txt", ""));
                 // The first deployment has copied the service definition here.
                 lab[server].put_file("/tmp/task", TASK);
                 lab[server].shell("cat /tmp/task >>/root/build/baton.toml").code(0);
@@ -170,7 +171,9 @@ fn follow_the_guide(shop: &Shop) {
         let ended = lab[server].shell(command);
         eprintln!("{:.1} s: {server}$ {command}", begun.elapsed().as_secs_f32());
         eprintln!("{}{}", ended.stdout, ended.stderr);
-        ended.code(0);
+        let is_warned = command.ends_with("--version v2") || command.starts_with("baton unadopt");
+        assert_eq!(ended.stdout.contains("since the adoption"), is_warned, "{command}");
+        assert_eq!(ended.code(0).stdout.contains("pulled.txt"), is_warned, "{command}");
         if command.starts_with("baton adopt") {
             assert_eq!(web.map(starts), before, "an adoption restarts nothing");
         }

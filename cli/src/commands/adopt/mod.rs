@@ -2,6 +2,7 @@
 //!
 //! * `service`: what the unit and its processes say about the service
 
+pub mod changes;
 mod others;
 mod service;
 
