@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use baton_tests::github::{Github, TOKEN};
 use baton_tests::mesh::{Mesh, wait};
@@ -114,7 +114,7 @@ fn runs(mesh: &Mesh, version: &str) {
 
 #[test]
 fn a_push_is_deployed_and_a_bad_one_is_rolled_back_and_github_knows_both() {
-    let mesh = Mesh::start(3, "1");
+    let mesh = Mesh::start(20, "4");
     let (sources, api) = (Sources::new(&mesh), Github::start());
     let good = sources.push("good", "");
     let _follower = Follower::start(&mesh, 0, &api, &["--every", "1s"]);
@@ -127,16 +127,20 @@ fn a_push_is_deployed_and_a_bad_one_is_rolled_back_and_github_knows_both() {
 
     let bad = sources.push("bad", "unready");
     let (state, why) = api.state(&bad);
-    assert!(state == "failure" && why.contains("rolled back"), "{state}: {why}");
+    assert!(
+        state == "failure" && why.contains("rolled back") && why.contains("503"),
+        "{state}: {why}"
+    );
     runs(&mesh, "good");
     // It stays the latest commit, and is not tried again.
     std::thread::sleep(Duration::from_secs(6));
     let past = mesh.json(1, "rollout list -g web").unwrap();
     let of_bad = past.as_array().unwrap().iter().filter(|it| it["commit"] == bad.as_str()).count();
     assert_eq!(of_bad, 1, "{past}");
-    let better = sources.push("better", "");
+    let (better, pushed) = (sources.push("better", ""), Instant::now());
     runs(&mesh, "better");
     assert_eq!(api.state(&better).0, "success");
+    println!("from the push to its status: {:.1?}", pushed.elapsed());
     assert_eq!(api.deployments(), 3);
 }
 
@@ -168,9 +172,7 @@ fn a_thousand_webhooks_during_ten_pushes_end_at_the_last_one_and_deploy_none_twi
     for push in 1..=10 {
         sources.push(&push.to_string(), "");
         for number in 0..100 {
-            let Ok(mut stream) = TcpStream::connect(("127.0.0.1", ports[number % 2])) else {
-                continue;
-            };
+            let mut stream = TcpStream::connect(("127.0.0.1", ports[number % 2])).unwrap();
             let body =
                 json!({ "ref": "refs/heads/other", "after": format!("{number:040}") }).to_string();
             let request = format!(

@@ -1,5 +1,6 @@
-//! `cargo run --release --bin idle`: measures the resident memory of the daemons of an idle mesh, and their
-//! processor time over a minute. Exits with 0 only if each stays under 40 MiB and 1 % of a core.
+//! `cargo run --profile dist --bin idle`: measures the resident memory of the daemons of an idle mesh, and their
+//! processor time over a minute. Exits with 0 only if each needs at most 22 MiB and 0.5 % of a core, the leader 0.8 %.
+//! Most of the memory is the program itself, so the profile must be that of the package.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -10,8 +11,9 @@ use baton_tests::mesh::{Mesh, Plan};
 use baton_tests::upkeep::{Held, processor_time};
 use clap::Parser;
 
-const RESIDENT_KIB_MAX: u64 = 40 * 1024;
-const CORE_SHARE_MAX: f64 = 0.01;
+const RESIDENT_KIB_MAX: u64 = 22 * 1024;
+const CORE_SHARE_MAX: f64 = 0.005;
+const LEADER_CORE_SHARE_MAX: f64 = 0.008;
 
 /// Pause between the first rollout and the measurement.
 const SETTLE: Duration = Duration::from_secs(20);
@@ -52,7 +54,8 @@ fn main() -> ExitCode {
             share * 100.0,
             held.descriptors
         );
-        good &= held.resident_kib < RESIDENT_KIB_MAX && share < CORE_SHARE_MAX;
+        let share_max = if at == leader { LEADER_CORE_SHARE_MAX } else { CORE_SHARE_MAX };
+        good &= held.resident_kib <= RESIDENT_KIB_MAX && share <= share_max;
     }
     if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

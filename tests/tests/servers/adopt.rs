@@ -49,7 +49,7 @@ const SEES = [os.userInfo().username, process.env.COLOR, fs.readFileSync(".env",
 console.log("the shop sees", VERSION, SEES);
 const server = http.createServer((request, response) => {
     if (request.method === "POST") fs.appendFileSync("uploads/orders", "order\n");
-    response.end(VERSION + " " + SEES);
+    setTimeout(() => response.end(VERSION + " " + SEES), request.method === "POST" ? 1000 : 0);
 }).listen(8080);
 process.on("SIGTERM", () => { server.close(); server.closeIdleConnections(); });
 "#,
@@ -162,8 +162,13 @@ fn follow_the_guide(shop: &Shop) {
             lab["web1"].reboot();
             both_serve_v1(&lab);
             served.push(client.take().unwrap().finish());
+            lab["web2"].shell("systemctl disable baton").code(0);
             lab["web2"].cut_power();
             lab["web2"].power_on();
+            wait("it starts without baton", || (page(web[1]) == answer("v1")).then_some(()));
+            lab["web2"]
+                .shell("! systemctl is-active baton && systemctl enable --now baton")
+                .code(0);
             both_serve_v1(&lab);
             client = Some(visitors());
             eprintln!("{:.1} s: both servers were off", begun.elapsed().as_secs_f32());

@@ -82,6 +82,11 @@ fn the_setup_leads_three_new_servers_to_a_rollback_without_a_failed_request() {
     }
     assert_eq!(reader.served, ["v1", "v2", "v1"]);
     try_a_canary(&lab);
+    let process =
+        || lab["web1"].shell("systemctl show --property=MainPID baton-web").code(0).stdout;
+    let before = process();
+    lab["web1"].shell("dpkg --install /root/baton_*.deb && dpkg --purge baton").code(0);
+    assert_eq!(process(), before, "an update or the removal of baton has touched the service");
     let served = reader.client.expect("a deployment").finish();
     eprintln!("{:.1} s: {served:?}", begun.elapsed().as_secs_f32());
     assert!(served.requests > 500, "{served:?} is no load");
