@@ -45,11 +45,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_is_read_as_it_was_written() {
-        let frame =
-            BulkFrame { release: ReleaseId([7; 32]), manifest: true, index: 9, bytes: vec![1; 10] };
+    fn the_head_of_a_chunk_keeps_its_form() {
+        let frame = BulkFrame {
+            release: ReleaseId([7; 32]),
+            manifest: false,
+            index: 300,
+            bytes: vec![1; 10],
+        };
         let header = frame.header();
-        assert_eq!(header[..4], [47, 0, 0, 0]);
+        let golden = format!("2f000000{}012c010000", "07".repeat(32));
+        assert_eq!(data_encoding::HEXLOWER.encode(&header), golden);
         assert_eq!(BulkFrame::decode([&header[4..], &frame.bytes].concat()), Some(frame));
     }
 }
