@@ -10,6 +10,10 @@ use tokio::time::timeout;
 /// Maximum size of an answer. The files that the demo requests are far smaller.
 const ANSWER_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
+/// Number of waits into which the time limit of a service is divided. If this process has no processor for a while, only one
+/// of them ends late, and the service is not blamed for that.
+const SLICES: u32 = 10;
+
 /// Complete answer to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
@@ -28,7 +32,13 @@ pub async fn get(port: u16, path: &str, within: Duration) -> io::Result<Answer> 
         let stream = TcpStream::connect(("127.0.0.1", port)).await?;
         exchange(stream, path).await
     };
-    timeout(within, ask).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    let mut ask = std::pin::pin!(ask);
+    for _ in 0..SLICES {
+        if let Ok(answer) = timeout(within / SLICES, &mut ask).await {
+            return answer;
+        }
+    }
+    Err(io::ErrorKind::TimedOut.into())
 }
 
 /// Requests a path from the API of a node, over its socket.

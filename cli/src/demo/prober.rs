@@ -12,9 +12,8 @@ use super::tally::{Seen, Tally};
 /// Interval between probes of a port, far shorter than the shortest restart.
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// Time limit for an answer. A service that is down refuses the connection or answers 503 at once. A late answer mostly
-/// means that the machine is busy.
-const WITHIN: Duration = Duration::from_secs(5);
+/// Time limit for an answer.
+const WITHIN: Duration = Duration::from_millis(500);
 
 /// Prober with a thread of its own, which runs until this value is dropped.
 pub struct Prober {
