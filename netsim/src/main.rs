@@ -298,7 +298,7 @@ fn print_total(total: &Tally) {
         ("in vain", &total.in_vain),
         ("not noticed", &total.unnoticed),
         ("runs with", &total.steps),
-        ("traps sprung", &total.traps),
+        ("triggered actions", &total.triggered_actions),
     ] {
         if !counts.is_empty() {
             println!("{about}: {}", in_words(counts));

@@ -77,7 +77,7 @@ impl Server {
         self.agent_up.load(Relaxed) && self.check_up.load(Relaxed) && self.weight.load(Relaxed) > 0
     }
 
-    fn hear(&self, line: &str) {
+    fn receive(&self, line: &str) {
         for word in line.split([' ', '\t', ',', '\r', '\n']).take_while(|w| !w.starts_with('#')) {
             match word.strip_suffix('%').map(str::parse) {
                 Some(Ok(weight)) => self.weight.store(weight, Relaxed),
@@ -188,7 +188,7 @@ async fn watch_agent(front: Arc<Front>, n: usize) {
     loop {
         // Like HAProxy, ignore an agent that cannot be reached or says nothing.
         if let Ok(Ok(line)) = timeout(AGENT_INTERVAL, ask_agent(server.agent)).await {
-            server.hear(&line);
+            server.receive(&line);
         }
         sleep(AGENT_INTERVAL).await;
     }
@@ -232,13 +232,13 @@ mod tests {
         let (first, other) = (&front.servers[0], front.servers[1].service);
         let all_to_other = || (0..6).all(|_| front.choose() == Some(other));
         assert!(!all_to_other());
-        first.hear("up 0%\n");
+        first.receive("up 0%\n");
         assert!(all_to_other());
-        first.hear("up 100%\n");
+        first.receive("up 100%\n");
         assert!(!all_to_other());
-        first.hear("down #up 100% soon\n");
+        first.receive("down #up 100% soon\n");
         assert!(all_to_other());
-        first.hear("up 100%\n");
+        first.receive("up 100%\n");
         first.check_up.store(false, Relaxed);
         assert!(all_to_other());
     }

@@ -21,7 +21,7 @@ pub(crate) enum Event {
     /// A single daemon gets news.
     News(Host, News),
     /// A dial succeeds or fails.
-    Dialled { host: Host, life: u64, address: Address },
+    Dialled { host: Host, daemon_run: u64, address: Address },
     /// A connection breaks for both peers.
     Cut { conn: ConnId },
     /// A connection is closed if it is still blocked.
@@ -33,7 +33,7 @@ pub(crate) enum Event {
     /// The process of a service takes a step. It survives its daemon.
     Service { host: Host, process: u64, step: Step },
     /// A hook ends that the daemon of a host has started.
-    HookEnded { host: Host, life: u64, hook: TrafficHook },
+    HookEnded { host: Host, daemon_run: u64, hook: TrafficHook },
     /// A task ends, unless its machine went down.
     TaskEnds { host: Host, permit: PermitId },
     /// The runtime has found out about a task for a daemon that has restarted.
@@ -41,7 +41,7 @@ pub(crate) enum Event {
     /// A measurement of a gate ends.
     Measured(Box<MeasurementInProgress>),
     /// The runtime probes the service.
-    Probe { host: Host, life: u64 },
+    Probe { host: Host, daemon_run: u64 },
     /// A fault happens.
     Fault(Box<Fault>),
     /// A host starts its daemon.
@@ -53,7 +53,7 @@ pub(crate) enum Event {
     /// A wall clock is corrected.
     ClockRight { host: Host, by_seconds: i64 },
     /// A timed effect ends, unless it was extended meanwhile.
-    Over { host: Host, spell: TimedEffect },
+    Over { host: Host, effect: TimedEffect },
     /// A flapping service crashes again, `left` times in all.
     Flap { host: Host, left: u32 },
     /// A member sends old frames, as long as the lie with this number lasts.

@@ -16,7 +16,7 @@ use crate::engine::world::World;
 impl World {
     /// Carries out an output of the daemon of `host`.
     pub(crate) fn perform(&mut self, host: Host, output: Output) {
-        let life = self.hosts[host].life;
+        let daemon_run = self.hosts[host].daemon_run;
         match output {
             Output::Connection(ConnectionCommand::Dial { address: to, .. }) => self.dial(host, to),
             Output::Connection(ConnectionCommand::HangUp { node, reason }) => {
@@ -37,7 +37,7 @@ impl World {
                     let delay = Duration::from_millis(5) + self.within(Duration::from_millis(100));
                     self.after(
                         delay,
-                        Event::News(host, News::Store { life, event: Box::new(event) }),
+                        Event::News(host, News::Store { daemon_run, event: Box::new(event) }),
                     );
                 }
             }
@@ -55,19 +55,19 @@ impl World {
             other => format!("{other:?}"),
         };
         self.note(&format!("host {host} store {text}"));
-        let rig = &mut self.hosts[host];
+        let machine = &mut self.hosts[host];
         let release = match &command {
             StoreCommand::Begin { header } => header.id(),
             StoreCommand::Prepare { release } | StoreCommand::Seal { release } => *release,
             StoreCommand::Retain { .. } => {
-                return rig.store.command(&self.catalog, command);
+                return machine.store.command(&self.catalog, command);
             }
         };
-        if rig.full {
+        if machine.full {
             let reason = "no space left on device".to_owned();
             return Some(StoreEvent::NoRoom { release, missing: 1, reason });
         }
-        rig.store.command(&self.catalog, command)
+        machine.store.command(&self.catalog, command)
     }
 
     fn take_note(&mut self, host: Host, note: &Note) {
@@ -86,19 +86,19 @@ impl World {
         let skipped = mutant::active(Mutant::SkippedSync);
         let slow = if skipped { 3000 } else { self.hosts[host].sync_millis };
         let delay = Duration::from_micros(300) + self.within(Duration::from_millis(slow));
-        let (life, token) = (self.hosts[host].life, batch.token);
+        let (daemon_run, token) = (self.hosts[host].daemon_run, batch.token);
         // Check this even if the disk refuses the batch: a leader has already sent what it writes.
         self.judge.written(self.now, &self.hosts, host, &batch);
         if self.hosts[host].full {
             return self.disk_refuses(host);
         }
-        let rig = &mut self.hosts[host];
-        rig.disk.write(batch);
-        rig.synced_until = rig.synced_until.max(self.now.after(delay));
-        let at = rig.synced_until;
-        self.at(at, Event::News(host, News::Synced { life }));
+        let machine = &mut self.hosts[host];
+        machine.disk.write(batch);
+        machine.synced_until = machine.synced_until.max(self.now.after(delay));
+        let at = machine.synced_until;
+        self.at(at, Event::News(host, News::Synced { daemon_run }));
         if confirms_early() {
-            self.at(self.now, Event::News(host, News::Confirmed { life, token }));
+            self.at(self.now, Event::News(host, News::Confirmed { daemon_run, token }));
         }
     }
 }

@@ -70,7 +70,7 @@ mod tests {
     fn with_ticks_what_happens_is_late_by_less_than_one_and_goes_host_by_host() {
         let mut queue = Queue { tick: Some(Duration::from_micros(10)), ..Queue::default() };
         for (at, host) in [(11, 2), (20, 1), (12, 2), (21, 1), (30, 0)] {
-            let news = Event::News(host, News::Clock { life: 1 });
+            let news = Event::News(host, News::Clock { daemon_run: 1 });
             queue.put(Instant::from_micros(at), news);
         }
         let taken = core::iter::from_fn(|| queue.take());

@@ -45,7 +45,7 @@ pub(crate) struct World {
     pub(crate) catalog: Catalog,
     pub(crate) trace: Trace,
     pub(crate) judge: Judge,
-    pub(crate) traps: Vec<TriggeredAction>,
+    pub(crate) triggered_actions: Vec<TriggeredAction>,
     pub(crate) balancer: Option<Balancer>,
     /// Time until which the mesh's gates find no data.
     pub(crate) metrics_from: Instant,
@@ -70,32 +70,33 @@ impl World {
     pub(crate) fn new(mut rng: Rng, shape: &Shape, loud: bool) -> Self {
         let mesh = Mesh::new(&mut rng);
         let mut voters = Voters::default();
-        let rigs: Vec<_> = (0..shape.hosts)
+        let machines: Vec<_> = (0..shape.hosts)
             .map(|host| {
                 let config = mesh.config(host, &voters, shape, &mut rng);
                 if host == 0 {
                     voters = Voters { as_of: LogIndex(1), hosts: [(config.node, host)].into() };
                 }
-                let mut rig = SimulatedHost::new(config, rng.below(1_000_000_000_000));
-                rig.founds = host == 0;
-                rig.drift_ppm = shape.drift_ppm.get(host).copied().unwrap_or_default();
-                rig.wall_ahead = shape.wall_ahead.get(host).copied().unwrap_or_default();
-                rig
+                let mut machine = SimulatedHost::new(config, rng.below(1_000_000_000_000));
+                machine.founds = host == 0;
+                machine.drift_ppm = shape.drift_ppm.get(host).copied().unwrap_or_default();
+                machine.wall_ahead = shape.wall_ahead.get(host).copied().unwrap_or_default();
+                machine
             })
             .collect();
-        let names = (0..).zip(&rigs).map(|(host, rig)| (rig.config.node, host)).collect();
+        let names =
+            (0..).zip(&machines).map(|(host, machine)| (machine.config.node, host)).collect();
         Self {
             now: Instant::ZERO,
             rng,
             mesh,
-            hosts: rigs,
+            hosts: machines,
             names,
             addresses: (0..shape.hosts).map(|host| (address(host), host)).collect(),
             net: Net::new(shape.latency),
             catalog: Catalog::new(),
             trace: Trace::new(loud),
             judge: Judge::default(),
-            traps: Vec::new(),
+            triggered_actions: Vec::new(),
             balancer: shape.balancer.clone().map(Balancer::new),
             metrics_from: Instant::ZERO,
             queue: Queue::default(),
@@ -185,25 +186,25 @@ impl World {
                     self.feed(host, input);
                 }
             }
-            Event::Dialled { host, life, address } => self.dialled(host, life, address),
+            Event::Dialled { host, daemon_run, address } => self.dialled(host, daemon_run, address),
             Event::Cut { conn } => self.cut(conn),
             Event::KeepAlive { conn } if self.net.is_held(conn) => self.cut(conn),
             Event::Flow { version } if self.bulk.is_current(version) => self.flow(),
             Event::Corrupt { conn, from, to, object, index } => {
                 self.corrupt(conn, [from, to], object, index);
             }
-            Event::HookEnded { host, life, hook } => self.hook_ended(host, life, hook),
+            Event::HookEnded { host, daemon_run, hook } => self.hook_ended(host, daemon_run, hook),
             Event::Service { host, process, step } => self.service_step(host, process, step),
             Event::TaskEnds { host, permit } => self.task_ends(host, permit),
             Event::TaskFound { host, permit } => self.task_found(host, permit),
             Event::Measured(progress) => self.measured(*progress),
-            Event::Probe { host, life } => self.probe(host, life),
+            Event::Probe { host, daemon_run } => self.probe(host, daemon_run),
             Event::Fault(fault) => self.inflict(*fault),
             Event::Restart { host } => self.start(host),
             Event::Reborn { host } => self.reborn(host),
             Event::Restore { host, disk } => self.restore(host, *disk),
             Event::ClockRight { host, by_seconds } => self.hosts[host].wall_ahead -= by_seconds,
-            Event::Over { host, spell } => self.over(host, spell),
+            Event::Over { host, effect } => self.over(host, effect),
             Event::Flap { host, left } => {
                 self.flap(host, left);
             }
@@ -217,8 +218,8 @@ impl World {
     }
 
     /// Passes an input to a daemon, unless that has restarted since.
-    pub(crate) fn tell(&mut self, host: Host, life: u64, input: Input) {
-        if self.hosts[host].life == life {
+    pub(crate) fn tell(&mut self, host: Host, daemon_run: u64, input: Input) {
+        if self.hosts[host].daemon_run == daemon_run {
             self.feed(host, input);
         }
     }
@@ -229,10 +230,10 @@ impl World {
         if self.waits(host, &input) {
             return;
         }
-        let rig = &mut self.hosts[host];
-        let local = rig.local(self.now);
-        let Some(daemon) = &mut rig.daemon else { return };
-        let lies = rig.liar.as_ref().is_some_and(|liar| liar.manner == Manner::Orders);
+        let machine = &mut self.hosts[host];
+        let local = machine.local(self.now);
+        let Some(daemon) = &mut machine.daemon else { return };
+        let lies = machine.liar.as_ref().is_some_and(|liar| liar.manner == Manner::Orders);
         let lies = lies && !mutant::is_any_active();
         if lies {
             mutant::set(Some(Mutant::AuthorsUnchecked));
@@ -242,7 +243,7 @@ impl World {
             mutant::set(None);
         }
         if let Err(panic) = handled {
-            rig.daemon = None;
+            machine.daemon = None;
             let reason = panic_text(panic.as_ref());
             return self.judge.fail(&format!("host {host} panics: {reason}"));
         }
@@ -274,9 +275,9 @@ impl World {
 
     /// Schedules the next wake-up of the daemon of `host`, by its own clock.
     pub(crate) fn plan_wake(&mut self, host: Host, due: Option<Instant>) {
-        let rig = &mut self.hosts[host];
+        let machine = &mut self.hosts[host];
         let Some(due) = due else { return };
-        let mut due = rig.global(due);
+        let mut due = machine.global(due);
         if due <= self.now {
             // The daemon has just handled what is due, and would spin.
             self.spins += 1;
@@ -286,12 +287,12 @@ impl World {
             }
         }
         let due = self.queue.when(due);
-        if rig.wake_at.is_some_and(|at| at <= due && at > self.now) {
+        if machine.wake_at.is_some_and(|at| at <= due && at > self.now) {
             return;
         }
-        rig.wake_at = Some(due);
-        let life = rig.life;
-        self.at(due, Event::News(host, News::Wake { life }));
+        machine.wake_at = Some(due);
+        let daemon_run = machine.daemon_run;
+        self.at(due, Event::News(host, News::Wake { daemon_run }));
     }
 
     pub(crate) fn wall_clock(&self, host: Host) -> UnixTime {

@@ -199,15 +199,15 @@ impl World {
     }
 
     /// Schedules the end of an effect. Returns whether the daemon of `host` runs before then.
-    fn worse_for(&mut self, host: Host, spell: TimedEffect, wait: Duration) -> Effect {
-        self.spell(host, spell, wait);
+    fn worse_for(&mut self, host: Host, effect: TimedEffect, wait: Duration) -> Effect {
+        self.start_effect(host, effect, wait);
         self.is_there_within(host, wait).into()
     }
 
     /// Returns whether the daemon of `host` runs at some time within `wait`, as far as is known now.
     fn is_there_within(&self, host: Host, wait: Duration) -> bool {
-        let rig = &self.hosts[host];
-        !rig.lost && rig.spells.is_over(TimedEffect::Down, self.now.after(wait))
+        let machine = &self.hosts[host];
+        !machine.lost && machine.effects.is_over(TimedEffect::Down, self.now.after(wait))
     }
 
     /// Blocks directions for a while. Returns whether both hosts of one of them run.
@@ -223,17 +223,17 @@ impl World {
     }
 
     /// Starts or extends a timed effect on `host`.
-    pub(crate) fn spell(&mut self, host: Host, spell: TimedEffect, wait: Duration) {
-        let until = self.hosts[host].spells.extend(spell, self.now.after(wait));
-        self.at(until, Event::Over { host, spell });
+    pub(crate) fn start_effect(&mut self, host: Host, effect: TimedEffect, wait: Duration) {
+        let until = self.hosts[host].effects.extend(effect, self.now.after(wait));
+        self.at(until, Event::Over { host, effect });
     }
 
     /// Undoes a timed effect on `host`, unless it was extended meanwhile.
-    pub(crate) fn over(&mut self, host: Host, spell: TimedEffect) {
-        if !self.hosts[host].spells.is_over(spell, self.now) {
+    pub(crate) fn over(&mut self, host: Host, effect: TimedEffect) {
+        if !self.hosts[host].effects.is_over(effect, self.now) {
             return;
         }
-        match spell {
+        match effect {
             TimedEffect::Down => self.start(host),
             TimedEffect::Still => self.go_on(host),
             TimedEffect::Loss => {
@@ -273,16 +273,16 @@ impl World {
 
     /// Makes a ready service not ready for a while. Returns whether it was ready, or already affected.
     fn service_ill(&mut self, host: Host, wait: Duration) -> bool {
-        let rig = &mut self.hosts[host];
-        let (process, ready) = (rig.service.number, rig.service.is_ready());
+        let machine = &mut self.hosts[host];
+        let (process, ready) = (machine.service.number, machine.service.is_ready());
         if ready {
-            rig.spells.end(TimedEffect::Ill);
-            rig.ill = Some(process);
-        } else if rig.ill != Some(process) {
+            machine.effects.end(TimedEffect::Ill);
+            machine.ill = Some(process);
+        } else if machine.ill != Some(process) {
             return false; // the end of the effect would make it ready
         }
         self.service_step(host, process, Step::Unready);
-        self.spell(host, TimedEffect::Ill, wait);
+        self.start_effect(host, TimedEffect::Ill, wait);
         true
     }
 
@@ -299,9 +299,9 @@ impl World {
             (0..self.hosts.len()).filter(|other| *other != host && !self.hosts[*other].lost);
         let elsewhere: BTreeSet<_> =
             others.flat_map(|other| self.hosts[other].store.sealed()).collect();
-        let rig = &mut self.hosts[host];
-        self.touched.extend(rig.store.sealed());
-        rig.store.rot(&mut self.rng, count, &elsewhere) && !rig.lost
+        let machine = &mut self.hosts[host];
+        self.touched.extend(machine.store.sealed());
+        machine.store.rot(&mut self.rng, count, &elsewhere) && !machine.lost
     }
 
     /// Blocks and frees each direction at its own random time.
@@ -334,8 +334,8 @@ impl World {
     /// votes.
     fn may_restore(&self, host: Host, disk: &Disk) -> bool {
         let votes = |disk: &Disk| disk.contents().contains_key(&Key::Voter);
-        let rig = &self.hosts[host];
-        !rig.lost && !votes(disk) && !votes(&rig.disk) && !disk.contents().is_empty()
+        let machine = &self.hosts[host];
+        !machine.lost && !votes(disk) && !votes(&machine.disk) && !disk.contents().is_empty()
     }
 }
 

@@ -116,11 +116,11 @@ fn boast(world: &World, frame: &[u8]) -> Option<Vec<u8>> {
 impl World {
     /// Makes `host` misbehave for a while. Returns whether the host exists.
     pub(crate) fn lies(&mut self, host: Host, manner: Manner, wait: Duration) -> bool {
-        let rig = &mut self.hosts[host];
-        rig.lies += 1;
-        let lie = rig.lies;
-        rig.liar = Some(Liar::new(manner, lie));
-        self.spell(host, TimedEffect::Lie, wait);
+        let machine = &mut self.hosts[host];
+        machine.lies += 1;
+        let lie = machine.lies;
+        machine.liar = Some(Liar::new(manner, lie));
+        self.start_effect(host, TimedEffect::Lie, wait);
         if matches!(manner, Manner::Floods | Manner::Orders) {
             self.after(FLOOD_EVERY, Event::Flood { host, lie });
         }
@@ -159,7 +159,7 @@ impl World {
         match liar.manner {
             Manner::Corrupts | Manner::Stalls => boast(self, &frame).unwrap_or(frame),
             Manner::Replays if self.rng.chance(1, 8) => {
-                if let Some(old) = self.old_words(from) {
+                if let Some(old) = self.old_frame(from) {
                     self.put_on_wire(from, to, old);
                 }
                 frame
@@ -168,7 +168,7 @@ impl World {
         }
     }
 
-    fn old_words(&mut self, host: Host) -> Option<Vec<u8>> {
+    fn old_frame(&mut self, host: Host) -> Option<Vec<u8>> {
         let said = self.hosts[host].liar.as_ref()?.said.len() as u64;
         let at = usize::try_from(self.rng.below(said)).ok()?;
         self.hosts[host].liar.as_ref()?.said.get(at).cloned()
@@ -188,7 +188,7 @@ impl World {
         let peers = self.net.peers_of(host);
         let Some(to) = self.rng.pick(&peers).copied() else { return };
         for _ in 0..FLOOD {
-            if let Some(old) = self.old_words(host) {
+            if let Some(old) = self.old_frame(host) {
                 self.put_on_wire(host, to, old);
             }
         }
@@ -233,11 +233,11 @@ impl World {
 
     /// Returns whether a liar handles a request for chunks itself, because it only claims to have them.
     pub(crate) fn is_lied_to(&mut self, liar: Host, from: Host, frame: &[u8]) -> bool {
-        let rig = &self.hosts[liar];
-        if rig.daemon.is_none() || rig.stopped.is_some() {
+        let machine = &self.hosts[liar];
+        if machine.daemon.is_none() || machine.stopped.is_some() {
             return false; // its daemon does not run
         }
-        let Some(manner) = rig.liar.as_ref().map(|liar| liar.manner) else {
+        let Some(manner) = machine.liar.as_ref().map(|liar| liar.manner) else {
             return false;
         };
         if !matches!(manner, Manner::Corrupts | Manner::Stalls) {

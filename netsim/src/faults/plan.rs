@@ -16,7 +16,7 @@ use crate::engine::world::World;
 use crate::faults::apply::describe;
 use crate::faults::fault::Fault;
 use crate::faults::liar::Manner;
-use crate::faults::triggered_actions::{Deed, Trigger, TriggeredAction};
+use crate::faults::triggered_actions::{Action, Trigger, TriggeredAction};
 use crate::host::store::ReleaseBehavior;
 
 /// Number of an item: its round, and its place there, as `2.7`.
@@ -96,10 +96,10 @@ impl Plan {
         }
     }
 
-    fn set(&mut self, world: &mut World, trap: TriggeredAction) {
-        if self.takes(|| format!("{trap:?}")) {
-            self.last = self.last.max(trap.until.after(Deed::LASTS_MAX));
-            world.traps.push(trap);
+    fn set(&mut self, world: &mut World, triggered: TriggeredAction) {
+        if self.takes(|| format!("{triggered:?}")) {
+            self.last = self.last.max(triggered.until.after(Action::LASTS_MAX));
+            world.triggered_actions.push(triggered);
         }
     }
 
@@ -142,7 +142,7 @@ impl Plan {
             self.one(world, span);
         }
         for _ in 0..self.rng.below(4) {
-            self.trap(world, span);
+            self.triggered(world, span);
         }
         for _ in 0..self.rng.below(3) {
             self.maintenance(world, span);
@@ -282,11 +282,11 @@ impl Plan {
         }
     }
 
-    fn trap(&mut self, world: &mut World, span: Duration) {
+    fn triggered(&mut self, world: &mut World, span: Duration) {
         let trigger = self.rng.pick(&Trigger::DRAWN).copied().unwrap_or(Trigger::Granted);
-        let deed = Deed::drawn(&mut self.rng);
+        let action = Action::drawn(&mut self.rng);
         let (skip, until) = (self.rng.below(8), world.now.after(span));
-        self.set(world, TriggeredAction { trigger, skip, deed, until });
+        self.set(world, TriggeredAction { trigger, skip, action, until });
     }
 
     /// Puts a server into maintenance just when it is taken out of action.
@@ -294,16 +294,16 @@ impl Plan {
         let (skip, until) = (self.rng.below(12), world.now.after(span));
         self.set(
             world,
-            TriggeredAction { trigger: Trigger::Begun, skip, deed: Deed::Maintain, until },
+            TriggeredAction { trigger: Trigger::Begun, skip, action: Action::Maintain, until },
         );
     }
 
     /// Crashes a daemon whose host has just started a task, or takes its machine down. Few releases have a task, and tasks
     /// are short, so that other faults rarely interrupt one.
     fn interruption(&mut self, world: &mut World, span: Duration) {
-        let deed = if self.rng.chance(1, 2) { Deed::CrashNode } else { Deed::NodeAway };
+        let action = if self.rng.chance(1, 2) { Action::CrashNode } else { Action::NodeAway };
         let (skip, until) = (self.rng.below(2), world.now.after(span));
-        self.set(world, TriggeredAction { trigger: Trigger::TaskStarted, skip, deed, until });
+        self.set(world, TriggeredAction { trigger: Trigger::TaskStarted, skip, action, until });
     }
 
     /// Draws one or two orders of operators, at the same time.

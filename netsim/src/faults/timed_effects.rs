@@ -35,19 +35,19 @@ pub(crate) struct TimedEffects {
 
 impl TimedEffects {
     /// Extends an effect to `until` at least. Returns its end.
-    pub(crate) fn extend(&mut self, spell: TimedEffect, until: Instant) -> Instant {
-        let last = self.until.entry(spell).or_default();
+    pub(crate) fn extend(&mut self, effect: TimedEffect, until: Instant) -> Instant {
+        let last = self.until.entry(effect).or_default();
         *last = until.max(*last);
         *last
     }
 
     /// Ends an effect early.
-    pub(crate) fn end(&mut self, spell: TimedEffect) {
-        self.until.remove(&spell);
+    pub(crate) fn end(&mut self, effect: TimedEffect) {
+        self.until.remove(&effect);
     }
 
-    pub(crate) fn is_over(&self, spell: TimedEffect, now: Instant) -> bool {
-        self.until.get(&spell).is_none_or(|until| *until <= now)
+    pub(crate) fn is_over(&self, effect: TimedEffect, now: Instant) -> bool {
+        self.until.get(&effect).is_none_or(|until| *until <= now)
     }
 }
 
@@ -57,12 +57,12 @@ mod tests {
 
     #[test]
     fn the_later_of_two_counts_and_kinds_are_apart() {
-        let mut spells = TimedEffects::default();
+        let mut effects = TimedEffects::default();
         let [early, late] = [1, 60].map(Instant::from_micros);
-        assert_eq!(spells.extend(TimedEffect::Down, late), late);
-        assert_eq!(spells.extend(TimedEffect::Down, early), late);
-        assert!(!spells.is_over(TimedEffect::Down, early));
-        assert!(spells.is_over(TimedEffect::Loss, early));
-        assert!(spells.is_over(TimedEffect::Down, late));
+        assert_eq!(effects.extend(TimedEffect::Down, late), late);
+        assert_eq!(effects.extend(TimedEffect::Down, early), late);
+        assert!(!effects.is_over(TimedEffect::Down, early));
+        assert!(effects.is_over(TimedEffect::Loss, early));
+        assert!(effects.is_over(TimedEffect::Down, late));
     }
 }

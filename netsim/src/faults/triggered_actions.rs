@@ -46,7 +46,7 @@ pub(crate) enum Trigger {
 
 /// Action to carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Deed {
+pub(crate) enum Action {
     /// Isolates the node, and takes down as many other machines as the cap allows.
     Squeeze,
     CrashNode,
@@ -76,7 +76,7 @@ pub(crate) struct TriggeredAction {
     pub(crate) trigger: Trigger,
     /// Number of matching events to ignore first.
     pub(crate) skip: u64,
-    pub(crate) deed: Deed,
+    pub(crate) action: Action,
     /// Time at which the action is discarded.
     pub(crate) until: Instant,
 }
@@ -107,7 +107,7 @@ impl Trigger {
     }
 }
 
-impl Deed {
+impl Action {
     /// Longest effect of an action: a machine is down.
     pub(crate) const LASTS_MAX: Duration = Duration::from_secs(60);
 
@@ -153,23 +153,23 @@ impl World {
     /// Carries out the actions that wait for this event.
     pub(crate) fn spring(&mut self, moment: Moment) {
         let now = self.now;
-        self.traps.retain(|trap| trap.until >= now);
+        self.triggered_actions.retain(|triggered| triggered.until >= now);
         let mut sprung = Vec::new();
-        self.traps.retain_mut(|trap| {
-            if !trap.fits(moment) {
+        self.triggered_actions.retain_mut(|triggered| {
+            if !triggered.fits(moment) {
                 return true;
             }
-            if trap.skip > 0 {
-                trap.skip -= 1;
+            if triggered.skip > 0 {
+                triggered.skip -= 1;
                 return true;
             }
-            sprung.push((trap.trigger, trap.deed.clone()));
+            sprung.push((triggered.trigger, triggered.action.clone()));
             false
         });
-        for (trigger, deed) in sprung {
-            count(&mut self.tally.traps, trigger.name());
-            self.note(&format!("TRAP {deed:?} at {moment:?}"));
-            self.act_on(moment, deed);
+        for (trigger, action) in sprung {
+            count(&mut self.tally.triggered_actions, trigger.name());
+            self.note(&format!("TRAP {action:?} at {moment:?}"));
+            self.act_on(moment, action);
         }
     }
 
@@ -185,28 +185,28 @@ impl World {
         node.unwrap_or_default()
     }
 
-    fn act_on(&mut self, moment: Moment, deed: Deed) {
+    fn act_on(&mut self, moment: Moment, action: Action) {
         let host = self.host_of(moment);
         let leader = self.leader().unwrap_or(host);
         let wait = Duration::from_secs(2) + self.within(Duration::from_secs(20));
-        let fault = match deed {
-            Deed::Squeeze => return self.squeeze(host),
-            Deed::CrashNode => Fault::Crash { host, wait },
-            Deed::NodeAway => Fault::Away { host, wait: wait * 2 },
-            Deed::ServiceDies => Fault::ServiceDies { host },
-            Deed::StopNode => Fault::Pause { host, wait },
-            Deed::CrashLeader => Fault::CrashLeader { wait },
-            Deed::StopLeader => Fault::Pause { host: leader, wait },
-            Deed::CutLeader => {
+        let fault = match action {
+            Action::Squeeze => return self.squeeze(host),
+            Action::CrashNode => Fault::Crash { host, wait },
+            Action::NodeAway => Fault::Away { host, wait: wait * 2 },
+            Action::ServiceDies => Fault::ServiceDies { host },
+            Action::StopNode => Fault::Pause { host, wait },
+            Action::CrashLeader => Fault::CrashLeader { wait },
+            Action::StopLeader => Fault::Pause { host: leader, wait },
+            Action::CutLeader => {
                 let others = self.rng.below(self.hosts.len() as u64 / 3) as usize;
                 Fault::CutOff { host: leader, others, wait }
             }
-            Deed::Order(order) => Fault::Steer { order },
-            Deed::Cap(count) => Fault::Cap { count },
-            Deed::Remove => Fault::Remove { host },
-            Deed::Quarantine => Fault::Quarantine { host },
-            Deed::Override => Fault::Override { host },
-            Deed::Maintain => Fault::Maintenance { host, wait: MAINTAINED + wait },
+            Action::Order(order) => Fault::Steer { order },
+            Action::Cap(count) => Fault::Cap { count },
+            Action::Remove => Fault::Remove { host },
+            Action::Quarantine => Fault::Quarantine { host },
+            Action::Override => Fault::Override { host },
+            Action::Maintain => Fault::Maintenance { host, wait: MAINTAINED + wait },
         };
         let delay = self.within(DELAY_MAX);
         self.after(delay, Event::Fault(Box::new(fault)));

@@ -12,7 +12,7 @@ use baton_protocol::time::Instant;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
-use crate::host::service::{Service, Spoken};
+use crate::host::service::{AgentAnswer, Service};
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 use crate::run::shape::Shape;
@@ -87,12 +87,12 @@ impl Server {
         self.is_up() && self.weight > Weight(0)
     }
 
-    fn hear(&mut self, service: &Service) {
-        match service.spoken {
-            Spoken::Nothing => {}
-            Spoken::Up => (self.agent_up, self.weight) = (true, service.weight),
-            Spoken::Drain => (self.agent_up, self.weight) = (true, Weight(0)),
-            Spoken::Down => self.agent_up = false,
+    fn receive(&mut self, service: &Service) {
+        match service.answer {
+            AgentAnswer::Nothing => {}
+            AgentAnswer::Up => (self.agent_up, self.weight) = (true, service.weight),
+            AgentAnswer::Drain => (self.agent_up, self.weight) = (true, Weight(0)),
+            AgentAnswer::Down => self.agent_up = false,
         }
     }
 
@@ -133,29 +133,31 @@ impl Balancer {
 
     fn tick(&mut self, now: Instant, hosts: &mut [SimulatedHost]) {
         self.ticks += 1;
-        for (host, rig) in (0..).zip(hosts) {
+        for (host, machine) in (0..).zip(hosts) {
             let fresh = || Server { agent_up: true, up: true, ..Server::default() };
             let server = self.servers.entry(host).or_insert_with(fresh);
             server.maintained_until = server.maintained_until.filter(|until| *until > now);
-            let answers = rig.daemon.is_some() && rig.stopped.is_none();
+            let answers = machine.daemon.is_some() && machine.stopped.is_none();
             if answers && self.ticks.is_multiple_of(self.traits.agent_ticks) {
-                server.hear(&rig.service);
+                server.receive(&machine.service);
             }
             if self.ticks.is_multiple_of(self.traits.check_ticks) {
-                server.check(rig.service.is_ready(), &self.traits);
+                server.check(machine.service.is_ready(), &self.traits);
             }
             if server.sends() {
                 server.sessions = self.traits.rng.below(3) as u32;
-                rig.service.sent_to();
+                machine.service.sent_to();
             } else {
                 server.sessions = server.sessions.saturating_sub(1);
             }
         }
     }
 
-    fn sight(&self, now: Instant, hosts: &[SimulatedHost]) -> BalancerStatus {
+    fn status(&self, now: Instant, hosts: &[SimulatedHost]) -> BalancerStatus {
         let named = |(host, server): (&Host, &Server)| {
-            hosts.get(*host).map(|rig| (rig.config.name.clone(), server.seen(now, &self.traits)))
+            hosts
+                .get(*host)
+                .map(|machine| (machine.config.name.clone(), server.seen(now, &self.traits)))
         };
         BalancerStatus::Seen(self.servers.iter().filter_map(named).collect())
     }
@@ -185,11 +187,11 @@ impl World {
         }
         let host = balancer.traits.host;
         let looks = balancer.ticks.is_multiple_of(LOOK_TICKS);
-        let sight = (looks && self.hosts[host].stopped.is_none())
-            .then(|| balancer.sight(self.now, &self.hosts));
+        let status = (looks && self.hosts[host].stopped.is_none())
+            .then(|| balancer.status(self.now, &self.hosts));
         self.after(TICK, Event::Balancer);
-        if let Some(sight) = sight {
-            self.feed(host, Input::Balancer(group(), sight));
+        if let Some(status) = status {
+            self.feed(host, Input::Balancer(group(), status));
         }
     }
 

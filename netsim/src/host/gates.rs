@@ -24,7 +24,7 @@ const GONE_MAX: Duration = Duration::from_secs(40);
 #[derive(Clone, Debug)]
 pub(crate) struct MeasurementInProgress {
     host: Host,
-    life: u64,
+    daemon_run: u64,
     measurement: Measurement,
     begun: Instant,
 }
@@ -32,17 +32,17 @@ pub(crate) struct MeasurementInProgress {
 impl World {
     /// Begins a measurement for the daemon of `host`.
     pub(crate) fn measure(&mut self, host: Host, measurement: Measurement) {
-        let (life, begun) = (self.hosts[host].life, self.now);
+        let (daemon_run, begun) = (self.hosts[host].daemon_run, self.now);
         let is_slow = self.rng.chance(1, 10);
         let length = self.within(if is_slow { SLOW_MAX } else { MEASURE_MAX });
-        let progress = MeasurementInProgress { host, life, measurement, begun };
+        let progress = MeasurementInProgress { host, daemon_run, measurement, begun };
         self.after(length, Event::Measured(Box::new(progress)));
     }
 
     /// Ends a measurement, unless its daemon has ended.
     pub(crate) fn measured(&mut self, progress: MeasurementInProgress) {
-        let MeasurementInProgress { host, life, measurement, begun } = progress;
-        if self.hosts[host].life != life || self.hosts[host].daemon.is_none() {
+        let MeasurementInProgress { host, daemon_run, measurement, begun } = progress;
+        if self.hosts[host].daemon_run != daemon_run || self.hosts[host].daemon.is_none() {
             return;
         }
         if self.now >= self.metrics_from && self.rng.chance(1, 60) {

@@ -21,12 +21,15 @@ impl World {
     pub(crate) fn run_hook(&mut self, host: Host, hook: TrafficHook) {
         let is_slow = self.rng.chance(1, 10);
         let length = self.within(if is_slow { SLOW_MAX } else { HOOK_MAX });
-        self.after(length, Event::HookEnded { host, life: self.hosts[host].life, hook });
+        self.after(
+            length,
+            Event::HookEnded { host, daemon_run: self.hosts[host].daemon_run, hook },
+        );
     }
 
     /// Ends a hook, unless its daemon has ended.
-    pub(crate) fn hook_ended(&mut self, host: Host, life: u64, hook: TrafficHook) {
-        if self.hosts[host].life != life || self.hosts[host].daemon.is_none() {
+    pub(crate) fn hook_ended(&mut self, host: Host, daemon_run: u64, hook: TrafficHook) {
+        if self.hosts[host].daemon_run != daemon_run || self.hosts[host].daemon.is_none() {
             return;
         }
         let result = if self.rng.chance(1, 20) {

@@ -11,7 +11,7 @@ use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::faults::timed_effects::TimedEffect;
-use crate::host::service::Spoken;
+use crate::host::service::AgentAnswer;
 use crate::host::service_steps::PROBE_EVERY;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::{Voters, mesh_name, name};
@@ -28,41 +28,43 @@ const RESTART_PAUSE: Duration = Duration::from_secs(5);
 impl World {
     /// Starts a daemon. The founder's first start founds the mesh.
     pub(crate) fn start(&mut self, host: Host) {
-        let there = self.hosts[host].spells.is_over(TimedEffect::Down, self.now);
+        let there = self.hosts[host].effects.is_over(TimedEffect::Down, self.now);
         if !there || self.hosts[host].daemon.is_some() || self.hosts[host].lost {
             return;
         }
         let (seed, wall) = (self.rng.next_u64(), self.wall_clock(host));
         let state = self.state.clone();
-        let rig = &mut self.hosts[host];
-        rig.life += 1;
+        let machine = &mut self.hosts[host];
+        machine.daemon_run += 1;
         if state.is_none() {
-            rig.config.seed = seed;
+            machine.config.seed = seed;
         }
-        (rig.service.spoken, rig.service.weight) = (Spoken::Nothing, Weight::FULL);
-        let (config, local) = (rig.config.clone(), rig.local(self.now));
-        let disk = rig.disk.contents();
+        (machine.service.answer, machine.service.weight) = (AgentAnswer::Nothing, Weight::FULL);
+        let (config, local) = (machine.config.clone(), machine.local(self.now));
+        let disk = machine.disk.contents();
         let daemon = match state {
             Some(state) => Node::start_with(config, local, wall, disk, state),
-            None if rig.founds && disk.is_empty() => Node::found(config, local, wall, mesh_name()),
+            None if machine.founds && disk.is_empty() => {
+                Node::found(config, local, wall, mesh_name())
+            }
             None => Node::start(config, local, wall, disk),
         };
         match daemon {
-            Ok(daemon) => rig.daemon = Some(daemon),
+            Ok(daemon) => machine.daemon = Some(daemon),
             Err(error) => return self.judge.fail(&format!("host {host} cannot start: {error}")),
         }
         self.note(&format!("host {host} starts"));
         self.judge.found(self.now, &self.hosts, host);
-        let life = self.hosts[host].life;
+        let daemon_run = self.hosts[host].daemon_run;
         let found = self.hosts[host].store.found(&self.catalog);
         self.feed(host, Input::Store(found));
         let event = self.hosts[host].service.found();
         let delay = self.within(Duration::from_millis(100));
-        self.after(delay, Event::News(host, News::Seen { life, event }));
+        self.after(delay, Event::News(host, News::Seen { daemon_run, event }));
         // A daemon probes the service that it has found at once; the answer takes some time.
         let probe = self.within(PROBE_EVERY);
-        self.after(delay + probe, Event::Probe { host, life });
-        self.after(Duration::from_secs(1), Event::News(host, News::Clock { life }));
+        self.after(delay + probe, Event::Probe { host, daemon_run });
+        self.after(Duration::from_secs(1), Event::News(host, News::Clock { daemon_run }));
         self.feed(host, Input::Timeout);
     }
 
@@ -71,17 +73,17 @@ impl World {
             return;
         }
         self.note(&format!("host {host} crashes"));
-        let rig = &mut self.hosts[host];
-        rig.daemon = None;
-        rig.life += 1;
+        let machine = &mut self.hosts[host];
+        machine.daemon = None;
+        machine.daemon_run += 1;
         self.judge.silent(self.now, host);
-        rig.wake_at = None;
-        rig.disk.crash(&mut self.rng);
-        rig.store.crash(&mut self.rng);
-        rig.synced_until = Instant::ZERO;
-        rig.stopped = None;
-        rig.spells.end(TimedEffect::Still);
-        let requests = core::mem::take(&mut rig.requests);
+        machine.wake_at = None;
+        machine.disk.crash(&mut self.rng);
+        machine.store.crash(&mut self.rng);
+        machine.synced_until = Instant::ZERO;
+        machine.stopped = None;
+        machine.effects.end(TimedEffect::Still);
+        let requests = core::mem::take(&mut machine.requests);
         for asked in requests.into_values() {
             self.again(asked.operation, asked.tries);
         }
@@ -97,7 +99,7 @@ impl World {
     pub(crate) fn crash_for(&mut self, host: Host, wait: Duration) -> bool {
         let lived = self.hosts[host].daemon.is_some();
         self.crash(host);
-        self.spell(host, TimedEffect::Down, wait);
+        self.start_effect(host, TimedEffect::Down, wait);
         lived
     }
 
@@ -141,7 +143,7 @@ impl World {
         }
         self.take_away(host);
         let back = self.now.after(wait.max(2 * CUT_WITHIN));
-        let back = self.hosts[host].spells.extend(TimedEffect::Down, back);
+        let back = self.hosts[host].effects.extend(TimedEffect::Down, back);
         self.at(back, Event::Reborn { host });
         true
     }
@@ -160,11 +162,11 @@ impl World {
     fn take_away(&mut self, host: Host) {
         self.crash(host);
         self.service_dies(host);
-        let rig = &mut self.hosts[host];
-        rig.lost = true;
-        rig.tasks.clear();
-        self.touched.extend(rig.store.sealed());
-        self.gone.insert(rig.config.node, rig.config.name.clone());
+        let machine = &mut self.hosts[host];
+        machine.lost = true;
+        machine.tasks.clear();
+        self.touched.extend(machine.store.sealed());
+        self.gone.insert(machine.config.node, machine.config.name.clone());
     }
 
     fn voters(&self) -> Voters {
@@ -201,13 +203,14 @@ impl World {
         let mut config = self.mesh.config(host, &voters, &self.shape, &mut self.rng);
         let old = &mut self.hosts[host];
         self.names.remove(&old.config.node);
-        config.name = name(&format!("{}-{}", config.name, old.life));
+        config.name = name(&format!("{}-{}", config.name, old.daemon_run));
         self.names.insert(config.node, host);
-        let mut rig = SimulatedHost::new(config, old.offset);
-        (rig.drift_ppm, rig.wall_ahead, rig.life) = (old.drift_ppm, old.wall_ahead, old.life + 1);
-        rig.service.number = old.service.number + 1;
-        rig.requested = old.requested;
-        *old = rig;
+        let mut machine = SimulatedHost::new(config, old.offset);
+        (machine.drift_ppm, machine.wall_ahead, machine.daemon_run) =
+            (old.drift_ppm, old.wall_ahead, old.daemon_run + 1);
+        machine.service.number = old.service.number + 1;
+        machine.requested = old.requested;
+        *old = machine;
         self.judge.reborn(host);
         self.note(&format!("host {host} is a new node"));
         self.start(host);
@@ -220,7 +223,7 @@ impl World {
         }
         self.judge.silent(self.now, host);
         self.hosts[host].stopped.get_or_insert_default();
-        self.spell(host, TimedEffect::Still, wait);
+        self.start_effect(host, TimedEffect::Still, wait);
         true
     }
 
@@ -244,11 +247,11 @@ impl World {
 
     /// Lets the whole machine sleep, by its own clock.
     pub(crate) fn sleep(&mut self, host: Host, by: Duration) -> bool {
-        let rig = &mut self.hosts[host];
-        let lives = rig.daemon.is_some();
-        rig.offset += u64::try_from(by.as_micros()).unwrap_or_default();
-        rig.wake_at = None;
-        self.judge.slept(self.now, rig, host, by);
+        let machine = &mut self.hosts[host];
+        let lives = machine.daemon.is_some();
+        machine.offset += u64::try_from(by.as_micros()).unwrap_or_default();
+        machine.wake_at = None;
+        self.judge.slept(self.now, machine, host, by);
         self.feed(host, Input::Timeout);
         lives
     }

@@ -22,7 +22,7 @@ pub(crate) enum Process {
 
 /// Answer of the agent to a balancer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Spoken {
+pub(crate) enum AgentAnswer {
     /// The daemon has not answered since it started.
     Nothing,
     Up,
@@ -44,7 +44,7 @@ pub(crate) struct Service {
     stopped: bool,
     /// Whether no balancer has sent to the service since it was taken down or started.
     pub(crate) unseen: bool,
-    pub(crate) spoken: Spoken,
+    pub(crate) answer: AgentAnswer,
     /// Weight that the agent names when it asks for traffic.
     pub(crate) weight: Weight,
     /// Hook that has succeeded last.
@@ -74,7 +74,7 @@ impl Service {
             taken: false,
             stopped: false,
             unseen: false,
-            spoken: Spoken::Nothing,
+            answer: AgentAnswer::Nothing,
             weight: Weight::FULL,
             last_hook: None,
             watched: false,
@@ -133,10 +133,10 @@ impl Service {
                 // What is still wrong with the service is not the agent's doing.
                 self.taken &= self.drained || self.stopped;
                 self.unseen |= self.drained;
-                self.spoken = match balance {
-                    Balance::Up => Spoken::Up,
-                    Balance::Drain => Spoken::Drain,
-                    Balance::Out | Balance::Down { .. } => Spoken::Down,
+                self.answer = match balance {
+                    Balance::Up => AgentAnswer::Up,
+                    Balance::Drain => AgentAnswer::Drain,
+                    Balance::Out | Balance::Down { .. } => AgentAnswer::Down,
                 };
                 Follow::Nothing
             }

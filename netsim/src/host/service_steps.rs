@@ -41,13 +41,16 @@ impl World {
         judge.acts(*now, hosts, host, action);
         let follow = self.hosts[host].service.act(action);
         self.judge.service_changed(self.now, &self.hosts, host);
-        let life = self.hosts[host].life;
+        let daemon_run = self.hosts[host].daemon_run;
         match follow {
             Follow::Nothing => {}
             Follow::Hook(hook) => self.run_hook(host, hook),
             Follow::Gone => {
                 let event = ServiceEvent::Exited { reason: "there was none".to_owned() };
-                self.after(Duration::from_millis(1), Event::News(host, News::Seen { life, event }));
+                self.after(
+                    Duration::from_millis(1),
+                    Event::News(host, News::Seen { daemon_run, event }),
+                );
             }
             Follow::Later(step) => {
                 let most = match step {
@@ -110,11 +113,11 @@ impl World {
         self.after(delay, Event::Service { host, process, step });
     }
 
-    pub(crate) fn probe(&mut self, host: Host, life: u64) {
-        if self.hosts[host].life != life || self.hosts[host].daemon.is_none() {
+    pub(crate) fn probe(&mut self, host: Host, daemon_run: u64) {
+        if self.hosts[host].daemon_run != daemon_run || self.hosts[host].daemon.is_none() {
             return;
         }
-        if let Some(input) = self.probed(host, life) {
+        if let Some(input) = self.probed(host, daemon_run) {
             self.feed(host, input);
         }
         if self.hosts[host].service.is_watched() {
@@ -124,8 +127,8 @@ impl World {
     }
 
     /// Returns the result of a probe, and schedules the next probe.
-    pub(crate) fn probed(&mut self, host: Host, life: u64) -> Option<Input> {
-        self.after(PROBE_EVERY, Event::Probe { host, life });
+    pub(crate) fn probed(&mut self, host: Host, daemon_run: u64) -> Option<Input> {
+        self.after(PROBE_EVERY, Event::Probe { host, daemon_run });
         self.hosts[host].service.probe().map(|event| Input::Service(group(), event))
     }
 }

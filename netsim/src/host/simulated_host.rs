@@ -32,7 +32,7 @@ pub(crate) struct SimulatedHost {
     pub(crate) config: NodeConfig,
     pub(crate) daemon: Option<Node>,
     /// Changes with each start and crash of the daemon. Events of an earlier run are ignored.
-    pub(crate) life: u64,
+    pub(crate) daemon_run: u64,
     pub(crate) lost: bool,
     /// Whether its first start founds the mesh.
     pub(crate) founds: bool,
@@ -48,7 +48,7 @@ pub(crate) struct SimulatedHost {
     /// Number of the process that a fault keeps from being ready.
     pub(crate) ill: Option<u64>,
     /// Effects of faults, and how long they last.
-    pub(crate) spells: TimedEffects,
+    pub(crate) effects: TimedEffects,
     pub(crate) disk: Disk,
     pub(crate) store: Store,
     pub(crate) service: Service,
@@ -75,7 +75,7 @@ impl SimulatedHost {
         Self {
             config,
             daemon: None,
-            life: 0,
+            daemon_run: 0,
             lost: false,
             founds: false,
             restored: false,
@@ -84,7 +84,7 @@ impl SimulatedHost {
             liar: None,
             lies: 0,
             ill: None,
-            spells: TimedEffects::default(),
+            effects: TimedEffects::default(),
             disk: Disk::default(),
             store: Store::default(),
             service: Service::new(),

@@ -23,8 +23,10 @@ pub(super) fn check(
     hosts: &[SimulatedHost],
     host: Host,
 ) -> Result<(), String> {
-    let Some(rig) = hosts.get(host).filter(|rig| rig.service.serves()) else { return Ok(()) };
-    let Some(permit) = judge.newest.permit_of(rig.config.node) else { return Ok(()) };
+    let Some(machine) = hosts.get(host).filter(|machine| machine.service.serves()) else {
+        return Ok(());
+    };
+    let Some(permit) = judge.newest.permit_of(machine.config.node) else { return Ok(()) };
     if permit.step().is_some_and(|step| step.kind == PermitKind::Repair) {
         return Ok(()); // its service was down already
     }
@@ -35,7 +37,7 @@ pub(super) fn check(
     let down = judge.counted_since.iter().filter(|(_, since)| long(since)).map(|(node, _)| *node);
     let down = down.filter(|node| judge.down_since.get(node).is_some_and(long));
     let mut out: BTreeSet<NodeId> = down.collect();
-    out.insert(rig.config.node);
+    out.insert(machine.config.node);
     let limit = judge.limit_of_late(now, KNOWN_AFTER);
     if out.len() <= limit as usize {
         return Ok(());

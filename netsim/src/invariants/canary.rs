@@ -12,7 +12,7 @@ use baton_protocol::time::Instant;
 
 use super::Judge;
 use crate::engine::event::Host;
-use crate::host::service::Spoken;
+use crate::host::service::AgentAnswer;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
@@ -48,11 +48,15 @@ fn on_trial(fleet: &Fleet) -> Option<(&Group, &Rollout)> {
 }
 
 /// Checks what the agent of `host` tells the balancer. A restored disk knows nothing of the rollout.
-pub(super) fn check_agent(fleet: &Fleet, host: Host, rig: &SimulatedHost) -> Result<(), String> {
-    let Some((_, rollout)) = on_trial(fleet).filter(|_| !rig.restored) else { return Ok(()) };
-    let service = &rig.service;
+pub(super) fn check_agent(
+    fleet: &Fleet,
+    host: Host,
+    machine: &SimulatedHost,
+) -> Result<(), String> {
+    let Some((_, rollout)) = on_trial(fleet).filter(|_| !machine.restored) else { return Ok(()) };
+    let service = &machine.service;
     let is_canary = service.release() == Some(rollout.release) && service.is_ready();
-    if is_canary && service.spoken == Spoken::Up && service.weight == Weight::FULL {
+    if is_canary && service.answer == AgentAnswer::Up && service.weight == Weight::FULL {
         return Err(format!("rule Shares: host {host} is a canary, and asks for its full weight"));
     }
     Ok(())

@@ -85,9 +85,9 @@ pub(super) fn grown(before: &Fleet, after: &Fleet) -> Result<(), String> {
 /// Returns the hosts whose service was really taken down by its agent, whatever the log says.
 pub(super) fn taken(fleet: &Fleet, hosts: &[SimulatedHost]) -> Vec<Host> {
     let Some(group) = fleet.groups().get(&group()) else { return Vec::new() };
-    let taken = (0..)
-        .zip(hosts)
-        .filter(|(_, rig)| rig.service.taken && !rig.lost && group.counts(rig.config.node));
+    let taken = (0..).zip(hosts).filter(|(_, machine)| {
+        machine.service.taken && !machine.lost && group.counts(machine.config.node)
+    });
     taken.map(|(host, _)| host).collect()
 }
 
@@ -99,9 +99,9 @@ pub(super) fn ground_truth(
 ) -> Result<(), String> {
     let taken = taken(fleet, hosts);
     for host in &taken {
-        let Some(rig) = hosts.get(*host) else { continue };
-        let fenced = fenced.contains(&rig.config.node);
-        if fleet.permit_of(rig.config.node).is_none() && !fenced {
+        let Some(machine) = hosts.get(*host) else { continue };
+        let fenced = fenced.contains(&machine.config.node);
+        if fleet.permit_of(machine.config.node).is_none() && !fenced {
             return Err(format!(
                 "rule Cap (services): the service of host {host} was taken down by its agent, \
                  and no permit is open for it"

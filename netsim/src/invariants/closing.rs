@@ -64,8 +64,10 @@ fn by_holder(
     if *proof == CloseProof::NeverBegan && judge.moved.contains(&permit.id) {
         return Err("has moved its holder's service, which says that it never began".to_owned());
     }
-    let Some(rig) = hosts.iter().find(|rig| rig.config.node == permit.node) else { return Ok(()) };
-    if rig.service.taken && !rig.lost {
+    let Some(machine) = hosts.iter().find(|machine| machine.config.node == permit.node) else {
+        return Ok(());
+    };
+    if machine.service.taken && !machine.lost {
         return Err("is closed while its service is down".to_owned());
     }
     Ok(())

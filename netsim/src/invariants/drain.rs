@@ -37,15 +37,16 @@ impl Drains {
         &mut self,
         now: Instant,
         host: Host,
-        rig: &SimulatedHost,
+        machine: &SimulatedHost,
         action: &ServiceAction,
     ) -> Result<(), String> {
         let is_sent_to = self.cut_off.get(&host).is_none_or(|at| now.since(*at) > OUTDATED_AFTER);
-        let now = rig.local(now);
+        let now = machine.local(now);
         if *action == ServiceAction::Balance(Balance::Drain) {
             self.begun.insert(host, now);
         }
-        let known = rig.daemon.as_ref().and_then(|daemon| daemon.fleet().groups().get(&group()));
+        let known =
+            machine.daemon.as_ref().and_then(|daemon| daemon.fleet().groups().get(&group()));
         let is_watched = known.is_some_and(|group| !group.watchers.is_empty());
         let is_early = self.begun.get(&host).is_some_and(|since| now.since(*since) < BLIND_AFTER);
         if *action == ServiceAction::Stop && is_watched && is_early && is_sent_to {

@@ -33,14 +33,14 @@ impl Promises {
     pub(super) fn sent(
         &mut self,
         host: Host,
-        rig: &SimulatedHost,
+        machine: &SimulatedHost,
         message: &Message,
     ) -> Result<(), String> {
         match message {
-            Message::Voter(message) => self.voter(host, rig, message),
-            Message::Apply(candidate) => self.life(host, rig, candidate.incarnation),
+            Message::Voter(message) => self.voter(host, machine, message),
+            Message::Apply(candidate) => self.daemon_run(host, machine, candidate.incarnation),
             Message::Propose(signed) => match signed.statement().map(|it| it.command) {
-                Ok(Command::Live { incarnation }) => self.life(host, rig, incarnation),
+                Ok(Command::Live { incarnation }) => self.daemon_run(host, machine, incarnation),
                 _ => Ok(()),
             },
             _ => Ok(()),
@@ -55,12 +55,12 @@ impl Promises {
     fn voter(
         &mut self,
         host: Host,
-        rig: &SimulatedHost,
+        machine: &SimulatedHost,
         message: &VoterMessage,
     ) -> Result<(), String> {
         let Some(promise) = message.promise() else { return Ok(()) };
         let (voter, term) = (message.from, message.term());
-        let kept = rig.disk.kept();
+        let kept = machine.disk.kept();
         match promise {
             VoterPromise::Voted(candidate) => {
                 let first = *self.votes.entry((voter, term)).or_insert(candidate);
@@ -92,22 +92,24 @@ impl Promises {
         }
     }
 
-    fn life(
+    fn daemon_run(
         &mut self,
         host: Host,
-        rig: &SimulatedHost,
+        machine: &SimulatedHost,
         incarnation: Incarnation,
     ) -> Result<(), String> {
-        let (spoken, in_life) = *self.lives.entry(host).or_insert((incarnation, rig.life));
-        let again = spoken > incarnation || (spoken == incarnation && in_life != rig.life);
-        if again && !rig.restored {
+        let (answer, in_daemon_run) =
+            *self.lives.entry(host).or_insert((incarnation, machine.daemon_run));
+        let again =
+            answer > incarnation || (answer == incarnation && in_daemon_run != machine.daemon_run);
+        if again && !machine.restored {
             return Err(format!(
                 "durable: host {host} says that it is in life {incarnation}, and an earlier life \
-                 of it was {spoken}"
+                 of it was {answer}"
             ));
         }
-        self.lives.insert(host, (incarnation, rig.life));
-        let kept = rig.disk.contents().get(&Key::Incarnation);
+        self.lives.insert(host, (incarnation, machine.daemon_run));
+        let kept = machine.disk.contents().get(&Key::Incarnation);
         let kept: Option<Incarnation> = kept.and_then(|bytes| codec::decode(bytes).ok());
         if kept >= Some(incarnation) {
             return Ok(());
@@ -138,19 +140,19 @@ impl Promises {
     }
 }
 
-fn journal(rig: &SimulatedHost, group: &GroupName) -> Journal {
-    let bytes = rig.disk.contents().get(&Key::Journal(group.clone()));
+fn journal(machine: &SimulatedHost, group: &GroupName) -> Journal {
+    let bytes = machine.disk.contents().get(&Key::Journal(group.clone()));
     bytes.and_then(|bytes| codec::decode(bytes).ok()).unwrap_or_default()
 }
 
 /// Checks that the journal has `permit` before the holder on `host` first asks to begin.
 pub(super) fn asks(
     host: Host,
-    rig: &SimulatedHost,
+    machine: &SimulatedHost,
     group: &GroupName,
     permit: PermitId,
 ) -> Result<(), String> {
-    match journal(rig, group).step {
+    match journal(machine, group).step {
         JournalStep::Asked(told, _) | JournalStep::Begun(told) if told == permit => Ok(()),
         _ => Err(format!(
             "durable: host {host} asks to begin under permit {permit} before its disk has it"
@@ -159,13 +161,13 @@ pub(super) fn asks(
 }
 
 /// Checks that the journal has `permit` before the agent of `host` takes its service down.
-pub(super) fn moves(host: Host, rig: &SimulatedHost, permit: &Permit) -> Result<(), String> {
+pub(super) fn moves(host: Host, machine: &SimulatedHost, permit: &Permit) -> Result<(), String> {
     let maintenance = || {
-        let bytes = rig.disk.contents().get(&Key::Maintenance)?;
+        let bytes = machine.disk.contents().get(&Key::Maintenance)?;
         codec::decode::<Option<PermitId>>(bytes).ok()?
     };
     let begun = match permit.step() {
-        Some(step) => journal(rig, &step.group).begun(),
+        Some(step) => journal(machine, &step.group).begun(),
         None => maintenance(),
     };
     if begun == Some(permit.id) {
@@ -180,11 +182,11 @@ pub(super) fn moves(host: Host, rig: &SimulatedHost, permit: &Permit) -> Result<
 /// Checks that the journal has `release` before the agent of `host` starts it.
 pub(super) fn starts(
     host: Host,
-    rig: &SimulatedHost,
+    machine: &SimulatedHost,
     group: &GroupName,
     release: ReleaseId,
 ) -> Result<(), String> {
-    if journal(rig, group).installed == Some(release) {
+    if journal(machine, group).installed == Some(release) {
         return Ok(());
     }
     Err(format!("durable: host {host} starts {release:?} before its disk has it"))

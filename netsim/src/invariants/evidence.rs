@@ -114,7 +114,7 @@ pub(super) fn unproven(
             (_, true) => way.0,
             _ => return None,
         };
-        hosts.get(other).map(|rig| rig.config.node)
+        hosts.get(other).map(|machine| machine.config.node)
     });
     silent.chain(cut_off).filter(|node| judge.counted_at(*node, now)).collect()
 }
@@ -145,7 +145,7 @@ fn serves_another(
     decided: Instant,
 ) -> bool {
     host_of(hosts, permit).is_some_and(|host| {
-        let runs = hosts.get(host).and_then(|rig| rig.service.release());
+        let runs = hosts.get(host).and_then(|machine| machine.service.release());
         runs != permit.step().map(|step| step.release) && served_for_long(judge, host, decided)
     })
 }
@@ -156,5 +156,5 @@ fn served_for_long(judge: &Judge, host: Host, decided: Instant) -> bool {
 }
 
 fn host_of(hosts: &[SimulatedHost], permit: &Permit) -> Option<Host> {
-    hosts.iter().position(|rig| rig.config.node == permit.node)
+    hosts.iter().position(|machine| machine.config.node == permit.node)
 }

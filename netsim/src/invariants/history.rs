@@ -12,8 +12,14 @@ use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
 impl Judge {
-    pub(crate) fn slept(&mut self, now: Instant, rig: &SimulatedHost, host: Host, by: Duration) {
-        self.standing.entry(host).or_default().slept(by, rig.local(now));
+    pub(crate) fn slept(
+        &mut self,
+        now: Instant,
+        machine: &SimulatedHost,
+        host: Host,
+        by: Duration,
+    ) {
+        self.standing.entry(host).or_default().slept(by, machine.local(now));
     }
 
     /// Records that the daemon of `host` is silent.
@@ -34,18 +40,18 @@ impl Judge {
 
     /// Records whether the service of `host` serves, and whether its node can be proven available.
     pub(super) fn note_downs(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
-        let Some(rig) = hosts.get(host) else { return };
-        self.standing.entry(host).or_default().note(rig.local(now), &rig.service);
-        let node = rig.config.node;
+        let Some(machine) = hosts.get(host) else { return };
+        self.standing.entry(host).or_default().note(machine.local(now), &machine.service);
+        let node = machine.config.node;
         self.nodes.insert(host, node);
-        if rig.service.serves() {
+        if machine.service.serves() {
             self.down_since.remove(&node);
             self.serving.entry(host).or_insert(now);
         } else {
             self.down_since.entry(node).or_insert(now);
             self.serving.remove(&host);
         }
-        if rig.service.serves() && rig.daemon.is_some() && rig.stopped.is_none() {
+        if machine.service.serves() && machine.daemon.is_some() && machine.stopped.is_none() {
             self.unproven.remove(&node);
         } else {
             self.unproven.entry(node).or_insert(now);

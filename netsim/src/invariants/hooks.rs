@@ -10,10 +10,10 @@ use crate::host::simulated_host::SimulatedHost;
 /// Checks an action that the agent of `host` is about to take.
 pub(super) fn check_action(
     host: Host,
-    rig: &SimulatedHost,
+    machine: &SimulatedHost,
     action: &ServiceAction,
 ) -> Result<(), String> {
-    match (action, rig.service.last_hook) {
+    match (action, machine.service.last_hook) {
         (ServiceAction::Stop, Some(TrafficHook::AfterReady)) => {
             Err(format!("rule Drain: host {host} stops, and no hook has taken it out of use"))
         }
@@ -24,10 +24,10 @@ pub(super) fn check_action(
 /// Checks a proof with which `host` asks to close its permit.
 pub(super) fn check_proof(
     host: Host,
-    rig: &SimulatedHost,
+    machine: &SimulatedHost,
     proof: &CloseProof,
 ) -> Result<(), String> {
-    match (proof, rig.service.last_hook) {
+    match (proof, machine.service.last_hook) {
         (CloseProof::Ready { .. }, Some(TrafficHook::BeforeDrain)) => Err(format!(
             "rule Closing: host {host} claims to serve, and no hook has put it into use"
         )),

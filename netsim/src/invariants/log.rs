@@ -36,7 +36,7 @@ impl Judge {
     /// Follows the log after a host has handled an input, but before its outputs take effect: the host acts by what its
     /// log says now.
     pub(crate) fn follow(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
-        let daemon = hosts.get(host).and_then(|rig| rig.daemon.as_ref());
+        let daemon = hosts.get(host).and_then(|machine| machine.daemon.as_ref());
         if self.sampled {
             return self.follow_permits(now, daemon);
         }
@@ -72,8 +72,8 @@ impl Judge {
             return;
         }
         let Ok(verified) = VerifiedCommand::read(bytes) else { return };
-        let Some(rig) = hosts.get(host) else { return };
-        let leads = rig.daemon.as_ref().is_some_and(Node::leads);
+        let Some(machine) = hosts.get(host) else { return };
+        let leads = machine.daemon.as_ref().is_some_and(Node::leads);
         let weighs = matches!(
             verified.command,
             Command::Decide(_) | Command::GrantMaintenance(_) | Command::Begin { .. }
@@ -86,21 +86,23 @@ impl Judge {
         let decided = Decided { at: now, unproven };
         self.decided.entry(index).or_default().push((bytes.to_vec(), decided));
         // A leader proposes its own commands without a frame. They are seen here, on the first disk that has them.
-        let own = |rig: &SimulatedHost| {
-            rig.config.node == verified.by && rig.daemon.as_ref().is_some_and(Node::leads)
+        let own = |machine: &SimulatedHost| {
+            machine.config.node == verified.by && machine.daemon.as_ref().is_some_and(Node::leads)
         };
-        let Some((asker, rig)) = (0..).zip(hosts).find(|(_, rig)| own(rig)) else { return };
+        let Some((asker, machine)) = (0..).zip(hosts).find(|(_, machine)| own(machine)) else {
+            return;
+        };
         // The leader may have made its proof before its slow disk wrote it, and the service may have changed since.
         // Such a proof is recorded without a check.
         let standing = self.standing.get(&asker);
-        let late = standing.is_some_and(|it| it.has_just_gone(rig.local(now)));
+        let late = standing.is_some_and(|it| it.has_just_gone(machine.local(now)));
         match &verified.command {
             Command::Close { permit, incarnation, proof }
                 if late || self.proofs.was_said(verified.by, *permit, *incarnation, proof) =>
             {
                 self.proofs.said(verified.by, *permit, *incarnation, proof);
             }
-            command => self.proposed(now, rig, asker, command),
+            command => self.proposed(now, machine, asker, command),
         }
     }
 

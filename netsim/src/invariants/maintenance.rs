@@ -14,9 +14,9 @@ use crate::host::simulated_host::SimulatedHost;
 
 impl Judge {
     /// Records that a person begins to work on `host`, because its daemon says that nobody uses the server.
-    pub(crate) fn work_begins(&mut self, rig: &SimulatedHost, host: Host, permit: PermitId) {
+    pub(crate) fn work_begins(&mut self, machine: &SimulatedHost, host: Host, permit: PermitId) {
         self.works.insert(permit);
-        if rig.service.serves() {
+        if machine.service.serves() {
             self.fail(&format!(
                 "rule Closing (maintenance): the work on host {host} begins while it serves"
             ));
@@ -35,7 +35,10 @@ pub(super) fn check_reboot(
         return Ok(());
     };
     let reboot = before.maintenance_of(*node).and_then(|maintenance| maintenance.ends_boot);
-    let boot = hosts.iter().find(|rig| rig.config.node == *node).map(|rig| rig.config.boot);
+    let boot = hosts
+        .iter()
+        .find(|machine| machine.config.node == *node)
+        .map(|machine| machine.config.boot);
     if applied.outcome.is_ok() && reboot.is_some() && reboot == boot {
         let node = node.short();
         return Err(format!(
@@ -48,20 +51,21 @@ pub(super) fn check_reboot(
 /// Checks an action that the agent of `host` is about to take.
 pub(super) fn check(
     judge: &Judge,
-    rig: &SimulatedHost,
+    machine: &SimulatedHost,
     host: Host,
     action: &ServiceAction,
 ) -> Result<(), String> {
-    let permit = judge.newest.permit_of(rig.config.node);
+    let permit = judge.newest.permit_of(machine.config.node);
     let worked_on = permit.filter(|permit| {
         let goes_on = permit.maintenance().is_some_and(|it| {
             // A server that is to reboot is out until it has, whatever the log says.
-            let reboots = it.ends_boot == Some(rig.config.boot) && it.state == WorkState::Succeeded;
+            let reboots =
+                it.ends_boot == Some(machine.config.boot) && it.state == WorkState::Succeeded;
             reboots || !it.state.is_over()
         });
         // Before the log arrives, a disk from an older image cannot know of the maintenance: see docs/safety.md.
-        let daemon = rig.daemon.as_ref();
-        let can_know = !rig.restored
+        let daemon = machine.daemon.as_ref();
+        let can_know = !machine.restored
             || daemon.is_some_and(|daemon| daemon.fleet().permits().contains_key(&permit.id));
         goes_on && can_know && judge.works.contains(&permit.id)
     });

@@ -138,8 +138,8 @@ impl Judge {
             return;
         }
         let Some(message) = telling(frame) else { return };
-        let Some(rig) = hosts.get(host) else { return };
-        let result = self.promises.sent(host, rig, &message);
+        let Some(machine) = hosts.get(host) else { return };
+        let result = self.promises.sent(host, machine, &message);
         self.check(result);
         if let Message::Propose(signed) = &message
             && let Ok(Statement { command, .. }) = signed.statement()
@@ -147,26 +147,26 @@ impl Judge {
             if let Command::Begin { permit, .. } = command {
                 self.restarts.asked(permit);
             }
-            self.proposed(self.now, rig, host, &command);
+            self.proposed(self.now, machine, host, &command);
         }
     }
 
     /// Checks a command that `host` proposes to the leader, which may be itself.
-    fn proposed(&mut self, now: Instant, rig: &SimulatedHost, host: Host, command: &Command) {
-        self.steps.asked(rig.local(now), rig.config.node, command);
+    fn proposed(&mut self, now: Instant, machine: &SimulatedHost, host: Host, command: &Command) {
+        self.steps.asked(machine.local(now), machine.config.node, command);
         if let Command::Begin { permit, .. } = command
             && let Some(held) = self.newest.permits().get(permit)
             && !held.has_begun()
             && let Some(step) = held.step()
         {
-            let result = durable::asks(host, rig, &step.group, *permit);
+            let result = durable::asks(host, machine, &step.group, *permit);
             self.check(result);
         }
         if let Command::Close { permit, incarnation, proof } = command {
-            let result = proofs::check(self, now, rig, host, *permit, proof);
+            let result = proofs::check(self, now, machine, host, *permit, proof);
             self.check(result);
-            self.check(hooks::check_proof(host, rig, proof));
-            self.proofs.said(rig.config.node, *permit, *incarnation, proof);
+            self.check(hooks::check_proof(host, machine, proof));
+            self.proofs.said(machine.config.node, *permit, *incarnation, proof);
         }
     }
 
@@ -185,8 +185,10 @@ impl Judge {
             if let (Key::Entry(index), Some(value)) = (key, value) {
                 self.entry_written(now, hosts, host, *index, value);
             }
-            if let (Some(permit), Some(rig)) = (begun_in(key, value.as_deref()), hosts.get(host)) {
-                let result = steps::written(self, rig, now, host, permit);
+            if let (Some(permit), Some(machine)) =
+                (begun_in(key, value.as_deref()), hosts.get(host))
+            {
+                let result = steps::written(self, machine, now, host, permit);
                 self.check(result);
             }
         }
@@ -194,16 +196,18 @@ impl Judge {
 
     /// Checks the disk of `host` when its daemon starts again.
     pub(crate) fn found(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
-        let Some(rig) = hosts.get(host).filter(|_| !self.sampled) else { return };
-        let voter = rig.daemon.as_ref().and_then(|daemon| daemon.voter()).map(Voter::id);
-        let result = self.promises.found(host, voter, rig.disk.kept());
+        let Some(machine) = hosts.get(host).filter(|_| !self.sampled) else { return };
+        let voter = machine.daemon.as_ref().and_then(|daemon| daemon.voter()).map(Voter::id);
+        let result = self.promises.found(host, voter, machine.disk.kept());
         self.check(result);
-        let life =
-            rig.daemon.as_ref().map(|daemon| daemon.agent().report(rig.local(now)).incarnation);
-        let known = self.newest.members().get(&rig.config.node).map(|it| it.incarnation);
-        if life.is_some() && life <= known && !rig.restored {
+        let daemon_run = machine
+            .daemon
+            .as_ref()
+            .map(|daemon| daemon.agent().report(machine.local(now)).incarnation);
+        let known = self.newest.members().get(&machine.config.node).map(|it| it.incarnation);
+        if daemon_run.is_some() && daemon_run <= known && !machine.restored {
             self.fail(&format!(
-                "durable: host {host} starts as incarnation {life:?}, and the log knows of {known:?}"
+                "durable: host {host} starts as incarnation {daemon_run:?}, and the log knows of {known:?}"
             ));
         }
     }
@@ -223,13 +227,13 @@ impl Judge {
     /// Records the answer of `host` to a request made when the log ended at `since`.
     pub(crate) fn answered(
         &mut self,
-        rig: &SimulatedHost,
+        machine: &SimulatedHost,
         since: LogIndex,
         operation: &Operation,
         answer: &Result<Answer, Failure>,
     ) {
-        if let Some(daemon) = &rig.daemon {
-            self.answers.answered(rig.config.node, daemon.fleet(), since, operation, answer);
+        if let Some(daemon) = &machine.daemon {
+            self.answers.answered(machine.config.node, daemon.fleet(), since, operation, answer);
         }
     }
 
@@ -249,8 +253,8 @@ impl Judge {
         let fleet = daemon.fleet();
         let group = fleet.groups().get(&group());
         let counts =
-            |rig: &&SimulatedHost| group.is_some_and(|group| group.counts(rig.config.node));
-        let down = hosts.iter().filter(|rig| !rig.service.serves()).filter(counts).count();
+            |machine: &&SimulatedHost| group.is_some_and(|group| group.counts(machine.config.node));
+        let down = hosts.iter().filter(|machine| !machine.service.serves()).filter(counts).count();
         if !fleet.permits().is_empty() {
             self.most_down = self.most_down.max(down);
         }
@@ -270,15 +274,15 @@ impl Judge {
             return;
         }
         self.note_downs(now, hosts, host);
-        let Some(rig) = hosts.get(host) else { return };
-        let Some(daemon) = &rig.daemon else { return };
+        let Some(machine) = hosts.get(host) else { return };
+        let Some(daemon) = &machine.daemon else { return };
         self.check(
-            self.forged.map_or(Ok(()), |forged| publishers::check(host, rig, daemon, forged)),
+            self.forged.map_or(Ok(()), |forged| publishers::check(host, machine, daemon, forged)),
         );
         let seated = self.seats.leads(host, daemon);
         self.check(seated);
         let fleet = daemon.fleet();
-        let seen = (rig.life, fleet.applied());
+        let seen = (machine.daemon_run, fleet.applied());
         if self.seen.insert(host, seen) != Some(seen) {
             match self.states.check(host, fleet) {
                 Ok(hash) => trace.content(now, 7, hash.as_ref().map_or(&[], |hash| &hash[..])),
@@ -309,31 +313,31 @@ impl Judge {
         host: Host,
         action: &ServiceAction,
     ) {
-        let Some(rig) = hosts.get(host).filter(|_| !self.sampled) else { return };
+        let Some(machine) = hosts.get(host).filter(|_| !self.sampled) else { return };
         if let ServiceAction::Start { release } = action {
-            let result = durable::starts(host, rig, &group(), *release);
+            let result = durable::starts(host, machine, &group(), *release);
             self.check(result);
             let result = self.tasks.service_starts(&self.newest, host, *release);
             self.check(result);
         }
-        let worked_on = maintenance::check(self, rig, host, action);
+        let worked_on = maintenance::check(self, machine, host, action);
         self.check(worked_on);
         let group = self.newest.groups().get(&group());
-        if !group.is_some_and(|it| it.counts(rig.config.node)) {
+        if !group.is_some_and(|it| it.counts(machine.config.node)) {
             return;
         }
-        let stepped = steps::check(self, rig, now, host, action);
+        let stepped = steps::check(self, machine, now, host, action);
         self.check(stepped);
-        if !rig.service.is_disruptive(action) {
+        if !machine.service.is_disruptive(action) {
             return;
         }
-        let drained = self.drains.check(now, host, rig, action);
+        let drained = self.drains.check(now, host, machine, action);
         self.check(drained);
-        self.check(hooks::check_action(host, rig, action));
+        self.check(hooks::check_action(host, machine, action));
         let admitted = admission::check(self, now, hosts, host);
         self.check(admitted);
-        if let Some(permit) = self.newest.permit_of(rig.config.node) {
-            let result = durable::moves(host, rig, permit);
+        if let Some(permit) = self.newest.permit_of(machine.config.node) {
+            let result = durable::moves(host, machine, permit);
             self.moved.insert(permit.id);
             self.check(result);
         }

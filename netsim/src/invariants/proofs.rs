@@ -12,7 +12,7 @@ use baton_protocol::time::Instant;
 use super::Judge;
 use super::cap::takes_place;
 use crate::engine::event::Host;
-use crate::host::service::{Service, Spoken};
+use crate::host::service::{AgentAnswer, Service};
 use crate::host::service_steps::PROBE_EVERY;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::{BALANCER_DELAY, group};
@@ -44,14 +44,14 @@ pub(super) struct Standing {
 impl Standing {
     /// Updates the state after the service may have changed.
     pub(super) fn note(&mut self, local: Instant, service: &Service) {
-        match service.spoken {
-            Spoken::Up => _ = self.up.get_or_insert(local),
-            Spoken::Drain | Spoken::Down => {
+        match service.answer {
+            AgentAnswer::Up => _ = self.up.get_or_insert(local),
+            AgentAnswer::Drain | AgentAnswer::Down => {
                 if let Some(since) = self.up.take() {
                     self.was_up = Some((since, local));
                 }
             }
-            Spoken::Nothing => {}
+            AgentAnswer::Nothing => {}
         }
         let same = self.ready.is_some_and(|(process, _)| process == service.number);
         if !service.is_ready() {
@@ -100,20 +100,20 @@ impl Proofs {
         &mut self,
         by: NodeId,
         permit: PermitId,
-        life: Incarnation,
+        daemon_run: Incarnation,
         proof: &CloseProof,
     ) {
-        self.0.insert((by, permit, life, proof.clone()));
+        self.0.insert((by, permit, daemon_run, proof.clone()));
     }
 
     pub(super) fn was_said(
         &self,
         by: NodeId,
         permit: PermitId,
-        life: Incarnation,
+        daemon_run: Incarnation,
         proof: &CloseProof,
     ) -> bool {
-        self.0.contains(&(by, permit, life, proof.clone()))
+        self.0.contains(&(by, permit, daemon_run, proof.clone()))
     }
 }
 
@@ -121,14 +121,14 @@ impl Proofs {
 pub(super) fn check(
     judge: &Judge,
     now: Instant,
-    rig: &SimulatedHost,
+    machine: &SimulatedHost,
     host: Host,
     permit: PermitId,
     proof: &CloseProof,
 ) -> Result<(), String> {
     let release = match proof {
         CloseProof::Ready { release, .. } | CloseProof::Serves { release, .. } => Some(*release),
-        CloseProof::Restored => rig.service.release(),
+        CloseProof::Restored => machine.service.release(),
         CloseProof::NeverBegan | CloseProof::LeftUnready | CloseProof::TaskEnded(_) => {
             return Ok(());
         }
@@ -138,15 +138,15 @@ pub(super) fn check(
     let group = known.and_then(|_| fleet.groups().get(&group()));
     let Some(group) = group else { return Ok(()) }; // closed meanwhile and refused, or of a server that does not count
     let Some(standing) = judge.standing.get(&host) else { return Ok(()) };
-    let local = rig.local(now);
+    let local = machine.local(now);
     let (ready, up) = (standing.ready_for(local), standing.up_for(local));
     let watched = !group.watchers.is_empty();
     let delay = if watched { Duration::ZERO } else { BALANCER_DELAY };
     let long = |span: Option<Duration>, needed: Duration| {
         span.is_some_and(|span| span >= needed.saturating_sub(SLACK))
     };
-    let runs = release.is_some() && rig.service.release() == release;
-    let seen = !watched || !rig.service.unseen;
+    let runs = release.is_some() && machine.service.release() == release;
+    let seen = !watched || !machine.service.unseen;
     if runs && seen && long(ready, group.policy.min_healthy) && long(up, delay) {
         return Ok(());
     }

@@ -9,13 +9,13 @@ use crate::host::simulated_host::SimulatedHost;
 /// Checks that `host` has not accepted the forged release in any way.
 pub(super) fn check(
     host: Host,
-    rig: &SimulatedHost,
+    machine: &SimulatedHost,
     daemon: &Node,
     forged: ReleaseId,
 ) -> Result<(), String> {
     let is_accepted = daemon.fleet().releases().contains_key(&forged)
         || daemon.agent().library().fetching().any(|release| release == forged)
-        || rig.service.release() == Some(forged);
+        || machine.service.release() == Some(forged);
     if is_accepted {
         return Err(format!(
             "rule Trust: host {host} accepts a release that no publisher has signed"

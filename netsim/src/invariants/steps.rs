@@ -16,7 +16,7 @@ use super::Judge;
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 
-/// Maximum age of a request when its holder moves: the bounded time of the design.
+/// Maximum age of a request when its holder moves.
 const ECHO_MAX: Duration = Duration::from_secs(5);
 
 /// Host, run of its daemon, and permit under which it moves.
@@ -41,17 +41,22 @@ impl Steps {
     }
 
     /// Records that the first step is done, or not needed.
-    fn moves(&mut self, host: Host, life: u64, permit: PermitId) {
-        self.moving.insert((host, life, permit));
+    fn moves(&mut self, host: Host, daemon_run: u64, permit: PermitId) {
+        self.moving.insert((host, daemon_run, permit));
     }
 }
 
 /// Returns when this run of the daemon sent its last request under `permit` whose `Begin` is committed.
-fn echoed(judge: &Judge, rig: &SimulatedHost, now: Instant, permit: PermitId) -> Option<Instant> {
+fn echoed(
+    judge: &Judge,
+    machine: &SimulatedHost,
+    now: Instant,
+    permit: PermitId,
+) -> Option<Instant> {
     let open = judge.newest.permits().contains_key(&permit) || judge.overridden.contains(&permit);
-    let life = rig.daemon.as_ref()?.agent().report(rig.local(now)).incarnation;
+    let daemon_run = machine.daemon.as_ref()?.agent().report(machine.local(now)).incarnation;
     let begun = judge.begun.get(&permit).filter(|_| open)?;
-    let own = begun.iter().filter(|it| it.0 == rig.config.node && it.1 == life);
+    let own = begun.iter().filter(|it| it.0 == machine.config.node && it.1 == daemon_run);
     let asked =
         |it: &(NodeId, Incarnation, Nonce)| judge.steps.asked.get(&(it.0, it.1, permit, it.2));
     own.filter_map(asked).max().copied()
@@ -60,19 +65,19 @@ fn echoed(judge: &Judge, rig: &SimulatedHost, now: Instant, permit: PermitId) ->
 /// Checks a journal that `host` writes, and in which it begins under `permit`.
 pub(super) fn written(
     judge: &mut Judge,
-    rig: &SimulatedHost,
+    machine: &SimulatedHost,
     now: Instant,
     host: Host,
     permit: PermitId,
 ) -> Result<(), String> {
-    let one = (host, rig.life, permit);
-    let local = rig.local(now);
-    let echoed = echoed(judge, rig, now, permit);
+    let one = (host, machine.daemon_run, permit);
+    let local = machine.local(now);
+    let echoed = echoed(judge, machine, now, permit);
     if let Some(asked) = echoed.filter(|asked| local.since(*asked) <= ECHO_MAX) {
         judge.steps.begun.insert(one, asked);
         let step = judge.newest.permits().get(&permit).and_then(Permit::step);
-        if rig.service.release() == step.map(|step| step.release) {
-            judge.steps.moves(host, rig.life, permit);
+        if machine.service.release() == step.map(|step| step.release) {
+            judge.steps.moves(host, machine.daemon_run, permit);
         }
         return Ok(());
     }
@@ -89,31 +94,31 @@ pub(super) fn written(
 /// Checks an action that the agent of `host` is about to take.
 pub(super) fn check(
     judge: &mut Judge,
-    rig: &SimulatedHost,
+    machine: &SimulatedHost,
     now: Instant,
     host: Host,
     action: &ServiceAction,
 ) -> Result<(), String> {
-    let Some(daemon) = &rig.daemon else { return Ok(()) };
-    let node = rig.config.node;
+    let Some(daemon) = &machine.daemon else { return Ok(()) };
+    let node = machine.config.node;
     let starts = matches!(action, ServiceAction::Start { .. });
-    if !starts && !rig.service.is_disruptive(action) {
+    if !starts && !machine.service.is_disruptive(action) {
         return Ok(());
     }
     // Use the permit as the holder knows it, as it may have been overridden meanwhile.
     let permit = daemon.fleet().permit_of(node).map(|permit| permit.id);
     let begun = permit.and_then(|permit| {
-        let one = (host, rig.life, permit);
+        let one = (host, machine.daemon_run, permit);
         Some((one, *judge.steps.begun.get(&one)?))
     });
     let Some((one, asked)) = begun else {
         return if starts { Ok(()) } else { unasked(host, action) };
     };
-    let local = rig.local(now);
+    let local = machine.local(now);
     if !judge.steps.moving.contains(&one) && local.since(asked) > ECHO_MAX {
         return if starts { Ok(()) } else { unasked(host, action) };
     }
-    judge.steps.moves(host, rig.life, one.2);
+    judge.steps.moves(host, machine.daemon_run, one.2);
     let open = judge.newest.permits().contains_key(&one.2) || judge.overridden.contains(&one.2);
     if open || starts { Ok(()) } else { unasked(host, action) }
 }

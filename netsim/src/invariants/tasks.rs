@@ -69,7 +69,7 @@ impl Tasks {
         after: &Fleet,
         command: &Command,
     ) -> Result<(), String> {
-        self.obey(before, after, command);
+        self.apply(before, after, command);
         let rollout = after.groups().get(&group()).and_then(|it| it.rollouts.last());
         let Some(done) = rollout.filter(|it| it.phase == RolloutPhase::Done) else { return Ok(()) };
         let missing = |task: &&Task| !self.done.contains(&(done.release, task.title.name.clone()));
@@ -82,7 +82,7 @@ impl Tasks {
     }
 
     /// Follows the orders of people, unless they were refused.
-    fn obey(&mut self, before: &Fleet, after: &Fleet, command: &Command) {
+    fn apply(&mut self, before: &Fleet, after: &Fleet, command: &Command) {
         let last = |fleet: &Fleet| {
             fleet.groups().get(&group()).and_then(|it| it.rollouts.last()).map(|it| it.id)
         };

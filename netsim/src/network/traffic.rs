@@ -23,18 +23,18 @@ impl World {
     }
 
     pub(crate) fn dial(&mut self, host: Host, to: Address) {
-        let life = self.hosts[host].life;
+        let daemon_run = self.hosts[host].daemon_run;
         let target = self.host_at(&to);
         let reached = target.filter(|it| !self.net.is_blocked(host, *it));
         let delay = match reached {
             Some(target) => self.net.delay(&mut self.rng, host, target) * 3,
             None => DIAL_TIMEOUT,
         };
-        self.after(delay, Event::Dialled { host, life, address: to });
+        self.after(delay, Event::Dialled { host, daemon_run, address: to });
     }
 
-    pub(crate) fn dialled(&mut self, host: Host, life: u64, to: Address) {
-        if self.hosts[host].life != life {
+    pub(crate) fn dialled(&mut self, host: Host, daemon_run: u64, to: Address) {
+        if self.hosts[host].daemon_run != daemon_run {
             return;
         }
         let target = self.host_at(&to).filter(|it| {
@@ -192,8 +192,9 @@ impl World {
         if garbled > 0 && self.rng.chance(garbled, 1000) {
             return Some(Input::Transfer(TransferEvent::Corrupt { from: node, object, index }));
         }
-        let (life, delay) = (self.hosts[to].life, self.within(Duration::from_millis(20)));
-        self.after(delay, Event::News(to, News::Written { life, from: node, object, index }));
+        let (daemon_run, delay) =
+            (self.hosts[to].daemon_run, self.within(Duration::from_millis(20)));
+        self.after(delay, Event::News(to, News::Written { daemon_run, from: node, object, index }));
         None
     }
 
@@ -201,21 +202,21 @@ impl World {
     pub(crate) fn written(
         &mut self,
         host: Host,
-        life: u64,
+        daemon_run: u64,
         from: NodeId,
         object: ObjectId,
         index: u32,
     ) -> Option<Input> {
-        let rig = &mut self.hosts[host];
-        if rig.life != life {
+        let machine = &mut self.hosts[host];
+        if machine.daemon_run != daemon_run {
             return None;
         }
-        if rig.full {
+        if machine.full {
             let (release, reason) = (object.release, "no space left on device".to_owned());
             return Some(Input::Store(StoreEvent::Failed { release, reason }));
         }
         let verified = TransferEvent::Verified { from, object, index };
-        rig.store.put(object, index).then_some(Input::Transfer(verified))
+        machine.store.put(object, index).then_some(Input::Transfer(verified))
     }
 
     pub(crate) fn corrupt(&mut self, conn: ConnId, ends: [Host; 2], object: ObjectId, index: u32) {

@@ -26,7 +26,7 @@ pub struct Tally {
     /// Problems that nodes should notice and do not yet, by kind.
     pub unnoticed: BTreeMap<&'static str, u64>,
     /// Triggered actions that were carried out, by their trigger.
-    pub traps: BTreeMap<&'static str, u64>,
+    pub triggered_actions: BTreeMap<&'static str, u64>,
     /// Runs in which each of these steps of maintenance and tasks has happened.
     pub steps: BTreeMap<&'static str, u64>,
     /// Answers to operators, by result.
@@ -58,7 +58,7 @@ impl Tally {
             (&mut self.faults, &other.faults),
             (&mut self.in_vain, &other.in_vain),
             (&mut self.unnoticed, &other.unnoticed),
-            (&mut self.traps, &other.traps),
+            (&mut self.triggered_actions, &other.triggered_actions),
             (&mut self.steps, &other.steps),
             (&mut self.answers, &other.answers),
         ];

@@ -75,7 +75,8 @@ impl Timeline {
             self.cap.push((now, cap.0, cap.1));
         }
         for release in world.catalog.keys() {
-            let staged = world.hosts.iter().filter(|rig| rig.store.is_sealed(*release)).count();
+            let staged =
+                world.hosts.iter().filter(|machine| machine.store.is_sealed(*release)).count();
             let steps = self.spread.entry(*release).or_default();
             if steps.last().is_none_or(|(_, last)| *last != staged) {
                 steps.push((now, staged));
@@ -89,22 +90,22 @@ impl Timeline {
 }
 
 fn stand(world: &World, host: Host) -> Stand {
-    let rig = &world.hosts[host];
-    let permit = world.judge.newest().permit_of(rig.config.node);
+    let machine = &world.hosts[host];
+    let permit = world.judge.newest().permit_of(machine.config.node);
     let permit = match permit.map(Permit::has_begun) {
         None => Held::None,
         Some(false) => Held::Granted,
         Some(true) => Held::Begun,
     };
-    let serves = rig.service.release().filter(|_| rig.service.serves());
-    Stand { serves, taken: rig.service.taken, daemon: daemon(rig), permit }
+    let serves = machine.service.release().filter(|_| machine.service.serves());
+    Stand { serves, taken: machine.service.taken, daemon: daemon(machine), permit }
 }
 
-fn daemon(rig: &SimulatedHost) -> Daemon {
-    match &rig.daemon {
-        _ if rig.lost => Daemon::Lost,
+fn daemon(machine: &SimulatedHost) -> Daemon {
+    match &machine.daemon {
+        _ if machine.lost => Daemon::Lost,
         None => Daemon::Down,
-        Some(_) if rig.stopped.is_some() => Daemon::StandsStill,
+        Some(_) if machine.stopped.is_some() => Daemon::StandsStill,
         Some(daemon) if daemon.leads() => Daemon::Leads,
         Some(_) => Daemon::Up,
     }

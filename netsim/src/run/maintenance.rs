@@ -102,10 +102,10 @@ impl Director {
 
 /// Returns whether the daemon of `node` says that nobody uses the server.
 fn is_out(world: &World, node: NodeId, permit: PermitId) -> bool {
-    let rig = world.names.get(&node).and_then(|host| world.hosts.get(*host));
-    let daemon = rig.and_then(|rig| Some((rig, rig.daemon.as_ref()?)));
-    daemon.is_some_and(|(rig, daemon)| {
-        rig.stopped.is_none()
-            && daemon.agent().report(rig.local(world.now)).out_under == Some(permit)
+    let machine = world.names.get(&node).and_then(|host| world.hosts.get(*host));
+    let daemon = machine.and_then(|machine| Some((machine, machine.daemon.as_ref()?)));
+    daemon.is_some_and(|(machine, daemon)| {
+        machine.stopped.is_none()
+            && daemon.agent().report(machine.local(world.now)).out_under == Some(permit)
     })
 }

@@ -113,7 +113,7 @@ impl Director {
             return;
         }
         self.mended_at = world.now;
-        world.traps.clear();
+        world.triggered_actions.clear();
         for host in 0..self.options.hosts {
             world.start(host);
         }
@@ -231,7 +231,8 @@ impl Director {
             fleet.members().contains_key(&node) && !fleet.votes(node)
         };
         let spare = world.alive().iter().any(spare);
-        let place = world.hosts.iter().position(|rig| rig.lost && rig.config.node == node);
+        let place =
+            world.hosts.iter().position(|machine| machine.lost && machine.config.node == node);
         if let Some(host) = place.filter(|_| votes && !spare) {
             world.after(Duration::from_secs(1), Event::Reborn { host });
         }
@@ -239,10 +240,14 @@ impl Director {
 
     /// Returns whether the restored disk of a host is so old that the mesh knows a later incarnation.
     fn is_outlived(&self, world: &World, host: Host) -> bool {
-        let rig = &world.hosts[host];
-        let known = world.judge.newest().members().get(&rig.config.node).map(|it| it.incarnation);
-        let own = rig.daemon.as_ref().map(|it| it.agent().report(rig.local(world.now)).incarnation);
-        rig.restored && own.is_some() && own < known
+        let machine = &world.hosts[host];
+        let known =
+            world.judge.newest().members().get(&machine.config.node).map(|it| it.incarnation);
+        let own = machine
+            .daemon
+            .as_ref()
+            .map(|it| it.agent().report(machine.local(world.now)).incarnation);
+        machine.restored && own.is_some() && own < known
     }
 
     fn fence(&self, world: &mut World, node: NodeId, name: NodeName) {

@@ -20,17 +20,17 @@ impl World {
         self.note(&format!("host {host} seeds {:?}", made.signed.id()));
         let event = self.hosts[host].store.seed(&made);
         self.catalog.insert(made.signed.id(), made);
-        let life = self.hosts[host].life;
-        self.tell(host, life, Input::Store(event));
+        let daemon_run = self.hosts[host].daemon_run;
+        self.tell(host, daemon_run, Input::Store(event));
     }
 
     pub(crate) fn operate(&mut self, host: Host, operation: Operation, tries: u32) {
         if self.hosts[host].daemon.is_none() {
             return self.again(operation, tries);
         }
-        let rig = &mut self.hosts[host];
-        rig.requested += 1;
-        let id = RequestId(rig.requested);
+        let machine = &mut self.hosts[host];
+        machine.requested += 1;
+        let id = RequestId(machine.requested);
         let since = self.judge.log_end();
         let asked = Asked { operation: operation.clone(), tries, since };
         self.hosts[host].requests.insert(id, asked);

@@ -30,13 +30,13 @@ impl Director {
         if let Some(request) = fleet.waiting().values().next() {
             return Some(format!("a server waits for maintenance: {request:?}"));
         }
-        (0..).zip(&world.hosts).filter(|(_, rig)| !rig.lost).find_map(|(host, rig)| {
-            let applied = rig.daemon.as_ref().map(|daemon| daemon.fleet().applied());
+        (0..).zip(&world.hosts).filter(|(_, machine)| !machine.lost).find_map(|(host, machine)| {
+            let applied = machine.daemon.as_ref().map(|daemon| daemon.fleet().applied());
             if applied != Some(fleet.applied()) {
                 return Some(format!("host {host} is at entry {applied:?} of {}", fleet.applied()));
             }
             let same = even && !self.returned.contains(&host);
-            if self.shape.is_witness(host) { None } else { unserved(fleet, host, rig, same) }
+            if self.shape.is_witness(host) { None } else { unserved(fleet, host, machine, same) }
         })
     }
 
@@ -68,17 +68,18 @@ pub(crate) fn ends(fleet: &Fleet) -> BTreeMap<&'static str, u64> {
 
 /// Returns why a server does not serve the right release: the one that the log has for it and, if `same`, the one of
 /// the group.
-fn unserved(fleet: &Fleet, host: Host, rig: &SimulatedHost, same: bool) -> Option<String> {
+fn unserved(fleet: &Fleet, host: Host, machine: &SimulatedHost, same: bool) -> Option<String> {
     let group = fleet.groups().get(&group())?;
-    let member = group.members.get(&rig.config.node).filter(|it| it.standing == Standing::Counted);
+    let member =
+        group.members.get(&machine.config.node).filter(|it| it.standing == Standing::Counted);
     let Some(member) = member else {
-        let standing = group.members.get(&rig.config.node).map(|it| it.standing);
+        let standing = group.members.get(&machine.config.node).map(|it| it.standing);
         return Some(format!("host {host} is a server and {standing:?} in its group"));
     };
-    if same && rig.service.weight != Weight::FULL {
-        return Some(format!("host {host} still has the weight {}", rig.service.weight));
+    if same && machine.service.weight != Weight::FULL {
+        return Some(format!("host {host} still has the weight {}", machine.service.weight));
     }
-    let running = match rig.service.process {
+    let running = match machine.service.process {
         Process::Running { release, ready: true } => Some(release),
         _ => None,
     };
@@ -86,10 +87,10 @@ fn unserved(fleet: &Fleet, host: Host, rig: &SimulatedHost, same: bool) -> Optio
     let restarted = group.rollouts.last().is_some_and(|rollout| rollout.restart);
     let known = running == member.running || (restarted && member.running.is_none());
     let right = known && (!same || running == group.stable);
-    (!rig.service.serves() || !right).then(|| {
+    (!machine.service.serves() || !right).then(|| {
         format!(
             "host {host} has {:?}, drained {}, and the log says {:?} of it and {:?} of the group",
-            rig.service.process, rig.service.drained, member.running, group.stable
+            machine.service.process, machine.service.drained, member.running, group.stable
         )
     })
 }

@@ -144,7 +144,7 @@ impl<'a> Run<'a> {
         world.bulk.every = (!full).then_some(TICK);
         world.meter = Meter::of(nodes);
         let first = world.mesh.plain_release(1, 4, 65_536);
-        let configs: Vec<_> = world.hosts.iter().map(|rig| rig.config.clone()).collect();
+        let configs: Vec<_> = world.hosts.iter().map(|machine| machine.config.clone()).collect();
         let Founded { state, founder, journal } = found(&shape, &configs, &first)?;
         let release = first.signed.id();
         for host in 0..nodes {
@@ -207,7 +207,7 @@ impl<'a> Run<'a> {
     }
 
     fn is_everywhere(&self) -> bool {
-        self.world.hosts.iter().all(|rig| rig.store.is_sealed(self.release))
+        self.world.hosts.iter().all(|machine| machine.store.is_sealed(self.release))
     }
 
     fn is_done(&self) -> bool {

@@ -72,8 +72,8 @@ impl World {
     fn heard_alone(&mut self, event: Event, heard: &[Heard]) -> Result<Option<Heard>, Event> {
         let (host, input) = match event {
             Event::News(host, news) => (host, self.heard(host, news)),
-            Event::Probe { host, life } if self.is_probed_alone(host, life, heard) => {
-                (host, self.probed(host, life))
+            Event::Probe { host, daemon_run } if self.is_probed_alone(host, daemon_run, heard) => {
+                (host, self.probed(host, daemon_run))
             }
             other => return Err(other),
         };
@@ -81,9 +81,11 @@ impl World {
     }
 
     /// Returns whether a probe concerns only its daemon: an earlier input of the same moment may change the answer.
-    fn is_probed_alone(&self, host: Host, life: u64, heard: &[Heard]) -> bool {
-        let rig = &self.hosts[host];
-        let answers = rig.life == life && rig.daemon.is_some() && !rig.service.is_watched();
+    fn is_probed_alone(&self, host: Host, daemon_run: u64, heard: &[Heard]) -> bool {
+        let machine = &self.hosts[host];
+        let answers = machine.daemon_run == daemon_run
+            && machine.daemon.is_some()
+            && !machine.service.is_watched();
         answers && heard.iter().all(|it| it.host != host)
     }
 
@@ -124,9 +126,9 @@ fn drive(hosts: &mut [SimulatedHost], first: Host, heard: Vec<Heard>) -> Vec<Sai
     let mut all = Vec::with_capacity(heard.len());
     let mut heard = heard.into_iter().peekable();
     while let Some(Heard { at, host, input }) = heard.next() {
-        let Some(rig) = hosts.get_mut(host - first) else { continue };
-        let local = rig.local(at);
-        let Some(daemon) = &mut rig.daemon else { continue };
+        let Some(machine) = hosts.get_mut(host - first) else { continue };
+        let local = machine.local(at);
+        let Some(daemon) = &mut machine.daemon else { continue };
         let last = heard.peek().is_none_or(|next| next.host != host);
         let driven = catch_unwind(AssertUnwindSafe(|| {
             daemon.handle(local, input);
@@ -136,7 +138,7 @@ fn drive(hosts: &mut [SimulatedHost], first: Host, heard: Vec<Heard>) -> Vec<Sai
         let ((outputs, wake), panic) = match driven {
             Ok(said) => (said, None),
             Err(panic) => {
-                rig.daemon = None; // its state may be half changed
+                machine.daemon = None; // its state may be half changed
                 (Default::default(), Some(panic_text(panic.as_ref())))
             }
         };

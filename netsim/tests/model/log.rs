@@ -60,38 +60,40 @@ impl Grants {
             granted_at: LogIndex(self.founded.applied().0 + 1 + u64::from(place)),
             ordinal: 0,
         };
-        let life = |life: u8| Incarnation(u64::from(life));
+        let daemon_run = |daemon_run: u8| Incarnation(u64::from(daemon_run));
         let (by, command) = match said {
             Said::Nothing => return,
             Said::Grant { to } => {
                 let grants = [(node(to), PermitKind::Restart)].into();
                 (0, Command::Decide(Decision { grants, ..self.setting.decision(fleet) }))
             }
-            Said::Begin { by, permit, life: at, nonce } => {
-                let (permit, incarnation) = (id(permit), life(at));
+            Said::Begin { by, permit, daemon_run: at, nonce } => {
+                let (permit, incarnation) = (id(permit), daemon_run(at));
                 (by, Command::Begin { permit, incarnation, nonce: Nonce(u64::from(nonce)) })
             }
-            Said::Ready { by, permit, life: at } => {
-                let (permit, incarnation) = (id(permit), life(at));
+            Said::Ready { by, permit, daemon_run: at } => {
+                let (permit, incarnation) = (id(permit), daemon_run(at));
                 let Setting { release, rollout, .. } = self.setting;
                 let proof = CloseProof::Ready { release, rollout };
                 (by, Command::Close { permit, incarnation, proof })
             }
-            Said::NeverBegan { by, permit, life: at } => {
-                let (permit, incarnation) = (id(permit), life(at));
+            Said::NeverBegan { by, permit, daemon_run: at } => {
+                let (permit, incarnation) = (id(permit), daemon_run(at));
                 (by, Command::Close { permit, incarnation, proof: CloseProof::NeverBegan })
             }
-            Said::Serves { by, permit, life: at, begun } => {
-                let (permit, incarnation) = (id(permit), life(at));
+            Said::Serves { by, permit, daemon_run: at, begun } => {
+                let (permit, incarnation) = (id(permit), daemon_run(at));
                 let release = self.setting.release;
                 let proof = CloseProof::Serves { release, begun: Nonce(u64::from(begun)) };
                 (by, Command::Close { permit, incarnation, proof })
             }
-            Said::Live { by, life: at } => (by, Command::Live { incarnation: life(at) }),
+            Said::Live { by, daemon_run: at } => {
+                (by, Command::Live { incarnation: daemon_run(at) })
+            }
             Said::Override { permit, begun } => {
                 let (reason, person) = (String::new(), String::new());
                 let begun = begun.map(|(at, nonce)| PermitPhase::Begun {
-                    incarnation: life(at),
+                    incarnation: daemon_run(at),
                     nonce: Nonce(u64::from(nonce)),
                 });
                 let (permit, phase) = (id(permit), begun.unwrap_or(PermitPhase::Granted));
@@ -105,7 +107,7 @@ impl Grants {
     /// instead.
     pub(crate) fn changes(&self, log: &[Said], said: Said) -> bool {
         let longer = [log, &[said]].concat();
-        let new_life = matches!(said, Said::Live { .. }) && !log.contains(&said);
-        new_life || self.held(&longer) != self.held(log)
+        let new_incarnation = matches!(said, Said::Live { .. }) && !log.contains(&said);
+        new_incarnation || self.held(&longer) != self.held(log)
     }
 }

@@ -59,12 +59,12 @@ impl Grants {
         }
         let Some((permit, begun)) = sees(&holder.seen) else { return };
         let handed_back = holder.handed_back == Some(permit);
-        let echo = holder
-            .asks
-            .is_some_and(|(asked, nonce)| asked == permit && begun == Some((holder.life, nonce)));
+        let echo = holder.asks.is_some_and(|(asked, nonce)| {
+            asked == permit && begun == Some((holder.daemon_run, nonce))
+        });
         if holder.renewed && !holder.down {
             // The holder may report ready only in the incarnation that began. A later one must begin again first.
-            if begun.is_some_and(|(life, _)| life == holder.life) {
+            if begun.is_some_and(|(daemon_run, _)| daemon_run == holder.daemon_run) {
                 actions.push(Action::SayReady(at, permit));
             } else if holder.asks.is_none() && holder.nonces < self.bounds.nonces {
                 actions.push(Action::Ask(at, permit));
@@ -119,7 +119,7 @@ impl Model for Grants {
 
     fn init_states(&self) -> Vec<State> {
         let voter = Voter { term: 0, leads: false, log: Vec::new() };
-        let holder = Holder { life: 1, ..Holder::default() };
+        let holder = Holder { daemon_run: 1, ..Holder::default() };
         vec![State {
             voters: vec![voter; VOTERS],
             agreed: Vec::new(),
@@ -167,21 +167,21 @@ impl Model for Grants {
             Action::Ask(by, permit) => {
                 let holder = &mut state.holders[by];
                 holder.nonces += 1;
-                let (life, nonce) = (holder.life, holder.nonces);
+                let (daemon_run, nonce) = (holder.daemon_run, holder.nonces);
                 holder.asks = Some((permit, nonce));
-                state.words.insert(Said::Begin { by, permit, life, nonce });
+                state.words.insert(Said::Begin { by, permit, daemon_run, nonce });
             }
             Action::GiveUp(at) => state.holders[at].asks = None,
             Action::HandBack(by, permit) => {
                 let holder = &mut state.holders[by];
                 holder.handed_back = Some(permit);
-                state.words.insert(Said::NeverBegan { by, permit, life: holder.life });
+                state.words.insert(Said::NeverBegan { by, permit, daemon_run: holder.daemon_run });
             }
             Action::GiveBack(by, permit) => {
-                let Holder { life, seen, .. } = state.holders[by];
+                let Holder { daemon_run, seen, .. } = state.holders[by];
                 let held = self.held(&state.agreed[..seen])[by];
                 let (_, begun) = held.and_then(|(_, begun)| begun)?;
-                state.words.insert(Said::Serves { by, permit, life, begun });
+                state.words.insert(Said::Serves { by, permit, daemon_run, begun });
             }
             Action::Record(at, permit) => {
                 let holder = &mut state.holders[at];
@@ -196,16 +196,16 @@ impl Model for Grants {
                 (holder.down, holder.renewed) = (false, true);
             }
             Action::SayReady(by, permit) => {
-                let life = state.holders[by].life;
-                state.words.insert(Said::Ready { by, permit, life });
+                let daemon_run = state.holders[by].daemon_run;
+                state.words.insert(Said::Ready { by, permit, daemon_run });
             }
             Action::Crash(by) => {
                 state.crashes += 1;
                 let holder = &mut state.holders[by];
-                holder.life += 1;
+                holder.daemon_run += 1;
                 (holder.asks, holder.acts, holder.handed_back, holder.seen) =
                     (None, false, None, 0);
-                state.words.insert(Said::Live { by, life: holder.life });
+                state.words.insert(Said::Live { by, daemon_run: holder.daemon_run });
             }
         }
         for at in 0..VOTERS {

@@ -142,13 +142,13 @@ mod tests {
         let haproxy = HaProxy { socket, backends: BTreeMap::new() };
         let statistics = haproxy.look(STATISTICS).await;
         let answers = statistics.map(|statistics| Answers { statistics, states: String::new() });
-        let (sight, _) = status_of("shop", &answers);
+        let (status, _) = status_of("shop", &answers);
         serving.abort();
-        sight
+        status
     }
 
-    fn reason(sight: BalancerStatus) -> String {
-        match sight {
+    fn reason(status: BalancerStatus) -> String {
+        match status {
             BalancerStatus::Unreadable { reason } => reason,
             BalancerStatus::Seen(servers) => panic!("{servers:?}"),
         }
@@ -167,10 +167,10 @@ mod tests {
 
     #[tokio::test]
     async fn an_answer_is_read_whole() {
-        let sight = seen_of(Some(
+        let status = seen_of(Some(
             "# pxname,svname,qcur,scur,status,weight,agent_status,cookie,algo,\nshop,web1,0,0,UP,1,L7OK,\n\n",
         ));
-        let BalancerStatus::Seen(servers) = sight.await else { panic!("it was answered") };
+        let BalancerStatus::Seen(servers) = status.await else { panic!("it was answered") };
         assert!(servers[&"web1".parse().unwrap()].sends);
     }
 }

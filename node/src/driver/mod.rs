@@ -296,7 +296,7 @@ impl Driver {
         for group in self.config.groups.keys().cloned().collect::<Vec<_>>() {
             self.service(&group);
         }
-        self.obey();
+        self.apply_outputs();
         if founds {
             self.found(&mut from.synced).await?;
         }
@@ -375,10 +375,10 @@ impl Driver {
 
     fn feed(&mut self, input: Input) {
         self.node.handle(clock::now(), input);
-        self.obey();
+        self.apply_outputs();
     }
 
-    fn obey(&mut self) {
+    fn apply_outputs(&mut self) {
         while let Some(output) = self.node.poll_output() {
             self.carry_out(output);
         }

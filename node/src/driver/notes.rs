@@ -79,7 +79,7 @@ fn write(note: &Note) {
             tracing::info!(%group, %rollout, phase, "rollout");
         }
         Note::Outlived { by } => tracing::error!(
-            life = by.0,
+            incarnation = by.0,
             "this server's disk is an old copy, so baton will not change any service here. Start with an empty \
              data directory and a new token"
         ),

@@ -51,7 +51,7 @@ pub(super) fn start(
         };
         while let Some(job) = runtime.block_on(next()) {
             let result = match job {
-                Job::Command(command) => obey(&store, command),
+                Job::Command(command) => apply(&store, command),
                 Job::Chunk(chunk) => write(&store, chunk),
             };
             if result.is_some_and(|result| tell.blocking_send(result).is_err()) {
@@ -62,7 +62,7 @@ pub(super) fn start(
     Ok((commands, stored))
 }
 
-fn obey(store: &Store, command: StoreCommand) -> Option<Stored> {
+fn apply(store: &Store, command: StoreCommand) -> Option<Stored> {
     let (release, result) = match command {
         StoreCommand::Begin { header } => {
             let release = header.id();

@@ -77,7 +77,7 @@ fn upgrade() -> SignedHeader {
     test_signer().1.sign(&header)
 }
 
-fn hear(agent: &mut Agent, events: impl IntoIterator<Item = ServiceEvent>) {
+fn receive(agent: &mut Agent, events: impl IntoIterator<Item = ServiceEvent>) {
     events.into_iter().for_each(|event| agent.handle(Instant::ZERO, Input::Service(web(), event)));
 }
 
@@ -90,7 +90,7 @@ fn condition(agent: &Agent) -> Option<Condition> {
 fn all_that_was_seen_of_a_service_before_the_log_names_it_counts() {
     let mut agent = agent();
     let found = ServiceEvent::Found { running: Some(RUNNING) };
-    hear(&mut agent, [found, ServiceEvent::Probed(Ok(()))]);
+    receive(&mut agent, [found, ServiceEvent::Probed(Ok(()))]);
     agent.handle(Instant::ZERO, desired(&[web()]));
     assert_eq!(condition(&agent), Some(Condition::Available));
 }
@@ -99,10 +99,10 @@ fn all_that_was_seen_of_a_service_before_the_log_names_it_counts() {
 fn what_runs_is_known_still_when_a_node_comes_back_into_a_group() {
     let mut agent = agent();
     agent.handle(Instant::ZERO, desired(&[web()]));
-    hear(&mut agent, [ServiceEvent::Found { running: Some(RUNNING) }]);
+    receive(&mut agent, [ServiceEvent::Found { running: Some(RUNNING) }]);
     agent.handle(Instant::ZERO, desired(&[]));
     assert_eq!(condition(&agent), None);
-    hear(&mut agent, [ServiceEvent::Probed(Ok(()))]);
+    receive(&mut agent, [ServiceEvent::Probed(Ok(()))]);
     agent.handle(Instant::ZERO, desired(&[web()]));
     assert_eq!(condition(&agent), Some(Condition::Available));
 }
@@ -153,13 +153,13 @@ fn a_holder_says_that_it_serves_with_its_proof_and_not_after_it() {
     let contents = Contents { chunks: [].into(), service: None };
     agent.handle(now, Input::Store(StoreEvent::Present { header, contents, origin: false }));
     agent.handle(now, held(release, PermitPhase::Granted));
-    hear(&mut agent, [ServiceEvent::Found { running: Some(RUNNING) }]);
+    receive(&mut agent, [ServiceEvent::Found { running: Some(RUNNING) }]);
     let Some(Command::Begin { nonce, .. }) = settle(&mut agent, now) else { panic!("no request") };
     agent.handle(now, held(release, PermitPhase::Begun { incarnation: Incarnation(1), nonce }));
     settle(&mut agent, now);
-    hear(&mut agent, [ServiceEvent::Exited { reason: "stopped".to_owned() }]);
+    receive(&mut agent, [ServiceEvent::Exited { reason: "stopped".to_owned() }]);
     settle(&mut agent, now);
-    hear(&mut agent, [ServiceEvent::Started { release }, ServiceEvent::Probed(Ok(()))]);
+    receive(&mut agent, [ServiceEvent::Started { release }, ServiceEvent::Probed(Ok(()))]);
     assert_eq!(settle(&mut agent, now), None);
     assert!(!condition(&agent).is_some_and(|it| it.is_available()), "ready, and not long enough");
     let proven = now.after(Duration::from_secs(1));

@@ -8,7 +8,7 @@ use super::voter::Voter;
 use crate::id::{NodeId, VoterId};
 
 impl Voter {
-    pub(super) fn hear(&mut self, from: NodeId, message: VoterMessage) {
+    pub(super) fn receive(&mut self, from: NodeId, message: VoterMessage) {
         if let Err(reason) = self.admit(from, &message) {
             self.count(reason);
             if reason == Dropped::Stranger {

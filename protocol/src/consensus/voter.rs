@@ -273,7 +273,7 @@ impl Voter {
         match input {
             Input::Timeout => self.wake(),
             Input::Propose { handle, command } => self.propose(handle, command),
-            Input::Message { from, message } => self.hear(from, message),
+            Input::Message { from, message } => self.receive(from, message),
             Input::Persisted(token) => self.persisted(token),
             Input::PeerConnected(node) => self.streams.connected(node),
             Input::PeerLost(node) => self.lost(node),

@@ -174,7 +174,7 @@ mod tests {
             Self { mesh, evidence: Evidence::new(Term(1)), now: Instant::ZERO }
         }
 
-        fn hear(&mut self, number: u8, condition: Condition, status: Option<BalancerStatus>) {
+        fn receive(&mut self, number: u8, condition: Condition, status: Option<BalancerStatus>) {
             let round = self.evidence.ask(self.now);
             let name = self.mesh.group.clone();
             let reading = status.map(|status| (name.clone(), BalancerReading { round, status }));
@@ -189,9 +189,9 @@ mod tests {
         }
 
         fn all_are_available(&mut self, status: BalancerStatus) {
-            self.hear(1, Condition::Available, None);
-            self.hear(2, Condition::Available, None);
-            self.hear(3, Condition::Available, Some(status));
+            self.receive(1, Condition::Available, None);
+            self.receive(2, Condition::Available, None);
+            self.receive(3, Condition::Available, Some(status));
         }
 
         fn out(&self) -> BTreeSet<NodeId> {
@@ -243,7 +243,7 @@ mod tests {
         assert_eq!(table.blindness().as_deref(), Some(blind));
         table.all_are_available(seen(&[("n1", "UP"), ("n2", "UP"), ("n3", "UP")]));
         table.now = table.now.after(Duration::from_secs(4));
-        table.hear(1, Condition::Available, None);
+        table.receive(1, Condition::Available, None);
         assert_eq!(table.out().len(), 3);
         assert!(
             table
@@ -267,7 +267,7 @@ mod tests {
         ] {
             let mut table = Table::new();
             table.all_are_available(seen(&[("n1", state)]));
-            table.hear(1, condition.clone(), None);
+            table.receive(1, condition.clone(), None);
             assert_eq!(table.serves_nobody(1), expected, "{condition:?} {state}");
         }
     }

@@ -126,7 +126,7 @@ pub enum Refusal {
     #[error("there is no {0}")]
     Unknown(String),
     /// Incarnation that is not newer than the last one, or not the current one.
-    #[error("another life of this node is known to the mesh; was its disk cloned or restored?")]
+    #[error("the mesh knows another incarnation of this node; was its disk cloned or restored?")]
     Incarnation,
     /// Change that would make the policy invalid.
     #[error("{0}")]

@@ -187,7 +187,7 @@ impl Fleet {
             Command::Found { mesh, name, founder } => self.found(*mesh, name, founder),
             Command::Admit(candidate) => self.admit(candidate, verified.at),
             Command::Describe { addresses, incarnation } => {
-                self.check_life(by, *incarnation)?;
+                self.check_incarnation(by, *incarnation)?;
                 self.describe(by, addresses)
             }
             Command::Live { incarnation } => self.live(by, *incarnation),
@@ -195,16 +195,16 @@ impl Fleet {
             Command::Remove { node, .. } => self.remove(*node),
             Command::SetGroup { group, change, .. } => self.set_group(group, change),
             Command::JoinGroup { group, ports, incarnation } => {
-                self.check_life(by, *incarnation)?;
+                self.check_incarnation(by, *incarnation)?;
                 self.join_group(group, by, *ports)
             }
             Command::WatchBalancer { group, on, incarnation } => {
-                self.check_life(by, *incarnation)?;
+                self.check_incarnation(by, *incarnation)?;
                 self.watch_balancer(group, by, *on)
             }
             Command::Quarantine { group, node, on, .. } => self.quarantine(group, *node, *on),
             Command::Enroll { group, release, rollout, incarnation } => {
-                self.check_life(by, *incarnation)?;
+                self.check_incarnation(by, *incarnation)?;
                 self.enroll(group, by, *release, *rollout)
             }
             Command::Register { header } => self.register(header, index, verified.at),
@@ -219,11 +219,11 @@ impl Fleet {
                 self.restart(index, verified, &new)
             }
             Command::LeaveGroup { group, incarnation, .. } => {
-                self.check_life(by, *incarnation)?;
+                self.check_incarnation(by, *incarnation)?;
                 self.leave_group(group, by)
             }
             Command::Outdated { group, changed, incarnation } => {
-                self.check_life(by, *incarnation)?;
+                self.check_incarnation(by, *incarnation)?;
                 self.set_outdated(group, by, changed.as_deref())
             }
             Command::Decide(decision) => self.decide(index, verified.at, decision),

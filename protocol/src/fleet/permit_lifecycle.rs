@@ -101,7 +101,7 @@ impl Fleet {
         incarnation: Incarnation,
         nonce: Nonce,
     ) -> Result<Vec<Event>, Refusal> {
-        self.check_life(node, incarnation)?;
+        self.check_incarnation(node, incarnation)?;
         let held = self.permits.get(&id).filter(|permit| permit.node == node);
         let permit = held.ok_or(Refusal::Permit(id))?;
         let refused = match permit.phase {
@@ -150,7 +150,7 @@ impl Fleet {
         incarnation: Incarnation,
         proof: &CloseProof,
     ) -> Result<Vec<Event>, Refusal> {
-        self.check_life(by, incarnation)?;
+        self.check_incarnation(by, incarnation)?;
         let permit = self.permits.get(&id).filter(|permit| permit.node == by);
         let permit = permit.ok_or(Refusal::Permit(id))?.clone();
         if !proves(&permit, incarnation, proof) {
@@ -208,7 +208,7 @@ impl Fleet {
         release: ReleaseId,
         reason: &str,
     ) -> Result<Vec<Event>, Refusal> {
-        self.check_life(by, incarnation)?;
+        self.check_incarnation(by, incarnation)?;
         let permit = self.permits.get_mut(&id).filter(|permit| permit.node == by);
         let step = permit.and_then(Permit::step_mut).filter(|step| step.release == release);
         let step = step.ok_or(Refusal::Permit(id))?;

@@ -239,7 +239,11 @@ impl Fleet {
     }
 
     /// Refuses an incarnation of `node` that is not the current one in the log.
-    pub(super) fn check_life(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {
+    pub(super) fn check_incarnation(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+    ) -> Result<(), Refusal> {
         let member = self.members.get(&node).ok_or_else(|| unknown(node))?;
         (member.incarnation == incarnation).then_some(()).ok_or(Refusal::Incarnation)
     }

@@ -9,7 +9,7 @@ use crate::fleet::command::Command;
 use crate::id::{LogIndex, MeshId, NodeId};
 use crate::time::UnixTime;
 use crate::trust::credential::{Credential, CredentialError, SignedCredential, Signer};
-use crate::trust::key::{self, BadSignature, Purpose, SecretKey};
+use crate::trust::key::{self, BadSignature, SecretKey, SignaturePurpose};
 
 /// Keys with which a node signs its commands.
 #[derive(Clone, Copy, Debug)]
@@ -95,7 +95,7 @@ impl OperatorSignature {
     /// Checks the signature of a statement, and returns the credential of its key.
     fn verify(&self, mesh: MeshId, statement: &[u8]) -> Result<Credential, StatementError> {
         let credential = self.credential.verify(mesh)?;
-        key::verify(&credential.key.0, Purpose::Order, statement, &self.signature)?;
+        key::verify(&credential.key.0, SignaturePurpose::Order, statement, &self.signature)?;
         Ok(credential)
     }
 }
@@ -122,7 +122,7 @@ impl SignedCommand {
         let bytes = codec::encode(&Statement { mesh, by, request, after, command });
         let operator = author.operator.filter(|_| is_order);
         let by_operator = operator.map(|signer| OperatorSignature::of(signer, &bytes));
-        Self { by_node: author.key.sign(Purpose::Command, &bytes), by_operator, bytes }
+        Self { by_node: author.key.sign(SignaturePurpose::Command, &bytes), by_operator, bytes }
     }
 
     /// Decodes the command without checking its signatures.
@@ -140,7 +140,7 @@ impl SignedCommand {
     /// See [`StatementError`].
     pub fn verify(&self) -> Result<(Statement, Option<Credential>), StatementError> {
         let statement = self.statement()?;
-        key::verify(&statement.by.0, Purpose::Command, &self.bytes, &self.by_node)?;
+        key::verify(&statement.by.0, SignaturePurpose::Command, &self.bytes, &self.by_node)?;
         let Some(operator) = &self.by_operator else { return Ok((statement, None)) };
         let credential = operator.verify(statement.mesh, &self.bytes)?;
         Ok((statement, Some(credential)))

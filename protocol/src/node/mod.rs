@@ -240,8 +240,8 @@ impl Node {
             Input::TaskEnded(permit, outcome) => {
                 self.agent.handle(now, agent::Input::TaskEnded(permit, outcome));
             }
-            Input::Balancer(group, sight) => {
-                self.agent.handle(now, agent::Input::BalancerStatus(group, sight));
+            Input::Balancer(group, status) => {
+                self.agent.handle(now, agent::Input::BalancerStatus(group, status));
             }
             Input::Measured(measurement, result) => {
                 self.agent.handle(now, agent::Input::Measured(measurement, result));

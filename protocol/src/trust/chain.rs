@@ -5,7 +5,7 @@ use crate::codec::{self, DecodeError};
 use crate::id::{MeshId, NodeId};
 use crate::time::UnixTime;
 use crate::trust::certificate::{Certificate, Grant, MemberRole, SignedGrant};
-use crate::trust::key::{self, Purpose, SecretKey};
+use crate::trust::key::{self, SecretKey, SignaturePurpose};
 
 /// Maximum size of a grant. A grant has some 80 bytes, and the names of groups.
 const GRANT_BYTES_MAX: usize = 4 * 1024;
@@ -57,7 +57,7 @@ pub fn verify(mesh: MeshId, cert: &Certificate) -> Result<Grant, ChainError> {
         return Err(ChainError::RoleEscalation { granted: grant.role, claimed: cert.role });
     }
     let statement = admission(&cert.grant, cert.node, cert.role);
-    key::verify(&grant.token.0, Purpose::Admission, &statement, &cert.by_token)
+    key::verify(&grant.token.0, SignaturePurpose::Admission, &statement, &cert.by_token)
         .map_err(|_| ChainError::ForgedNode)?;
     Ok(grant)
 }
@@ -75,7 +75,8 @@ pub(super) fn verify_grant(
     if grant.mesh != mesh {
         return Err(ChainError::WrongMesh { expected: mesh, found: grant.mesh });
     }
-    key::verify(&mesh.0, Purpose::Grant, bytes, by_root).map_err(|_| ChainError::ForgedGrant)?;
+    key::verify(&mesh.0, SignaturePurpose::Grant, bytes, by_root)
+        .map_err(|_| ChainError::ForgedGrant)?;
     Ok(grant)
 }
 
@@ -107,7 +108,7 @@ pub(super) fn admit(
     node: NodeId,
     role: MemberRole,
 ) -> Certificate {
-    let by_token = token.sign(Purpose::Admission, &admission(grant, node, role));
+    let by_token = token.sign(SignaturePurpose::Admission, &admission(grant, node, role));
     Certificate { grant: grant.to_vec(), by_root: by_root.clone(), node, role, by_token }
 }
 
@@ -167,7 +168,7 @@ mod tests {
 
     fn certificate(grant: &Grant, role: MemberRole) -> Certificate {
         let bytes = codec::encode(grant);
-        let by_root = root().sign(Purpose::Grant, &bytes);
+        let by_root = root().sign(SignaturePurpose::Grant, &bytes);
         admit(&bytes, &by_root, &SecretKey::from_seed([2; 32]), NodeId([3; 32]), role)
     }
 
@@ -199,7 +200,7 @@ mod tests {
     fn a_forged_grant_is_refused() {
         let bytes = codec::encode(&grant(MemberRole::Member));
         let mallory = SecretKey::from_seed([6; 32]);
-        let by_mallory = mallory.sign(Purpose::Grant, &bytes);
+        let by_mallory = mallory.sign(SignaturePurpose::Grant, &bytes);
         let token = SecretKey::from_seed([2; 32]);
         let cert = admit(&bytes, &by_mallory, &token, NodeId([3; 32]), MemberRole::Member);
         assert_eq!(verify(mesh(), &cert), Err(ChainError::ForgedGrant));
@@ -209,7 +210,7 @@ mod tests {
     fn better_terms_of_another_grant_are_refused() {
         let mut cert = certificate(&grant(MemberRole::Member), MemberRole::Member);
         let better = codec::encode(&Grant { uses: 1000, ..grant(MemberRole::Member) });
-        cert.by_root = root().sign(Purpose::Grant, &better);
+        cert.by_root = root().sign(SignaturePurpose::Grant, &better);
         cert.grant = better;
         assert_eq!(verify(mesh(), &cert), Err(ChainError::ForgedNode));
     }

@@ -15,7 +15,7 @@ use crate::codec::{self, DecodeError};
 use crate::id::{GroupName, KeyId, KeyName, MeshId, ServiceName};
 use crate::time::UnixTime;
 use crate::trust::armor::{self, ArmorError};
-use crate::trust::key::{self, Purpose, SecretKey};
+use crate::trust::key::{self, SecretKey, SignaturePurpose};
 
 /// Maximum size of a credential, which is enough for some 200 long names.
 const CREDENTIAL_BYTES_MAX: usize = 16 * 1024;
@@ -176,7 +176,7 @@ impl SignedCredential {
     /// Signs a credential with the root key of its mesh.
     pub fn issue(root: &SecretKey, credential: &Credential) -> Self {
         let bytes = codec::encode(credential);
-        let by_root = root.sign(Purpose::Credential, &bytes);
+        let by_root = root.sign(SignaturePurpose::Credential, &bytes);
         Self { bytes, by_root }
     }
 
@@ -188,7 +188,7 @@ impl SignedCredential {
         if self.bytes.len() > CREDENTIAL_BYTES_MAX {
             return Err(CredentialError::TooLarge(self.bytes.len()));
         }
-        key::verify(&mesh.0, Purpose::Credential, &self.bytes, &self.by_root)
+        key::verify(&mesh.0, SignaturePurpose::Credential, &self.bytes, &self.by_root)
             .map_err(|_| CredentialError::Forged)?;
         let credential: Credential = codec::decode(&self.bytes)?;
         (credential.mesh == mesh).then_some(credential).ok_or(CredentialError::Forged)
@@ -291,7 +291,7 @@ impl Signer {
 
     /// Signs the order of a person. `bytes` are those of a whole command.
     pub fn sign_order(&self, bytes: &[u8]) -> Signature {
-        self.key.sign(Purpose::Order, bytes)
+        self.key.sign(SignaturePurpose::Order, bytes)
     }
 
     /// Returns the credential as the root key has signed it.
@@ -437,7 +437,7 @@ mod tests {
     #[test]
     fn a_huge_credential_is_not_read() {
         let bytes = vec![1; CREDENTIAL_BYTES_MAX + 1];
-        let by_root = root().sign(Purpose::Credential, &bytes);
+        let by_root = root().sign(SignaturePurpose::Credential, &bytes);
         let error = SignedCredential { bytes, by_root }.verify(mesh());
         assert_eq!(error, Err(CredentialError::TooLarge(CREDENTIAL_BYTES_MAX + 1)));
     }

@@ -9,7 +9,7 @@ use crate::trust::passed_check::Check;
 
 /// Purpose of a signature. Its prefix is signed too, so that a signature for one purpose is never valid for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum SignaturePurpose {
     /// Grant of the root key to a token.
     Grant,
     /// Admission of a node by a token.
@@ -26,7 +26,7 @@ pub enum Purpose {
     Takeover,
 }
 
-impl Purpose {
+impl SignaturePurpose {
     /// Returns the prefix of the signed message. Its only zero byte is the last, so none is the start of another.
     fn prefix(self) -> &'static [u8] {
         match self {
@@ -71,7 +71,7 @@ impl SecretKey {
     }
 
     /// Returns the signature of `bytes` for one purpose.
-    pub fn sign(&self, purpose: Purpose, bytes: &[u8]) -> Signature {
+    pub fn sign(&self, purpose: SignaturePurpose, bytes: &[u8]) -> Signature {
         Signature(self.0.sign(&purpose.message(bytes)).to_bytes().to_vec())
     }
 }
@@ -89,7 +89,7 @@ impl fmt::Debug for SecretKey {
 /// [`BadSignature`], also if the key or the signature is malformed.
 pub fn verify(
     public: &[u8; 32],
-    purpose: Purpose,
+    purpose: SignaturePurpose,
     bytes: &[u8],
     signature: &Signature,
 ) -> Result<(), BadSignature> {
@@ -112,14 +112,14 @@ mod tests {
     #[test]
     fn a_signature_holds_for_its_purpose_bytes_and_key_alone() {
         let key = SecretKey::from_seed([1; 32]);
-        let signature = key.sign(Purpose::Grant, b"x");
-        assert_eq!(verify(&key.public(), Purpose::Grant, b"x", &signature), Ok(()));
+        let signature = key.sign(SignaturePurpose::Grant, b"x");
+        assert_eq!(verify(&key.public(), SignaturePurpose::Grant, b"x", &signature), Ok(()));
         let other = SecretKey::from_seed([2; 32]).public();
         for (public, purpose, bytes) in [
-            (key.public(), Purpose::Release, b"x"),
-            (key.public(), Purpose::Admission, b"x"),
-            (key.public(), Purpose::Grant, b"y"),
-            (other, Purpose::Grant, b"x"),
+            (key.public(), SignaturePurpose::Release, b"x"),
+            (key.public(), SignaturePurpose::Admission, b"x"),
+            (key.public(), SignaturePurpose::Grant, b"y"),
+            (other, SignaturePurpose::Grant, b"x"),
         ] {
             assert_eq!(verify(&public, purpose, bytes, &signature), Err(BadSignature));
         }
@@ -131,11 +131,14 @@ mod tests {
         let mut neutral = [0; 32];
         neutral[0] = 1;
         let signature = Signature([neutral, [0; 32]].concat());
-        assert_eq!(verify(&neutral, Purpose::Grant, b"x", &signature), Err(BadSignature));
+        assert_eq!(verify(&neutral, SignaturePurpose::Grant, b"x", &signature), Err(BadSignature));
         let key = SecretKey::from_seed([1; 32]);
         for stub in [vec![], vec![7], vec![0xff; 64], vec![0; 65]] {
             let stub = Signature(stub);
-            assert_eq!(verify(&key.public(), Purpose::Grant, b"x", &stub), Err(BadSignature));
+            assert_eq!(
+                verify(&key.public(), SignaturePurpose::Grant, b"x", &stub),
+                Err(BadSignature)
+            );
         }
     }
 

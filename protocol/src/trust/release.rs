@@ -11,7 +11,7 @@ use crate::limits::COMMAND_BYTES_MAX;
 use crate::mutant::{self, Mutant};
 use crate::time::UnixTime;
 use crate::trust::credential::{Credential, KnownCredentials, Scope, Signer};
-use crate::trust::key::{self, Purpose};
+use crate::trust::key::{self, SignaturePurpose};
 
 /// Maximum number of signatures of one release. A peer chooses how many it sends, and each costs two verifications.
 pub const SIGNATURES_MAX: usize = 32;
@@ -146,7 +146,7 @@ fn signer(bytes: &[u8], signature: &ReleaseSignature, mesh: MeshId) -> Option<Cr
     let credential = signature.credential.verify(mesh).ok()?;
     let key = &credential.key.0;
     if !mutant::active(Mutant::SignatureUnchecked) {
-        key::verify(key, Purpose::Release, bytes, &signature.by_publisher).ok()?;
+        key::verify(key, SignaturePurpose::Release, bytes, &signature.by_publisher).ok()?;
     }
     Some(credential)
 }
@@ -155,7 +155,7 @@ impl Signer {
     /// Returns the signed form of `header`.
     pub fn sign(&self, header: &Header) -> SignedHeader {
         let bytes = codec::encode(header);
-        let by_publisher = self.key().sign(Purpose::Release, &bytes);
+        let by_publisher = self.key().sign(SignaturePurpose::Release, &bytes);
         let credential = self.signed_credential().clone();
         SignedHeader { bytes, signatures: vec![ReleaseSignature { credential, by_publisher }] }
     }

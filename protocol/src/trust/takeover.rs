@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::artifact::header::Signature;
 use crate::codec::{self, DecodeError};
 use crate::id::{LogIndex, MeshId, NodeId};
-use crate::trust::key::{self, BadSignature, Purpose, SecretKey};
+use crate::trust::key::{self, BadSignature, SecretKey, SignaturePurpose};
 
 /// Number of log entries that a takeover skips at least. Servers may know entries that the new voter never saw. All entries
 /// after the takeover have higher numbers than those, so that every server takes the state of the new voter.
@@ -60,7 +60,7 @@ impl SignedTakeover {
     /// Signs a takeover with the root key of its mesh.
     pub fn issue(root: &SecretKey, takeover: &Takeover) -> Self {
         let bytes = codec::encode(takeover);
-        let by_root = root.sign(Purpose::Takeover, &bytes);
+        let by_root = root.sign(SignaturePurpose::Takeover, &bytes);
         Self { bytes, by_root }
     }
 
@@ -72,7 +72,7 @@ impl SignedTakeover {
         if self.bytes.len() > TAKEOVER_BYTES_MAX {
             return Err(TakeoverError::TooLarge(self.bytes.len()));
         }
-        key::verify(&mesh.0, Purpose::Takeover, &self.bytes, &self.by_root)?;
+        key::verify(&mesh.0, SignaturePurpose::Takeover, &self.bytes, &self.by_root)?;
         let takeover: Takeover = codec::decode(&self.bytes)?;
         (takeover.mesh == mesh).then_some(takeover).ok_or(TakeoverError::OtherMesh)
     }

@@ -12,7 +12,7 @@ use crate::time::UnixTime;
 use crate::trust::armor::{self, ArmorError};
 use crate::trust::certificate::{Certificate, Grant, MemberRole, ServerRights, SignedGrant};
 use crate::trust::chain::{self, ChainError};
-use crate::trust::key::{Purpose, SecretKey};
+use crate::trust::key::{SecretKey, SignaturePurpose};
 
 /// Prefix of every token's text.
 const PREFIX: &str = "btn1.";
@@ -152,7 +152,7 @@ impl JoinToken {
         let secret = SecretKey::from_seed(token_secret);
         let token = KeyId(secret.public());
         let grant = codec::encode(&Grant { mesh, token, expires, uses, role, rights });
-        let by_root = root.sign(Purpose::Grant, &grant);
+        let by_root = root.sign(SignaturePurpose::Grant, &grant);
         Self { mesh, mesh_name, grant, by_root, secret, contacts }
     }
 
@@ -218,7 +218,7 @@ pub fn founder(root: &SecretKey, token_secret: [u8; 32], node: NodeId) -> Certif
         role: MemberRole::Member,
         rights: ServerRights::all(),
     });
-    let by_root = root.sign(Purpose::Grant, &grant);
+    let by_root = root.sign(SignaturePurpose::Grant, &grant);
     chain::admit(&grant, &by_root, &secret, node, MemberRole::Member)
 }
 

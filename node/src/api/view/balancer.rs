@@ -55,11 +55,11 @@ pub fn balancer(
 ) -> Option<BalancerView> {
     let fleet = this.fleet();
     let group = fleet.groups().get(name)?;
-    let sight = this.agent().report(now).balancers.remove(name).map(|reading| reading.status);
+    let status = this.agent().report(now).balancers.remove(name).map(|reading| reading.status);
     let members = group.members.iter();
     let members = members.filter_map(|(node, it)| Some((fleet.members().get(node)?, it.ports)));
     let mut servers: Vec<_> =
-        members.map(|(member, ports)| server(member, ports, sight.as_ref())).collect();
+        members.map(|(member, ports)| server(member, ports, status.as_ref())).collect();
     servers.sort_by(|a, b| a.name.cmp(&b.name));
     let release = group.installable().and_then(|release| fleet.releases().get(&release));
     let header = release.and_then(|release| release.signed.header().ok());
@@ -74,9 +74,9 @@ pub fn balancer(
     })
 }
 
-fn server(member: &Member, ports: Ports, sight: Option<&BalancerStatus>) -> BalancerServer {
+fn server(member: &Member, ports: Ports, status: Option<&BalancerStatus>) -> BalancerServer {
     let host = member.addresses.first().and_then(|it| it.as_str().rsplit_once(':'));
-    let seen = match sight {
+    let seen = match status {
         Some(BalancerStatus::Seen(servers)) => servers.get(&member.name),
         _ => None,
     };

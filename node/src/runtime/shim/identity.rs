@@ -111,8 +111,8 @@ mod tests {
     fn a_process_is_itself_and_not_its_successor() {
         let me = Identity::of(std::process::id()).unwrap();
         assert!(me.open().unwrap().is_some());
-        let other_life = Identity { start_time: me.start_time + 1, ..me.clone() };
-        assert!(other_life.open().unwrap().is_none());
+        let other_incarnation = Identity { start_time: me.start_time + 1, ..me.clone() };
+        assert!(other_incarnation.open().unwrap().is_none());
         let other_boot = Identity { boot_id: "another".into(), ..me };
         assert!(other_boot.open().unwrap().is_none());
     }

@@ -30,10 +30,10 @@ pub const CALM: Faults =
 
 #[derive(Clone, Debug)]
 enum Event {
-    Wake { voter: VoterId, life: u64 },
+    Wake { voter: VoterId, daemon_run: u64 },
     Deliver { from: NodeId, to: VoterId, message: VoterMessage },
-    Synced { voter: VoterId, life: u64 },
-    Fetched { voter: VoterId, life: u64, from: NodeId, index: LogIndex, hash: [u8; 32] },
+    Synced { voter: VoterId, daemon_run: u64 },
+    Fetched { voter: VoterId, daemon_run: u64, from: NodeId, index: LogIndex, hash: [u8; 32] },
 }
 
 /// State machine of the tests: a hash over all entries.
@@ -65,7 +65,7 @@ pub struct Host {
     pub voter: Option<Voter>,
     pub disk: BTreeMap<Key, Value>,
     unsynced: VecDeque<Batch>,
-    life: u64,
+    daemon_run: u64,
     pub state: State,
     pub failed: Option<String>,
 }
@@ -156,17 +156,17 @@ impl World {
     }
 
     fn place(&mut self, id: VoterId, voter: Voter) {
-        let life = self.hosts.get(&id).map_or(0, |host| host.life) + 1;
+        let daemon_run = self.hosts.get(&id).map_or(0, |host| host.daemon_run) + 1;
         let host = self.hosts.entry(id).or_insert_with(|| Host {
             node: node_of(id),
             voter: None,
             disk: BTreeMap::new(),
             unsynced: VecDeque::new(),
-            life,
+            daemon_run,
             state: State::default(),
             failed: None,
         });
-        host.life = life;
+        host.daemon_run = daemon_run;
         host.state = State::default();
         host.voter = Some(voter);
         self.follow_up(id);
@@ -231,12 +231,12 @@ impl World {
             self.carry_out(id, output);
         }
         let host = &self.hosts[&id];
-        let (life, due) = (host.life, host.voter.as_ref().unwrap().poll_timeout());
+        let (daemon_run, due) = (host.daemon_run, host.voter.as_ref().unwrap().poll_timeout());
         let armed = self.queue.values().any(
-            |event| matches!(event, Event::Wake { voter, life: of } if *voter == id && *of == life),
+            |event| matches!(event, Event::Wake { voter, daemon_run: of } if *voter == id && *of == daemon_run),
         );
         if let (Some(due), false) = (due, armed) {
-            self.at(due.since(self.now), Event::Wake { voter: id, life });
+            self.at(due.since(self.now), Event::Wake { voter: id, daemon_run });
         }
     }
 
@@ -245,7 +245,7 @@ impl World {
     }
 
     fn carry_out(&mut self, id: VoterId, output: Output) {
-        let life = self.hosts[&id].life;
+        let daemon_run = self.hosts[&id].daemon_run;
         match output {
             Output::Persist(batch) => self.persist(id, batch),
             Output::Send { to, message } => self.send(id, to, message),
@@ -273,7 +273,7 @@ impl World {
             }
             Output::NeedSnapshot { from, index, hash, .. } => {
                 let delay = self.millis(self.faults.delay * 3);
-                self.at(delay, Event::Fetched { voter: id, life, from, index, hash: hash.0 });
+                self.at(delay, Event::Fetched { voter: id, daemon_run, from, index, hash: hash.0 });
             }
             Output::Role(VoterRole::Leader { term }) => {
                 let leader = *self.leaders.entry(term).or_insert(id);
@@ -301,10 +301,10 @@ impl World {
 
     fn persist(&mut self, id: VoterId, batch: Batch) {
         let token = batch.token;
-        let life = self.hosts[&id].life;
+        let daemon_run = self.hosts[&id].daemon_run;
         self.hosts.get_mut(&id).unwrap().unsynced.push_back(batch);
         let delay = self.millis(self.faults.sync);
-        self.at(delay, Event::Synced { voter: id, life });
+        self.at(delay, Event::Synced { voter: id, daemon_run });
         if self.faults.confirms_early {
             self.input(id, Input::Persisted(token));
         }
@@ -331,14 +331,18 @@ impl World {
         let event = self.queue.remove(&(at, sequence)).unwrap();
         self.now = at;
         match event {
-            Event::Wake { voter, life } if self.lives(voter, life) => {
+            Event::Wake { voter, daemon_run } if self.lives(voter, daemon_run) => {
                 self.input(voter, Input::Timeout);
             }
             Event::Deliver { from, to, message } if !self.cut.contains(&(from, node_of(to))) => {
                 self.input(to, Input::Message { from, message });
             }
-            Event::Synced { voter, life } if self.lives(voter, life) => self.synced(voter),
-            Event::Fetched { voter, life, from, index, hash } if self.lives(voter, life) => {
+            Event::Synced { voter, daemon_run } if self.lives(voter, daemon_run) => {
+                self.synced(voter)
+            }
+            Event::Fetched { voter, daemon_run, from, index, hash }
+                if self.lives(voter, daemon_run) =>
+            {
                 self.fetched(voter, from, index, hash);
             }
             _ => {}
@@ -346,9 +350,9 @@ impl World {
         true
     }
 
-    fn lives(&self, voter: VoterId, life: u64) -> bool {
+    fn lives(&self, voter: VoterId, daemon_run: u64) -> bool {
         let host = &self.hosts[&voter];
-        host.voter.is_some() && host.life == life
+        host.voter.is_some() && host.daemon_run == daemon_run
     }
 
     /// Writes the oldest batch to disk, whichever sync ends first.

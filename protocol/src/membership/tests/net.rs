@@ -38,7 +38,7 @@ pub(super) fn roster(count: usize, zones: usize) -> Vec<RosterEntry> {
 }
 
 enum Event {
-    Dialed { from: usize, life: u32, to: Address, expect: Option<NodeId> },
+    Dialed { from: usize, daemon_run: u32, to: Address, expect: Option<NodeId> },
     Beat,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Host {
     pub(super) mute: bool,
     /// Neighbors that the membership has reported as near.
     pub(super) near: BTreeSet<usize>,
-    life: u32,
+    daemon_run: u32,
 }
 
 pub(super) struct Net {
@@ -99,7 +99,7 @@ impl Net {
 
     pub(super) fn start(&mut self, at: usize) {
         let seed = self.rng.next_u64();
-        self.hosts[at].life += 1;
+        self.hosts[at].daemon_run += 1;
         self.hosts[at].membership = Some(Membership::new(node_id(at), seed));
     }
 
@@ -136,8 +136,8 @@ impl Net {
                 self.hosts[at].dials += 1;
                 self.hosts[at].own_dials += usize::from(address == self::address(at));
                 let delay = Duration::from_millis(5 + self.rng.below(100));
-                let life = self.hosts[at].life;
-                self.after(delay, Event::Dialed { from: at, life, to: address, expect });
+                let daemon_run = self.hosts[at].daemon_run;
+                self.after(delay, Event::Dialed { from: at, daemon_run, to: address, expect });
             }
             Output::Connection(ConnectionCommand::HangUp { node, .. }) => {
                 let other = self.host(node);
@@ -251,8 +251,8 @@ impl Net {
             self.now = self.now.max(next);
             if let Some(key) = event.filter(|(at, _)| *at <= self.now) {
                 match self.queue.remove(&key).unwrap() {
-                    Event::Dialed { from, life, to, expect } => {
-                        if self.hosts[from].life == life {
+                    Event::Dialed { from, daemon_run, to, expect } => {
+                        if self.hosts[from].daemon_run == daemon_run {
                             self.dialed(from, to, expect);
                         }
                     }
