@@ -25,12 +25,29 @@ options:
   min_healthy:
     description: How long a service must stay ready before it counts as available, such as V(10s).
     type: str
+  strategy:
+    description: Meaning of the stages. They are percentages of the servers (V(rolling)) or of the users (V(canary)).
+    type: str
+    choices: [rolling, canary]
   stages:
-    description: Stages of a rollout, as growing percentages of the group, such as V([5, 25, 100]).
+    description: Stages of a rollout, as growing percentages, such as V([5, 25, 100]).
     type: list
     elements: int
   soak:
     description: Length of the pause after each stage but the last, such as V(5m).
+    type: str
+  gates:
+    description: Gates that a release must pass after each stage but the last, such as V([errors, approval]).
+    type: list
+    elements: str
+  freeze:
+    description:
+      - Times at which the group takes no new release, such as V(Fri 15:00..Mon 08:00).
+      - Write them as C(baton status) shows them. Otherwise the module reports a change in each run.
+    type: list
+    elements: str
+  time_zone:
+    description: Time zone of these times, such as V(Europe/Berlin).
     type: str
   on_failure:
     description: How a rollout reacts when a server fails.
@@ -105,7 +122,7 @@ def wanted_policy(params):
         min_healthy_ms=params["min_healthy"] and to_milliseconds(params["min_healthy"]),
         soak_ms=params["soak"] and to_milliseconds(params["soak"]),
     )
-    for name in ("stages", "on_failure", "allow_half", "allow_downtime", "allow_unproven"):
+    for name in ("strategy", "stages", "gates", "freeze", "time_zone", "on_failure", "allow_half", "allow_downtime", "allow_unproven"):
         wanted[name] = params[name]
     return dict((name, value) for name, value in wanted.items() if value is not None)
 
@@ -113,11 +130,12 @@ def wanted_policy(params):
 def to_arguments(params):
     """Returns the options of `baton group set`."""
     arguments = []
-    for name in ("max_unavailable", "min_healthy", "soak", "on_failure"):
+    for name in ("max_unavailable", "min_healthy", "strategy", "soak", "time_zone", "on_failure"):
         if params[name] is not None:
             arguments += ["--" + name.replace("_", "-"), params[name]]
-    if params["stages"] is not None:
-        arguments += ["--stages", ",".join(str(stage) for stage in params["stages"])]
+    for name in ("stages", "gates", "freeze"):
+        if params[name] is not None:
+            arguments += ["--" + name, ",".join(str(item) for item in params[name]) or "none"]
     for name in ("allow_half", "allow_downtime", "allow_unproven"):
         if params[name] is not None:
             arguments.append("--%s=%s" % (name.replace("_", "-"), str(params[name]).lower()))
@@ -138,8 +156,12 @@ def main():
             name=dict(type="str", required=True),
             max_unavailable=dict(type="str"),
             min_healthy=dict(type="str"),
+            strategy=dict(type="str", choices=["rolling", "canary"]),
             stages=dict(type="list", elements="int"),
             soak=dict(type="str"),
+            gates=dict(type="list", elements="str"),
+            freeze=dict(type="list", elements="str"),
+            time_zone=dict(type="str"),
             on_failure=dict(type="str", choices=["rollback", "pause"]),
             allow_half=dict(type="bool"),
             allow_downtime=dict(type="bool"),
