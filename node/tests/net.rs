@@ -137,6 +137,9 @@ async fn a_second_address_of_a_connected_node_leaves_its_connections_alone() {
 #[tokio::test]
 async fn a_frame_over_the_limit_ends_the_connection() {
     let (a, mut b) = pair().await;
+    // Otherwise the missing proof would end the connection, whatever the size of the frame.
+    a.net.handle.admit(b.id);
+    b.net.handle.admit(a.id);
     a.net.handle.send_control(b.id, vec![0; 2 << 20]);
     assert!(matches!(event(&mut b).await, NetEvent::Disconnected { .. }));
 }

@@ -4,11 +4,11 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use baton_tests::haproxy;
 use baton_tests::mesh::{Mesh, Plan};
+use baton_tests::programs::Ended;
 use baton_tests::prometheus::{self, Prometheus};
 use baton_tests::trial::Trial;
 
@@ -54,8 +54,8 @@ fn only_one_finite_number_after_enough_requests_is_a_result() {
     assert!(unknown.contains("[gates.good]"), "{unknown}");
 }
 
-/// Sends requests one after the other until `stop`, and counts those that were answered with an error.
-fn load(front: u16, stop: &AtomicBool, sent: &AtomicU32) -> u32 {
+/// Sends requests one after the other while a command runs. Returns its end, the number of failed requests, and that of all.
+fn under_load(front: u16, command: impl FnOnce() -> Ended + Send) -> (Ended, u32, u32) {
     let ask = || {
         let mut stream = TcpStream::connect(("127.0.0.1", front))?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
@@ -64,12 +64,15 @@ fn load(front: u16, stop: &AtomicBool, sent: &AtomicU32) -> u32 {
         stream.read_exact(&mut answer)?;
         Ok::<_, std::io::Error>(answer.ends_with(b"200"))
     };
-    let mut failed = 0;
-    while !stop.load(Relaxed) && sent.fetch_add(1, Relaxed) < REQUESTS_MAX {
-        failed += u32::from(!ask().unwrap_or(false));
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    failed
+    std::thread::scope(|scope| {
+        let (command, mut failed, mut sent) = (scope.spawn(command), 0, 0);
+        while !command.is_finished() && sent < REQUESTS_MAX {
+            failed += u32::from(!ask().unwrap_or(false));
+            sent += 1;
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        (command.join().unwrap(), failed, sent)
+    })
 }
 
 #[test]
@@ -97,27 +100,18 @@ fn a_release_that_is_ready_and_answers_with_errors_reaches_only_its_share() {
         let source = mesh.release(version, mode);
         mesh.cli(0, &["deploy", &source, "-g", "web", "--version", version])
     };
-    let (stop, sent) = (AtomicBool::new(false), AtomicU32::new(0));
-    std::thread::scope(|scope| {
-        let load = scope.spawn(|| load(haproxy.front, &stop, &sent));
-        for (version, mode) in [("v2", "errors"), ("v2b", "mute")] {
-            let bad = deploy(version, mode).code(3).stdout;
-            assert!(bad.contains("the gate errors failed, as n3 has measured: "), "{bad}");
-        }
-        stop.store(true, Relaxed);
-        let (failed, sent) = (load.join().unwrap(), sent.load(Relaxed));
-        assert!(failed > 0 && failed <= sent / 10, "{failed} of {sent} requests have failed");
-    });
+    for (version, mode) in [("v2", "errors"), ("v2b", "mute")] {
+        let (bad, failed, sent) = under_load(haproxy.front, || deploy(version, mode));
+        let bad = bad.code(3).stdout;
+        assert!(bad.contains("the gate errors failed, as n3 has measured: "), "{bad}");
+        println!("{mode}: {failed} of {sent} requests have failed");
+        assert!(failed > 0 && failed <= sent / 10);
+    }
     mesh.assert_version("v1");
 
-    let (stop, sent) = (AtomicBool::new(false), AtomicU32::new(0));
-    std::thread::scope(|scope| {
-        let load = scope.spawn(|| load(haproxy.front, &stop, &sent));
-        let good = deploy("v3", "");
-        stop.store(true, Relaxed);
-        good.code(0);
-        assert_eq!(load.join().unwrap(), 0, "requests have failed");
-    });
+    let (good, failed, _) = under_load(haproxy.front, || deploy("v3", ""));
+    good.code(0);
+    assert_eq!(failed, 0, "requests have failed");
     mesh.assert_version("v3");
 
     drop(prometheus);
