@@ -149,6 +149,10 @@ fn policy_lines(group: &GroupView) -> String {
         lines +=
             &format!("\n{name}: a new release goes to {} of the {whom}", stages.join(", then "));
     }
+    if !policy.gates.is_empty() {
+        let gates: Vec<_> = policy.gates.iter().map(GateName::as_str).collect();
+        lines += &format!("\n{name}: gates after each stage: {}", gates.join(", "));
+    }
     for window in &policy.freeze {
         lines += &format!("\n{name}: freeze window {window} ({})", policy.time_zone);
     }

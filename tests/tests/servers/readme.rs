@@ -148,6 +148,7 @@ impl Reader<'_> {
         let ended = at.shell(&command.replace("btn1.…", &self.token));
         eprintln!("{}{}", ended.stdout, ended.stderr);
         let ended = ended.code(0);
+        assert!(!ended.stdout.contains("which watches the balancer"), "a false alarm: {ended:?}");
         if command.starts_with("baton token") {
             ended.stdout.trim().clone_into(&mut self.token);
         }

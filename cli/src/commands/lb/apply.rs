@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use baton_node::api::view::BalancerView;
+use baton_node::api::view::{BalancerView, Status};
 use baton_node::config::edit;
 use baton_protocol::id::GroupName;
 
@@ -19,6 +19,9 @@ use crate::haproxy;
 /// Time limit until HAProxy reports every server. Each one needs a check and an agent's answer, and there may be
 /// many.
 const SEEN_WITHIN: Duration = Duration::from_secs(60);
+
+/// Time in which the leader has asked a node for its first reading, and has got it.
+const REPORTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Poll interval, the same as that at which the node reads HAProxy.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -109,6 +112,20 @@ pub async fn wait_until_seen(client: &Client, path: &str) -> Result<(), Failed> 
         if Instant::now() >= until {
             let message = format!("not within {SEEN_WITHIN:?}: {missing}");
             return Err(Failed { message, exit: Exit::TimedOut });
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Gives the leader time to get the first reading. A deployment before that would call the balancer silent and all servers
+/// down. Servers that are really down are no failure of this command.
+pub async fn wait_until_reported(client: &Client, group: &GroupName) -> Result<(), Failed> {
+    let until = Instant::now() + REPORTED_WITHIN;
+    loop {
+        let status: Status = client.get("/v1/status").await?;
+        let group = status.groups.iter().find(|it| it.name == group.as_str());
+        if group.is_some_and(|it| it.serving == Some(it.counted)) || Instant::now() >= until {
+            return Ok(());
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }

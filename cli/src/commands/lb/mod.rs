@@ -94,6 +94,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let reads = view.read_here || apply::let_node_read(shared, &arguments.group, &name).await?;
     if reads {
         apply::wait_until_seen(&client, &path).await?;
+        apply::wait_until_reported(&client, &arguments.group).await?;
     }
     let mut words = match before == after {
         true => "is unchanged".to_owned(),
