@@ -52,7 +52,7 @@ fn every_property_holds_under_faults_in_a_large_mesh() {
 /// another run, so each problem found in `protocol` also has a test of its own there.
 #[test]
 fn seeds_that_failed_once_hold() {
-    hold([44, 59, 60, 65, 90, 105, 129, 160, 532, 1495, 1650, 5013].into_iter());
+    hold([44, 59, 60, 65, 90, 105, 129, 160, 532, 1124, 1495, 1650, 5013].into_iter());
     hold_in(3, [113, 207, 642].into_iter());
     hold_in(4, [98, 99, 1168].into_iter());
     hold_in(5, [19, 174, 570, 812, 888].into_iter());

@@ -63,8 +63,9 @@ impl Director {
                 if back.is_none() && self.settle_task(world, host) {
                     return;
                 }
-                let may_promote = back.is_none();
                 let order = self.resume_or_abort(world, id, release);
+                // A stage that is not complete refuses a promotion. So the last attempt before an abort is to resume.
+                let may_promote = back.is_none() && self.resumed.1 % RESUMES_MAX != RESUMES_MAX - 1;
                 let order = match order {
                     Order::Resume if may_promote && world.rng.chance(1, 5) => Order::Promote,
                     order => order,
