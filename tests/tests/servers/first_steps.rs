@@ -39,6 +39,9 @@ fn a_server_with_a_running_service_shuts_down_within_ten_seconds() {
         [ready]\nhttp = \"http://127.0.0.1:${port}/\"\n";
     web1.put_file("/srv/shop/baton.toml", service);
     web1.shell("baton init acme").code(0);
+    wait("a leader", || {
+        (web1.shell("baton group set web --min-healthy 1s").code == 0).then_some(())
+    });
     wait("the service is deployed", || {
         (web1.shell("baton deploy /srv/shop -g web").code == 0).then_some(())
     });

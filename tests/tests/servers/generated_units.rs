@@ -104,8 +104,11 @@ fn a_service_gets_a_user_and_secrets_and_a_changed_secret_fails_no_request() {
     assert!(served.requests > 200 && served.failed == 0, "{served:?}");
     step("a secret has changed");
 
-    for server in web {
-        let found = server.shell(SEARCH).stdout;
+    let searches = std::thread::scope(|scope| {
+        let searches = web.map(|server| scope.spawn(move || server.shell(SEARCH).stdout));
+        searches.map(|search| search.join().unwrap())
+    });
+    for found in searches {
         let mut found: Vec<_> = found.lines().collect();
         found.sort_unstable();
         assert_eq!(found, ["/etc/shop.env", "/etc/shop.key", "/etc/vault"]);

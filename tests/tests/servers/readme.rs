@@ -95,6 +95,7 @@ fn the_setup_leads_three_new_servers_to_a_rollback_without_a_failed_request() {
 
 /// Follows the guide to canaries, and counts how many of 200 requests the new version answers in each stage.
 fn try_a_canary(lab: &Lab) {
+    lab["web1"].shell("baton group set web --min-healthy 2s").code(0);
     lab["web1"].put_file("/root/build/VERSION", "v3");
     let mut counts = Vec::new();
     for step in first_steps(CANARY_GUIDE) {

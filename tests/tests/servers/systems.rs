@@ -116,10 +116,10 @@ fn no_request_fails(lab: &Lab) {
     lab["lb1"].shell("cat /tmp/balancer.cfg >>/etc/haproxy/haproxy.cfg").code(0);
     lab["lb1"].shell("systemctl enable --now haproxy").code(0);
 
-    let client = Client::browse((lab["lb1"].address, 80).into(), 100);
-    std::thread::sleep(Duration::from_secs(5));
+    let client = Client::browse((lab["lb1"].address, 80).into(), 250);
+    std::thread::sleep(Duration::from_secs(2));
     lab["lb1"].shell("systemctl reload haproxy").code(0);
-    std::thread::sleep(Duration::from_secs(5));
+    wait("enough requests", || (client.requests() > 1_000).then_some(()));
     let served = client.finish();
     assert!(served.requests > 900, "{served:?} is no load");
     assert_eq!(served.failed, 0, "{served:?}");
