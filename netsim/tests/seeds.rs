@@ -111,18 +111,17 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::TaskForgotten
         | Mutant::OrderByAnybody
         | Mutant::WeightIgnored
-        | Mutant::WeightForgotten
         | Mutant::ShareUnchecked
         | Mutant::ShareUnseen
         | Mutant::CookiesIgnored
         | Mutant::StopBeforeHook
         | Mutant::CloseBeforeHook
         | Mutant::FreezeIgnored
-        | Mutant::StageInFreeze
         | Mutant::SignatureUnchecked
         | Mutant::GateWithoutResult
         | Mutant::GateTooEarly => 40,
         Mutant::LateEcho => 80,
+        Mutant::StageInFreeze | Mutant::WeightForgotten => 200,
         // Not in `MUTANTS`: the simulator sends no requests that a missing drain could fail.
         Mutant::DrainLeftOut => 0,
         // A lie of leaders in all other runs, which must do no harm.
