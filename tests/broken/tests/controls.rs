@@ -63,20 +63,27 @@ fn a_gate_that_passes_on_missing_data_is_seen() {
     mesh.deploy("v2");
 }
 
-/// Returns how many requests fail in a rollout of two nodes. The balancer sends requests to a service again only
-/// long after it is ready. `None` if HAProxy is not installed.
+/// Returns how many requests fail in a rollout of two nodes. The balancer sends requests to the first one again only
+/// when the rollout has gone as far as it will without that. `None` if HAProxy is not installed.
 fn failed_behind_a_slow_balancer(mutant: Option<&str>) -> Option<u64> {
     let program = haproxy::find()?;
     let balancer = Balancer::Read;
     let mesh =
         Mesh::start_as(Plan { nodes: 2, program: broken(), mutant, balancer, ..Plan::default() });
     mesh.deploy("v1");
-    // Half a second of failed checks takes a server out, and only very many good ones bring it back. A single failed
-    // check says nothing on a busy machine.
-    let slow = |text: String| text.replace("inter 1s fall 3 rise 2", "inter 50ms fall 10 rise 120");
-    let balancer = Watched::start(&program, &mesh, slow);
+    let balancer = Watched::start(&program, &mesh, |text| text);
     let client = Client::start(balancer.haproxy.front, 50);
-    mesh.deploy_as("v2", "slow");
+    let source = mesh.release("v2", "slow");
+    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2", "--no-wait"]).code(0);
+    let first = &mesh.nodes[mesh.holder(0)];
+    balancer.haproxy.ask(&format!("set server web/{} state maint", first.name));
+    wait("the first server has it", || (newer(&mesh) > 0).then_some(()));
+    match mutant {
+        Some(_) => wait("the other one follows", || (newer(&mesh) == 2).then_some(())),
+        None => drop(mesh.obstacle(0)),
+    }
+    balancer.haproxy.ask(&format!("set server web/{} state ready", first.name));
+    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).code(0);
     Some(client.finish().failed)
 }
 

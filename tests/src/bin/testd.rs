@@ -17,8 +17,11 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Time that `/slow` takes: long for a request, short for a drain.
 const SLOW: Duration = Duration::from_millis(200);
 
+/// Duration of a start. Without it, a whole restart can fit between two probes of a prober.
+const STARTS_IN: Duration = Duration::from_millis(200);
+
 /// Duration of a slow start. Balancers notice that the service is down.
-const STARTS_IN: Duration = Duration::from_secs(1);
+const STARTS_SLOWLY_IN: Duration = Duration::from_secs(1);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
@@ -29,9 +32,7 @@ async fn main() {
         eprintln!("KeyError: DB_URL");
         std::process::exit(1);
     }
-    if mode == "slow" {
-        tokio::time::sleep(STARTS_IN).await;
-    }
+    tokio::time::sleep(if mode == "slow" { STARTS_SLOWLY_IN } else { STARTS_IN }).await;
     let ready = match mode.as_str() {
         "unready" => (StatusCode::SERVICE_UNAVAILABLE, "no database".to_owned()),
         _ => (StatusCode::OK, version),
