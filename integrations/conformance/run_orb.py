@@ -51,9 +51,11 @@ def run(orb, bash_env, given):
     if missing:
         sys.exit(f"the command needs the parameters {missing}")
 
+    # In the environment of a step, CircleCI writes a boolean as 1 or 0.
+    values = {name: int(value) if isinstance(value, bool) else value for name, value in values.items()}
+
     def text(value):
-        value = re.sub(r"<<\s*parameters\.(\w+)\s*>>", lambda found: str(values[found[1]]), value)
-        return re.sub(r"\b(True|False)\b", lambda found: found[0].lower(), value)
+        return re.sub(r"<<\s*parameters\.(\w+)\s*>>", lambda found: str(values[found[1]]), value)
 
     code = 0
     for step in command["steps"]:

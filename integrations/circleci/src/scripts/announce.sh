@@ -5,5 +5,8 @@ set -eu
 rm -f "$BATON_OUTPUT"
 [ -n "$BATON_ENVIRONMENT" ] || exit 0
 set -- --environment-name="$BATON_ENVIRONMENT" --component-name="$BATON_GROUP" --target-version="${BATON_VERSION:-$CIRCLE_SHA1}"
-[ "$BATON_ROLLBACK" = false ] || set -- "$@" --rollback
+# CircleCI passes a boolean parameter as 1 or 0.
+case $BATON_ROLLBACK in
+  true | 1) set -- "$@" --rollback ;;
+esac
 circleci run release plan "baton-$BATON_GROUP" "$@" || echo "CircleCI does not list this deployment. The deployment continues."

@@ -136,8 +136,9 @@ else
 fi
 [ -z "$BATON_TIMEOUT" ] || set -- "$@" --timeout "$BATON_TIMEOUT"
 case $BATON_WAIT in
-  true) ;;
-  false) set -- "$@" --no-wait ;;
+  # CircleCI passes a boolean parameter as 1 or 0.
+  true | 1) BATON_WAIT=true ;;
+  false | 0) set -- "$@" --no-wait ;;
   *) refuse "wait must be true or false, and not \"$BATON_WAIT\"." ;;
 esac
 
