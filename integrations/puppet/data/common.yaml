@@ -1,0 +1,4 @@
+---
+lookup_options:
+  baton::token:
+    convert_to: Sensitive

@@ -1,0 +1,91 @@
+# frozen_string_literal: true
+
+require_relative '../../puppet_x/baton_mesh'
+
+Puppet::Type.newtype(:baton_group) do
+  desc <<~DOC
+    @summary Rollout policy of a group, as `baton group set` changes it.
+
+    Declare it on one server that may give orders. Properties that you leave out keep their values.
+  DOC
+
+  newparam(:name, namevar: true) do
+    desc 'Name of the group. Setting a property creates the group.'
+  end
+
+  newproperty(:max_unavailable) do
+    desc 'How many servers may be down at once: a count (`2`), a percentage (`10%`), or both (`2,10%`).'
+    munge { |value| BatonMesh::Policy.cap(value) }
+  end
+
+  newproperty(:min_healthy) do
+    desc 'How long a service must stay ready before it counts as available, such as `10s`.'
+    munge { |value| BatonMesh::Policy.duration(value) }
+  end
+
+  newproperty(:strategy) do
+    desc 'How a new release replaces the old one.'
+    newvalues('rolling', 'canary', 'blue-green')
+    munge { |value| String(value) }
+  end
+
+  newproperty(:stages, array_matching: :all) do
+    desc 'Stages of a rollout, as growing percentages, such as `[5, 25, 100]`.'
+    munge { |value| Integer(value) }
+  end
+
+  newproperty(:soak) do
+    desc 'Length of the pause after each stage but the last, such as `5m`.'
+    munge { |value| BatonMesh::Policy.duration(value) }
+  end
+
+  newproperty(:keep) do
+    desc 'How long the previous release keeps running after a blue-green rollout, such as `1h`.'
+    munge { |value| BatonMesh::Policy.duration(value) }
+  end
+
+  newproperty(:gates, array_matching: :all) do
+    desc 'Gates that a release must pass after each stage but the last. `[]` removes all.'
+
+    # By default, Puppet ignores an empty array.
+    def insync?(current)
+      current == should
+    end
+  end
+
+  newproperty(:on_failure) do
+    desc 'How a rollout reacts when a server or a gate fails.'
+    newvalues('rollback', 'pause')
+    munge { |value| String(value) }
+  end
+
+  newproperty(:freeze_windows, array_matching: :all) do
+    desc 'Times without new releases, exactly as `baton status` shows them: `Fri 15:00..Mon 08:00`. `[]` removes all.'
+
+    # By default, Puppet ignores an empty array.
+    def insync?(current)
+      current == should
+    end
+  end
+
+  newproperty(:time_zone) do
+    desc 'Time zone of the freeze windows, such as `Europe/Berlin`.'
+  end
+
+  newproperty(:allow_half) do
+    desc 'Whether half of the group or more may be down at once.'
+    newvalues(true, false)
+  end
+
+  newproperty(:allow_downtime) do
+    desc 'Whether the only server of the group may be down.'
+    newvalues(true, false)
+  end
+
+  newproperty(:allow_unproven) do
+    desc 'Whether `min_healthy` may be `0s`.'
+    newvalues(true, false)
+  end
+
+  autorequire(:baton_member) { ['baton'] }
+end

@@ -1,0 +1,40 @@
+# frozen_string_literal: true
+
+require_relative '../../puppet_x/baton_mesh'
+
+Puppet::Type.newtype(:baton_release) do
+  desc <<~DOC
+    @summary Release that a group runs, as `baton deploy` installs it.
+
+    Declare it on one server that may give orders. The resource waits for the end of the rollout, and fails if the rollout fails.
+  DOC
+
+  newparam(:group, namevar: true) do
+    desc 'Group to deploy to.'
+  end
+
+  newproperty(:version) do
+    desc 'Version that the group must run. Required. Other files need another version.'
+    validate { |value| raise ArgumentError, 'version must be a string: put it in quotes' unless value.is_a?(String) }
+  end
+
+  newparam(:source) do
+    desc 'Directory on this server, or repository such as `github:acme/shop@v42`. Only a version that is new to the mesh needs it.'
+  end
+
+  newparam(:service) do
+    desc 'Service that the release is for, instead of the one in `baton.toml`.'
+  end
+
+  newparam(:timeout) do
+    desc 'How long to wait. The rollout continues after this time, and the next run waits again.'
+    defaultto '30m'
+    munge { |value| BatonMesh::Policy.duration(value) }
+  end
+
+  validate { raise ArgumentError, 'version is missing' unless self[:version] }
+
+  autorequire(:baton_member) { ['baton'] }
+  autorequire(:baton_group) { [self[:group]] }
+  autorequire(:file) { [self[:source]].compact }
+end
