@@ -1,0 +1,41 @@
+# frozen_string_literal: true
+
+provides :baton_group
+unified_mode true
+description 'Sets the rollout policy of a group. Properties that you leave out keep their values.'
+
+cap = proc { |value| BatonMesh::Policy.cap(value) }
+duration = proc { |value| BatonMesh::Policy.duration(value) }
+
+property :group, String, name_property: true
+property :max_unavailable, String, coerce: cap
+property :min_healthy, String, coerce: duration
+property :strategy, String, equal_to: %w[rolling canary blue-green]
+property :stages, Array
+property :soak, String, coerce: duration
+property :keep, String, coerce: duration
+property :gates, Array
+property :on_failure, String, equal_to: %w[rollback pause]
+property :freeze_windows, Array
+property :time_zone, String
+property :allow_half, [true, false]
+property :allow_downtime, [true, false]
+property :allow_unproven, [true, false]
+
+settings = %i[
+  max_unavailable min_healthy strategy stages soak keep gates on_failure freeze_windows time_zone
+  allow_half allow_downtime allow_unproven
+]
+
+load_current_value do |desired|
+  found = BatonMesh.group(desired.group)
+  current_value_does_not_exist! unless found
+  BatonMesh::Policy.of(found).slice(*settings).each { |setting, value| send(setting, value) }
+end
+
+action :set do
+  converge_if_changed(*settings) do
+    given = settings.select { |setting| new_resource.property_is_set?(setting) }
+    BatonMesh::Policy.set(new_resource.group, given.to_h { |setting| [setting, new_resource.send(setting)] })
+  end
+end

@@ -1,0 +1,47 @@
+# frozen_string_literal: true
+
+provides :baton_server
+unified_mode true
+description 'Installs baton, and makes this server a member of a mesh.'
+
+property :package_source, String
+property :package_checksum, String
+property :token, String, sensitive: true, desired_state: false
+property :config, Hash
+
+action :join do
+  if new_resource.package_source
+    package_file = ::File.join(Chef::Config[:file_cache_path], 'baton.deb')
+
+    remote_file package_file do
+      source new_resource.package_source
+      checksum new_resource.package_checksum if new_resource.package_checksum
+      mode '0644'
+    end
+
+    dpkg_package 'baton' do
+      source package_file
+      options '--force-confold'
+      action :upgrade
+    end
+  else
+    package 'baton'
+  end
+
+  if new_resource.config
+    file '/etc/baton/node.toml' do
+      content "# Chef manages this file.\n#{BatonMesh::Config.to_toml(new_resource.config)}"
+      owner 'root'
+      mode '0600'
+      sensitive true
+      # A restart of the daemon needs no guard, because the services keep running.
+      notifies :restart, 'service[baton]', :immediately
+    end
+  end
+
+  service 'baton' do
+    action %i[enable start]
+  end
+
+  converge_by('join the mesh') { BatonMesh::Membership.join(new_resource.token) } unless BatonMesh::Membership.member?
+end
