@@ -1,8 +1,8 @@
-"""Packs the orb as `circleci orb pack` does, and runs its command `rollout` as a CircleCI job would.
+"""Packs the orb as `circleci orb pack` does, and runs one of its commands as a CircleCI job would.
 
-Usage: run_orb.py pack ORB-DIRECTORY > config.yml
-       run_orb.py run ORB-DIRECTORY BASH_ENV-FILE [PARAMETER=VALUE …]
-`pack` prints a configuration that contains the packed orb, and the workflow of its example `deploy`.
+Usage: run_orb.py pack ORB-DIRECTORY EXAMPLE > config.yml
+       run_orb.py COMMAND ORB-DIRECTORY BASH_ENV-FILE [PARAMETER=VALUE …]
+`pack` prints a configuration that contains the packed orb, and the workflow of the example.
 """
 
 import os
@@ -33,15 +33,14 @@ def pack(root):
     return orb
 
 
-def config(orb):
+def config(orb, name):
     """Returns the example as a configuration that brings the orb itself instead of naming it."""
-    example = orb["examples"]["deploy"]["usage"]
+    example = orb["examples"][name]["usage"]
     inline = {key: orb[key] for key in ("commands", "jobs")}
     return example | {"orbs": {"baton": inline}}
 
 
-def run(orb, bash_env, given):
-    command = orb["commands"]["rollout"]
+def run(command, bash_env, given):
     parameters = command["parameters"]
     unknown = given.keys() - parameters.keys()
     if unknown:
@@ -74,6 +73,7 @@ def run(orb, bash_env, given):
 if __name__ == "__main__":
     packed = pack(Path(sys.argv[2]))
     if sys.argv[1] == "pack":
-        yaml.safe_dump(config(packed), sys.stdout, sort_keys=False, width=1000)
+        yaml.safe_dump(config(packed, sys.argv[3]), sys.stdout, sort_keys=False, width=1000)
     else:
-        sys.exit(run(packed, sys.argv[3], dict(argument.split("=", 1) for argument in sys.argv[4:])))
+        command = packed["commands"][sys.argv[1]]
+        sys.exit(run(command, sys.argv[3], dict(argument.split("=", 1) for argument in sys.argv[4:])))
