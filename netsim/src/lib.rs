@@ -26,18 +26,25 @@ pub use scale::measurement::{Large, Measures, scale};
 
 use baton_protocol::mutant::Mutant;
 
-/// Returns the number of hosts with which to look for a mistake. Problems with voters show soonest where most members
-/// vote.
-pub fn hosts_for(mutant: Mutant) -> usize {
-    match mutant {
-        Mutant::VoterIdReused => 7,
-        Mutant::VotersIgnored => 5,
-        _ => 20,
-    }
+/// Returns the mesh in which to look for a mistake. Problems with voters show soonest where most members vote.
+pub fn options_for(mutant: Mutant) -> Options {
+    let (hosts, two_slots) = match mutant {
+        Mutant::VoterIdReused => (7, false),
+        Mutant::VotersIgnored => (5, false),
+        Mutant::RetireUnseen
+        | Mutant::ShiftUnproven
+        | Mutant::SpareExposed
+        | Mutant::ShiftBeforeSwitch
+        | Mutant::SwitchUnproven
+        | Mutant::SwitchInOneStep
+        | Mutant::AssetsUnshared => (10, true),
+        _ => (20, false),
+    };
+    Options { hosts, two_slots, ..Options::default() }
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 40] = [
+pub const MUTANTS: [Mutant; 47] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -78,4 +85,11 @@ pub const MUTANTS: [Mutant; 40] = [
     Mutant::CloseBeforeHook,
     Mutant::FreezeIgnored,
     Mutant::StageInFreeze,
+    Mutant::RetireUnseen,
+    Mutant::ShiftUnproven,
+    Mutant::SpareExposed,
+    Mutant::ShiftBeforeSwitch,
+    Mutant::SwitchUnproven,
+    Mutant::SwitchInOneStep,
+    Mutant::AssetsUnshared,
 ];

@@ -8,7 +8,7 @@ use std::sync::mpsc;
 
 use anyhow::{Context as _, bail};
 use baton_netsim::{
-    Failure, Item, Large, MUTANTS, Options, Story, Summary, Tally, hosts_for, run, scale, shrink,
+    Failure, Item, Large, MUTANTS, Options, Story, Summary, Tally, options_for, run, scale, shrink,
 };
 use baton_protocol::mutant::Mutant;
 use clap::{Parser, Subcommand, ValueEnum};
@@ -28,6 +28,9 @@ struct Args {
     /// Run without faults.
     #[arg(long, global = true)]
     calm: bool,
+    /// Give the hosts two slots, for restarts side by side and blue-green rollouts.
+    #[arg(long, global = true)]
+    two_slots: bool,
     /// Seeds to run in parallel, or threads for a large mesh. Defaults to the number of processors.
     #[arg(long, global = true)]
     threads: Option<usize>,
@@ -111,7 +114,8 @@ enum Command {
 fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let hosts = args.hosts.unwrap_or(Options::default().hosts);
-    let options = Options { hosts, faults: !args.calm, ..Options::default() };
+    let options =
+        Options { hosts, faults: !args.calm, two_slots: args.two_slots, ..Options::default() };
     let processors = || std::thread::available_parallelism().map_or(1, usize::from);
     let threads = args.threads.unwrap_or_else(processors);
     match args.command {
@@ -314,8 +318,9 @@ fn mutants(
 ) -> anyhow::Result<()> {
     let mut missed = 0_u64;
     for mutant in MUTANTS {
-        let hosts = hosts.unwrap_or(hosts_for(mutant));
-        let options = Options { mutant: Some(mutant), hosts, ..options.clone() };
+        let best = options_for(mutant);
+        let (hosts, two_slots) = (hosts.unwrap_or(best.hosts), options.two_slots || best.two_slots);
+        let options = Options { mutant: Some(mutant), hosts, two_slots, ..options.clone() };
         let sound = Options { mutant: None, ..options.clone() };
         // A seed that also fails without the mistake has caught something else.
         let catch = |seed| run(seed, &options).err().filter(|_| run(seed, &sound).is_ok());

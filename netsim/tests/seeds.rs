@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use baton_netsim::{MUTANTS, Options, Restart, Summary, hosts_for, run};
+use baton_netsim::{MUTANTS, Options, Restart, Summary, options_for, run};
 use baton_protocol::mutant::Mutant;
 
 /// Number of seeds with faults that must hold: a minute on two cores. `netsim explore` runs more of them. A debug build
@@ -16,8 +16,12 @@ fn hold(seeds: impl Iterator<Item = u64>) {
 }
 
 fn hold_in(hosts: usize, seeds: impl Iterator<Item = u64>) {
+    hold_with(&Options { hosts, ..Options::default() }, seeds);
+}
+
+fn hold_with(options: &Options, seeds: impl Iterator<Item = u64>) {
     for seed in seeds {
-        if let Err(failure) = run(seed, &Options { hosts, ..Options::default() }) {
+        if let Err(failure) = run(seed, options) {
             let (reason, replay) = (&failure.reason, failure.replay());
             panic!("{reason}\nreplay: {replay}\n{}", failure.tail.join("\n"));
         }
@@ -40,6 +44,11 @@ fn every_property_holds_under_faults_in_small_meshes() {
     for hosts in [3, 4, 5, 7, 10] {
         hold_in(hosts, 1..=SEEDS / 3);
     }
+}
+
+#[test]
+fn every_property_holds_under_faults_with_two_slots() {
+    hold_with(&Options { hosts: 7, two_slots: true, ..Options::default() }, 1..=SEEDS);
 }
 
 /// In a mesh of this size, not every node is connected to every other.
@@ -97,6 +106,12 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::MoveForgotten
         | Mutant::FirstNotAlone
         | Mutant::OldEvidence
+        | Mutant::RetireUnseen
+        | Mutant::ShiftUnproven
+        | Mutant::SpareExposed
+        | Mutant::ShiftBeforeSwitch
+        | Mutant::SwitchInOneStep
+        | Mutant::AssetsUnshared
         | Mutant::VoterIdReused => 10,
         // A third of all seeds catch the first one, and by chance none of the first thirteen.
         Mutant::PermitExpires
@@ -119,6 +134,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::FreezeIgnored
         | Mutant::SignatureUnchecked
         | Mutant::GateWithoutResult
+        | Mutant::SwitchUnproven
         | Mutant::GateTooEarly => 40,
         Mutant::LateEcho => 80,
         Mutant::StageInFreeze | Mutant::WeightForgotten => 200,
@@ -142,7 +158,7 @@ fn deliberate_mistakes_are_caught() {
         if seeds > if cfg!(debug_assertions) { 2 } else { 10 } {
             continue;
         }
-        let sound = Options { hosts: hosts_for(mutant), ..Options::default() };
+        let sound = options_for(mutant);
         let options = Options { mutant: Some(mutant), ..sound.clone() };
         // A seed that also fails without the mistake has caught something else.
         let is_sound = |seed| run(seed, &sound).is_ok();

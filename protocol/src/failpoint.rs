@@ -30,6 +30,10 @@ pub enum Failpoint {
     Proven,
     /// The log has closed the permit; the journal has not.
     Closed,
+    /// The new instance is proven ready in the spare slot; nobody knows yet.
+    Prepared,
+    /// The journal names the other slot; the balancer was not told yet.
+    Shifted,
     /// Half of a release's chunks have arrived.
     HalfFetched,
     /// A release is complete and synced, but not yet at its final path.
@@ -58,7 +62,7 @@ pub enum Failpoint {
 
 impl Failpoint {
     /// All failpoints.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 26] = [
         Self::Granted,
         Self::Begun,
         Self::BegunRecorded,
@@ -71,6 +75,8 @@ impl Failpoint {
         Self::Ready,
         Self::Proven,
         Self::Closed,
+        Self::Prepared,
+        Self::Shifted,
         Self::HalfFetched,
         Self::Synced,
         Self::Renamed,

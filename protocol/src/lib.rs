@@ -28,6 +28,7 @@ pub mod node;
 mod readable;
 pub mod replica;
 pub mod rng;
+pub mod slot;
 pub mod state;
 pub mod swarm;
 pub mod text;

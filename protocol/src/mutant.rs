@@ -84,6 +84,20 @@ pub enum Mutant {
     FreezeIgnored,
     /// The next stage of a rollout begins in a freeze window, without an order.
     StageInFreeze,
+    /// An instance leaves before the balancers are seen to send to the other slot.
+    RetireUnseen,
+    /// A new instance gets the traffic before it has been ready for `min_healthy`.
+    ShiftUnproven,
+    /// The balancers are not told to leave an empty slot alone.
+    SpareExposed,
+    /// In a blue-green rollout, each server shifts as soon as its green instance is ready.
+    ShiftBeforeSwitch,
+    /// The leader switches to green instances without recent reports about them.
+    SwitchUnproven,
+    /// Blue leaves before the balancers are seen to send to all of green.
+    SwitchInOneStep,
+    /// A release goes into service before the other servers have its static files.
+    AssetsUnshared,
     /// A publisher's signature is accepted for any release.
     SignatureUnchecked,
     /// An order takes effect without the signature of an operator.

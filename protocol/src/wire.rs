@@ -43,8 +43,8 @@ pub enum Message {
     Ask(Round),
     /// To the leader: the status of the sender.
     Report(Report),
-    /// From the leader to the holder of a permit: whether the balancers send traffic to its service in a group.
-    Balancers(PermitId, GroupName, TrafficUpdate),
+    /// From the leader to a node with a permit or with two instances: whether the balancers of a group send traffic to it.
+    Balancers(Option<PermitId>, GroupName, TrafficUpdate),
     /// To a node that still acts as this voter: the voter was replaced, and its id is never used again.
     Dismissed(VoterId),
     /// To the leader: a user's query in the format of the daemon's API. The sender chooses the number.

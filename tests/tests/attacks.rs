@@ -64,6 +64,7 @@ fn header(version: &str, sequence: u64) -> Header {
         size_bytes: 7,
         files: 1,
         ready_path: None,
+        has_assets: false,
         tasks: Vec::new(),
         origin: None,
     }

@@ -420,8 +420,18 @@ fn plan_in_words(plan: &Plan) -> String {
     if !plan.installs.is_empty() {
         lines.push(format!("installs on {} (not in service yet)", plan.installs.join(", ")));
     }
-    if !plan.restarts.is_empty() {
-        lines.push(format!("restarts {}", plan.restarts.join(", ")));
+    let in_place: Vec<_> =
+        plan.restarts.iter().filter(|it| !plan.side_by_side.contains(it)).cloned().collect();
+    if !in_place.is_empty() {
+        lines.push(format!("restarts {}", in_place.join(", ")));
+    }
+    if !plan.side_by_side.is_empty() {
+        lines.push(format!("runs beside the present release on {}", plan.side_by_side.join(", ")));
+    }
+    if let Some(seconds) = plan.keep_seconds {
+        lines.push(format!(
+            "switches all servers at once, and keeps the present release running for {seconds} s"
+        ));
     }
     if !plan.current.is_empty() {
         lines.push(format!("already on this release: {}", plan.current.join(", ")));
@@ -438,11 +448,14 @@ fn plan_in_words(plan: &Plan) -> String {
     }
     if !plan.gates.is_empty() {
         let gates: Vec<_> = plan.gates.iter().map(GateName::as_str).collect();
-        lines.push(format!("the release must pass before each next stage: {}", gates.join(", ")));
+        let step = if plan.keep_seconds.is_some() { "the switch" } else { "each next stage" };
+        lines.push(format!("the release must pass before {step}: {}", gates.join(", ")));
     }
     if let Some(limit) = plan.limit {
+        let state =
+            if in_place.is_empty() && !plan.restarts.is_empty() { "start at once" } else { "down" };
         lines.push(format!(
-            "at most {limit} of {total} down (max_unavailable {})",
+            "at most {limit} of {total} {state} (max_unavailable {})",
             plan.max_unavailable
         ));
     }

@@ -26,6 +26,8 @@ pub enum Command {
     ///
     ///   baton group set web --strategy canary --stages 5,25,100 --soak 10m
     ///
+    ///   baton group set web --strategy blue-green --gates approval --keep 1h
+    ///
     ///   baton group set web --freeze "Fri 15:00..Mon 08:00" --time-zone Europe/Berlin
     Set(SetArguments),
     /// List the groups.
@@ -44,19 +46,23 @@ pub struct SetArguments {
     /// How long a service must stay ready before it counts as available.
     #[arg(long, value_parser = parse_duration)]
     min_healthy: Option<Duration>,
-    /// Meaning of the stages: percentages of the servers (rolling), or of the users (canary, with HAProxy).
-    #[arg(long, value_parser = named::<Strategy>(["rolling", "canary"]))]
+    /// Way to the users: server by server (rolling), by shares of the users (canary, with HAProxy), or all at once (blue-green,
+    /// with a second_port on each server).
+    #[arg(long, value_parser = named::<Strategy>(["rolling", "canary", "blue-green"]))]
     strategy: Option<Strategy>,
     /// Stages of a rollout, as growing percentages: 5,25,100.
     #[arg(long, value_delimiter = ',')]
     stages: Option<Vec<u8>>,
-    /// Length of the pause after each stage but the last.
+    /// Length of the pause after each stage but the last, or before the switch to green.
     #[arg(long, value_parser = parse_duration)]
     soak: Option<Duration>,
-    /// Gates that a release must pass after each stage but the last, or none. A person passes the gate `approval`, and
+    /// Gates that a release must pass after each of these pauses, or none. A person passes the gate `approval`, and
     /// servers measure the others: see [gates.NAME] in /etc/baton/node.toml.
     #[arg(long, value_delimiter = ',')]
     gates: Option<Vec<GateName>>,
+    /// How long blue keeps running after the switch to green, for a rollback within seconds.
+    #[arg(long, value_parser = parse_duration)]
+    keep: Option<Duration>,
     /// How a rollout reacts when a node or a gate fails.
     #[arg(long, value_parser = named::<OnFailure>(["rollback", "pause"]))]
     on_failure: Option<OnFailure>,
@@ -95,6 +101,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         strategy: arguments.strategy,
         stages: arguments.stages,
         soak: arguments.soak,
+        keep: arguments.keep,
         gates: arguments.gates.map(chosen),
         on_failure: arguments.on_failure,
         freeze: arguments.freeze.as_deref().map(windows).transpose()?,
@@ -149,9 +156,17 @@ fn policy_lines(group: &GroupView) -> String {
         lines +=
             &format!("\n{name}: a new release goes to {} of the {whom}", stages.join(", then "));
     }
+    let is_blue_green = policy.strategy == Strategy::BlueGreen;
+    if is_blue_green {
+        lines += &format!(
+            "\n{name}: blue-green; blue is kept for {} s after the switch",
+            policy.keep_ms / 1000
+        );
+    }
     if !policy.gates.is_empty() {
         let gates: Vec<_> = policy.gates.iter().map(GateName::as_str).collect();
-        lines += &format!("\n{name}: gates after each stage: {}", gates.join(", "));
+        let when = if is_blue_green { "before the switch" } else { "after each stage" };
+        lines += &format!("\n{name}: gates {when}: {}", gates.join(", "));
     }
     for window in &policy.freeze {
         lines += &format!("\n{name}: freeze window {window} ({})", policy.time_zone);

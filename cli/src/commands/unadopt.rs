@@ -47,6 +47,13 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             format!("{} names no unit for {group}; nothing was changed", config_file.display());
         Failed::refused(text)
     })?;
+    if config.groups.get(group).is_some_and(|it| it.second.is_some()) {
+        return Err(Failed::refused(format!(
+            "{group} has two slots here. When `baton rollout status -g {group}` shows only slot 1 for this server, remove \
+             second_port from {}, restart baton, and repeat this command. `baton restart` changes the slot",
+            config_file.display()
+        )));
+    }
     let state = config.run_dir.join(group.as_str());
     let current = config.data_dir.join("current").join(group.as_str());
     // Before the first deployment, the service runs from its own files.

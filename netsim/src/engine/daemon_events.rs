@@ -7,6 +7,7 @@ use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::disk::Token;
 use baton_protocol::id::NodeId;
 use baton_protocol::node::Input;
+use baton_protocol::slot::Slot;
 use baton_protocol::swarm::{ObjectId, TransferEvent};
 
 use crate::engine::event::{Event, Host};
@@ -40,7 +41,7 @@ pub(crate) enum News {
     /// The disk has taken a chunk that has arrived.
     Written { daemon_run: u64, from: NodeId, object: ObjectId, index: u32 },
     /// The runtime reports an event of the service.
-    Seen { daemon_run: u64, event: ServiceEvent },
+    Seen { daemon_run: u64, slot: Slot, event: ServiceEvent },
 }
 
 impl World {
@@ -65,8 +66,12 @@ impl World {
             News::Written { daemon_run, from, object, index } => {
                 self.written(host, daemon_run, from, object, index)
             }
-            News::Seen { daemon_run, event } => {
-                self.in_daemon_run(host, daemon_run).then(|| Input::Service(group(), event))
+            News::Seen { daemon_run, slot, event } => {
+                if let ServiceEvent::AssetsShared(release, _) = event {
+                    self.hosts[host].assets.insert(release);
+                }
+                self.in_daemon_run(host, daemon_run)
+                    .then(|| Input::Service(slot.of(&group()), event))
             }
         }
     }

@@ -4,6 +4,7 @@ use baton_protocol::agent::controller::TrafficHook;
 use baton_protocol::id::PermitId;
 use baton_protocol::membership::Address;
 use baton_protocol::node::Operation;
+use baton_protocol::slot::Slot;
 use baton_protocol::swarm::ObjectId;
 
 use crate::engine::daemon_events::News;
@@ -33,7 +34,7 @@ pub(crate) enum Event {
     /// The process of a service takes a step. It survives its daemon.
     Service { host: Host, process: u64, step: Step },
     /// A hook ends that the daemon of a host has started.
-    HookEnded { host: Host, daemon_run: u64, hook: TrafficHook },
+    HookEnded { host: Host, slot: Slot, daemon_run: u64, hook: TrafficHook },
     /// A task ends, unless its machine went down.
     TaskEnds { host: Host, permit: PermitId },
     /// The runtime has found out about a task for a daemon that has restarted.

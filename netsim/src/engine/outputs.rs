@@ -41,7 +41,7 @@ impl World {
                     );
                 }
             }
-            Output::Service(_, action) => self.act(host, &action),
+            Output::Service(instance, action) => self.act(host, instance.slot, &action),
             Output::Task(action) => self.task_action(host, action),
             Output::Measure(measurement) => self.measure(host, measurement),
             Output::Answer(id, answer) => self.answered(host, id, answer),

@@ -193,7 +193,9 @@ impl World {
             Event::Corrupt { conn, from, to, object, index } => {
                 self.corrupt(conn, [from, to], object, index);
             }
-            Event::HookEnded { host, daemon_run, hook } => self.hook_ended(host, daemon_run, hook),
+            Event::HookEnded { host, slot, daemon_run, hook } => {
+                self.hook_ended(host, slot, daemon_run, hook)
+            }
             Event::Service { host, process, step } => self.service_step(host, process, step),
             Event::TaskEnds { host, permit } => self.task_ends(host, permit),
             Event::TaskFound { host, permit } => self.task_found(host, permit),

@@ -8,6 +8,7 @@ use baton_protocol::fleet::command::Direction;
 use baton_protocol::fleet::policy::Cap;
 use baton_protocol::id::NodeName;
 use baton_protocol::node::Operation;
+use baton_protocol::slot::Slot;
 
 use crate::engine::event::{Event, Host, Step};
 use crate::engine::world::World;
@@ -263,9 +264,29 @@ impl World {
         self.is_there_within(host, wait)
     }
 
-    /// Ends a service unexpectedly. Returns whether there was one.
+    /// Ends one instance of a service unexpectedly. Returns whether there was one.
     pub(crate) fn service_dies(&mut self, host: Host) -> bool {
-        let service = &self.hosts[host].service;
+        let slot = self.victim(host);
+        self.instance_dies(host, slot)
+    }
+
+    /// Ends all instances of a service. Returns whether there was one.
+    pub(crate) fn instances_die(&mut self, host: Host) -> bool {
+        self.hosts[host].slots().filter(|slot| self.instance_dies(host, *slot)).count() > 0
+    }
+
+    /// Draws the instance that a fault hits.
+    fn victim(&mut self, host: Host) -> Slot {
+        let spare = &self.hosts[host].spare;
+        if spare.release().is_some() && self.rng.chance(1, 2) {
+            spare.slot
+        } else {
+            spare.slot.other()
+        }
+    }
+
+    fn instance_dies(&mut self, host: Host, slot: Slot) -> bool {
+        let service = self.hosts[host].instance(slot);
         let (process, lives) = (service.number, service.release().is_some());
         self.service_step(host, process, Step::Dies);
         lives
@@ -273,8 +294,12 @@ impl World {
 
     /// Makes a ready service not ready for a while. Returns whether it was ready, or already affected.
     fn service_ill(&mut self, host: Host, wait: Duration) -> bool {
+        // The effect ends for one process only, so no second one may fall ill meanwhile.
+        let machine = &self.hosts[host];
+        let ill = machine.slots().find(|slot| machine.ill == Some(machine.instance(*slot).number));
+        let slot = ill.unwrap_or_else(|| self.victim(host));
         let machine = &mut self.hosts[host];
-        let (process, ready) = (machine.service.number, machine.service.is_ready());
+        let (process, ready) = (machine.instance(slot).number, machine.instance(slot).is_ready());
         if ready {
             machine.effects.end(TimedEffect::Ill);
             machine.ill = Some(process);

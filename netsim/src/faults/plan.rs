@@ -19,6 +19,9 @@ use crate::faults::liar::Manner;
 use crate::faults::triggered_actions::{Action, Trigger, TriggeredAction};
 use crate::host::store::ReleaseBehavior;
 
+/// Time from the start of a round in which most blue-green rollouts reach their switch.
+const SWITCH_WITHIN: Duration = Duration::from_secs(240);
+
 /// Number of an item: its round, and its place there, as `2.7`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Item {
@@ -287,6 +290,19 @@ impl Plan {
         let action = Action::drawn(&mut self.rng);
         let (skip, until) = (self.rng.below(8), world.now.after(span));
         self.set(world, TriggeredAction { trigger, skip, action, until });
+    }
+
+    /// Draws faults and orders at the steps of a blue-green switch, which are too short for others to hit.
+    pub(crate) fn switches(&mut self, world: &mut World) {
+        let until = world.now.after(SWITCH_WITHIN);
+        let back =
+            if self.rng.chance(1, 3) { Action::Order(Order::Rollback) } else { Action::GoBack };
+        for action in
+            [back, Action::ServiceDies, Action::drawn(&mut self.rng), Action::drawn(&mut self.rng)]
+        {
+            let skip = self.rng.below(3);
+            self.set(world, TriggeredAction { trigger: Trigger::Switched, skip, action, until });
+        }
     }
 
     /// Puts a server into maintenance just when it is taken out of action.

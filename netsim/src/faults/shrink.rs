@@ -11,7 +11,7 @@ const RUNS_MAX: u32 = 80;
 impl Failure {
     /// Returns the command that reproduces the failure in a checkout.
     pub fn replay(&self) -> String {
-        let Options { hosts, faults, mutant, without, story, .. } = &*self.options;
+        let Options { hosts, faults, two_slots, mutant, without, story, .. } = &*self.options;
         let mut words = vec!["cargo run --release --bin netsim --".to_owned()];
         match story {
             Some(story) => words.push(format!("run {}", story.file().display())),
@@ -21,6 +21,7 @@ impl Failure {
                     (*hosts != Options::default().hosts).then(|| format!("--hosts {hosts}")),
                 );
                 words.extend((!faults).then(|| "--calm".to_owned()));
+                words.extend(two_slots.then(|| "--two-slots".to_owned()));
                 words.extend(mutant.map(|mutant| format!("--mutant {mutant:?}")));
             }
         }

@@ -2,8 +2,9 @@
 
 use core::time::Duration;
 
-use baton_protocol::fleet::command::Order;
+use baton_protocol::fleet::command::{Direction, Order};
 use baton_protocol::id::NodeId;
+use baton_protocol::node::Operation;
 use baton_protocol::rng::Rng;
 use baton_protocol::time::Instant;
 
@@ -11,6 +12,7 @@ use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::faults::fault::Fault;
 use crate::report::tally::count;
+use crate::run::mesh::group;
 
 /// Maximum delay of an action after its trigger.
 const DELAY_MAX: Duration = Duration::from_millis(60);
@@ -28,6 +30,8 @@ pub(crate) enum Moment {
     Failed(NodeId),
     Created,
     Voters,
+    /// A step of a blue-green switch is in the log.
+    Switched,
     /// A host has started a task of a release. Unlike the others, this event is not in the log yet.
     TaskStarted(Host),
 }
@@ -41,6 +45,8 @@ pub(crate) enum Trigger {
     Failed,
     Created,
     Voters,
+    /// A step of a blue-green switch is in the log.
+    Switched,
     TaskStarted,
 }
 
@@ -68,6 +74,8 @@ pub(crate) enum Action {
     /// Operator order: override a permit that has not begun.
     Override,
     Maintain,
+    /// Operator order, a little later: return to the release that is stable now.
+    GoBack,
 }
 
 /// Action that waits for its trigger.
@@ -102,6 +110,7 @@ impl Trigger {
             Self::Failed => "at a failure",
             Self::Created => "at a rollout's begin",
             Self::Voters => "at a change of voters",
+            Self::Switched => "at a switch",
             Self::TaskStarted => "at a task's start",
         }
     }
@@ -143,6 +152,7 @@ impl TriggeredAction {
             Moment::Failed(_) => Trigger::Failed,
             Moment::Created => Trigger::Created,
             Moment::Voters => Trigger::Voters,
+            Moment::Switched => Trigger::Switched,
             Moment::TaskStarted(_) => Trigger::TaskStarted,
         };
         self.trigger == trigger
@@ -173,13 +183,14 @@ impl World {
         }
     }
 
-    fn host_of(&self, moment: Moment) -> Host {
+    fn host_of(&mut self, moment: Moment) -> Host {
         let node = match moment {
             Moment::Granted(node)
             | Moment::Begun(node)
             | Moment::Closed(node)
             | Moment::Failed(node) => self.names.get(&node).copied(),
             Moment::Created | Moment::Voters => self.leader(),
+            Moment::Switched => Some(self.rng.below(self.hosts.len() as u64) as Host),
             Moment::TaskStarted(host) => Some(host),
         };
         node.unwrap_or_default()
@@ -191,6 +202,7 @@ impl World {
         let wait = Duration::from_secs(2) + self.within(Duration::from_secs(20));
         let fault = match action {
             Action::Squeeze => return self.squeeze(host),
+            Action::GoBack => return self.go_back(host, wait),
             Action::CrashNode => Fault::Crash { host, wait },
             Action::NodeAway => Fault::Away { host, wait: wait * 2 },
             Action::ServiceDies => Fault::ServiceDies { host },
@@ -210,6 +222,20 @@ impl World {
         };
         let delay = self.within(DELAY_MAX);
         self.after(delay, Event::Fault(Box::new(fault)));
+    }
+
+    fn go_back(&mut self, host: Host, delay: Duration) {
+        let Some(release) = self.judge.newest().groups().get(&group()).and_then(|it| it.stable)
+        else {
+            return;
+        };
+        let operation = Operation::Deploy {
+            group: group(),
+            release,
+            direction: Direction::Back,
+            person: "ann".to_owned(),
+        };
+        self.after(delay, Event::Operate { host, operation: Box::new(operation), tries: 0 });
     }
 
     /// Uses up the cap until after the node returns and asks to begin.

@@ -8,6 +8,7 @@ use baton_protocol::agent::balancer::{BalancerStatus, Server as Seen, Weighting}
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::node::Input;
 use baton_protocol::rng::Rng;
+use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 
 use crate::engine::event::{Event, Host};
@@ -63,7 +64,7 @@ impl Traits {
 pub(crate) struct Balancer {
     traits: Traits,
     ticks: u64,
-    servers: BTreeMap<Host, Server>,
+    servers: BTreeMap<(Host, Slot), Server>,
 }
 
 #[derive(Default)]
@@ -93,6 +94,7 @@ impl Server {
             AgentAnswer::Up => (self.agent_up, self.weight) = (true, service.weight),
             AgentAnswer::Drain => (self.agent_up, self.weight) = (true, Weight(0)),
             AgentAnswer::Down => self.agent_up = false,
+            AgentAnswer::Idle => (self.agent_up, self.weight) = (false, Weight(0)),
         }
     }
 
@@ -118,6 +120,7 @@ impl Server {
         Seen {
             sends,
             sticky,
+            fails_check: !self.up,
             weighting,
             sessions: self.sessions,
             state: state.to_owned(),
@@ -134,37 +137,53 @@ impl Balancer {
     fn tick(&mut self, now: Instant, hosts: &mut [SimulatedHost]) {
         self.ticks += 1;
         for (host, machine) in (0..).zip(hosts) {
-            let fresh = || Server { agent_up: true, up: true, ..Server::default() };
-            let server = self.servers.entry(host).or_insert_with(fresh);
-            server.maintained_until = server.maintained_until.filter(|until| *until > now);
-            let answers = machine.daemon.is_some() && machine.stopped.is_none();
-            if answers && self.ticks.is_multiple_of(self.traits.agent_ticks) {
-                server.receive(&machine.service);
-            }
-            if self.ticks.is_multiple_of(self.traits.check_ticks) {
-                server.check(machine.service.is_ready(), &self.traits);
-            }
-            if server.sends() {
-                server.sessions = self.traits.rng.below(3) as u32;
-                machine.service.sent_to();
-            } else {
-                server.sessions = server.sessions.saturating_sub(1);
+            let shares_socket = machine.shares_socket();
+            for slot in machine.slots().filter(|slot| *slot == Slot::First || !shares_socket) {
+                self.tick_server(now, (host, slot), machine);
             }
         }
     }
 
+    fn tick_server(
+        &mut self,
+        now: Instant,
+        (host, slot): (Host, Slot),
+        machine: &mut SimulatedHost,
+    ) {
+        let fresh = || Server { agent_up: true, up: true, ..Server::default() };
+        let server = self.servers.entry((host, slot)).or_insert_with(fresh);
+        server.maintained_until = server.maintained_until.filter(|until| *until > now);
+        let answers = machine.daemon.is_some() && machine.stopped.is_none();
+        let spare_answers =
+            machine.shares_socket() && machine.spare.is_ready() && !machine.spare.is_hidden;
+        let instance =
+            machine.instance_mut(if machine.shares_socket() { machine.service.slot } else { slot });
+        if answers && self.ticks.is_multiple_of(self.traits.agent_ticks) {
+            server.receive(instance);
+        }
+        if self.ticks.is_multiple_of(self.traits.check_ticks) {
+            server.check(instance.is_ready() || spare_answers, &self.traits);
+        }
+        if server.sends() {
+            server.sessions = self.traits.rng.below(3) as u32;
+            instance.sent_to();
+        } else {
+            server.sessions = server.sessions.saturating_sub(1);
+        }
+    }
+
     fn status(&self, now: Instant, hosts: &[SimulatedHost]) -> BalancerStatus {
-        let named = |(host, server): (&Host, &Server)| {
+        let named = |((host, slot), server): (&(Host, Slot), &Server)| {
             hosts
                 .get(*host)
-                .map(|machine| (machine.config.name.clone(), server.seen(now, &self.traits)))
+                .map(|machine| (slot.of(&machine.config.name), server.seen(now, &self.traits)))
         };
         BalancerStatus::Seen(self.servers.iter().filter_map(named).collect())
     }
 
     /// Puts a server into maintenance, if the balancer knows it.
     fn maintain(&mut self, host: Host, until: Instant) -> bool {
-        let Some(server) = self.servers.get_mut(&host) else { return false };
+        let Some(server) = self.servers.get_mut(&(host, Slot::First)) else { return false };
         server.maintained_until = server.maintained_until.max(Some(until));
         true
     }
@@ -175,9 +194,12 @@ impl World {
     pub(crate) fn balance(&mut self) {
         let Some(balancer) = &mut self.balancer else { return };
         balancer.tick(self.now, &mut self.hosts);
-        for (host, server) in &balancer.servers {
+        for ((host, slot), server) in &balancer.servers {
             let is_reached = server.sends() || (balancer.traits.sticky && server.is_up());
-            self.judge.balanced(self.now, *host, is_reached.then_some(server.weight));
+            self.judge.balanced(self.now, (*host, *slot), is_reached.then_some(server.weight));
+            if is_reached {
+                self.judge.reached(&self.hosts[*host], *host, *slot);
+            }
             if server.sends() && server.weight < Weight::FULL {
                 self.tally.happened("canary");
             }

@@ -5,6 +5,7 @@ use core::time::Duration;
 use baton_protocol::agent::controller::TrafficHook;
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::node::Input;
+use baton_protocol::slot::Slot;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
@@ -18,17 +19,23 @@ const SLOW_MAX: Duration = Duration::from_secs(12);
 
 impl World {
     /// Starts a hook for the daemon of `host`.
-    pub(crate) fn run_hook(&mut self, host: Host, hook: TrafficHook) {
+    pub(crate) fn run_hook(&mut self, host: Host, slot: Slot, hook: TrafficHook) {
         let is_slow = self.rng.chance(1, 10);
         let length = self.within(if is_slow { SLOW_MAX } else { HOOK_MAX });
         self.after(
             length,
-            Event::HookEnded { host, daemon_run: self.hosts[host].daemon_run, hook },
+            Event::HookEnded { host, slot, daemon_run: self.hosts[host].daemon_run, hook },
         );
     }
 
     /// Ends a hook, unless its daemon has ended.
-    pub(crate) fn hook_ended(&mut self, host: Host, daemon_run: u64, hook: TrafficHook) {
+    pub(crate) fn hook_ended(
+        &mut self,
+        host: Host,
+        slot: Slot,
+        daemon_run: u64,
+        hook: TrafficHook,
+    ) {
         if self.hosts[host].daemon_run != daemon_run || self.hosts[host].daemon.is_none() {
             return;
         }
@@ -36,10 +43,10 @@ impl World {
             self.tally.happened("hook failed");
             Err("exit code 1".to_owned())
         } else {
-            self.hosts[host].service.last_hook = Some(hook);
+            self.hosts[host].instance_mut(slot).last_hook = Some(hook);
             Ok(())
         };
         self.note(&format!("host {host} hook {hook:?}: {result:?}"));
-        self.feed(host, Input::Service(group(), ServiceEvent::HookEnded(result)));
+        self.feed(host, Input::Service(slot.of(&group()), ServiceEvent::HookEnded(result)));
     }
 }

@@ -5,13 +5,14 @@ use core::time::Duration;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::NodeId;
 use baton_protocol::node::{Input, Node};
+use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::faults::timed_effects::TimedEffect;
-use crate::host::service::AgentAnswer;
+use crate::host::service::{AgentAnswer, Process, Service};
 use crate::host::service_steps::PROBE_EVERY;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::{Voters, mesh_name, name};
@@ -39,7 +40,13 @@ impl World {
         if state.is_none() {
             machine.config.seed = seed;
         }
-        (machine.service.answer, machine.service.weight) = (AgentAnswer::Nothing, Weight::FULL);
+        let shares_socket = machine.shares_socket();
+        for instance in [&mut machine.service, &mut machine.spare] {
+            (instance.answer, instance.weight) = (AgentAnswer::Nothing, Weight::FULL);
+            if shares_socket && instance.is_hidden {
+                instance.process = Process::None; // a daemon stops an instance that it finds on the private socket
+            }
+        }
         let (config, local) = (machine.config.clone(), machine.local(self.now));
         let disk = machine.disk.contents();
         let daemon = match state {
@@ -58,9 +65,11 @@ impl World {
         let daemon_run = self.hosts[host].daemon_run;
         let found = self.hosts[host].store.found(&self.catalog);
         self.feed(host, Input::Store(found));
-        let event = self.hosts[host].service.found();
         let delay = self.within(Duration::from_millis(100));
-        self.after(delay, Event::News(host, News::Seen { daemon_run, event }));
+        for slot in self.hosts[host].slots() {
+            let event = self.hosts[host].instance(slot).found();
+            self.after(delay, Event::News(host, News::Seen { daemon_run, slot, event }));
+        }
         // A daemon probes the service that it has found at once; the answer takes some time.
         let probe = self.within(PROBE_EVERY);
         self.after(delay + probe, Event::Probe { host, daemon_run });
@@ -122,7 +131,7 @@ impl World {
 
     /// Takes a machine down with its daemon, service and tasks, and boots it after `wait`.
     pub(crate) fn power_off(&mut self, host: Host, wait: Duration) -> bool {
-        let died = self.service_dies(host);
+        let died = self.instances_die(host);
         self.hosts[host].config.boot.0 += 1;
         self.hosts[host].tasks.clear();
         self.crash_for(host, wait) || died
@@ -161,7 +170,7 @@ impl World {
 
     fn take_away(&mut self, host: Host) {
         self.crash(host);
-        self.service_dies(host);
+        self.instances_die(host);
         let machine = &mut self.hosts[host];
         machine.lost = true;
         machine.tasks.clear();
@@ -208,7 +217,8 @@ impl World {
         let mut machine = SimulatedHost::new(config, old.offset);
         (machine.drift_ppm, machine.wall_ahead, machine.daemon_run) =
             (old.drift_ppm, old.wall_ahead, old.daemon_run + 1);
-        machine.service.number = old.service.number + 1;
+        let after = old.service.number.max(old.spare.number) + 1;
+        [machine.service, machine.spare] = Slot::BOTH.map(|slot| Service::new(slot, after));
         machine.requested = old.requested;
         *old = machine;
         self.judge.reborn(host);

@@ -4,6 +4,7 @@ use baton_protocol::agent::controller::{Balance, ServiceAction, TrafficHook};
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::ReleaseId;
+use baton_protocol::slot::Slot;
 
 use crate::engine::event::Step;
 
@@ -28,11 +29,18 @@ pub(crate) enum AgentAnswer {
     Up,
     Drain,
     Down,
+    /// Down, with a weight of 0.
+    Idle,
 }
 
-/// Real state of a service.
+/// Real state of the service in one slot.
 #[derive(Debug)]
 pub(crate) struct Service {
+    pub(crate) slot: Slot,
+    /// Whether the process was started as a spare, and no user was meant to reach it since.
+    pub(crate) is_hidden: bool,
+    /// Whether the process ends because its slot is emptied.
+    retires: bool,
     pub(crate) process: Process,
     /// Number of the current process. Steps of earlier ones are ignored.
     pub(crate) number: u64,
@@ -54,22 +62,28 @@ pub(crate) struct Service {
 }
 
 /// Consequence of an action.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Follow {
     Nothing,
     /// The process takes this step some time later.
     Later(Step),
-    /// The runtime answers at once that there is no process.
-    Gone,
+    /// The runtime answers at once.
+    Answer(ServiceEvent),
+    /// The runtime copies the static files of this release.
+    Assets(ReleaseId),
     /// The daemon runs this hook.
     Hook(TrafficHook),
 }
 
 impl Service {
-    pub(crate) fn new() -> Self {
+    /// Returns an empty slot. Its processes have numbers above `after`, and other ones than those of the other slot.
+    pub(crate) fn new(slot: Slot, after: u64) -> Self {
         Self {
+            slot,
+            is_hidden: false,
+            retires: false,
             process: Process::None,
-            number: 0,
+            number: after + slot.pick([0, 1 << 32]),
             drained: false,
             taken: false,
             stopped: false,
@@ -111,31 +125,42 @@ impl Service {
     pub(crate) fn act(&mut self, action: &ServiceAction) -> Follow {
         let served = self.serves();
         let follow = match action {
-            ServiceAction::Start { release } => {
+            ServiceAction::Start { release } | ServiceAction::Prepare { release } => {
+                self.is_hidden = matches!(action, ServiceAction::Prepare { .. });
+                self.retires = false;
                 self.number += 1;
                 self.starts += 1;
                 self.unseen = true;
                 self.process = Process::Starting(*release);
                 Follow::Later(Step::Started)
             }
-            ServiceAction::Stop => match self.process {
-                Process::None => Follow::Gone,
+            ServiceAction::ShareAssets { new, .. } => Follow::Assets(*new),
+            ServiceAction::Stop | ServiceAction::Retire => match self.process {
+                Process::None if *action == ServiceAction::Retire => {
+                    Follow::Answer(ServiceEvent::Retired)
+                }
+                Process::None => {
+                    Follow::Answer(ServiceEvent::Exited { reason: "there was none".to_owned() })
+                }
                 Process::Starting(release)
                 | Process::Ending(release)
                 | Process::Running { release, .. } => {
                     self.process = Process::Ending(release);
                     self.stopped = true;
+                    self.retires = *action == ServiceAction::Retire;
                     Follow::Later(Step::Ended)
                 }
             },
             ServiceAction::Balance(balance) => {
-                self.drained = matches!(balance, Balance::Drain | Balance::Out);
+                self.drained = matches!(balance, Balance::Drain | Balance::Out | Balance::Idle);
+                self.is_hidden &= *balance != Balance::Up;
                 // What is still wrong with the service is not the agent's doing.
                 self.taken &= self.drained || self.stopped;
                 self.unseen |= self.drained;
                 self.answer = match balance {
                     Balance::Up => AgentAnswer::Up,
                     Balance::Drain => AgentAnswer::Drain,
+                    Balance::Idle => AgentAnswer::Idle,
                     Balance::Out | Balance::Down { .. } => AgentAnswer::Down,
                 };
                 Follow::Nothing
@@ -191,7 +216,11 @@ impl Service {
 
     fn end(&mut self, reason: &str) -> Option<ServiceEvent> {
         self.process = Process::None;
-        Some(ServiceEvent::Exited { reason: reason.to_owned() })
+        Some(if self.retires {
+            ServiceEvent::Retired
+        } else {
+            ServiceEvent::Exited { reason: reason.to_owned() }
+        })
     }
 
     /// Returns the result of a probe, or `None` if nothing runs.

@@ -5,6 +5,7 @@ use core::time::Duration;
 use baton_protocol::agent::controller::ServiceAction;
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::node::Input;
+use baton_protocol::slot::Slot;
 
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host, Step};
@@ -23,34 +24,42 @@ const SLOW_START: Duration = Duration::from_secs(10);
 /// Maximum time for which a wavering service is ready at first, and then is not.
 const WAVER_WITHIN: Duration = Duration::from_secs(4);
 
+/// Longest time in which a host copies the static files of a release.
+const ASSETS_WITHIN: Duration = Duration::from_secs(5);
+
 impl World {
     /// Carries out an action on the service of `host`.
-    pub(crate) fn act(&mut self, host: Host, action: &ServiceAction) {
-        self.note(&format!("host {host} service {action:?}"));
-        if let ServiceAction::Start { release } = action
+    pub(crate) fn act(&mut self, host: Host, slot: Slot, action: &ServiceAction) {
+        self.note(&format!("host {} service {action:?}", slot.of(&host)));
+        self.follow_choice(host);
+        if let ServiceAction::Start { release } | ServiceAction::Prepare { release } = action
             && !self.hosts[host].store.is_sealed(*release)
         {
             self.judge.fail(&format!("host {host} starts {release:?}, which is not whole"));
         }
-        if let ServiceAction::Start { release } = action
+        if let ServiceAction::Start { release } | ServiceAction::Prepare { release } = action
             && self.hosts[host].store.is_rotten(*release)
         {
             count(&mut self.tally.unnoticed, "start of a release that has rotted");
         }
         let Self { judge, hosts, now, .. } = self;
-        judge.acts(*now, hosts, host, action);
-        let follow = self.hosts[host].service.act(action);
+        judge.acts(*now, hosts, host, slot, action);
+        let follow = self.hosts[host].instance_mut(slot).act(action);
         self.judge.service_changed(self.now, &self.hosts, host);
         let daemon_run = self.hosts[host].daemon_run;
         match follow {
             Follow::Nothing => {}
-            Follow::Hook(hook) => self.run_hook(host, hook),
-            Follow::Gone => {
-                let event = ServiceEvent::Exited { reason: "there was none".to_owned() };
+            Follow::Hook(hook) => self.run_hook(host, slot, hook),
+            Follow::Answer(event) => {
                 self.after(
                     Duration::from_millis(1),
-                    Event::News(host, News::Seen { daemon_run, event }),
+                    Event::News(host, News::Seen { daemon_run, slot, event }),
                 );
+            }
+            Follow::Assets(release) => {
+                let (delay, event) =
+                    (self.within(ASSETS_WITHIN), ServiceEvent::AssetsShared(release, Ok(())));
+                self.after(delay, Event::News(host, News::Seen { daemon_run, slot, event }));
             }
             Follow::Later(step) => {
                 let most = match step {
@@ -59,14 +68,30 @@ impl World {
                     _ => 1500,
                 };
                 let delay = self.pace(Duration::from_millis(10), Duration::from_millis(most));
-                let process = self.hosts[host].service.number;
-                self.after(delay, Event::Service { host, process, step });
+                self.step_after(delay, host, slot, step);
             }
         }
     }
 
-    fn behavior(&self, host: Host) -> Option<ReleaseBehavior> {
-        let release = match self.hosts[host].service.process {
+    /// Follows the agent's choice of the slot that serves. The checks of the other slot do not rely on this choice.
+    pub(crate) fn follow_choice(&mut self, host: Host) {
+        let machine = &mut self.hosts[host];
+        let Some(daemon) = machine.side_by_side().and(machine.daemon.as_ref()) else { return };
+        let report = daemon.agent().report(machine.local(self.now));
+        if let Some(slot) =
+            report.services.values().map(|it| it.slot).find(|it| *it != machine.service.slot)
+        {
+            machine.choose(slot);
+            self.tally.happened(if machine.shares_socket() {
+                "shift by socket"
+            } else {
+                "shift by port"
+            });
+        }
+    }
+
+    fn behavior(&self, host: Host, slot: Slot) -> Option<ReleaseBehavior> {
+        let release = match self.hosts[host].instance(slot).process {
             Process::Running { release, .. } | Process::Starting(release) => release,
             Process::None | Process::Ending(_) => return None,
         };
@@ -74,42 +99,44 @@ impl World {
     }
 
     pub(crate) fn service_step(&mut self, host: Host, process: u64, step: Step) {
-        if self.hosts[host].service.number != process {
+        let machine = &self.hosts[host];
+        let Some(slot) = machine.slots().find(|slot| machine.instance(*slot).number == process)
+        else {
             return;
-        }
+        };
         if step != Step::Drained {
-            self.note(&format!("host {host} process {step:?}"));
+            self.note(&format!("host {} process {step:?}", slot.of(&host)));
         }
-        let seen = self.hosts[host].service.step(step);
+        let seen = self.hosts[host].instance_mut(slot).step(step);
         self.judge.service_changed(self.now, &self.hosts, host);
         if step == Step::Started {
             let delay = self.pace(Duration::from_millis(200), Duration::from_secs(4));
-            match self.behavior(host) {
+            match self.behavior(host, slot) {
                 Some(ReleaseBehavior::Good | ReleaseBehavior::Errs) => {
-                    self.step_after(delay, host, Step::Ready)
+                    self.step_after(delay, host, slot, Step::Ready)
                 }
                 Some(ReleaseBehavior::Slow) => {
-                    self.step_after(SLOW_START + delay, host, Step::Ready)
+                    self.step_after(SLOW_START + delay, host, slot, Step::Ready)
                 }
                 Some(ReleaseBehavior::Wavers) => {
-                    self.step_after(delay, host, Step::Ready);
+                    self.step_after(delay, host, slot, Step::Ready);
                     let pause = self.within(WAVER_WITHIN);
-                    self.step_after(delay + pause, host, Step::Unready);
-                    self.step_after(delay + pause * 2, host, Step::Ready);
+                    self.step_after(delay + pause, host, slot, Step::Unready);
+                    self.step_after(delay + pause * 2, host, slot, Step::Ready);
                 }
-                Some(ReleaseBehavior::Dies) => self.step_after(delay, host, Step::Dies),
+                Some(ReleaseBehavior::Dies) => self.step_after(delay, host, slot, Step::Dies),
                 Some(ReleaseBehavior::NeverReady) | None => {}
             }
         }
         if let Some(event) = seen
             && self.hosts[host].daemon.is_some()
         {
-            self.feed(host, Input::Service(group(), event));
+            self.feed(host, Input::Service(slot.of(&group()), event));
         }
     }
 
-    fn step_after(&mut self, delay: Duration, host: Host, step: Step) {
-        let process = self.hosts[host].service.number;
+    fn step_after(&mut self, delay: Duration, host: Host, slot: Slot, step: Step) {
+        let process = self.hosts[host].instance(slot).number;
         self.after(delay, Event::Service { host, process, step });
     }
 
@@ -120,15 +147,22 @@ impl World {
         if let Some(input) = self.probed(host, daemon_run) {
             self.feed(host, input);
         }
-        if self.hosts[host].service.is_watched() {
-            let process = self.hosts[host].service.number;
-            self.after(PROBE_EVERY, Event::Service { host, process, step: Step::Drained });
+        if let Some(event) = self.hosts[host].instance(Slot::Second).probe() {
+            self.feed(host, Input::Service(Slot::Second.of(&group()), event));
+        }
+        for slot in self.hosts[host].slots() {
+            if self.hosts[host].instance(slot).is_watched() {
+                self.step_after(PROBE_EVERY, host, slot, Step::Drained);
+            }
         }
     }
 
-    /// Returns the result of a probe, and schedules the next probe.
+    /// Returns the result of a probe of the first slot, and schedules the next probe.
     pub(crate) fn probed(&mut self, host: Host, daemon_run: u64) -> Option<Input> {
         self.after(PROBE_EVERY, Event::Probe { host, daemon_run });
-        self.hosts[host].service.probe().map(|event| Input::Service(group(), event))
+        self.hosts[host]
+            .instance(Slot::First)
+            .probe()
+            .map(|event| Input::Service(Slot::First.of(&group()), event))
     }
 }

@@ -1,9 +1,10 @@
 //! Simulated host: a daemon that may be dead, and everything that outlives it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use baton_protocol::id::{LogIndex, PermitId, RequestId};
+use baton_protocol::id::{LogIndex, PermitId, ReleaseId, RequestId};
 use baton_protocol::node::{Input, Node, NodeConfig, Operation};
+use baton_protocol::slot::{SideBySide, Slot};
 use baton_protocol::time::Instant;
 
 use crate::faults::liar::Liar;
@@ -51,7 +52,12 @@ pub(crate) struct SimulatedHost {
     pub(crate) effects: TimedEffects,
     pub(crate) disk: Disk,
     pub(crate) store: Store,
+    /// Instance that the agent has chosen to serve.
     pub(crate) service: Service,
+    /// Instance in the other slot.
+    pub(crate) spare: Service,
+    /// Releases whose static files the service has got.
+    pub(crate) assets: BTreeSet<ReleaseId>,
     /// Tasks that were started since the machine's last boot.
     pub(crate) tasks: BTreeMap<PermitId, HostTask>,
     /// Steady clock of the host at the start of the run, in microseconds.
@@ -87,7 +93,9 @@ impl SimulatedHost {
             effects: TimedEffects::default(),
             disk: Disk::default(),
             store: Store::default(),
-            service: Service::new(),
+            service: Service::new(Slot::First, 0),
+            spare: Service::new(Slot::Second, 0),
+            assets: BTreeSet::new(),
             tasks: BTreeMap::new(),
             offset,
             drift_ppm: 0,
@@ -98,6 +106,35 @@ impl SimulatedHost {
             synced_until: Instant::ZERO,
             requests: BTreeMap::new(),
             requested: 0,
+        }
+    }
+
+    pub(crate) fn side_by_side(&self) -> Option<SideBySide> {
+        self.config.groups.values().next()?.side_by_side
+    }
+
+    pub(crate) fn shares_socket(&self) -> bool {
+        self.side_by_side() == Some(SideBySide::Socket)
+    }
+
+    /// Returns the slots that the host has.
+    pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> + use<> {
+        Slot::BOTH.into_iter().take(1 + usize::from(self.side_by_side().is_some()))
+    }
+
+    pub(crate) fn instance(&self, slot: Slot) -> &Service {
+        if self.service.slot == slot { &self.service } else { &self.spare }
+    }
+
+    pub(crate) fn instance_mut(&mut self, slot: Slot) -> &mut Service {
+        if self.service.slot == slot { &mut self.service } else { &mut self.spare }
+    }
+
+    /// Makes the instance in `slot` the one that is meant to serve.
+    pub(crate) fn choose(&mut self, slot: Slot) {
+        if self.service.slot != slot {
+            core::mem::swap(&mut self.service, &mut self.spare);
+            self.service.taken = false;
         }
     }
 

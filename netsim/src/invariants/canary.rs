@@ -8,6 +8,7 @@ use baton_protocol::fleet::canary::Weight;
 use baton_protocol::fleet::group::Group;
 use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::fleet::rollout::Rollout;
+use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 
 use super::Judge;
@@ -21,11 +22,11 @@ use crate::run::mesh::group;
 pub(super) struct Weights(BTreeSet<Weight>);
 
 impl Judge {
-    /// Records the weight with which the balancer sends to `host`; `None` if it sends nothing at all.
-    pub(crate) fn balanced(&mut self, now: Instant, host: Host, weight: Option<Weight>) {
+    /// Records the weight with which the balancer sends to a server; `None` if it sends nothing at all.
+    pub(crate) fn balanced(&mut self, now: Instant, server: (Host, Slot), weight: Option<Weight>) {
         match weight {
             Some(weight) => self.weights.0.extend([weight]),
-            None => self.drains.cut_off(now, host),
+            None => self.drains.cut_off(now, server),
         }
     }
 
@@ -55,7 +56,8 @@ pub(super) fn check_agent(
 ) -> Result<(), String> {
     let Some((_, rollout)) = on_trial(fleet).filter(|_| !machine.restored) else { return Ok(()) };
     let service = &machine.service;
-    let is_canary = service.release() == Some(rollout.release) && service.is_ready();
+    let is_canary =
+        service.release() == Some(rollout.release) && service.is_ready() && !service.is_hidden;
     if is_canary && service.answer == AgentAnswer::Up && service.weight == Weight::FULL {
         return Err(format!("rule Shares: host {host} is a canary, and asks for its full weight"));
     }

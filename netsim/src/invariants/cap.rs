@@ -54,6 +54,9 @@ pub(super) fn voters_stay(before: &Fleet, after: &Fleet) -> Result<(), String> {
 pub(super) fn limit(fleet: &Fleet) -> u32 {
     let Some(group) = fleet.groups().get(&group()) else { return 0 };
     let counted = group.members.values().filter(|it| it.standing == Standing::Counted).count();
+    if counted == 1 && group.members.values().all(|it| it.ports.side_by_side.is_some()) {
+        return 1; // a single server with two slots is updated without downtime
+    }
     let cap = group.policy.max_unavailable.to_string();
     if cap == "10%, at least 1" {
         return u32::try_from((counted / 10).max(1)).unwrap_or(u32::MAX);

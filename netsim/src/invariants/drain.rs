@@ -5,6 +5,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use baton_protocol::agent::controller::{Balance, ServiceAction};
+use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 
 use crate::engine::event::Host;
@@ -21,35 +22,45 @@ const OUTDATED_AFTER: Duration = Duration::from_secs(15);
 #[derive(Debug, Default)]
 pub(super) struct Drains {
     /// Start of each host's last drain, by its own clock.
-    begun: BTreeMap<Host, Instant>,
+    begun: BTreeMap<(Host, Slot), Instant>,
     /// Last time at which the balancer sent nothing to each host.
-    cut_off: BTreeMap<Host, Instant>,
+    cut_off: BTreeMap<(Host, Slot), Instant>,
 }
 
 impl Drains {
-    /// Records that the balancer sends nothing to `host`.
-    pub(super) fn cut_off(&mut self, now: Instant, host: Host) {
-        self.cut_off.insert(host, now);
+    /// Records that the balancer sends nothing to a server.
+    pub(super) fn cut_off(&mut self, now: Instant, server: (Host, Slot)) {
+        self.cut_off.insert(server, now);
+    }
+
+    /// Returns whether no reading on its way can show that the balancer sends nothing to a server.
+    pub(super) fn is_sent_to(&self, now: Instant, server: (Host, Slot)) -> bool {
+        self.cut_off.get(&server).is_none_or(|at| now.since(*at) > OUTDATED_AFTER)
     }
 
     /// Checks an action that the agent of `host` is about to take.
     pub(super) fn check(
         &mut self,
         now: Instant,
-        host: Host,
+        (host, slot): (Host, Slot),
         machine: &SimulatedHost,
         action: &ServiceAction,
     ) -> Result<(), String> {
-        let is_sent_to = self.cut_off.get(&host).is_none_or(|at| now.since(*at) > OUTDATED_AFTER);
+        let stops = *action == ServiceAction::Stop
+            || (*action == ServiceAction::Retire
+                && !machine.shares_socket()
+                && machine.instance(slot).is_ready());
+        let server = (host, if machine.shares_socket() { Slot::First } else { slot });
+        let is_sent_to = self.is_sent_to(now, server);
         let now = machine.local(now);
         if *action == ServiceAction::Balance(Balance::Drain) {
-            self.begun.insert(host, now);
+            self.begun.insert(server, now);
         }
         let known =
             machine.daemon.as_ref().and_then(|daemon| daemon.fleet().groups().get(&group()));
         let is_watched = known.is_some_and(|group| !group.watchers.is_empty());
-        let is_early = self.begun.get(&host).is_some_and(|since| now.since(*since) < BLIND_AFTER);
-        if *action == ServiceAction::Stop && is_watched && is_early && is_sent_to {
+        let is_early = self.begun.get(&server).is_some_and(|since| now.since(*since) < BLIND_AFTER);
+        if stops && is_watched && is_early && is_sent_to {
             return Err(format!(
                 "rule Drain: host {host} stops, and the balancer still sends to it"
             ));

@@ -12,7 +12,8 @@ pub(super) fn goes_alone(before: &Fleet, after: &Fleet) -> Result<(), String> {
     let Some(rollout) = group.active().filter(|rollout| !rollout.is_back()) else { return Ok(()) };
     let proven = (group.completed.contains(&rollout.release) && !rollout.restart)
         || group.members.values().any(|member| {
-            member.standing == Standing::Counted && member.running == Some(rollout.release)
+            member.standing == Standing::Counted
+                && (member.prepared || member.running == Some(rollout.release))
         });
     let of_rollout = after
         .permits()

@@ -22,7 +22,10 @@ pub(super) fn check(before: &Fleet, after: &Fleet, at: UnixTime) -> Result<(), S
     let Some(rollout) = new.active().filter(|it| !old.completed.contains(&it.release)) else {
         return Ok(());
     };
-    let goes_on = old.active().is_none_or(|last| rollout.stage > last.stage && !last.promoted);
+    let goes_on = old.active().is_none_or(|last| {
+        (rollout.stage, rollout.has_switched()) > (last.stage, last.has_switched())
+            && !last.promoted
+    });
     if goes_on && !old.policy.freeze.is_empty() && SECONDS.contains(&at.0) {
         return Err(format!(
             "rule Freeze: {} begins stage {} at {at:?}",

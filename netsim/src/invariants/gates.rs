@@ -50,7 +50,12 @@ impl Gates {
             let group = fleet.groups().get(&group())?;
             let rollout = group.active()?;
             let needs_none = rollout.promoted || group.completed.contains(&rollout.release);
-            Some((rollout.id, rollout.stage, needs_none, group.policy.clone()))
+            Some((
+                rollout.id,
+                rollout.stage + usize::from(rollout.has_switched()),
+                needs_none,
+                group.policy.clone(),
+            ))
         };
         let one = after.applied() == before.applied().next();
         let (Some(old), Some(new), true) = (active(before), active(after), one) else {

@@ -19,7 +19,9 @@ impl Judge {
         host: Host,
         by: Duration,
     ) {
-        self.standing.entry(host).or_default().slept(by, machine.local(now));
+        for slot in machine.slots() {
+            self.standing.entry((host, slot)).or_default().slept(by, machine.local(now));
+        }
     }
 
     /// Records that the daemon of `host` is silent.
@@ -41,7 +43,13 @@ impl Judge {
     /// Records whether the service of `host` serves, and whether its node can be proven available.
     pub(super) fn note_downs(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
         let Some(machine) = hosts.get(host) else { return };
-        self.standing.entry(host).or_default().note(machine.local(now), &machine.service);
+        for slot in machine.slots() {
+            self.standing
+                .entry((host, slot))
+                .or_default()
+                .note(machine.local(now), machine.instance(slot));
+        }
+        self.note_instances(now, machine, host);
         let node = machine.config.node;
         self.nodes.insert(host, node);
         if machine.service.serves() {

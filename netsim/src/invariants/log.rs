@@ -12,7 +12,7 @@ use baton_protocol::id::{LogIndex, NodeId};
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 
-use super::{Judge, cap, closing, evidence, first, freeze, maintenance, operators};
+use super::{Judge, assets, cap, closing, evidence, first, freeze, maintenance, operators};
 use crate::engine::event::Host;
 use crate::faults::triggered_actions::Moment;
 use crate::host::simulated_host::SimulatedHost;
@@ -94,7 +94,7 @@ impl Judge {
         };
         // The leader may have made its proof before its slow disk wrote it, and the service may have changed since.
         // Such a proof is recorded without a check.
-        let standing = self.standing.get(&asker);
+        let standing = self.standing.get(&(asker, machine.service.slot));
         let late = standing.is_some_and(|it| it.has_just_gone(machine.local(now)));
         match &verified.command {
             Command::Close { permit, incarnation, proof }
@@ -176,6 +176,10 @@ impl Judge {
         let gated = self.gates.follow(now, before, &self.newest);
         self.check(gated);
         self.check(self.weights.check(before, &self.newest));
+        if let Some(entry) = entry {
+            self.check(self.check_switch(hosts, before, entry));
+            self.check(assets::check(self, hosts, before, entry));
+        }
         let mut results =
             vec![cap::grown(before, &self.newest), first::goes_alone(before, &self.newest)];
         for permit in before.permits().values() {
@@ -229,6 +233,10 @@ fn news(before: &Fleet, after: &Fleet) -> Vec<Moment> {
     };
     if last(after) > last(before) {
         news.push(Moment::Created);
+    }
+    let switch = |fleet: &Fleet| fleet.groups().get(&group())?.active()?.switch;
+    if switch(after).is_some() && switch(before).is_some() && switch(after) != switch(before) {
+        news.push(Moment::Switched);
     }
     if after.voters() != before.voters() {
         news.push(Moment::Voters);

@@ -16,7 +16,7 @@ impl Judge {
     /// Records that a person begins to work on `host`, because its daemon says that nobody uses the server.
     pub(crate) fn work_begins(&mut self, machine: &SimulatedHost, host: Host, permit: PermitId) {
         self.works.insert(permit);
-        if machine.service.serves() {
+        if machine.service.serves() || (machine.spare.serves() && !machine.shares_socket()) {
             self.fail(&format!(
                 "rule Closing (maintenance): the work on host {host} begins while it serves"
             ));

@@ -7,6 +7,7 @@
 mod admission;
 mod agreement;
 mod answers;
+mod assets;
 mod canary;
 pub(crate) mod cap;
 mod closing;
@@ -16,6 +17,7 @@ mod evidence;
 mod first;
 pub(crate) mod freeze;
 mod gates;
+mod handover;
 mod history;
 mod hooks;
 mod log;
@@ -25,6 +27,7 @@ mod proofs;
 mod publishers;
 mod seats;
 mod steps;
+mod switch;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +42,7 @@ use baton_protocol::fleet::command::Command;
 use baton_protocol::fleet::signed_command::Statement;
 use baton_protocol::id::{Incarnation, LogIndex, NodeId, Nonce, PermitId, ReleaseId};
 use baton_protocol::node::{Answer, Failure, Node, Operation};
+use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 use baton_protocol::wire::Message;
 
@@ -81,7 +85,9 @@ pub(crate) struct Judge {
     blocked: BTreeMap<(Host, Host), Instant>,
     serving: BTreeMap<Host, Instant>,
     /// Recent readiness of each service.
-    standing: BTreeMap<Host, proofs::Standing>,
+    standing: BTreeMap<(Host, Slot), proofs::Standing>,
+    /// History of each instance on hosts with two slots.
+    instances: BTreeMap<(Host, Slot), handover::InstanceHistory>,
     /// Time at which each command was first written to a disk, and so was decided, by log index. Another one may be
     /// committed there in the end.
     decided: BTreeMap<LogIndex, Vec<(Vec<u8>, Decided)>>,
@@ -215,7 +221,7 @@ impl Judge {
     /// Forgets the service of `host`, which is a new node from now on.
     pub(crate) fn reborn(&mut self, host: Host) {
         self.promises.reborn(host);
-        self.standing.remove(&host);
+        self.standing.retain(|(of, _), _| *of != host);
         self.serving.remove(&host);
     }
 
@@ -311,6 +317,7 @@ impl Judge {
         now: Instant,
         hosts: &[SimulatedHost],
         host: Host,
+        slot: Slot,
         action: &ServiceAction,
     ) {
         let Some(machine) = hosts.get(host).filter(|_| !self.sampled) else { return };
@@ -326,12 +333,21 @@ impl Judge {
         if !group.is_some_and(|it| it.counts(machine.config.node)) {
             return;
         }
+        if machine.side_by_side().is_some() {
+            self.note_instances(now, machine, host);
+            self.check(self.check_handover(machine, (host, slot), action));
+            self.check(self.check_switch_step(machine, (host, slot), action));
+        }
+        if slot != machine.service.slot {
+            let drained = self.drains.check(now, (host, slot), machine, action);
+            return self.check(drained);
+        }
         let stepped = steps::check(self, machine, now, host, action);
         self.check(stepped);
         if !machine.service.is_disruptive(action) {
             return;
         }
-        let drained = self.drains.check(now, host, machine, action);
+        let drained = self.drains.check(now, (host, slot), machine, action);
         self.check(drained);
         self.check(hooks::check_action(host, machine, action));
         let admitted = admission::check(self, now, hosts, host);

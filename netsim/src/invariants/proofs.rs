@@ -46,7 +46,7 @@ impl Standing {
     pub(super) fn note(&mut self, local: Instant, service: &Service) {
         match service.answer {
             AgentAnswer::Up => _ = self.up.get_or_insert(local),
-            AgentAnswer::Drain | AgentAnswer::Down => {
+            AgentAnswer::Drain | AgentAnswer::Down | AgentAnswer::Idle => {
                 if let Some(since) = self.up.take() {
                     self.was_up = Some((since, local));
                 }
@@ -72,7 +72,7 @@ impl Standing {
         }
     }
 
-    fn ready_for(&self, local: Instant) -> Option<Duration> {
+    pub(super) fn ready_for(&self, local: Instant) -> Option<Duration> {
         let well = self.broken.is_none_or(|since| local.since(since) < PROBE_EVERY);
         self.ready.filter(|_| well).map(|(_, since)| local.since(since))
     }
@@ -85,7 +85,7 @@ impl Standing {
 
     /// Returns how long the balancer has been told to send. A period that ends right now counts, because the messages
     /// and actions of one moment arrive here in any order.
-    fn up_for(&self, local: Instant) -> Option<Duration> {
+    pub(super) fn up_for(&self, local: Instant) -> Option<Duration> {
         let just_over = self.was_up.filter(|(_, over)| *over == local).map(|(since, _)| since);
         self.up.or(just_over).map(|since| local.since(since))
     }
@@ -128,6 +128,9 @@ pub(super) fn check(
 ) -> Result<(), String> {
     let release = match proof {
         CloseProof::Ready { release, .. } | CloseProof::Serves { release, .. } => Some(*release),
+        CloseProof::Prepared { release, .. } => {
+            return judge.check_prepared(machine, host, *release);
+        }
         CloseProof::Restored => machine.service.release(),
         CloseProof::NeverBegan | CloseProof::LeftUnready | CloseProof::TaskEnded(_) => {
             return Ok(());
@@ -137,7 +140,10 @@ pub(super) fn check(
     let known = fleet.permits().get(&permit).filter(|permit| takes_place(fleet, permit));
     let group = known.and_then(|_| fleet.groups().get(&group()));
     let Some(group) = group else { return Ok(()) }; // closed meanwhile and refused, or of a server that does not count
-    let Some(standing) = judge.standing.get(&host) else { return Ok(()) };
+    // A daemon that catches up with the log can repeat a proof and follow a later switch in the same moment.
+    let has_shifted = machine.service.is_hidden && machine.spare.release() == release;
+    let service = if has_shifted { &machine.spare } else { &machine.service };
+    let Some(standing) = judge.standing.get(&(host, service.slot)) else { return Ok(()) };
     let local = machine.local(now);
     let (ready, up) = (standing.ready_for(local), standing.up_for(local));
     let watched = !group.watchers.is_empty();
@@ -145,8 +151,8 @@ pub(super) fn check(
     let long = |span: Option<Duration>, needed: Duration| {
         span.is_some_and(|span| span >= needed.saturating_sub(SLACK))
     };
-    let runs = release.is_some() && machine.service.release() == release;
-    let seen = !watched || !machine.service.unseen;
+    let runs = release.is_some() && service.release() == release;
+    let seen = !watched || !service.unseen;
     if runs && seen && long(ready, group.policy.min_healthy) && long(up, delay) {
         return Ok(());
     }

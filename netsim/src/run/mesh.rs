@@ -58,6 +58,8 @@ impl Voters {
 pub(crate) struct Mesh {
     root: SecretKey,
     signer: Signer,
+    /// Whether releases have static files.
+    pub(crate) assets: bool,
 }
 
 /// Parses a name that is known to be valid.
@@ -84,7 +86,7 @@ impl Mesh {
         let root = SecretKey::from_seed(secret(rng));
         let signer = SecretKey::from_seed(secret(rng));
         let signer = Signer::appoint(&root, signer, name("ann"), Rights::all(), None);
-        Self { root, signer }
+        Self { root, signer, assets: false }
     }
 
     /// Returns a new token, as the removal of a node withdraws that of the node. It names no voters: `config` adds them.
@@ -127,7 +129,14 @@ impl Mesh {
             groups: if role == MemberRole::Witness {
                 BTreeMap::new()
             } else {
-                [(group(), Ports::default())].into()
+                [(
+                    group(),
+                    Ports {
+                        side_by_side: shape.side_by_side.get(host).copied().flatten(),
+                        ..Ports::default()
+                    },
+                )]
+                .into()
             },
             watches: if shape.watches(host) { vec![group()] } else { Vec::new() },
             gates: [gate()].into(),
@@ -180,6 +189,7 @@ impl Mesh {
             size_bytes: chunks.iter().map(|chunk| u64::from(chunk.len)).sum(),
             files: 3,
             ready_path: None,
+            has_assets: self.assets,
             tasks,
             origin: None,
         };
@@ -227,5 +237,6 @@ fn spec(balancer_delay: Duration) -> ServiceSpec {
             balancer_delay,
         },
         tasks: Vec::new(),
+        assets: Vec::new(),
     }
 }

@@ -30,6 +30,8 @@ pub struct Options {
     pub hosts: usize,
     /// Whether faults happen.
     pub faults: bool,
+    /// Whether hosts run two instances side by side.
+    pub two_slots: bool,
     /// Deliberate mistake to make.
     pub mutant: Option<Mutant>,
     /// Items of the fault plan to leave out.
@@ -47,6 +49,7 @@ impl Default for Options {
         Self {
             hosts: 20,
             faults: true,
+            two_slots: false,
             mutant: None,
             without: BTreeSet::new(),
             story: None,
@@ -129,7 +132,11 @@ fn run_to_end(seed: u64, options: &Options) -> Result<Summary, Failure> {
         shape.balancer = Traits::drawn(seed, &shape);
         shape.draw_options(seed);
     }
+    if options.two_slots {
+        shape.draw_slots(seed);
+    }
     let mut world = World::new(rng, &shape, options.loud);
+    world.mesh.assets = shape.assets;
     world.timeline = options.picture.then(Timeline::default);
     world.note(&format!("seed {seed}: {shape:?}"));
     let mut director = Director::new(options.clone(), shape, plan);

@@ -79,6 +79,9 @@ fn unserved(fleet: &Fleet, host: Host, machine: &SimulatedHost, same: bool) -> O
     if same && machine.service.weight != Weight::FULL {
         return Some(format!("host {host} still has the weight {}", machine.service.weight));
     }
+    if let Some(release) = machine.spare.release() {
+        return Some(format!("host {host} still has a second instance, of {release:?}"));
+    }
     let running = match machine.service.process {
         Process::Running { release, ready: true } => Some(release),
         _ => None,

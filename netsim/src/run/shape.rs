@@ -5,6 +5,7 @@ use core::time::Duration;
 use baton_protocol::fleet::policy::{Cap, PolicyChange, Strategy};
 use baton_protocol::limits::LOG_TAIL_ENTRIES;
 use baton_protocol::rng::Rng;
+use baton_protocol::slot::SideBySide;
 use baton_protocol::swarm::Pace;
 use baton_protocol::time::Instant;
 
@@ -47,6 +48,10 @@ pub(crate) struct Shape {
     pub(crate) balancer: Option<Traits>,
     /// Whether hooks take the services out of use and put them back.
     pub(crate) hooks: bool,
+    /// Way to the second slot of each host; empty if none has one.
+    pub(crate) side_by_side: Vec<Option<SideBySide>>,
+    /// Whether releases have static files.
+    pub(crate) assets: bool,
 }
 
 impl Shape {
@@ -67,6 +72,8 @@ impl Shape {
             restarted_first: false,
             balancer: None,
             hooks: false,
+            side_by_side: Vec::new(),
+            assets: false,
         }
     }
 
@@ -103,6 +110,8 @@ impl Shape {
             restarted_first: rng.chance(1, 6),
             balancer: None,
             hooks: false,
+            side_by_side: Vec::new(),
+            assets: false,
         }
     }
 
@@ -121,6 +130,37 @@ impl Shape {
             if rng.chance(1, 4) {
                 balancer.unweighted_until = Instant::ZERO.after(UNWEIGHTED_FOR);
             }
+        }
+    }
+
+    /// Gives the hosts second slots. Half of the meshes deploy blue-green, and the others mix all kinds of hosts.
+    pub(crate) fn draw_slots(&mut self, seed: u64) {
+        let mut rng = Rng::new(seed ^ 0x0073_6c6f_7473);
+        let by_port = Some(SideBySide::Port(81));
+        self.assets = rng.chance(1, 3);
+        if rng.chance(1, 2) {
+            let kinds = [
+                by_port,
+                by_port,
+                by_port,
+                Some(SideBySide::Socket),
+                Some(SideBySide::Socket),
+                None,
+            ];
+            self.side_by_side =
+                (0..self.hosts).map(|_| rng.pick(&kinds).copied().flatten()).collect();
+            return;
+        }
+        self.side_by_side = vec![by_port; self.hosts];
+        self.policy.strategy = Some(Strategy::BlueGreen);
+        self.policy.stages = None;
+        self.policy.soak = Some(Duration::from_secs(10 * (seed % 3)));
+        self.policy.keep = Some(Duration::from_secs(20 * rng.below(4)));
+        self.policy.gates = rng.chance(1, 2).then(|| vec![gate()]);
+        // With a higher cap, more switches fall into the time of the faults.
+        if rng.chance(2, 3) {
+            self.policy.max_unavailable = Some(Cap { percent: Some(50), ..Cap::default() });
+            self.policy.allow_half = Some(true);
         }
     }
 

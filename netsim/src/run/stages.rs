@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use baton_protocol::artifact::task::{TaskTime, TaskTitle};
 use baton_protocol::fleet::command::Order;
+use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::fleet::rollout::RolloutPhase;
 use baton_protocol::id::{PermitId, ReleaseId, RolloutId};
 use baton_protocol::node::Operation;
@@ -290,6 +291,9 @@ impl Director {
             let deploys = self.releases.iter().map(|release| Fault::Deploy { release: *release });
             let deploys: Vec<_> = deploys.collect();
             self.plan.rollout(world, &deploys);
+            if self.shape.policy.strategy == Some(Strategy::BlueGreen) {
+                self.plan.switches(world);
+            }
         }
     }
 

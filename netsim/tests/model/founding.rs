@@ -95,6 +95,7 @@ pub(crate) fn founded() -> (Fleet, Setting) {
             size_bytes: 0,
             files: 0,
             ready_path: None,
+            has_assets: false,
             tasks: Vec::new(),
             origin: None,
         };

@@ -8,7 +8,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use baton_protocol::agent::balancer::Server;
-use baton_protocol::id::NodeName;
+use baton_protocol::slot::ServerName;
 
 /// First line of the file: the version of its format.
 const VERSION: &str = "1";
@@ -41,7 +41,7 @@ impl StateFile {
         &mut self,
         states: &str,
         backend: &str,
-        servers: &BTreeMap<NodeName, Server>,
+        servers: &BTreeMap<ServerName, Server>,
     ) {
         let text = text(states, backend, servers);
         if text == self.written && !self.has_failed && self.path.exists() {
@@ -72,7 +72,7 @@ impl Drop for StateFile {
 
 /// Returns the content of the file. HAProxy prefers the addresses and ports in the file to those in its configuration. So
 /// the file has no addresses, and only the servers that an agent keeps from their full weight.
-fn text(states: &str, backend: &str, servers: &BTreeMap<NodeName, Server>) -> String {
+fn text(states: &str, backend: &str, servers: &BTreeMap<ServerName, Server>) -> String {
     let kept = |line: &str| {
         let mut fields: [&str; FIELDS] =
             line.split(' ').take(FIELDS).collect::<Vec<_>>().try_into().ok()?;

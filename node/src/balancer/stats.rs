@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use baton_protocol::agent::balancer::{AgentLink, Server, Weighting};
 use baton_protocol::fleet::canary::Weight;
-use baton_protocol::id::NodeName;
 use baton_protocol::limits::{BALANCER_SERVERS_MAX, BALANCER_STATE_BYTES_MAX};
+use baton_protocol::slot::ServerName;
 
 /// Weight of each server in HAProxy's configuration.
-pub(super) type ConfiguredWeights = BTreeMap<NodeName, u32>;
+pub(super) type ConfiguredWeights = BTreeMap<ServerName, u32>;
 
 /// Positions of the fields that are needed. HAProxy adds new fields only at the end.
 struct Columns {
@@ -19,6 +19,7 @@ struct Columns {
     status: usize,
     weight: usize,
     agent: usize,
+    check: Option<usize>,
     cookie: usize,
     algorithm: usize,
 }
@@ -44,6 +45,7 @@ impl Columns {
             status: place("status")?,
             weight: place("weight")?,
             agent: place("agent_status")?,
+            check: place("check_status"),
             cookie: place("cookie")?,
             algorithm: place("algo")?,
         })
@@ -55,7 +57,7 @@ impl Columns {
         line: &str,
         algorithm: &str,
         configured: &ConfiguredWeights,
-    ) -> Option<(NodeName, Server)> {
+    ) -> Option<(ServerName, Server)> {
         let field = |place: usize| fields(line).nth(place);
         let count = |place: usize| field(place).and_then(|text| text.parse::<u32>().ok());
         let name = field(self.name)?.parse().ok()?;
@@ -70,7 +72,8 @@ impl Columns {
         let sticky = (up || drains) && field(self.cookie).is_some_and(|it| !it.is_empty());
         let weighting = weighting(algorithm, configured.get(&name).copied(), weight);
         let (sends, state) = (up && weight > 0, cut(state));
-        Some((name, Server { sends, sticky, weighting, sessions, state, agent }))
+        let fails_check = self.check.and_then(field).is_some_and(has_failed);
+        Some((name, Server { sends, sticky, fails_check, weighting, sessions, state, agent }))
     }
 }
 
@@ -94,6 +97,14 @@ fn agent_link(status: &str) -> AgentLink {
     }
 }
 
+/// Returns whether this status of a health check is a failure. It is empty without a check, and `INI` before the first.
+fn has_failed(status: &str) -> bool {
+    !matches!(
+        status.trim_start_matches("* "),
+        "" | "INI" | "L4OK" | "L6OK" | "L7OK" | "L7OKC" | "PROCOK"
+    )
+}
+
 /// Returns whether HAProxy sends to a server of this status. `UP` counts even when checks begin to fail (`UP
 /// 1/3`). `DOWN`, `NOLB`, `DRAIN`, `MAINT` and unknown ones do not, whatever follows them.
 fn is_up(status: &str) -> bool {
@@ -114,7 +125,7 @@ pub(super) fn read(
     answer: &str,
     backend: &str,
     configured: &ConfiguredWeights,
-) -> Result<BTreeMap<NodeName, Server>, String> {
+) -> Result<BTreeMap<ServerName, Server>, String> {
     let (head, lines) = answer.split_once('\n').unwrap_or((answer, ""));
     let columns = head.strip_prefix("# ").and_then(Columns::of);
     let columns =
@@ -162,7 +173,7 @@ mod tests {
     const HEAD: &str = "# pxname,svname,qcur,qmax,scur,smax,slim,stot,bin,bout,dreq,dresp,ereq,econ,\
                         eresp,wretr,wredis,status,weight,act,bck,last_chk,agent_status,cookie,algo,";
 
-    fn read(answer: &str, backend: &str) -> Result<BTreeMap<NodeName, Server>, String> {
+    fn read(answer: &str, backend: &str) -> Result<BTreeMap<ServerName, Server>, String> {
         super::read(answer, backend, &ConfiguredWeights::new())
     }
 

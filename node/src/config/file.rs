@@ -193,6 +193,11 @@ impl Text<'_> {
                 }
                 "credentials" => environment.credentials = self.credentials(&key, value)?,
                 "hooks" => group.hooks = self.hooks(&key, value)?,
+                "second_port" => group.second_port = Some(self.port(&key, value)?),
+                "socket" => {
+                    group.socket =
+                        matches!(self.value(&key, Shape::Switch, value)?, Value::Switch(true))
+                }
                 // The likely mistake is a variable outside the `vars` table.
                 _ => {
                     let known = nearest(word, &group::KEYS);
@@ -282,6 +287,16 @@ impl Text<'_> {
         };
         let number = number.filter(|number| *number > 0).map(f64::from);
         number.ok_or_else(|| self.wrong(key, value, "a number of at least 1, such as 100"))
+    }
+
+    /// Reads a port. People also write it in quotes, as in `vars`.
+    fn port(&self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<u16, ConfigError> {
+        let text = match value.get_ref() {
+            DeValue::Integer(number) => Some(number.as_str()),
+            other => other.as_str(),
+        };
+        let port = text.and_then(|text| text.parse().ok()).filter(|port| *port > 0);
+        port.ok_or_else(|| self.wrong(key, value, "a port, such as 8001"))
     }
 
     fn credentials(

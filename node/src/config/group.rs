@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::id::GroupName;
+use baton_protocol::slot::{SideBySide, Slot};
 
 use super::hooks::HooksConfig;
 use super::unit::{Environment, UnitConfig, UnitOrigin, generated_name};
@@ -17,6 +18,43 @@ pub struct GroupConfig {
     pub unit: UnitConfig,
     /// Commands that run at the steps of the service.
     pub hooks: HooksConfig,
+    /// Second slot, for two instances side by side.
+    pub second: Option<SecondSlot>,
+}
+
+/// Settings of the second slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SecondSlot {
+    /// Ports of the first slot and of the second.
+    pub ports: [u16; 2],
+    /// Whether both instances serve on a socket with the first port. The second port is then only for trials.
+    pub shares_socket: bool,
+}
+
+impl GroupConfig {
+    /// Returns the slots of the service.
+    pub fn slots(&self) -> impl Iterator<Item = Slot> + use<> {
+        Slot::BOTH.into_iter().take(1 + usize::from(self.second.is_some()))
+    }
+
+    /// Returns the way to the second slot.
+    pub fn side_by_side(&self) -> Option<SideBySide> {
+        let SecondSlot { ports: [_, port], shares_socket } = self.second?;
+        Some(if shares_socket { SideBySide::Socket } else { SideBySide::Port(port) })
+    }
+
+    /// Returns the unit of a slot. Both slots of an adopted service are instances of one template, named by their ports.
+    pub fn unit_of(&self, slot: Slot) -> UnitConfig {
+        let first = &self.unit.name;
+        let name = match (slot, self.second, first.split_once('@')) {
+            (Slot::First, ..) | (_, None, _) => first.clone(),
+            (_, Some(SecondSlot { ports: [_, port], .. }), Some((template, _))) => {
+                format!("{template}@{port}.service")
+            }
+            (_, Some(_), None) => format!("{}.service", slot.of(&self.unit.stem())),
+        };
+        UnitConfig { name, ..self.unit.clone() }
+    }
 }
 
 /// Keys of `[groups.NAME]`, as they were written.
@@ -29,10 +67,12 @@ pub(super) struct GroupSettings {
     pub(super) user: Option<String>,
     pub(super) environment: Environment,
     pub(super) hooks: HooksConfig,
+    pub(super) second_port: Option<u16>,
+    pub(super) socket: bool,
 }
 
 /// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 9] = [
+pub(super) const KEYS: [&str; 11] = [
     "unit",
     "directory",
     "persist",
@@ -42,6 +82,8 @@ pub(super) const KEYS: [&str; 9] = [
     "credentials",
     "vars",
     "hooks",
+    "second_port",
+    "socket",
 ];
 
 impl GroupSettings {
@@ -53,7 +95,28 @@ impl GroupSettings {
             (None, None, _) if !self.persist.is_empty() => {
                 Err("persist needs the directory in which these files are, such as \"/srv/shop\"")
             }
-            _ => Ok(()),
+            _ => self.second().map(drop),
+        }
+    }
+
+    fn second(&self) -> Result<Option<SecondSlot>, &'static str> {
+        let first = self.vars.get("port").and_then(|port| port.parse::<u16>().ok());
+        match (first, self.second_port, &self.unit) {
+            (_, None, _) if self.socket => {
+                Err("socket needs a second_port, on which each new release is tried first")
+            }
+            (_, None, _) => Ok(None),
+            (None, ..) => Err("second_port needs a first one, such as vars = { port = \"8000\" }"),
+            _ if first == self.second_port => Err("second_port must differ from the port in vars"),
+            (.., Some(_)) if self.socket => {
+                Err("socket needs a unit that baton writes: remove socket, or unit")
+            }
+            (Some(first), _, Some(unit)) if !unit.ends_with(&format!("@{first}.service")) => Err(
+                "second_port needs a template unit whose instance is the port, such as shop@8000.service",
+            ),
+            (Some(first), Some(second), _) => {
+                Ok(Some(SecondSlot { ports: [first, second], shares_socket: self.socket }))
+            }
         }
     }
 
@@ -61,6 +124,7 @@ impl GroupSettings {
     /// administrator finds them too.
     pub(super) fn resolve(self, group: &GroupName, data_dir: &Path) -> GroupConfig {
         let own = || data_dir.join("current").join(group.as_str());
+        let second = self.second().unwrap_or_default(); // `check` has refused errors
         let (name, origin) = match self.unit {
             Some(name) => (name, UnitOrigin::Adopted),
             None => (generated_name(group), UnitOrigin::Generated { user: self.user }),
@@ -72,6 +136,6 @@ impl GroupSettings {
             origin,
             environment: self.environment,
         };
-        GroupConfig { vars: self.vars, unit, hooks: self.hooks }
+        GroupConfig { vars: self.vars, unit, hooks: self.hooks, second }
     }
 }

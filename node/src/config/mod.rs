@@ -28,7 +28,7 @@ pub use error::{ConfigError, Source};
 pub use table::{KEYS, Key, Shape};
 
 pub use gate::{Condition, GateCheck, GateConfig, PrometheusCheck};
-pub use group::GroupConfig;
+pub use group::{GroupConfig, SecondSlot};
 pub use hooks::{Hook, HooksConfig};
 pub use unit::{Environment, UnitConfig, UnitOrigin};
 

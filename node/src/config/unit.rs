@@ -69,6 +69,11 @@ impl UnitConfig {
         !self.is_adopted() && (has_settings || self.origin != UnitOrigin::Generated { user: None })
     }
 
+    /// Returns the name without its ending.
+    pub fn stem(&self) -> &str {
+        self.name.strip_suffix(".service").unwrap_or(&self.name)
+    }
+
     /// Whether the administrator wrote the unit.
     pub fn is_adopted(&self) -> bool {
         self.origin == UnitOrigin::Adopted

@@ -98,5 +98,6 @@ fn ports(config: &Config, group: &GroupConfig) -> Ports {
     Ports {
         service: group.vars.get("port").and_then(|port| port.parse().ok()),
         agent_check: config.agent_check.map(|address| address.port()),
+        side_by_side: group.side_by_side(),
     }
 }

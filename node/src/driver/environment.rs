@@ -54,7 +54,7 @@ async fn environment(
     launcher: &Launcher,
     runner: TaskRunner,
 ) -> Result<ServiceEnvironment, String> {
-    let current = launcher.store.current(&launcher.group).map_err(|it| it.to_string())?;
+    let current = launcher.store.current(launcher.group.as_str()).map_err(|it| it.to_string())?;
     let launch = current.map(|release| launcher.load(release)).transpose()?;
     match runner {
         TaskRunner::Unit(mut unit) => {

@@ -28,10 +28,16 @@ pub enum NodeError {
     NoTokenFile(String),
     /// A group has settings that only a unit of systemd can apply.
     #[error(
-        "[groups.{0}] has user, persist, env_file, env_command or credentials. They need a daemon that systemd has \
+        "[groups.{0}] has user, socket, persist, env_file, env_command or credentials. They need a daemon that systemd has \
          started: systemctl start baton"
     )]
     NeedsSystemd(GroupName),
+    /// The configuration no longer has a slot that is in use.
+    #[error(
+        "[groups.{0}] has no second_port, but an instance of {0} runs in the second slot. Put second_port back and start baton. \
+         You can remove it when `baton rollout status -g {0}` shows only slot 1 for this server; `baton restart` changes the slot"
+    )]
+    SlotInUse(GroupName),
     /// Joining by the config's token failed.
     #[error(transparent)]
     Join(#[from] JoinError),

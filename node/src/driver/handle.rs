@@ -10,6 +10,7 @@ use baton_protocol::artifact::header::SignedHeader;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GateName, GroupName, NodeId, ServiceName, Version};
 use baton_protocol::node::{Answer, Failure, Node, Operation};
+use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -17,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::contact::Contact;
 use super::environment::ServiceEnvironment;
+use super::launch::state_dir;
 use super::packing::Packing;
 use super::shutdown::{self, Shutdown};
 use crate::config::{GateConfig, UnitConfig};
@@ -98,8 +100,8 @@ pub enum SeedError {
 pub struct NodeHandle {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) run_dir: PathBuf,
-    /// Units of the groups whose service systemd runs.
-    pub(super) units: BTreeMap<GroupName, UnitConfig>,
+    /// Units of the groups whose service systemd runs, one for each slot.
+    pub(super) units: BTreeMap<GroupName, Vec<UnitConfig>>,
     pub(super) packing: Packing,
     pub(super) shutdown: Shutdown,
     pub(super) contact: Contact,
@@ -220,15 +222,20 @@ impl NodeHandle {
     /// Returns the last lines of a service's output on this node. Blocks.
     pub fn tail(&self, group: &GroupName, lines: u32) -> Vec<String> {
         let lines = lines as usize;
-        match self.units.get(group) {
-            Some(unit) => systemd::tail(&unit.name, lines),
-            None => logs::tail(&self.service_dir(group), lines).unwrap_or_default(),
+        if let Some(units) = self.units.get(group) {
+            return systemd::tail(units.iter().map(|unit| unit.name.as_str()), lines);
         }
+        // A shim writes to its directory at each start.
+        let mut dirs = Slot::BOTH.map(|slot| state_dir(&self.run_dir, &slot.of(group)));
+        dirs.sort_by_key(|dir| dir.metadata().and_then(|it| it.modified()).ok());
+        let mut all: Vec<_> =
+            dirs.iter().flat_map(|dir| logs::tail(dir, lines).unwrap_or_default()).collect();
+        all.split_off(all.len().saturating_sub(lines))
     }
 
     /// Returns the unit that runs a group's service on this node; `None` if systemd runs no such service here.
     pub fn unit(&self, group: &GroupName) -> Option<&UnitConfig> {
-        self.units.get(group)
+        self.units.get(group)?.first()
     }
 
     /// Returns the directory of a service's shim.

@@ -8,7 +8,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tracing::Instrument as _;
 
-use super::launch::Launch;
+use super::launch::{Audience, Launch, Launcher};
 use crate::config::{Hook, HooksConfig};
 use crate::runtime::{command, program};
 
@@ -17,12 +17,14 @@ pub(super) struct Hooks {
     config: HooksConfig,
     node: NodeName,
     group: GroupName,
+    port: Option<String>,
     turn: Arc<Mutex<()>>,
 }
 
 impl Hooks {
-    pub(super) fn new(config: HooksConfig, node: NodeName, group: GroupName) -> Self {
-        Self { config, node, group, turn: Arc::default() }
+    pub(super) fn new(launcher: &Launcher, node: NodeName) -> Self {
+        let (config, group) = (launcher.config.hooks.clone(), launcher.group.clone());
+        Self { config, node, group, port: launcher.port(Audience::Users), turn: Arc::default() }
     }
 
     /// Runs a hook for the release that runs, or is about to. A hook without a command succeeds.
@@ -60,6 +62,7 @@ impl Hooks {
             .current_dir("/")
             .env_clear()
             .envs(program::environment())
+            .envs(self.port.as_ref().map(|port| ("BATON_PORT", port)))
             .env("BATON_HOOK", hook.to_string())
             .env("BATON_NODE", self.node.as_str())
             .env("BATON_GROUP", self.group.as_str());

@@ -1,23 +1,44 @@
 //! Instructions for running a release of a group on this node.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use baton_protocol::artifact::service::{ServiceSpec, fill};
+use baton_protocol::artifact::service::{Probe, ServiceSpec, fill};
 use baton_protocol::artifact::task::TaskSpec;
 use baton_protocol::fleet::task::TaskRun;
 use baton_protocol::id::{GroupName, PermitId, ReleaseId, Version};
+use baton_protocol::slot::{InstanceName, Slot};
 
+use crate::config::{GroupConfig, SecondSlot};
 use crate::store::Store;
 
 /// Source of the instructions: the releases on the disk, and this node's variables.
 #[derive(Clone)]
 pub(super) struct Launcher {
     pub(super) group: GroupName,
-    pub(super) vars: BTreeMap<String, String>,
+    pub(super) slot: Slot,
+    pub(super) config: GroupConfig,
     pub(super) store: Arc<Store>,
+}
+
+/// Clients that may reach an instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Audience {
+    /// Users, as far as the balancers send them.
+    Users,
+    /// Only probes: an instance that will share a socket has one of its own first.
+    Probes,
+}
+
+/// Returns the directory with the state of one slot of a group.
+pub(super) fn state_dir(run_dir: &Path, instance: &InstanceName) -> PathBuf {
+    run_dir.join(instance.slot.pick([instance.name.to_string(), slot_link(instance)]))
+}
+
+/// Returns the name of the link to the release in one of two slots. Paths in unit files cannot have a colon.
+pub(super) fn slot_link(instance: &InstanceName) -> String {
+    format!("{}+{}", instance.name, instance.slot.pick([1, 2]))
 }
 
 /// Instructions for running one release.
@@ -38,6 +59,33 @@ pub(super) struct TaskLaunch {
 }
 
 impl Launcher {
+    pub(super) fn instance(&self) -> InstanceName {
+        self.slot.of(&self.group)
+    }
+
+    /// Returns the name under which balancers ask for this instance.
+    pub(super) fn balanced_as(&self) -> InstanceName {
+        self.socket().map_or(self.slot, |_| Slot::First).of(&self.group)
+    }
+
+    /// Returns the name of the link to the release that this slot runs.
+    pub(super) fn link(&self) -> String {
+        self.config.second.map_or_else(|| self.group.to_string(), |_| slot_link(&self.instance()))
+    }
+
+    /// Returns the settings of the slots, if their instances share a socket.
+    pub(super) fn socket(&self) -> Option<SecondSlot> {
+        self.config.second.filter(|second| second.shares_socket)
+    }
+
+    /// Returns the value of the variable `port`.
+    pub(super) fn port(&self, audience: Audience) -> Option<String> {
+        let slot =
+            if audience == Audience::Probes { Slot::Second } else { self.balanced_as().slot };
+        let port = self.config.second.map(|second| slot.pick(second.ports).to_string());
+        port.or_else(|| self.config.vars.get("port").cloned())
+    }
+
     /// Returns how a task is run on this node.
     pub(super) fn load_task(&self, permit: PermitId, run: &TaskRun) -> Result<TaskLaunch, String> {
         let launch = self.load(run.release)?;
@@ -46,12 +94,45 @@ impl Launcher {
         Ok(TaskLaunch { permit, launch, spec })
     }
 
+    /// Refuses a release whose probe is the same for both slots. The old instance would answer it for the new one.
+    pub(super) fn check_probe(&self, release: ReleaseId) -> Result<(), String> {
+        let first = Self { slot: Slot::First, ..self.clone() };
+        let probe =
+            |audience| first.load_for(release, audience).map(|launch| launch.spec.ready.probe);
+        // A release from before the second slot names the first port itself, and a rollback can still start it there.
+        let own = format!(":{}", self.port(Audience::Users).unwrap_or_default());
+        let is_own = match probe(Audience::Users)? {
+            Probe::Http(address) | Probe::Tcp(address) => {
+                address.split('/').any(|part| part.ends_with(&own))
+            }
+            Probe::Command(_) => false,
+        };
+        if probe(Audience::Users)? == probe(Audience::Probes)?
+            && (!is_own || self.socket().is_some())
+        {
+            return Err("the server has a second_port, so [ready] in baton.toml must use ${port}"
+                .to_owned());
+        }
+        Ok(())
+    }
+
     /// Returns how `release` is run on this node.
     pub(super) fn load(&self, release: ReleaseId) -> Result<Launch, String> {
+        self.load_for(release, Audience::Users)
+    }
+
+    /// Returns how `release` is run for these clients.
+    pub(super) fn load_for(
+        &self,
+        release: ReleaseId,
+        audience: Audience,
+    ) -> Result<Launch, String> {
         let manifest = self.store.manifest(release).map_err(|it| it.to_string())?;
         let spec = manifest.service();
         let spec = spec.ok_or("its baton.toml says nothing of how it is run ([run], [ready])")?;
-        let spec = fill(spec, &self.vars).map_err(|it| it.to_string())?;
+        let mut vars = self.config.vars.clone();
+        vars.extend(self.port(audience).map(|port| ("port".to_owned(), port)));
+        let spec = fill(spec, &vars).map_err(|it| it.to_string())?;
         let listen = spec.drain.address().map_err(|it| it.to_string())?;
         let tree = self.store.tree(release).map_err(|it| it.to_string())?;
         let header = self.store.header(release).map_err(|it| it.to_string())?;

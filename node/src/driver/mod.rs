@@ -61,6 +61,7 @@ use baton_protocol::id::{GroupName, PermitId};
 use baton_protocol::machine::Machine as _;
 use baton_protocol::membership::{Address, ConnectionCommand, Roster};
 use baton_protocol::node::{Input, Node, Output};
+use baton_protocol::slot::{InstanceName, SideBySide, Slot};
 use baton_protocol::swarm::{TransferCommand, TransferEvent};
 use baton_protocol::time::Instant;
 use baton_protocol::trust::credential::Signer;
@@ -78,7 +79,7 @@ use crate::{clock, keys};
 
 use beginning::Begun;
 use handle::Request;
-use launch::Launcher;
+use launch::{Launcher, slot_link, state_dir};
 use packing::Packing;
 use queries::Queries;
 use requests::Operations;
@@ -122,13 +123,16 @@ pub async fn start(
     answer_query: AnswerQuery,
 ) -> Result<(NodeHandle, impl Future<Output = Result<(), NodeError>>), NodeError> {
     let by_systemd = systemd::runs_this_process();
-    let needs_systemd = |(_, group): &(&GroupName, &GroupConfig)| group.unit.needs_systemd();
+    let needs_systemd = |(_, group): &(&GroupName, &GroupConfig)| {
+        group.unit.needs_systemd() || group.side_by_side() == Some(SideBySide::Socket)
+    };
     if let Some((group, _)) = config.groups.iter().find(needs_systemd).filter(|_| !by_systemd) {
         return Err(NodeError::NeedsSystemd(group.clone()));
     }
     let identity = identity::establish(&config)?;
     // The store's lock keeps a second daemon off this directory.
     let store = Arc::new(Store::open(&config.data_dir)?);
+    link_slots(&config, &store)?;
     let disk = disk::open(&config.data_dir.join(STATE_FILE))?;
     let agent_check = listen_for_agent_checks(&config).await?;
     let listen = own_addresses::listen_on(config.listen);
@@ -149,7 +153,8 @@ pub async fn start(
     let (packing, contact, shutdown) = Default::default();
     let (requests, requested) = mpsc::channel(REQUESTS_MAX);
     let units = config.groups.iter().filter(|(_, it)| by_systemd || it.unit.is_adopted());
-    let units = units.map(|(group, it)| (group.clone(), it.unit.clone()));
+    let units =
+        units.map(|(group, it)| (group.clone(), it.slots().map(|slot| it.unit_of(slot)).collect()));
     let settings_key = blake3::derive_key(SETTINGS_KEY_CONTEXT, &identity.key.seed());
     let handle = NodeHandle {
         requests,
@@ -214,6 +219,25 @@ pub async fn start(
     Ok((handle, driver.run(sources, founds)))
 }
 
+/// Adapts the links of the slots to the configuration. Refuses one that has lost a slot with an instance: nobody would
+/// supervise that instance, or ever stop it.
+fn link_slots(config: &Config, store: &Store) -> Result<(), NodeError> {
+    for (group, settings) in &config.groups {
+        let [first, second] = Slot::BOTH.map(|slot| slot_link(&slot.of(group)));
+        match (settings.second, store.current(&first)?, store.current(&second)?) {
+            (None, _, Some(_)) => return Err(NodeError::SlotInUse(group.clone())),
+            (None, Some(_), None) => store.remove_current(&first)?,
+            (Some(_), None, None) => {
+                if let Some(release) = store.current(group.as_str())? {
+                    store.set_current(&first, release)?;
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 async fn listen_for_agent_checks(config: &Config) -> Result<Option<Arc<AgentCheck>>, NodeError> {
     let Some(address) = config.agent_check else { return Ok(None) };
     let bound = AgentCheck::bind(address).await;
@@ -236,7 +260,7 @@ struct Sources {
     synced: mpsc::UnboundedReceiver<Token>,
     events: mpsc::Receiver<NetEvent>,
     stored: mpsc::Receiver<Stored>,
-    services: mpsc::Receiver<(GroupName, ServiceEvent)>,
+    services: mpsc::Receiver<(InstanceName, ServiceEvent)>,
     tasks: mpsc::Receiver<(PermitId, TaskOutcome)>,
     gates: mpsc::Receiver<(Measurement, GateResult)>,
     readings: mpsc::Receiver<(GroupName, BalancerStatus)>,
@@ -266,8 +290,8 @@ struct Driver {
     means: Means,
     batches: mpsc::UnboundedSender<Batch>,
     store_commands: mpsc::UnboundedSender<StoreCommand>,
-    services: BTreeMap<GroupName, mpsc::UnboundedSender<ServiceAction>>,
-    tell_service: mpsc::Sender<(GroupName, ServiceEvent)>,
+    services: BTreeMap<InstanceName, mpsc::UnboundedSender<ServiceAction>>,
+    tell_service: mpsc::Sender<(InstanceName, ServiceEvent)>,
     tell_task: mpsc::Sender<(PermitId, TaskOutcome)>,
     tell_gate: mpsc::Sender<(Measurement, GateResult)>,
     seeded: seeding::Inbox,
@@ -293,8 +317,10 @@ impl Driver {
         let mut wall = interval(Duration::from_secs(1));
         wall.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.present();
-        for group in self.config.groups.keys().cloned().collect::<Vec<_>>() {
-            self.service(&group);
+        let instances =
+            self.config.groups.iter().flat_map(|(name, it)| it.slots().map(|slot| slot.of(name)));
+        for instance in instances.collect::<Vec<_>>() {
+            self.service(&instance);
         }
         self.apply_outputs();
         if founds {
@@ -310,8 +336,8 @@ impl Driver {
                 },
                 Some(event) = from.events.recv() => self.take_net_event(event),
                 Some(stored) = from.stored.recv() => self.take_stored(stored),
-                Some((group, event)) = from.services.recv() => {
-                    self.feed(Input::Service(group, event));
+                Some((instance, event)) = from.services.recv() => {
+                    self.feed(Input::Service(instance, event));
                 }
                 Some((permit, outcome)) = from.tasks.recv() => {
                     self.feed(Input::TaskEnded(permit, outcome));
@@ -403,8 +429,8 @@ impl Driver {
             }
             Output::Persist(batch) => drop(self.batches.send(batch)),
             Output::Store(command) => drop(self.store_commands.send(command)),
-            Output::Service(group, action) => {
-                self.service(&group).map(|service| service.send(action));
+            Output::Service(instance, action) => {
+                self.service(&instance).map(|service| service.send(action));
             }
             Output::Task(action) => self.run_task(action),
             Output::Measure(measurement) => self.measure(measurement),
@@ -445,13 +471,12 @@ impl Driver {
 
     /// Returns what runs commands in the environment of a group's service; `None` if this server has none.
     fn task_runner(&self, group: &GroupName) -> Option<(Launcher, TaskRunner)> {
-        let GroupConfig { vars, unit, .. } = self.config.groups.get(group)?.clone();
-        let dir = self.config.run_dir.join(group.as_str());
-        let store = Arc::clone(&self.means.store);
-        let launcher = Launcher { group: group.clone(), vars, store };
-        let runner = if self.means.by_systemd || unit.is_adopted() {
-            let data_dir = self.config.data_dir.clone();
-            let unit = UnitSupervisor::new(launcher.clone(), unit, dir, data_dir);
+        let report = self.node.agent().report(clock::now());
+        let instance = report.services.get(group).map(|it| it.slot).unwrap_or_default().of(group);
+        let launcher = self.launcher(&instance)?;
+        let runner = if self.means.by_systemd || launcher.config.unit.is_adopted() {
+            let dir = state_dir(&self.config.run_dir, &instance);
+            let unit = UnitSupervisor::new(launcher.clone(), dir, self.config.data_dir.clone());
             TaskRunner::Unit(Box::new(unit))
         } else {
             TaskRunner::Shim(self.means.shim.clone(), self.config.run_dir.clone())
@@ -459,27 +484,34 @@ impl Driver {
         Some((launcher, runner))
     }
 
-    /// Returns the task of the group's service; `None` if the config no longer has the group. The node is then about to
+    fn launcher(&self, instance: &InstanceName) -> Option<Launcher> {
+        let InstanceName { name: group, slot } = instance.clone();
+        let config = self.config.groups.get(&group)?.clone();
+        Some(Launcher { group, slot, config, store: Arc::clone(&self.means.store) })
+    }
+
+    /// Returns the task of an instance; `None` if the config no longer has the group. The node is then about to
     /// leave it, and nothing may happen to the service.
-    fn service(&mut self, group: &GroupName) -> Option<&mpsc::UnboundedSender<ServiceAction>> {
-        let GroupConfig { vars, unit, hooks } = self.config.groups.get(group)?.clone();
-        Some(self.services.entry(group.clone()).or_insert_with(|| {
-            let dir = self.config.run_dir.join(group.as_str());
-            let store = Arc::clone(&self.means.store);
-            let launcher = Launcher { group: group.clone(), vars, store };
+    fn service(
+        &mut self,
+        instance: &InstanceName,
+    ) -> Option<&mpsc::UnboundedSender<ServiceAction>> {
+        let (group, launcher) = (&instance.name, self.launcher(instance)?);
+        Some(self.services.entry(instance.clone()).or_insert_with(|| {
+            let dir = state_dir(&self.config.run_dir, instance);
             let setup = service::Setup {
                 group: group.clone(),
                 dir: dir.clone(),
                 launcher: launcher.clone(),
-                hooks: hooks::Hooks::new(hooks, self.config.name.clone(), group.clone()),
+                hooks: hooks::Hooks::new(&launcher, self.config.name.clone()),
                 settings_key: self.means.settings_key,
                 agent_check: self.means.agent_check.clone(),
                 shutdown: self.means.shutdown.clone(),
                 tell: self.tell_service.clone(),
             };
-            if self.means.by_systemd || unit.is_adopted() {
+            if self.means.by_systemd || launcher.config.unit.is_adopted() {
                 let data_dir = self.config.data_dir.clone();
-                service::start(setup, UnitSupervisor::new(launcher, unit, dir, data_dir))
+                service::start(setup, UnitSupervisor::new(launcher, dir, data_dir))
             } else {
                 let shim = ShimSupervisor::new(group.clone(), dir, self.means.shim.clone());
                 service::start(setup, shim)

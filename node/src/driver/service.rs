@@ -1,4 +1,4 @@
-//! Task of one service on this host, between the node and the service's supervisor.
+//! Task of one instance on this host, between the node and the service's supervisor.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,19 +12,21 @@ use baton_protocol::artifact::service::{Probe, Run};
 use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::{GroupName, ReleaseId};
+use baton_protocol::slot::InstanceName;
 use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 
 use super::hooks::Hooks;
-use super::launch::{Launch, Launcher};
+use super::launch::{Audience, Launch, Launcher};
 use super::settings::{SETTINGS_FILE, Settings, SettingsKey};
 use super::shutdown::Shutdown;
 use super::supervisor::{ProcessState, Supervisor};
 use crate::config::Hook;
 use crate::runtime::agent_check::{AgentCheck, AgentState};
-use crate::runtime::drain;
 use crate::runtime::probe::probe;
 use crate::runtime::shim::message::Start;
+use crate::runtime::{drain, memory};
+use crate::store::{Store, StoreError};
 
 /// Pause between two counts of connections while a service drains.
 const COUNT_EVERY: Duration = Duration::from_millis(100);
@@ -48,7 +50,7 @@ pub(super) struct Setup {
     pub(super) settings_key: SettingsKey,
     pub(super) agent_check: Option<Arc<AgentCheck>>,
     pub(super) shutdown: Shutdown,
-    pub(super) tell: mpsc::Sender<(GroupName, ServiceEvent)>,
+    pub(super) tell: mpsc::Sender<(InstanceName, ServiceEvent)>,
 }
 
 struct Service<S> {
@@ -63,6 +65,7 @@ struct Service<S> {
     crash: Option<String>,
     /// Whether the service has been ready since the daemon last started it.
     has_arrived: bool,
+    warm_up: WarmUp,
     counting: bool,
     probing: bool,
     /// Whether the service has passed a probe since the daemon started.
@@ -71,6 +74,18 @@ struct Service<S> {
     balance: Option<Balance>,
     weight: Weight,
     probed: mpsc::Sender<(ReleaseId, Result<(), String>)>,
+}
+
+/// Time that an instance needs before it accepts connections. On a shared socket, the other instance answers all probes until
+/// then.
+#[derive(Clone, Copy)]
+enum WarmUp {
+    None,
+    /// The trial of the instance has started at this time.
+    Measuring(Instant),
+    Measured(Duration),
+    /// Probes prove nothing before this time.
+    Until(Instant),
 }
 
 /// Starts the task of one service. It first reports what is running.
@@ -100,6 +115,7 @@ async fn run<S: Supervisor>(
         changed: None,
         crash: None,
         has_arrived: true,
+        warm_up: WarmUp::None,
         counting: false,
         probing: false,
         was_ready: false,
@@ -113,7 +129,7 @@ async fn run<S: Supervisor>(
         () = ended.closed() => return,
         () = shutdown.cancelled() => return,
     }
-    let mut probe_at = tokio::time::Instant::now();
+    let mut probe_at = Instant::now();
     let mut counts = interval(COUNT_EVERY);
     counts.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut comparisons = interval(COMPARE_EVERY);
@@ -128,17 +144,17 @@ async fn run<S: Supervisor>(
             state = service.supervisor.change() => service.take_change(state).await,
             Some((release, answer)) = answers.recv() => service.take_answer(release, answer).await,
             () = sleep_until(probe_at) => {
-                probe_at = tokio::time::Instant::now() + service.ask();
+                probe_at = Instant::now() + service.ask();
             }
             _ = counts.tick(), if service.counting => service.count().await,
-            _ = comparisons.tick() => service.compare_settings().await,
+            _ = comparisons.tick() => { service.compare_settings().await; service.check_memory().await; }
         }
     }
 }
 
 impl<S: Supervisor> Service<S> {
     async fn tell(&self, event: ServiceEvent) {
-        let _ = self.setup.tell.send((self.setup.group.clone(), event)).await;
+        let _ = self.setup.tell.send((self.setup.launcher.instance(), event)).await;
     }
 
     /// Looks for a service that runs already, for example since an earlier daemon.
@@ -163,7 +179,12 @@ impl<S: Supervisor> Service<S> {
 
     /// Records that a process of `release` runs which the daemon has not started.
     fn found(&mut self, release: ReleaseId) {
-        match self.setup.launcher.load(release) {
+        let is_trial = matches!(self.warm_up, WarmUp::Measuring(_) | WarmUp::Measured(_));
+        match self
+            .setup
+            .launcher
+            .load_for(release, if is_trial { Audience::Probes } else { Audience::Users })
+        {
             Ok(launch) => self.running = Some(launch),
             Err(error) => tracing::error!(group = %self.setup.group, %error, "what runs"),
         }
@@ -200,17 +221,33 @@ impl<S: Supervisor> Service<S> {
         }
     }
 
+    /// Reports whether a second instance would lack memory.
+    async fn check_memory(&self) {
+        let Some(process) = self.setup.launcher.config.second.and(self.supervisor.process()) else {
+            return;
+        };
+        if let Ok(shortage) = tokio::task::spawn_blocking(move || memory::shortage(process)).await {
+            self.tell(ServiceEvent::Memory(shortage)).await;
+        }
+    }
+
     async fn act(&mut self, action: ServiceAction) {
         match action {
             ServiceAction::Start { release } => {
-                let event = match self.begin(release).await {
-                    Ok(()) => ServiceEvent::Started { release },
-                    Err(reason) => ServiceEvent::StartFailed { release, reason },
-                };
-                self.tell(event).await;
+                let started = self.begin(release, Audience::Users).await;
+                self.tell_start(release, started).await;
+            }
+            ServiceAction::Prepare { release } => {
+                let started = self.prepare(release).await;
+                self.tell_start(release, started).await;
             }
             ServiceAction::Stop => self.stop().await,
+            ServiceAction::Retire => self.retire().await,
+            ServiceAction::ShareAssets { old, new } => self.share_assets(old, new),
             ServiceAction::Balance(balance) => {
+                if balance == Balance::Up {
+                    self.become_current().await;
+                }
                 self.balance = Some(balance);
                 self.tell_balancer();
             }
@@ -226,17 +263,70 @@ impl<S: Supervisor> Service<S> {
     /// Runs a hook in the background, so that the probes go on.
     fn start_hook(&self, hook: Hook) {
         let run = self.setup.hooks.run(hook, self.running.as_ref());
-        let (tell, group) = (self.setup.tell.clone(), self.setup.group.clone());
-        tokio::spawn(async move { tell.send((group, ServiceEvent::HookEnded(run.await))).await });
+        self.tell_later(async { ServiceEvent::HookEnded(run.await) });
     }
 
-    async fn begin(&mut self, release: ReleaseId) -> Result<(), String> {
+    fn share_assets(&self, old: ReleaseId, new: ReleaseId) {
+        let shared = self.with_store(move |store| store.share_assets(old, new));
+        self.tell_later(async move { ServiceEvent::AssetsShared(new, shared.await) });
+    }
+
+    fn tell_later(&self, event: impl Future<Output = ServiceEvent> + Send + 'static) {
+        let (tell, instance) = (self.setup.tell.clone(), self.setup.launcher.instance());
+        tokio::spawn(async move { tell.send((instance, event.await)).await });
+    }
+
+    /// Changes the store on a thread that may block.
+    fn with_store<F>(&self, change: F) -> impl Future<Output = Result<(), String>> + use<S, F>
+    where
+        F: FnOnce(&Store) -> Result<(), StoreError> + Send + 'static,
+    {
+        let store = Arc::clone(&self.setup.launcher.store);
+        let changed = tokio::task::spawn_blocking(move || change(&store));
+        async { changed.await.map_err(|it| it.to_string())?.map_err(|it| it.to_string()) }
+    }
+
+    /// Points the group's link at the release of this slot, if that has a link of its own.
+    async fn become_current(&self) {
+        let Some(running) = self.setup.launcher.config.second.and(self.running.as_ref()) else {
+            return;
+        };
+        let (group, release) = (self.setup.group.clone(), running.release);
+        if let Err(error) =
+            self.with_store(move |store| store.set_current(group.as_str(), release)).await
+        {
+            tracing::error!(group = %self.setup.group, error, "the link to the current release");
+        }
+    }
+
+    async fn tell_start(&self, release: ReleaseId, started: Result<(), String>) {
+        self.tell(match started {
+            Ok(()) => ServiceEvent::Started { release },
+            Err(reason) => ServiceEvent::StartFailed { release, reason },
+        })
+        .await;
+    }
+
+    async fn prepare(&mut self, release: ReleaseId) -> Result<(), String> {
+        self.setup.launcher.check_probe(release)?;
+        self.begin(
+            release,
+            self.setup.launcher.socket().map_or(Audience::Users, |_| Audience::Probes),
+        )
+        .await
+    }
+
+    async fn begin(&mut self, release: ReleaseId, audience: Audience) -> Result<(), String> {
         failpoint::reach(Failpoint::StartRecorded);
-        let launch = self.setup.launcher.load(release)?;
+        let launch = self.setup.launcher.load_for(release, audience)?;
+        if self.setup.launcher.socket().is_some()
+            && matches!(launch.spec.ready.probe, Probe::Tcp(_))
+        {
+            return Err("systemd accepts every connection to a socket, so [ready] in baton.toml needs http or command".to_owned());
+        }
         self.setup.hooks.run(Hook::BeforeStart, Some(&launch)).await?;
-        let (store, group) = (Arc::clone(&self.setup.launcher.store), self.setup.group.clone());
-        let pointed = tokio::task::spawn_blocking(move || store.set_current(&group, release)).await;
-        pointed.map_err(|it| it.to_string())?.map_err(|it| it.to_string())?;
+        let link = self.setup.launcher.link();
+        self.with_store(move |store| store.set_current(&link, release)).await?;
         failpoint::reach(Failpoint::CurrentMoved);
         let start = Start {
             release,
@@ -246,9 +336,18 @@ impl<S: Supervisor> Service<S> {
             command: launch.spec.run.command.clone(),
             env: launch.spec.run.env.clone(),
         };
-        self.supervisor.start(&start).await?;
+        let started = self.supervisor.start(&start, audience).await;
+        self.warm_up = match (audience, self.warm_up) {
+            (Audience::Probes, _) => WarmUp::Measuring(Instant::now()),
+            (Audience::Users, WarmUp::Measured(time)) => WarmUp::Until(Instant::now() + time),
+            (Audience::Users, _) => WarmUp::None,
+        };
+        started?;
         (self.running, self.crash, self.has_arrived) = (Some(launch), None, false);
         self.record_settings().await;
+        if self.balance == Some(Balance::Up) {
+            self.become_current().await;
+        }
         failpoint::reach(Failpoint::Started);
         Ok(())
     }
@@ -262,6 +361,19 @@ impl<S: Supervisor> Service<S> {
         self.ended(reason).await;
     }
 
+    async fn retire(&mut self) {
+        let run = self.running.take().map_or_else(Run::by_unit, |running| running.spec.run);
+        failpoint::reach(Failpoint::Drained);
+        self.supervisor.retire(&run).await;
+        failpoint::reach(Failpoint::Stopped);
+        (self.balance, self.warm_up) = (None, WarmUp::None);
+        let link = self.setup.launcher.link();
+        if let Err(error) = self.with_store(move |store| store.remove_current(&link)).await {
+            tracing::warn!(group = %self.setup.group, error, "the release of a retired instance stays on the disk");
+        }
+        self.tell(ServiceEvent::Retired).await;
+    }
+
     /// Drains and stops the service because the machine shuts down. Reports that the service is not ready, but
     /// not that it has ended, because an end would count against its release.
     async fn shut_down(&mut self) {
@@ -271,7 +383,7 @@ impl<S: Supervisor> Service<S> {
         self.tell(ServiceEvent::Probed(Err("the server is shutting down".to_owned()))).await;
         let mut delay = drain.balancer_delay;
         if let Some(agent_check) = &self.setup.agent_check {
-            agent_check.set(group.clone(), AgentState::DownDrain);
+            agent_check.set(self.setup.launcher.balanced_as(), AgentState::DownDrain);
             delay = delay.max(BALANCER_SEES_WITHIN);
         }
         let hook = self.setup.hooks.run(Hook::BeforeDrain, Some(running));
@@ -332,10 +444,11 @@ impl<S: Supervisor> Service<S> {
             Balance::Up => AgentState::Up { weight_percent: self.weight.0 },
             Balance::Drain => AgentState::Drain,
             Balance::Out => AgentState::DownDrain,
+            Balance::Idle => AgentState::Idle,
             Balance::Down { reason } => AgentState::Down { reason },
         };
         if let Some(agent_check) = &self.setup.agent_check {
-            agent_check.set(self.setup.group.clone(), state);
+            agent_check.set(self.setup.launcher.balanced_as(), state);
         }
         if drains {
             failpoint::reach(Failpoint::Draining);
@@ -368,13 +481,23 @@ impl<S: Supervisor> Service<S> {
 
     async fn take_answer(&mut self, release: ReleaseId, answer: Result<(), String>) {
         self.probing = false;
-        if self.running.as_ref().is_some_and(|running| running.release == release) {
+        let is_early = matches!(self.warm_up, WarmUp::Until(until) if Instant::now() < until);
+        if !is_early && self.running.as_ref().is_some_and(|running| running.release == release) {
             if answer.is_ok() {
-                (self.was_ready, self.has_arrived, self.crash) = (true, true, None);
-                self.tell_balancer();
+                self.passed_probe();
             }
             let answer = answer.map_err(|seen| self.crash.clone().unwrap_or(seen));
             self.tell(ServiceEvent::Probed(answer)).await;
+        }
+    }
+
+    fn passed_probe(&mut self) {
+        (self.has_arrived, self.crash) = (true, None);
+        if let WarmUp::Measuring(since) = self.warm_up {
+            self.warm_up = WarmUp::Measured(since.elapsed());
+        }
+        if !std::mem::replace(&mut self.was_ready, true) {
+            self.tell_balancer();
         }
     }
 
@@ -414,15 +537,24 @@ mod tests {
         let group: GroupName = "web".parse().unwrap();
         let program = ShimProgram { program: dir.path().join("no-such-shim"), options: Vec::new() };
         let shim = ShimSupervisor::new(group.clone(), dir.path().join("run"), program);
+        let unit = crate::config::UnitConfig::adopted("web.service", "/srv/web", &[]).unwrap();
+        let config = crate::config::GroupConfig {
+            vars: BTreeMap::new(),
+            unit,
+            hooks: Default::default(),
+            second: None,
+        };
+        let launcher = Launcher {
+            group: group.clone(),
+            slot: Default::default(),
+            config,
+            store: Arc::new(Store::open(&dir.path().join("data")).unwrap()),
+        };
         let setup = Setup {
             group: group.clone(),
             dir: dir.path().join("run"),
-            hooks: Hooks::new(Default::default(), "web1".parse().unwrap(), group.clone()),
-            launcher: Launcher {
-                group,
-                vars: BTreeMap::new(),
-                store: Arc::new(Store::open(&dir.path().join("data")).unwrap()),
-            },
+            hooks: Hooks::new(&launcher, "web1".parse().unwrap()),
+            launcher,
             settings_key: [0; 32],
             agent_check: None,
             shutdown: Shutdown::default(),

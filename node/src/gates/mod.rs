@@ -7,6 +7,7 @@ use std::time::Duration;
 use baton_protocol::agent::gates::GateResult;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::rollout::Rollout;
 use baton_protocol::id::{GroupName, NodeId, NodeName, Version};
 use baton_protocol::membership::Address;
 use tokio::process::Command;
@@ -28,6 +29,8 @@ pub(crate) struct Subject {
     pub(crate) updated: Vec<Server>,
     /// Servers that do not run it yet.
     pub(crate) others: Vec<Server>,
+    /// Addresses of the green instances that wait for a switch, as `host:port`.
+    pub(crate) green: Vec<String>,
     /// Age of the oldest data that says anything about the release.
     pub(crate) window: Duration,
 }
@@ -61,8 +64,20 @@ impl Subject {
         let active = fleet.groups().get(group).and_then(Group::active);
         let release = active.and_then(|rollout| fleet.releases().get(&rollout.release));
         let version = release.map(|release| release.header.version.clone());
-        Self { group: group.clone(), version, updated, others, window }
+        Self { group: group.clone(), version, updated, others, green: green(fleet, group), window }
     }
+}
+
+/// Returns the addresses of the green instances of a group.
+fn green(fleet: &Fleet, name: &GroupName) -> Vec<String> {
+    let group = fleet.groups().get(name).filter(|it| it.active().is_some_and(Rollout::prepares));
+    let Some(group) = group else { return Vec::new() };
+    let address = |node: NodeId| {
+        let member = group.members.get(&node).filter(|member| member.prepared)?;
+        let (host, _) = fleet.members().get(&node)?.addresses.first()?.as_str().rsplit_once(':')?;
+        Some(format!("{host}:{}", member.ports.of(member.green_slot)?))
+    };
+    group.counted().filter_map(address).collect()
 }
 
 impl Server {
@@ -98,6 +113,7 @@ async fn run(words: &[String], subject: &Subject) -> GateResult {
         .envs(program::environment())
         .env("BATON_GROUP", subject.group.as_str())
         .env("BATON_VERSION", subject.version.as_ref().map_or("", Version::as_str))
+        .env("BATON_GREEN", subject.green.join(" "))
         .env("BATON_UPDATED", names(&subject.updated))
         .env("BATON_OTHERS", names(&subject.others));
     let ended = match command::run(command).await {
@@ -138,6 +154,7 @@ mod tests {
             updated: vec![server("web1")],
             others: vec![server("web2"), server("web3")],
             window: Duration::from_secs(60),
+            green: Vec::new(),
         };
         let words = ["sh", "-c", script].map(str::to_owned).to_vec();
         measure(&GateConfig { check: GateCheck::Command(words), timeout }, &subject).await

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_protocol::agent::balancer::{AgentLink, BalancerStatus};
-use baton_protocol::id::{GroupName, NodeName};
+use baton_protocol::id::GroupName;
+use baton_protocol::slot::{ServerName, Slot};
 use serde::{Deserialize, Serialize};
 
 use crate::balancer::HaProxy;
@@ -56,7 +57,7 @@ pub enum BalancerFault {
 /// Returns the problems of the balancer with each of these groups.
 pub(super) async fn problems(
     haproxy: &HaProxy,
-    groups: &BTreeMap<GroupName, BTreeSet<NodeName>>,
+    groups: &BTreeMap<GroupName, BTreeSet<ServerName>>,
 ) -> Vec<BalancerProblem> {
     let mut problems = Vec::new();
     for (group, members) in groups {
@@ -68,9 +69,9 @@ pub(super) async fn problems(
 }
 
 fn faults(
-    members: &BTreeSet<NodeName>,
+    members: &BTreeSet<ServerName>,
     status: &BalancerStatus,
-    weights: &BTreeMap<NodeName, u32>,
+    weights: &BTreeMap<ServerName, u32>,
 ) -> Vec<BalancerFault> {
     let servers = match status {
         BalancerStatus::Unreadable { reason } => {
@@ -78,14 +79,16 @@ fn faults(
         }
         BalancerStatus::Seen(servers) => servers,
     };
-    let fault = |name: &NodeName| {
+    let fault = |name: &ServerName| {
         let server = name.to_string();
         let Some(seen) = servers.get(name) else {
             return Some(BalancerFault::MissingServer { server });
         };
         match (seen.agent, weights.get(name)) {
             (AgentLink::Missing, _) => Some(BalancerFault::NoAgentCheck { server }),
-            (AgentLink::Unreachable, _) => Some(BalancerFault::AgentUnreachable { server }),
+            (AgentLink::Unreachable, _) => {
+                (name.slot == Slot::First).then_some(BalancerFault::AgentUnreachable { server })
+            }
             (AgentLink::Works, Some(weight)) if *weight != WEIGHT => {
                 Some(BalancerFault::Weight { server, weight: *weight })
             }
@@ -101,7 +104,7 @@ mod tests {
 
     use super::*;
 
-    fn name(text: &str) -> NodeName {
+    fn name(text: &str) -> ServerName {
         text.parse().unwrap()
     }
 

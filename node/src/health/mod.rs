@@ -8,9 +8,10 @@ use std::path::PathBuf;
 
 use baton_protocol::agent::report::Condition;
 use baton_protocol::fleet::group::{Group, Standing};
-use baton_protocol::id::{GroupName, NodeId, NodeName};
+use baton_protocol::id::{GroupName, NodeId};
 use baton_protocol::membership::FULL_MESH_MAX;
 use baton_protocol::node::Node;
+use baton_protocol::slot::ServerName;
 use baton_protocol::time::Instant;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -94,7 +95,7 @@ pub(crate) struct SelfCheck {
     services: Vec<ServiceProblem>,
     haproxy: HaProxy,
     /// Members of the groups whose balancer the node reads.
-    groups: BTreeMap<GroupName, BTreeSet<NodeName>>,
+    groups: BTreeMap<GroupName, BTreeSet<ServerName>>,
 }
 
 impl SelfCheck {
@@ -106,8 +107,13 @@ impl SelfCheck {
         };
         let targets = fleet.members().iter().filter(|(id, _)| needed(id));
         let names = |group: &Group| {
-            let members = group.members.keys().filter_map(|id| fleet.members().get(id));
-            members.map(|member| member.name.clone()).collect()
+            let members = group
+                .members
+                .iter()
+                .filter_map(|(id, it)| Some((fleet.members().get(id)?, it.ports)));
+            members
+                .flat_map(|(member, ports)| ports.balanced().map(|slot| slot.of(&member.name)))
+                .collect()
         };
         let backends = &config.balancer.backends;
         let groups = fleet.groups().iter().filter(|(name, _)| backends.contains_key(name));

@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use baton_protocol::id::GroupName;
+use baton_protocol::slot::{InstanceName, Slot};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -55,6 +55,8 @@ pub enum AgentState {
     Drain,
     /// The service gets no further clients, not even sticky ones.
     DownDrain,
+    /// The other slot serves. The weight of 0 outlasts a restart of HAProxy, even while this daemon does not answer.
+    Idle,
     /// The service must not be used.
     Down {
         /// Reason for the statistics page.
@@ -68,6 +70,7 @@ impl fmt::Display for AgentState {
             Self::Up { weight_percent } => writeln!(f, "up {}%", weight_percent.min(&100)),
             Self::Drain => f.write_str("up 0%\n"),
             Self::DownDrain => f.write_str("down #draining\n"),
+            Self::Idle => f.write_str("down 0% #idle\n"),
             Self::Down { reason } => writeln!(f, "down #{}", one_line(reason)),
         }
     }
@@ -79,7 +82,7 @@ pub(super) fn one_line(reason: &str) -> String {
     reason.trim().chars().take(REASON_CHARS_MAX).map(plain).collect()
 }
 
-type States = Arc<Mutex<BTreeMap<GroupName, AgentState>>>;
+type States = Arc<Mutex<BTreeMap<InstanceName, AgentState>>>;
 
 /// Listener that answers for this node's groups until it is dropped.
 #[derive(Debug)]
@@ -108,18 +111,18 @@ impl AgentCheck {
     }
 
     /// Sets the reported state.
-    pub fn set(&self, group: GroupName, state: AgentState) {
-        locked(&self.states).insert(group, state);
+    pub fn set(&self, instance: InstanceName, state: AgentState) {
+        locked(&self.states).insert(instance, state);
     }
 
-    /// Stops reporting `group`. HAProxy keeps the last state that it was told.
-    pub fn remove(&self, group: &GroupName) {
-        locked(&self.states).remove(group);
+    /// Stops reporting `instance`. HAProxy keeps the last state that it was told.
+    pub fn remove(&self, instance: &InstanceName) {
+        locked(&self.states).remove(instance);
     }
 
     /// Returns the reported state.
-    pub fn get(&self, group: &GroupName) -> Option<AgentState> {
-        locked(&self.states).get(group).cloned()
+    pub fn get(&self, instance: &InstanceName) -> Option<AgentState> {
+        locked(&self.states).get(instance).cloned()
     }
 }
 
@@ -130,7 +133,7 @@ impl Drop for AgentCheck {
 }
 
 /// Locks the states. A panic leaves them whole, because each change is one step.
-fn locked(states: &States) -> std::sync::MutexGuard<'_, BTreeMap<GroupName, AgentState>> {
+fn locked(states: &States) -> std::sync::MutexGuard<'_, BTreeMap<InstanceName, AgentState>> {
     states.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -152,7 +155,7 @@ async fn serve(listener: TcpListener, states: States) {
 async fn answer(mut stream: TcpStream, states: &States) -> io::Result<()> {
     let line = read_line(&mut stream).await;
     let answer = match check_request::group_asked_for(&line) {
-        Some(group) => http_check::response(state_for(group, states).as_ref()),
+        Some(instance) => http_check::response(state_for(instance, states).as_ref()),
         None => match state_for(&line, states) {
             Some(state) => state.to_string(),
             None => return Ok(()),
@@ -188,9 +191,12 @@ async fn read_line(stream: &mut TcpStream) -> String {
 fn state_for(line: &str, states: &States) -> Option<AgentState> {
     let states = locked(states);
     if line.is_empty() {
-        return worst(states.values()).cloned();
+        return worst(
+            states.iter().filter(|(name, _)| name.slot == Slot::First).map(|(_, state)| state),
+        )
+        .cloned();
     }
-    let name: GroupName = line.parse().ok()?;
+    let name: InstanceName = line.parse().ok()?;
     states.get(&name).cloned()
 }
 

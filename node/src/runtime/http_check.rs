@@ -14,6 +14,7 @@ pub(super) fn response(state: Option<&AgentState>) -> String {
             "503 draining".to_owned()
         }
         Some(AgentState::Down { reason }) => format!("503 {}", one_line(reason)),
+        Some(AgentState::Idle) => "503 idle".to_owned(),
         None => "503 not known yet".to_owned(),
     };
     format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")

@@ -15,6 +15,7 @@ pub mod drain;
 pub mod exec;
 mod http_check;
 pub mod logs;
+pub mod memory;
 pub mod probe;
 pub(crate) mod program;
 pub mod shim;

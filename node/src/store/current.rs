@@ -1,10 +1,10 @@
-//! Link to the release that each group runs. It is replaced in one step.
+//! Link to the release that each group runs, and each of two slots. It is replaced in one step.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::{GroupName, ReleaseId};
+use baton_protocol::id::ReleaseId;
 
 use super::error::At;
 use super::layout::Layout;
@@ -16,14 +16,14 @@ pub fn release_of_tree(tree: &Path) -> Option<ReleaseId> {
 }
 
 impl Store {
-    /// Points the link of `group` at a staged release, durably and in one step.
+    /// Points the link `name` at a staged release, durably and in one step.
     ///
     /// # Errors
     /// The release is not staged, or the link cannot be replaced. The link is then unchanged.
-    pub fn set_current(&self, group: &GroupName, release: ReleaseId) -> Result<(), StoreError> {
+    pub fn set_current(&self, name: &str, release: ReleaseId) -> Result<(), StoreError> {
         let staged = self.state().staged.get(&release).cloned();
         let staged = staged.ok_or(StoreError::Unknown(release))?;
-        let (link, currents) = (self.layout.current(group), self.layout.currents());
+        let (link, currents) = (self.layout.current(name), self.layout.currents());
         // No group's name starts with a dot.
         let new = currents.join(format!(".new-{}", self.next_number()));
         if new.symlink_metadata().is_ok() {
@@ -34,17 +34,28 @@ impl Store {
         disk::sync_dir(&currents)
     }
 
-    /// Returns the path of the link of `group`, which leads to the files of its release.
-    pub fn current_link(&self, group: &GroupName) -> PathBuf {
-        self.layout.current(group)
+    /// Removes the link `name`, if it exists.
+    ///
+    /// # Errors
+    /// The link cannot be removed.
+    pub fn remove_current(&self, name: &str) -> Result<(), StoreError> {
+        if self.current(name)?.is_some() {
+            disk::remove_file(&self.layout.current(name))?;
+        }
+        disk::sync_dir(&self.layout.currents())
     }
 
-    /// Returns the release that the link of `group` points at, if there is one.
+    /// Returns the path of the link `name`, which leads to the files of its release.
+    pub fn current_link(&self, name: &str) -> PathBuf {
+        self.layout.current(name)
+    }
+
+    /// Returns the release that the link `name` points at, if there is one.
     ///
     /// # Errors
     /// The link cannot be read.
-    pub fn current(&self, group: &GroupName) -> Result<Option<ReleaseId>, StoreError> {
-        let link = self.layout.current(group);
+    pub fn current(&self, name: &str) -> Result<Option<ReleaseId>, StoreError> {
+        let link = self.layout.current(name);
         match fs::read_link(&link) {
             Ok(target) => Ok(Layout::release_of_link(&target)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -9,12 +9,13 @@
 //! staging/<release>/manifest.part         a manifest that is not whole yet
 //! staging/pack-<n>/                       a release that is being made of a directory
 //! current/<group>                         a link to the tree that the group runs
+//! current/<group>+1, +2                   the same for each slot, where the group has two
 //! trash/                                  what is being removed
 //! ```
 
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::{GroupName, ReleaseId, ServiceName};
+use baton_protocol::id::{ReleaseId, ServiceName};
 
 pub(super) const HEADER: &str = "header";
 pub(super) const MANIFEST: &str = "manifest";
@@ -58,8 +59,8 @@ impl Layout {
         self.staging().join(release.to_string())
     }
 
-    pub fn current(&self, group: &GroupName) -> PathBuf {
-        self.currents().join(group.as_str())
+    pub fn current(&self, name: &str) -> PathBuf {
+        self.currents().join(name)
     }
 
     /// Returns the target of a group's link. It is relative, so that the data directory can be moved.

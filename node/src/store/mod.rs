@@ -12,6 +12,7 @@
 //! * [`Store::read_chunk`], [`Store::read_manifest_piece`]: serve a release to the mesh
 //! * [`Store::set_current`], [`Store::retain`]: choose what runs, and remove releases
 
+mod assets;
 mod current;
 mod disk;
 mod error;

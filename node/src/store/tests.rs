@@ -386,20 +386,19 @@ fn a_version_that_the_mesh_knows_stays_what_it_is() {
 fn current_moves_only_to_what_is_staged_and_pins_it() {
     let (source, a) = (temp(), temp());
     let store = Store::open(a.path()).unwrap();
-    let group: baton_protocol::id::GroupName = "web".parse().unwrap();
-    assert_eq!(store.current(&group).unwrap(), None);
+    assert_eq!(store.current("web").unwrap(), None);
     let ids: Vec<_> = (1..=3u8)
         .map(|n| {
             write(source.path(), "f", &[n], 0o644);
             pack(&store, source.path(), &n.to_string(), n.into()).id
         })
         .collect();
-    store.set_current(&group, ids[0]).unwrap();
+    store.set_current("web", ids[0]).unwrap();
     let nowhere = ReleaseId([9; 32]);
-    assert!(matches!(store.set_current(&group, nowhere), Err(StoreError::Unknown(_))));
-    assert_eq!(store.current(&group).unwrap(), Some(ids[0]));
+    assert!(matches!(store.set_current("web", nowhere), Err(StoreError::Unknown(_))));
+    assert_eq!(store.current("web").unwrap(), Some(ids[0]));
     assert_eq!(fs::read(a.path().join("current/web/f")).unwrap(), [1]);
-    store.set_current(&group, ids[1]).unwrap();
+    store.set_current("web", ids[1]).unwrap();
     assert_eq!(fs::read(a.path().join("current/web/f")).unwrap(), [2]);
     store.retain(&ids.iter().copied().collect()).unwrap();
     let gone: BTreeSet<_> = store.retain(&[ids[2]].into()).unwrap().into_iter().collect();

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::canary::Weight;
-use crate::id::{NodeName, Round};
+use crate::id::Round;
 use crate::mutant::{self, Mutant};
+use crate::slot::{ServerName, Slot};
 
 /// Status of one balancer for one group, as read by the node beside it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BalancerStatus {
-    /// State of each server, by node name. The balancer sends nothing to other nodes.
-    Seen(BTreeMap<NodeName, Server>),
+    /// State of each server, by its name. The balancer sends nothing to other instances.
+    Seen(BTreeMap<ServerName, Server>),
     /// The balancer cannot be read.
     Unreadable {
         /// Cause.
@@ -36,6 +37,8 @@ pub struct Server {
     pub sends: bool,
     /// Whether the balancer sends the requests of clients that a cookie binds to the server. A weight of 0 does not end that.
     pub sticky: bool,
+    /// Whether the balancer's own last health check has failed, whatever the node tells it.
+    pub fails_check: bool,
     /// Weight with which the balancer sends.
     pub weighting: Weighting,
     /// Requests that run on the server or wait for it.
@@ -52,6 +55,7 @@ impl Server {
         Self {
             sends: true,
             sticky: false,
+            fails_check: false,
             weighting: Weighting::Exact(Weight::FULL),
             sessions: 0,
             state: "UP".to_owned(),
@@ -89,7 +93,7 @@ pub enum AgentLink {
     Missing,
 }
 
-/// Traffic to a node from all balancers of its group.
+/// Traffic to an instance from all balancers of its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Traffic {
     /// No balancer was seen to send, and at least one is unknown.
@@ -107,11 +111,11 @@ pub enum Traffic {
     Sticky,
 }
 
-/// Traffic update from the leader to the holder of a permit.
+/// Traffic update from the leader to a node with a permit or with two instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrafficUpdate {
-    /// Traffic from the balancers to the holder.
-    pub traffic: Traffic,
+    /// Traffic from the balancers to each slot.
+    pub traffic: [Traffic; 2],
     /// Oldest round among the readings. The holder accepts only a later round than the last one in which it had been
     /// asked when it instructed its balancer.
     pub round: Round,
@@ -119,7 +123,14 @@ pub struct TrafficUpdate {
     pub agent: AgentLink,
 }
 
-/// Counters for one node over several balancers.
+impl TrafficUpdate {
+    /// Returns the traffic to one slot.
+    pub fn to(self, slot: Slot) -> Traffic {
+        slot.pick(self.traffic)
+    }
+}
+
+/// Counters for one instance over several balancers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ServerCounters {
     agent: AgentLink,
@@ -132,12 +143,12 @@ pub struct ServerCounters {
 
 impl ServerCounters {
     /// Adds the latest status of one balancer; `None` if there is no recent one.
-    pub fn add(&mut self, status: Option<&BalancerStatus>, node: &NodeName) {
+    pub fn add(&mut self, status: Option<&BalancerStatus>, name: &ServerName) {
         let Some(BalancerStatus::Seen(servers)) = status else {
             self.unknown += 1;
             return;
         };
-        match servers.get(node) {
+        match servers.get(name) {
             Some(server) if server.sends => {
                 self.sending += 1;
                 self.agent = self.agent.max(server.agent);

@@ -14,6 +14,7 @@ use crate::fleet::maintenance::Maintenance;
 use crate::fleet::permit::{Permit, RolloutStep};
 use crate::fleet::rollout::Rollout;
 use crate::id::{GroupName, Incarnation, NodeId, ReleaseId};
+use crate::mutant::{self, Mutant};
 
 /// Part of the replicated state that concerns one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,6 +81,10 @@ impl DesiredState {
             held: held.map(|(permit, step)| held_permit(group, permit, step)),
             watched: !group.watchers.is_empty(),
             has_hooks: false,
+            side_by_side: None,
+            running: member.running,
+            standby: group.standby(),
+            assets_of: group.active().and_then(|rollout| fleet.assets_to_share(rollout)),
             canary: group.canary_stage(),
             outdated: member.outdated.clone(),
         };
@@ -109,6 +114,7 @@ fn held_permit(group: &Group, permit: &Permit, step: &RolloutStep) -> HeldPermit
         phase: permit.phase,
         failed: step.failure.is_some(),
         may_start,
+        prepares: step.prepares && !mutant::active(Mutant::ShiftBeforeSwitch),
         restart: active.is_some_and(|active| active.restart),
     }
 }

@@ -4,12 +4,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::fleet::canary::Weight;
 use crate::id::{Incarnation, PermitId, ReleaseId};
+use crate::slot::Slot;
 
 /// Progress of a service, written before the step that it describes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
     /// Release that the service was last set to run.
     pub installed: Option<ReleaseId>,
+    /// Slot in which that release runs.
+    pub slot: Slot,
+    /// Release that the other slot was last set to run.
+    pub spare: Option<ReleaseId>,
     /// Progress under the last permit that the service held.
     pub step: JournalStep,
     /// Weight of the service in its balancers. It applies after a restart, until the node knows the log again.

@@ -33,6 +33,7 @@ use crate::fleet::task::TaskOutcome;
 use crate::id::{GateName, GroupName, Incarnation, MeshId, Nonce, PermitId, ReleaseId, Round};
 use crate::machine::Machine;
 use crate::rng::Rng;
+use crate::slot::InstanceName;
 use crate::swarm::{ObjectId, Want};
 use crate::time::{Instant, earliest};
 
@@ -66,7 +67,7 @@ pub enum Input {
     /// A release was announced, and its publisher's signature is valid.
     Heard(SignedHeader),
     /// The runtime reports an event of a service.
-    Service(GroupName, ServiceEvent),
+    Service(InstanceName, ServiceEvent),
     /// The store reports an event.
     Store(StoreEvent),
     /// The swarm has every chunk of an object.
@@ -81,8 +82,8 @@ pub enum Input {
     BalancerStatus(GroupName, BalancerStatus),
     /// Result of a measurement.
     Measured(Measurement, GateResult),
-    /// Traffic from the balancers of a group to the holder of this permit, as reported by the leader.
-    TrafficUpdate(PermitId, GroupName, TrafficUpdate),
+    /// Traffic from the balancers of a group, as reported by the leader while this node held this permit, or none.
+    TrafficUpdate(Option<PermitId>, GroupName, TrafficUpdate),
     /// The leader rejected a proposal.
     NotTaken,
     /// A batch is on disk.
@@ -95,7 +96,7 @@ pub enum Output {
     /// Batch to write to disk. Answered by `Persisted`.
     Persist(Batch),
     /// Action for the runtime.
-    Service(GroupName, ServiceAction),
+    Service(InstanceName, ServiceAction),
     /// Action for a task. Answered by `TaskEnded`.
     Task(TaskAction),
     /// Measurement of a gate to make. Answered by `Measured`.
@@ -135,7 +136,7 @@ pub struct Agent {
     /// Release that was seeded here last. It is kept even if it is old, as its rollout may follow.
     last_seeded: Option<ReleaseId>,
     controllers: BTreeMap<GroupName, ServiceController>,
-    unassigned: BTreeMap<GroupName, Process>,
+    unassigned: BTreeMap<GroupName, [Process; 2]>,
     progress: BTreeMap<ReleaseId, (u16, Instant)>,
     readings: BTreeMap<GroupName, LatestReading>,
     gates: GateMonitor,
@@ -290,8 +291,9 @@ impl Agent {
         let (stay, leave): (BTreeMap<_, _>, BTreeMap<_, _>) =
             controllers.partition(|(name, _)| assigned(name));
         self.controllers = stay;
-        self.unassigned
-            .extend(leave.into_iter().map(|(name, controller)| (name, controller.into_process())));
+        self.unassigned.extend(
+            leave.into_iter().map(|(name, controller)| (name, controller.into_processes())),
+        );
         let assignments = self.desired.assignments.clone();
         for (name, assignment) in assignments {
             if self.controllers.contains_key(&name) {
@@ -312,10 +314,10 @@ impl Agent {
         assignment: controller::Assignment,
     ) {
         let journal = self.journals.get(&name).copied().unwrap_or_default();
-        let process = self.unassigned.remove(&name).unwrap_or(Process::Unknown);
+        let processes = self.unassigned.remove(&name).unwrap_or_default();
         let (nonce, usage) = (first_nonce(&mut self.rng), self.maintenance.usage());
         let controller =
-            ServiceController::new(name.clone(), assignment, journal, process, nonce, usage);
+            ServiceController::new(name.clone(), assignment, journal, processes, nonce, usage);
         self.controllers.insert(name.clone(), controller);
         self.with_controller(now, &name, ServiceController::advance);
     }
@@ -332,10 +334,10 @@ impl Agent {
         self.collect_controller(name);
     }
 
-    /// Returns whether this node holds the open permit for its service in a group.
-    fn holds(&self, permit: PermitId, group: &GroupName) -> bool {
+    /// Returns whether this node holds this open permit for its service in a group, or holds none.
+    fn holds(&self, permit: Option<PermitId>, group: &GroupName) -> bool {
         let held = self.controllers.get(group).and_then(ServiceController::permit);
-        [held, self.maintenance.permit()].contains(&Some(permit))
+        held.or(self.maintenance.permit()) == permit
     }
 
     fn with_all_controllers(&mut self, now: Instant, act: fn(&mut ServiceController, Context<'_>)) {
@@ -356,7 +358,7 @@ impl Agent {
                     let writes = vec![(key, Some(codec::encode(&journal).into()))];
                     Output::Persist(Batch { token, writes })
                 }
-                ControllerOutput::Service(action) => Output::Service(name.clone(), action),
+                ControllerOutput::Service(slot, action) => Output::Service(slot.of(name), action),
                 ControllerOutput::Propose(command) => Output::Propose(command),
             };
             self.outputs.push_back(output);
@@ -402,7 +404,7 @@ impl Agent {
     fn needed(&self) -> BTreeSet<ReleaseId> {
         let mut needed: BTreeSet<_> = self.desired.wanted.keys().copied().collect();
         needed.extend(self.controllers.values().flat_map(ServiceController::needs));
-        needed.extend(self.journals.values().filter_map(|journal| journal.installed));
+        needed.extend(self.journals.values().flat_map(|it| [it.installed, it.spare]).flatten());
         needed
     }
 
@@ -463,11 +465,12 @@ impl Agent {
         self.progress.insert(release, (thousandths, if stalled { now } else { since }));
     }
 
-    fn take_service_event(&mut self, now: Instant, name: GroupName, event: ServiceEvent) {
+    fn take_service_event(&mut self, now: Instant, instance: InstanceName, event: ServiceEvent) {
+        let InstanceName { name, slot } = instance;
         if self.controllers.contains_key(&name) {
-            self.with_controller(now, &name, |controller, at| controller.observe(at, &event));
+            self.with_controller(now, &name, |controller, at| controller.observe(at, slot, &event));
         } else if self.unassigned.len() < UNASSIGNED_MAX || self.unassigned.contains_key(&name) {
-            self.unassigned.entry(name).or_insert(Process::Unknown).observe(now, &event);
+            slot.pick(self.unassigned.entry(name).or_default().each_mut()).observe(now, &event);
         }
     }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::agent::balancer::BalancerReading;
 use crate::agent::gates::GateReadings;
 use crate::id::{GroupName, Incarnation, PermitId, ReleaseId, Round};
+use crate::slot::Slot;
 
 /// Answer to the leader's question. Also sent unasked when something changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +51,51 @@ pub struct ServiceReport {
     pub release: Option<ReleaseId>,
     /// Availability of the service.
     pub condition: Condition,
+    /// Slot of that release.
+    pub slot: Slot,
+    /// Instance in the other slot.
+    pub spare: Option<SpareReport>,
+    /// Memory, if there is too little of it for a second instance.
+    pub shortage: Option<MemoryShortage>,
+    /// Release whose static files the service has got, too, or the error at that.
+    pub assets: Option<(ReleaseId, Result<(), String>)>,
+}
+
+impl ServiceReport {
+    /// Returns the status of a service with one instance.
+    pub fn new(release: Option<ReleaseId>, condition: Condition) -> Self {
+        Self { release, condition, slot: Slot::First, spare: None, shortage: None, assets: None }
+    }
+
+    /// Returns the condition of the spare instance, if that runs `release`.
+    pub fn spare_on(&self, release: ReleaseId) -> Option<&Condition> {
+        self.spare.as_ref().filter(|spare| spare.release == release).map(|spare| &spare.condition)
+    }
+
+    /// Returns the condition of the instance that runs `release`.
+    pub fn condition_on(&self, release: ReleaseId) -> Option<&Condition> {
+        if self.release == Some(release) { Some(&self.condition) } else { self.spare_on(release) }
+    }
+}
+
+/// Status of the instance that runs beside the one in service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpareReport {
+    /// Release that runs, or is meant to run.
+    pub release: ReleaseId,
+    /// Readiness of the instance to take over.
+    pub condition: Condition,
+    /// Whether the balancers may not have been told yet to send nothing to the instance.
+    pub in_use: bool,
+}
+
+/// Memory of a server on which a second instance would not fit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryShortage {
+    /// Memory of the running instance, in MiB.
+    pub used_mib: u64,
+    /// Memory that the server has left, in MiB.
+    pub available_mib: u64,
 }
 
 /// Availability of a service. Only [`Condition::Available`] is proof.
@@ -98,5 +144,20 @@ impl Condition {
     /// Whether the service is proven to serve.
     pub fn is_available(&self) -> bool {
         matches!(self, Self::Available)
+    }
+
+    /// Returns words that complete the sentence "The service is".
+    pub fn in_words(&self) -> String {
+        match self {
+            Self::Absent => "without an installed release".to_owned(),
+            Self::Available | Self::AwaitsBalancer => "ready".to_owned(),
+            Self::Settling => "ready, but not yet for as long as min_healthy".to_owned(),
+            Self::Unready { reason } => format!("not ready: {reason}"),
+            Self::Unseen => "not probed yet".to_owned(),
+            Self::Moving { step } => step.clone(),
+            Self::Dead { reason } => format!("dead: {reason}"),
+            Self::SwitchedOff { reason } => reason.clone(),
+            Self::Undrained { obstacle } => format!("not drained in time: {obstacle}"),
+        }
     }
 }

@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::agent::report::MemoryShortage;
 use crate::backoff::Backoff;
 use crate::id::ReleaseId;
 use crate::time::Instant;
@@ -58,12 +59,19 @@ pub enum ServiceEvent {
         /// How to start it again.
         reason: String,
     },
+    /// The slot is empty, as `Retire` has asked.
+    Retired,
+    /// Result of a look at the memory; `None` if a second instance would fit.
+    Memory(Option<MemoryShortage>),
+    /// Result of `ShareAssets` for this new release; `Err` describes the problem.
+    AssetsShared(ReleaseId, Result<(), String>),
 }
 
 /// State of a service's process.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Process {
     /// The runtime has not reported yet.
+    #[default]
     Unknown,
     /// No process exists.
     Stopped {
@@ -105,7 +113,9 @@ impl Process {
                     looked_at: now,
                 };
             }
-            ServiceEvent::Found { running: None } => *self = Self::Stopped { reason: None },
+            ServiceEvent::Found { running: None } | ServiceEvent::Retired => {
+                *self = Self::Stopped { reason: None }
+            }
             ServiceEvent::StartFailed { reason, .. }
             | ServiceEvent::Exited { reason }
             | ServiceEvent::GivenUp { reason } => {
@@ -117,6 +127,8 @@ impl Process {
             ServiceEvent::Probed(result) => self.probed(now, result),
             ServiceEvent::Connections(_)
             | ServiceEvent::Outdated(_)
+            | ServiceEvent::Memory(_)
+            | ServiceEvent::AssetsShared(..)
             | ServiceEvent::HookEnded(_) => {}
         }
     }
@@ -167,6 +179,16 @@ impl Process {
         matches!(self, Self::Unknown | Self::Running { ready_since: None, unready: None, .. })
     }
 
+    /// Whether the process has ended, or has failed its last probe.
+    pub fn is_failing(&self) -> bool {
+        matches!(
+            self,
+            Self::Stopped { .. }
+                | Self::SwitchedOff { .. }
+                | Self::Running { unready: Some(_), .. }
+        )
+    }
+
     /// Describes why the service is not ready.
     pub fn complaint(&self) -> String {
         match self {
@@ -198,6 +220,11 @@ impl RestartPolicy {
     pub fn ended(&mut self, now: Instant) {
         let pause = self.ends.fail();
         self.due = (!self.is_frozen()).then(|| now.after(pause));
+    }
+
+    /// Whether the service has ended by itself since it was last ready.
+    pub fn has_ended(&self) -> bool {
+        self.ends.failures() > 0
     }
 
     /// Whether the service was given up.

@@ -21,6 +21,7 @@ use crate::fleet::permit::PermitPhase;
 use crate::id::{GroupName, Incarnation, MeshId, PermitId, ReleaseId, RolloutId, Sequence};
 use crate::machine::Machine;
 use crate::rng::Rng;
+use crate::slot::Slot;
 use crate::time::Instant;
 use crate::trust::credential::test_signer;
 
@@ -52,6 +53,10 @@ fn desired(groups: &[GroupName]) -> Input {
         has_hooks: false,
         canary: None,
         outdated: None,
+        side_by_side: None,
+        running: None,
+        standby: None,
+        assets_of: None,
     };
     let assignments = groups.iter().map(|name| (name.clone(), assignment.clone())).collect();
     Input::DesiredState(Box::new(DesiredState {
@@ -71,6 +76,7 @@ fn upgrade() -> SignedHeader {
         size_bytes: 1,
         files: 1,
         ready_path: None,
+        has_assets: false,
         tasks: Vec::new(),
         origin: None,
     };
@@ -78,7 +84,9 @@ fn upgrade() -> SignedHeader {
 }
 
 fn receive(agent: &mut Agent, events: impl IntoIterator<Item = ServiceEvent>) {
-    events.into_iter().for_each(|event| agent.handle(Instant::ZERO, Input::Service(web(), event)));
+    events.into_iter().for_each(|event| {
+        agent.handle(Instant::ZERO, Input::Service(Slot::First.of(&web()), event))
+    });
 }
 
 fn condition(agent: &Agent) -> Option<Condition> {
@@ -110,8 +118,16 @@ fn what_runs_is_known_still_when_a_node_comes_back_into_a_group() {
 /// Returns the desired state of a holder whose permit is in `phase`.
 fn held(release: ReleaseId, phase: PermitPhase) -> Input {
     let (id, rollout) = (PermitId::default(), RolloutId::default());
-    let held =
-        HeldPermit { id, rollout, release, phase, failed: false, may_start: true, restart: false };
+    let held = HeldPermit {
+        id,
+        rollout,
+        release,
+        phase,
+        failed: false,
+        may_start: true,
+        restart: false,
+        prepares: false,
+    };
     let assignment = Assignment {
         standing: Standing::Counted,
         installable: None,
@@ -123,6 +139,10 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
         canary: None,
         outdated: None,
         held: Some(held),
+        side_by_side: None,
+        running: None,
+        standby: None,
+        assets_of: None,
     };
     let assignments = [(web(), assignment)].into();
     Input::DesiredState(Box::new(DesiredState {

@@ -30,6 +30,8 @@ pub struct Header {
     /// Path of the service's readiness probe, if that is a plain HTTP probe. Nodes without the release also need it, to
     /// configure a balancer.
     pub ready_path: Option<String>,
+    /// Whether the release has static files that servers on other releases must serve, too.
+    pub has_assets: bool,
     /// Tasks of the release, in order. The log needs them, and not every voter has the release.
     pub tasks: Vec<TaskTitle>,
     /// Commit from which the release was made, if known.

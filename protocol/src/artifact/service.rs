@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::path::SafePath;
 pub use super::service_file::{
     BuildSpec, EXAMPLE, LEAST_FILE, ServiceFile, SpecError, fill, parse, variables,
 };
@@ -23,6 +24,8 @@ pub struct ServiceSpec {
     pub drain: Drain,
     /// Commands that run once for each release and group, in order.
     pub tasks: Vec<TaskSpec>,
+    /// Directories with static files. While two releases are in service, each has the files of both there.
+    pub assets: Vec<SafePath>,
 }
 
 impl ServiceSpec {

@@ -100,6 +100,9 @@ pub enum SpecError {
         "build.output: \"{0}\" is not a directory inside the repository, such as dist. To release all files, remove this line"
     )]
     BuildOutput(String),
+    /// A path in `assets` is not one inside the release.
+    #[error("assets: \"{0}\" is not a directory inside the release, such as public/assets")]
+    Assets(String),
     /// There are too many tasks.
     #[error("{0} tasks: at most {TASKS_MAX} are allowed in one release")]
     TooManyTasks(usize),
@@ -142,6 +145,8 @@ pub struct BuildSpec {
 #[derive(Deserialize)]
 struct RawFile {
     service: Option<String>,
+    #[serde(default)]
+    assets: Vec<String>,
     run: Option<RawRun>,
     ready: Option<RawReady>,
     drain: Option<RawDrain>,
@@ -209,7 +214,7 @@ const PORT: &str = "port";
 
 /// Sections of the file and their keys. The first one is the top level.
 const SECTIONS: [(&str, &[&str]); 6] = [
-    ("", &["service", "run", "ready", "drain", "task", "build"]),
+    ("", &["service", "assets", "run", "ready", "drain", "task", "build"]),
     ("run", &["command", "env", "stop_signal", "stop_timeout"]),
     ("ready", &["http", "tcp", "command", "interval", "timeout", "deadline"]),
     ("drain", &["listen", "timeout", "balancer_delay"]),
@@ -230,10 +235,14 @@ pub fn parse(text: &str) -> Result<ServiceFile, SpecError> {
     let raw: RawFile = toml::from_str(text).map_err(malformed)?;
     let service = raw.service.map(|name| name.parse().map_err(SpecError::Service)).transpose()?;
     let tasks = tasks_of(raw.task)?;
+    let assets = raw.assets.into_iter().map(|text| directory(text).map_err(SpecError::Assets));
+    let assets = assets.collect::<Result<Vec<_>, _>>()?;
     let spec = match (raw.run, raw.ready, raw.drain) {
-        (None, None, None) if tasks.is_empty() => None,
+        (None, None, None) if tasks.is_empty() && assets.is_empty() => None,
         (_, None, _) => return Err(SpecError::NoSection("ready")),
-        (run, Some(ready), drain) => Some(spec_of(run, ready, drain.unwrap_or_default(), tasks)?),
+        (run, Some(ready), drain) => {
+            Some(spec_of(run, ready, drain.unwrap_or_default(), tasks, assets)?)
+        }
     };
     let build = raw.build.map(build_of).transpose()?;
     Ok(ServiceFile { service, spec, build })
@@ -281,13 +290,14 @@ fn build_of(raw: RawBuild) -> Result<BuildSpec, SpecError> {
     if timeout > SPAN_MAX {
         return Err(SpecError::TooLong("build.timeout"));
     }
-    Ok(BuildSpec { command, output: output.map(build_output).transpose()?, timeout })
+    let output = output.map(directory).transpose().map_err(SpecError::BuildOutput)?;
+    Ok(BuildSpec { command, output, timeout })
 }
 
-/// Parses the path of a directory, which people also write as `./dist/`.
-fn build_output(text: String) -> Result<SafePath, SpecError> {
+/// Parses the path of a directory, which people also write as `./dist/`. The error is the text.
+fn directory(text: String) -> Result<SafePath, String> {
     let inside = text.strip_prefix("./").unwrap_or(&text).trim_end_matches('/');
-    inside.parse().map_err(|_| SpecError::BuildOutput(text))
+    inside.parse().map_err(|_| text)
 }
 
 fn spec_of(
@@ -295,9 +305,11 @@ fn spec_of(
     ready: RawReady,
     drain: RawDrain,
     tasks: Vec<TaskSpec>,
+    assets: Vec<SafePath>,
 ) -> Result<ServiceSpec, SpecError> {
     let run = run.map_or(Ok(Run::by_unit()), run_of)?;
-    let mut spec = ServiceSpec { run, ready: ready_of(ready)?, drain: drain_of(drain)?, tasks };
+    let mut spec =
+        ServiceSpec { run, ready: ready_of(ready)?, drain: drain_of(drain)?, tasks, assets };
     if spec.drain.listen.is_none() && variables(&spec).contains(PORT) {
         spec.drain.listen = Some(format!("0.0.0.0:${{{PORT}}}"));
     }
@@ -603,6 +615,7 @@ mod tests {
             ready: Readiness { probe, ..least.ready },
             drain: Drain { listen: Some("0.0.0.0:${port}".to_owned()), ..least.drain },
             tasks: Vec::new(),
+            assets: Vec::new(),
         };
         assert_eq!(example, filled);
         let (service, rest) = EXAMPLE.split_once("#[[task]]").unwrap();

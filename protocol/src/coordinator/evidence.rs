@@ -239,18 +239,8 @@ impl Evidence {
         if self.fresh(now, fleet, node).is_none() {
             return "silent".to_owned();
         }
-        match self.service(now, fleet, group, node).map(|service| &service.condition) {
-            None | Some(Condition::Absent) => "without an installed release".to_owned(),
-            Some(Condition::Available) => "ready".to_owned(),
-            Some(Condition::Settling) => "ready, but not yet for as long as min_healthy".to_owned(),
-            Some(Condition::Unready { reason }) => format!("not ready: {reason}"),
-            Some(Condition::Unseen) => "not probed yet".to_owned(),
-            Some(Condition::AwaitsBalancer) => "ready".to_owned(),
-            Some(Condition::Moving { step }) => step.clone(),
-            Some(Condition::Dead { reason }) => format!("dead: {reason}"),
-            Some(Condition::SwitchedOff { reason }) => reason.clone(),
-            Some(Condition::Undrained { obstacle }) => format!("not drained in time: {obstacle}"),
-        }
+        let service = self.service(now, fleet, group, node);
+        service.map_or(&Condition::Absent, |service| &service.condition).in_words()
     }
 }
 

@@ -64,7 +64,7 @@ pub fn judge(
         silent_voters: silent_voters(now, fleet, evidence),
     };
     for (name, group) in fleet.groups().iter().filter(|(_, group)| group.counts(node)) {
-        let limit = fleet.limit(group).map_err(|error| format!("{name}: {error}"))?;
+        let limit = group.maintenance_limit().map_err(|error| format!("{name}: {error}"))?;
         let unavailable = evidence.unavailable(now, fleet, name, group);
         let mut out = fleet.disrupted(name, group);
         out.extend(&unavailable);

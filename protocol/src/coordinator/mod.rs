@@ -83,8 +83,8 @@ pub enum Output {
     Propose(Command),
     /// Change of the voters.
     Voters(VoterStep),
-    /// Traffic update for the holder of a permit.
-    Tell(NodeId, PermitId, GroupName, TrafficUpdate),
+    /// Traffic update for the holder of a permit, or for a node with two instances.
+    Tell(NodeId, Option<PermitId>, GroupName, TrafficUpdate),
 }
 
 /// Coordinator of the current leader.
@@ -97,8 +97,8 @@ pub struct Coordinator {
     granting: Option<Instant>,
     /// Whether maintenance gets the next free place before the rollouts do. They take turns.
     is_maintenance_next: bool,
-    /// Last traffic update for each holder of an open permit, and each of its groups.
-    told: BTreeMap<(PermitId, GroupName), TrafficUpdate>,
+    /// Last traffic update for each node that gets them, and each of its groups.
+    told: BTreeMap<(NodeId, GroupName), (Option<PermitId>, TrafficUpdate)>,
     voters: VoterManager,
     asked_at: Option<Instant>,
     ask_at: Instant,
@@ -257,20 +257,34 @@ impl Coordinator {
         self.ask_at = due(self.asked_at);
     }
 
-    /// Sends each holder its traffic update when that has changed, or answers a newer question.
+    /// Sends each holder, and each node with two instances, its traffic update when that has changed or answers a newer
+    /// question.
     fn tell_holders(&mut self, now: Instant, fleet: &Fleet) {
         let before = core::mem::take(&mut self.told);
-        for permit in fleet.permits().values() {
-            for name in groups_of(fleet, permit) {
-                let update = self.evidence.traffic(now, fleet, name, permit.node);
-                let Some(update) = update else { continue };
-                let key = (permit.id, name.clone());
-                if before.get(&key) != Some(&update) {
-                    let name = name.clone();
-                    self.outputs.push_back(Output::Tell(permit.node, permit.id, name, update));
-                }
-                self.told.insert(key, update);
+        let holders = fleet
+            .permits()
+            .values()
+            .flat_map(|it| groups_of(fleet, it).map(|name| (it.node, name, Some(it.id))));
+        let watched = fleet.groups().iter().filter(|(_, group)| !group.watchers.is_empty());
+        let members = watched.flat_map(|(name, group)| {
+            group.members.iter().map(move |(node, it)| (*node, name, it.ports))
+        });
+        let with_spare = members.filter_map(|(node, name, ports)| {
+            ports.side_by_side?;
+            self.evidence
+                .service(now, fleet, name, node)?
+                .spare
+                .as_ref()
+                .map(|_| (node, name, None))
+        });
+        for (node, name, permit) in holders.chain(with_spare) {
+            let key = (node, name.clone());
+            let update = self.evidence.traffic(now, fleet, name, node);
+            let Some(update) = update.filter(|_| !self.told.contains_key(&key)) else { continue };
+            if before.get(&key) != Some(&(permit, update)) {
+                self.outputs.push_back(Output::Tell(node, permit, name.clone(), update));
             }
+            self.told.insert(key, (permit, update));
         }
     }
 

@@ -5,13 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::agent::balancer::{BalancerStatus, Server, ServerCounters, Traffic, TrafficUpdate};
+use crate::agent::balancer::{
+    AgentLink, BalancerStatus, Server, ServerCounters, Traffic, TrafficUpdate,
+};
 use crate::agent::report::Condition;
 use crate::coordinator::evidence::Evidence;
 use crate::fleet::Fleet;
-use crate::fleet::group::Group;
+use crate::fleet::group::{Group, Ports};
 use crate::id::{GroupName, NodeId, NodeName, Round};
 use crate::mutant::{self, Mutant};
+use crate::slot::{ServerName, Slot};
 use crate::time::Instant;
 
 impl Evidence {
@@ -28,22 +31,36 @@ impl Evidence {
         if watchers.is_empty() {
             return None;
         }
-        let called = &fleet.members().get(&node)?.name;
-        let (mut counters, mut oldest) = (ServerCounters::default(), None);
-        for watcher in watchers {
-            let reading = self.fresh(now, fleet, *watcher).and_then(|it| it.balancers.get(name));
-            counters.add(reading.map(|reading| &reading.status), called);
-            let round = reading.map(|reading| reading.round).unwrap_or_default();
-            oldest = Some(oldest.map_or(round, |oldest: Round| oldest.min(round)));
-        }
-        let (traffic, agent) = (counters.traffic(), counters.agent());
-        Some(TrafficUpdate { traffic, round: oldest?, agent })
+        let readings = watchers.iter().map(|it| self.fresh(now, fleet, *it)?.balancers.get(name));
+        let count = |slot| {
+            let (server, mut counters) =
+                (server_name(fleet, name, node, slot)?, ServerCounters::default());
+            readings
+                .clone()
+                .for_each(|reading| counters.add(reading.map(|it| &it.status), &server));
+            Some(counters)
+        };
+        let first = count(Slot::First)?;
+        let second =
+            if ports(fleet, name, node).has_second() { count(Slot::Second)? } else { first };
+        let round =
+            readings.map(|reading| reading.map_or(Round::default(), |it| it.round)).min()?;
+        let agent = first.agent().max(second.agent());
+        Some(TrafficUpdate { traffic: [first.traffic(), second.traffic()], round, agent })
     }
 
-    /// Whether every balancer sends to `node`, if any node watches them.
+    /// Returns the slot in which `node` serves, by its last report.
+    pub fn active_slot(&self, name: &GroupName, node: NodeId) -> Slot {
+        self.last_report(node)
+            .and_then(|it| it.services.get(name))
+            .map(|it| it.slot)
+            .unwrap_or_default()
+    }
+
+    /// Whether every balancer sends to the active instance of `node`, if any node watches them.
     pub fn is_sent_to(&self, now: Instant, fleet: &Fleet, name: &GroupName, node: NodeId) -> bool {
         let update = self.traffic(now, fleet, name, node);
-        update.is_none_or(|update| update.traffic == Traffic::Everywhere)
+        update.is_none_or(|update| update.to(self.active_slot(name, node)) == Traffic::Everywhere)
             || mutant::active(Mutant::UnseenByBalancer)
     }
 
@@ -67,7 +84,9 @@ impl Evidence {
     /// Whether every balancer is seen to send nothing to `node`.
     pub fn is_cut_off(&self, now: Instant, fleet: &Fleet, name: &GroupName, node: NodeId) -> bool {
         let update = self.traffic(now, fleet, name, node);
-        update.is_some_and(|update| matches!(update.traffic, Traffic::Nowhere { .. }))
+        update.is_some_and(|update| {
+            update.traffic.iter().all(|it| matches!(it, Traffic::Nowhere { .. }))
+        })
     }
 
     /// Describes the first problem in reading the balancers of `group`.
@@ -106,7 +125,7 @@ impl Evidence {
         name: &GroupName,
         node: NodeId,
     ) -> Option<String> {
-        let called = &fleet.members().get(&node)?.name;
+        let called = &server_name(fleet, name, node, self.active_slot(name, node))?;
         self.readings(now, fleet, name).find_map(|(lb, servers)| match servers.get(called) {
             Some(server) if server.sends => None,
             Some(server) => Some(format!("{lb}'s balancer has {called} in {}", server.state)),
@@ -114,20 +133,51 @@ impl Evidence {
         })
     }
 
-    /// Names a balancer that has no server for `node`, and the command that adds it.
-    pub fn unlisted(
+    /// Names a balancer that could not follow an update of `node`, and the remedy.
+    pub fn balancer_obstacle(
         &self,
         now: Instant,
         fleet: &Fleet,
         name: &GroupName,
         node: NodeId,
     ) -> Option<String> {
-        let called = &fleet.members().get(&node)?.name;
-        let mut readings = self.readings(now, fleet, name);
-        let (lb, _) = readings.find(|(_, servers)| !servers.contains_key(called))?;
+        let ports = ports(fleet, name, node);
+        let apply =
+            |lb| format!("on {lb}: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg");
+        ports.balanced().find_map(|slot| {
+            let called = server_name(fleet, name, node, slot)?;
+            self.readings(now, fleet, name).find_map(|(lb, servers)| match servers.get(&called) {
+                None => Some(format!("{lb}'s balancer has no server {called}; to add it, {}", apply(lb))),
+                Some(_) if !ports.has_second() => None,
+                // A shift to the other slot would end the maintenance that a person has ordered.
+                Some(server) if server.state.starts_with("MAINT") => {
+                    Some(format!("{lb}'s balancer has {called} in {}: set it ready there", server.state))
+                }
+                // The balancer would send to a new instance as soon as it listens.
+                Some(server) if server.agent != AgentLink::Works => Some(format!(
+                    "{lb}'s balancer does not reach the agent-check of {called}; to find the cause, on {lb}: baton doctor"
+                )),
+                Some(_) => None,
+            })
+        })
+    }
+
+    /// Names a balancer whose own health check fails on the spare instance of `node`.
+    pub fn unreachable_spare(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        name: &GroupName,
+        node: NodeId,
+    ) -> Option<String> {
+        let slot = self.active_slot(name, node).other();
+        let called = server_name(fleet, name, node, slot)?;
+        let (lb, _) = self
+            .readings(now, fleet, name)
+            .find(|(_, it)| it.get(&called).is_some_and(|it| it.fails_check))?;
+        let port = ports(fleet, name, node).of(slot).unwrap_or_default();
         Some(format!(
-            "{lb}'s balancer has no server {called}; to add it, on {lb}: baton lb haproxy -g {name} \
-             --apply /etc/haproxy/haproxy.cfg"
+            "the health check of {lb}'s balancer fails on {called}: open its port {port} to {lb}"
         ))
     }
 
@@ -137,7 +187,7 @@ impl Evidence {
         now: Instant,
         fleet: &'a Fleet,
         name: &'a GroupName,
-    ) -> impl Iterator<Item = (&'a NodeName, &'a BTreeMap<NodeName, Server>)> {
+    ) -> impl Iterator<Item = (&'a NodeName, &'a BTreeMap<ServerName, Server>)> {
         let watchers = fleet.groups().get(name).into_iter().flat_map(|group| &group.watchers);
         watchers.filter_map(move |watcher| {
             let reading = self.fresh(now, fleet, *watcher)?.balancers.get(name)?;
@@ -145,6 +195,22 @@ impl Evidence {
             Some((&fleet.members().get(watcher)?.name, servers))
         })
     }
+}
+
+pub(super) fn ports(fleet: &Fleet, name: &GroupName, node: NodeId) -> Ports {
+    let member = fleet.groups().get(name).and_then(|group| group.members.get(&node));
+    member.map(|member| member.ports).unwrap_or_default()
+}
+
+/// Returns the name under which the balancers of a group reach a slot of `node`.
+pub(super) fn server_name(
+    fleet: &Fleet,
+    name: &GroupName,
+    node: NodeId,
+    slot: Slot,
+) -> Option<ServerName> {
+    let slot = if ports(fleet, name, node).has_second() { slot } else { Slot::First };
+    Some(slot.of(&fleet.members().get(&node)?.name))
 }
 
 #[cfg(test)]
@@ -181,7 +247,7 @@ mod tests {
             let report = Report {
                 round,
                 incarnation: Incarnation(1),
-                services: [(name, ServiceReport { release: None, condition })].into(),
+                services: [(name, ServiceReport::new(None, condition))].into(),
                 balancers: reading.into_iter().collect(),
                 ..Report::default()
             };

@@ -2,10 +2,12 @@
 
 use crate::agent::balancer::{AgentLink, Server, Weighting};
 use crate::coordinator::evidence::Evidence;
+use crate::coordinator::traffic::server_name;
 use crate::fleet::Fleet;
 use crate::fleet::canary::Weight;
 use crate::fleet::group::Group;
 use crate::id::{GroupName, NodeId, NodeName};
+use crate::slot::{ServerName, Slot};
 use crate::time::Instant;
 
 impl Evidence {
@@ -29,8 +31,9 @@ impl Evidence {
             )
         } else {
             let (lb, change) = self.readings(now, fleet, name).find_map(|(lb, servers)| {
-                let mut members = group.counted().filter_map(|node| fleet.members().get(&node));
-                Some((lb, members.find_map(|it| needed_change(&it.name, servers.get(&it.name)?))?))
+                let names = |node| Slot::BOTH.map(|slot| server_name(fleet, name, node, slot));
+                let mut names = group.counted().flat_map(names).flatten();
+                Some((lb, names.find_map(|it| needed_change(&it, servers.get(&it)?))?))
             })?;
             format!(
                 "HAProxy on {lb} cannot send a share of the users to a canary of {name}. In its configuration, {change}, \
@@ -51,7 +54,7 @@ impl Evidence {
         node: NodeId,
         weight: Weight,
     ) -> Option<String> {
-        let called = &fleet.members().get(&node)?.name;
+        let called = &server_name(fleet, name, node, self.active_slot(name, node))?;
         let is_right = |it: &Server| it.sends && it.weighting == Weighting::Exact(weight);
         let mut readings = self.readings(now, fleet, name);
         let (lb, _) = readings.find(|(_, servers)| !servers.get(called).is_some_and(is_right))?;
@@ -74,7 +77,7 @@ impl Evidence {
 }
 
 /// Returns the change in HAProxy's configuration without which a server cannot get an exact weight.
-fn needed_change(name: &NodeName, server: &Server) -> Option<String> {
+fn needed_change(name: &ServerName, server: &Server) -> Option<String> {
     match (&server.weighting, server.agent) {
         (Weighting::Ignored { algorithm }, _) if algorithm.is_empty() => {
             Some("give the line `stats socket` the option `level operator`, so that baton sees the algorithm".to_owned())

@@ -127,7 +127,9 @@ pub(super) fn describe(
             let rollouts = fleet.groups.values().flat_map(|group| &group.rollouts);
             let rollout = rollouts.into_iter().find(|rollout| rollout.id == decision.rollout)?;
             let (what, group) = (release(&rollout.release), &rollout.group);
-            let is_frozen = is_applied && *verdict == Verdict::Advance && !rollout.may_start();
+            let is_frozen = is_applied
+                && matches!(verdict, Verdict::Advance | Verdict::Switch { .. })
+                && !rollout.may_start();
             let verdict = if is_frozen {
                 "paused by a freeze window".to_owned()
             } else {

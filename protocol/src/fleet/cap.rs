@@ -13,7 +13,7 @@ use crate::fleet::Fleet;
 use crate::fleet::event::Refusal;
 use crate::fleet::group::Group;
 use crate::fleet::permit::{Permit, PermitKind};
-use crate::fleet::policy::CapError;
+use crate::fleet::policy::{Cap, CapError};
 use crate::id::{GroupName, NodeId};
 use crate::mutant::{self, Mutant};
 
@@ -25,13 +25,30 @@ pub fn has_room(limit: u32, out: &BTreeSet<NodeId>, node: NodeId) -> bool {
     with_node <= limit as usize || mutant::active(Mutant::CapIgnored)
 }
 
+impl Group {
+    /// Returns the cap for rollouts. A single server that runs two instances side by side has no downtime to allow.
+    fn cap(&self) -> Cap {
+        let cap = self.policy.max_unavailable;
+        let is_seamless = self.members.values().all(|it| it.ports.side_by_side.is_some());
+        Cap { allow_downtime: cap.allow_downtime || is_seamless, ..cap }
+    }
+
+    /// Returns k(S) for maintenance, which takes both instances of a server out of use.
+    ///
+    /// # Errors
+    /// With the present members, the cap allows nobody to go.
+    pub fn maintenance_limit(&self) -> Result<u32, CapError> {
+        self.policy.max_unavailable.limit(self.counted().count())
+    }
+}
+
 impl Fleet {
     /// Returns k(S): the number of members of `group` that may be out of service at once.
     ///
     /// # Errors
     /// With the present members, the cap allows nobody to go.
     pub fn limit(&self, group: &Group) -> Result<u32, CapError> {
-        group.policy.max_unavailable.limit(group.counted().count())
+        group.cap().limit(group.counted().count())
     }
 
     /// Returns k(S) as it will be once every new member counts. People plan with this number.
@@ -40,7 +57,7 @@ impl Fleet {
     /// The cap would allow nobody to go. A group whose only member is new is no error, because the first
     /// installation takes nothing down.
     pub fn planned_limit(&self, group: &Group) -> Result<u32, CapError> {
-        let cap = group.policy.max_unavailable;
+        let cap = group.cap();
         let in_service = group.counted().count();
         match cap.limit(group.present().count()) {
             Err(CapError::Alone) if in_service == 0 => Ok(1),

@@ -16,6 +16,7 @@ use crate::id::{
     NodeId, NodeName, Nonce, PermitId, ReleaseId, RolloutId, TaskName, ZoneName,
 };
 use crate::membership::Address;
+use crate::slot::Slot;
 use crate::trust::certificate::{Certificate, ServerRights, SignedGrant};
 use crate::trust::credential::SignedCredential;
 use crate::trust::takeover::SignedTakeover;
@@ -416,6 +417,13 @@ pub enum Verdict {
     },
     /// Completes the rollback. Every member that can go back has gone back.
     RolledBack,
+    /// Switches servers to their green instances. Blue still gets traffic, too.
+    Switch {
+        /// Members whose green instances are proven ready.
+        servers: BTreeSet<NodeId>,
+    },
+    /// Takes the previous instances out of use, because the balancers are seen to send to their successors.
+    CompleteSwitch,
 }
 
 impl fmt::Display for Verdict {
@@ -428,6 +436,10 @@ impl fmt::Display for Verdict {
             Self::Pause { reason } => write!(f, "paused: {reason}"),
             Self::Rollback { reason } => write!(f, "rolls back: {reason}"),
             Self::RolledBack => f.write_str("rolled back"),
+            Self::Switch { servers } => {
+                write!(f, "switch to green on {} of the servers", servers.len())
+            }
+            Self::CompleteSwitch => f.write_str("take the previous instances out of use"),
         }
     }
 }
@@ -439,7 +451,12 @@ impl Verdict {
             Self::Block { reason } | Self::Pause { reason } | Self::Rollback { reason } => {
                 Some(reason)
             }
-            Self::Advance | Self::Done | Self::Unblock | Self::RolledBack => None,
+            Self::Advance
+            | Self::Done
+            | Self::Unblock
+            | Self::RolledBack
+            | Self::Switch { .. }
+            | Self::CompleteSwitch => None,
         }
     }
 }
@@ -499,4 +516,13 @@ pub enum CloseProof {
     LeftUnready,
     /// Task has ended.
     TaskEnded(TaskOutcome),
+    /// Green instance has been ready on this release for `min_healthy` without a restart. It gets no traffic yet.
+    Prepared {
+        /// Release of the green instance.
+        release: ReleaseId,
+        /// Slot of the green instance.
+        slot: Slot,
+        /// Rollout that the proof is for.
+        rollout: RolloutId,
+    },
 }

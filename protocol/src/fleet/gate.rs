@@ -43,11 +43,18 @@ impl Group {
 }
 
 impl Fleet {
-    /// Returns whether all servers of the current stage run the release, and others are left for the next one.
+    /// Returns whether all servers of the current stage run the release, and others are left for the next one. In a
+    /// blue-green rollout, green must have started on all servers.
     pub fn is_stage_complete(&self, group: &Group) -> bool {
         let Some(rollout) = group.active().filter(|it| !it.is_back()) else { return false };
         if self.permits.values().any(|permit| permit.is_of(rollout.id)) {
             return false;
+        }
+        if rollout.switch.is_some() {
+            let mut behind = self.behind(group, rollout.release).peekable();
+            return rollout.prepares()
+                && behind.peek().is_some()
+                && behind.all(|node| group.is_prepared(node));
         }
         let behind = self.behind(group, rollout.release).count();
         behind > 0 && group.counted().count() - behind >= group.quota(rollout.stage)
@@ -78,7 +85,7 @@ impl Fleet {
         let release = group.active().map(|rollout| rollout.release);
         group.counted().partition(|node| {
             let member = group.members.get(node);
-            release.is_some() && member.is_some_and(|member| member.running == release)
+            release.is_some() && member.is_some_and(|it| it.prepared || it.running == release)
         })
     }
 }

@@ -15,6 +15,7 @@ use crate::fleet::rollout::Rollout;
 use crate::id::{Generation, GroupName, NodeId, ReleaseId, RolloutId, Sequence, ServiceName};
 use crate::limits::{GROUPS_MAX, REASON_BYTES_MAX, WATCHERS_MAX};
 use crate::mutant::{self, Mutant};
+use crate::slot::{SideBySide, Slot};
 use crate::text;
 use crate::trust::certificate::MemberRole;
 
@@ -61,8 +62,12 @@ pub struct Group {
 pub struct GroupMember {
     /// Whether the member counts.
     pub standing: Standing,
-    /// Release on which the member last proved ready.
+    /// Release on which the member last proved ready, or to which it was switched.
     pub running: Option<ReleaseId>,
+    /// Whether the member has proved a green instance ready in the last rollout.
+    pub prepared: bool,
+    /// Slot of the last green instance that the member has proved under a permit.
+    pub green_slot: Slot,
     /// Ports that the member reported.
     pub ports: Ports,
     /// Names of the settings that the node has changed since the service was started. A restart applies them.
@@ -76,6 +81,28 @@ pub struct Ports {
     pub service: Option<u16>,
     /// Port of the node's agent check.
     pub agent_check: Option<u16>,
+    /// Way to the second slot, if the member has one.
+    pub side_by_side: Option<SideBySide>,
+}
+
+impl Ports {
+    /// Returns whether each slot is a server of its own in the balancers.
+    pub fn has_second(self) -> bool {
+        matches!(self.side_by_side, Some(SideBySide::Port(_)))
+    }
+
+    /// Returns the slots that are servers in the balancers.
+    pub fn balanced(self) -> impl Iterator<Item = Slot> {
+        Slot::BOTH.into_iter().filter(move |slot| *slot == Slot::First || self.has_second())
+    }
+
+    /// Returns the port on which the instance in a slot serves.
+    pub fn of(self, slot: Slot) -> Option<u16> {
+        match (slot, self.side_by_side) {
+            (Slot::Second, Some(SideBySide::Port(port))) => Some(port),
+            _ => self.service,
+        }
+    }
 }
 
 /// Role of a member in the group's count.
@@ -157,7 +184,8 @@ impl Group {
         }
         self.active().is_some_and(|rollout| {
             let proves = |it: &GroupMember| {
-                it.standing == Standing::Counted && it.running == Some(rollout.release)
+                it.standing == Standing::Counted
+                    && (it.prepared || it.running == Some(rollout.release))
             };
             !rollout.is_back()
                 && (rollout.restart || !self.completed.contains(&rollout.release))
@@ -224,7 +252,14 @@ impl Fleet {
             member.ports = ports;
             return Ok(vec![Event::GroupChanged(name.clone())]);
         }
-        let member = GroupMember { standing: Standing::New, running: None, ports, outdated: None };
+        let member = GroupMember {
+            standing: Standing::New,
+            running: None,
+            prepared: false,
+            green_slot: Slot::First,
+            ports,
+            outdated: None,
+        };
         group.members_mut().insert(node, member);
         group.generation = group.generation.next();
         Ok(vec![Event::GroupChanged(name.clone())])
@@ -364,7 +399,11 @@ fn check_policy(policy: &Policy) -> Result<(), Refusal> {
         let text = format!("gates are up to {GATES_MAX} different names");
         return Err(Refusal::Policy(text));
     }
-    if !gates.is_empty() && stages.len() < 2 {
+    if policy.strategy == Strategy::BlueGreen && stages.len() > 1 {
+        let text = "blue-green switches all servers at once, and has no stages: add --stages 100";
+        return Err(Refusal::Policy(text.to_owned()));
+    }
+    if !gates.is_empty() && stages.len() < 2 && policy.strategy != Strategy::BlueGreen {
         let text = "gates are measured between two stages: add --stages, such as 10,100, or remove them: --gates none";
         return Err(Refusal::Policy(text.to_owned()));
     }

@@ -129,7 +129,7 @@ impl Fleet {
         }
         // Such a request could wait for ever, and nobody would know why.
         for group in self.groups.values().filter(|group| group.counts(node)) {
-            self.limit(group)?;
+            group.maintenance_limit()?;
         }
         let id = MaintenanceId(index);
         let (work, person) = (work.to_owned(), person.to_owned());

@@ -10,6 +10,7 @@
 //! * [`group`] and [`policy`]: groups; [`freeze`]: times without new releases; [`release`]: releases
 //! * [`rollout`] with [`rollout_lifecycle`]: rollouts; [`permit`] with [`permit_lifecycle`]: permits
 //! * [`canary`]: weights that give a release a share of the users; [`gate`]: checks between two stages
+//! * [`switch`]: the step of blue-green rollouts that moves all servers at once
 //! * [`maintenance`]: work of people on whole servers; [`task`]: commands that run once for each release
 //! * [`cap`]: members out of service in each protected set; `takeover`: return after the majority of the voters was lost
 
@@ -33,6 +34,7 @@ pub mod rollout;
 pub mod rollout_lifecycle;
 pub mod roster;
 pub mod signed_command;
+pub mod switch;
 mod takeover;
 pub mod task;
 #[cfg(test)]

@@ -46,6 +46,8 @@ pub struct RolloutStep {
     pub release: ReleaseId,
     /// Reason for which the permit was granted.
     pub kind: PermitKind,
+    /// Whether the holder only starts `release` as green, and leaves the traffic where it is.
+    pub prepares: bool,
     /// Error that the holder reported when it failed on `release`.
     pub failure: Option<String>,
 }

@@ -32,6 +32,8 @@ impl Fleet {
             return Err(Refusal::JudgedTooEarly(self.closed_unproven));
         }
         let mut changed = self.expire_by_mistake(index);
+        let prepares =
+            self.groups.get(group).and_then(Group::active).is_some_and(Rollout::prepares);
         for (ordinal, (node, kind)) in (0..).zip(&decision.grants) {
             let id = PermitId { granted_at: index, ordinal };
             self.check_grant(*node, *kind, group, decision)?;
@@ -44,6 +46,7 @@ impl Fleet {
                     group: group.clone(),
                     release: target,
                     kind: *kind,
+                    prepares,
                     failure: None,
                 }),
                 phase: PermitPhase::Granted,
@@ -164,6 +167,10 @@ impl Fleet {
                 let release = (!self.restarts(&permit)).then_some(*release);
                 self.record_running(&permit, release);
             }
+            CloseProof::Prepared { slot, .. } => {
+                self.closed_unproven = self.applied; // the proof says nothing about blue
+                self.record_prepared(&permit, *slot);
+            }
             CloseProof::Restored => {}
             // The holder may be ill. The coordinator counted it as a holder, and left it out of U. A grant that was
             // judged before this entry would count it nowhere, and is refused.
@@ -264,10 +271,15 @@ impl Fleet {
 fn proves(permit: &Permit, incarnation: Incarnation, proof: &CloseProof) -> bool {
     match (proof, permit.phase, &permit.purpose) {
         (
-            CloseProof::Ready { release, rollout },
+            CloseProof::Ready { release, rollout } | CloseProof::Prepared { release, rollout, .. },
             PermitPhase::Begun { incarnation: begun, .. },
             Purpose::Rollout(step),
-        ) => (*rollout, *release) == (step.rollout, step.release) && begun == incarnation,
+        ) => {
+            let is_enough = step.prepares || matches!(proof, CloseProof::Ready { .. });
+            is_enough
+                && (*rollout, *release) == (step.rollout, step.release)
+                && begun == incarnation
+        }
         // With another nonce, the holder has begun again since, and may have stopped its service.
         (
             CloseProof::Serves { begun, .. },

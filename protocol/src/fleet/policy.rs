@@ -26,6 +26,8 @@ pub struct Policy {
     pub stages: Vec<u8>,
     /// Time for which all updated members must stay healthy after each stage except the last.
     pub soak: Duration,
+    /// Time for which blue keeps running after a switch to green.
+    pub keep: Duration,
     /// Gates that the release must pass after each stage except the last.
     pub gates: Vec<GateName>,
     /// Reaction to a failed node or gate.
@@ -45,6 +47,8 @@ pub enum Strategy {
     Rolling,
     /// All updated servers together get only the stage's percentage of the users.
     Canary,
+    /// The new release (green) starts beside the old one (blue) on every server. Then all users move to it at once.
+    BlueGreen,
 }
 
 /// Reaction to a node that does not get ready on a new release.
@@ -66,6 +70,7 @@ impl Default for Policy {
             strategy: Strategy::default(),
             stages: vec![100],
             soak: Duration::ZERO,
+            keep: Duration::from_secs(15 * 60),
             gates: Vec::new(),
             on_failure: OnFailure::Rollback,
             freeze: Vec::new(),
@@ -98,6 +103,9 @@ pub struct PolicyChange {
     #[serde(with = "readable::milliseconds", rename = "soak_ms")]
     pub soak: Option<Duration>,
     /// See [`Policy`].
+    #[serde(with = "readable::milliseconds", rename = "keep_ms")]
+    pub keep: Option<Duration>,
+    /// See [`Policy`].
     pub gates: Option<Vec<GateName>>,
     /// See [`Policy`].
     pub on_failure: Option<OnFailure>,
@@ -122,6 +130,7 @@ impl PolicyChange {
             strategy: self.strategy.unwrap_or(before.strategy),
             stages: self.stages.clone().unwrap_or_else(|| before.stages.clone()),
             soak: self.soak.unwrap_or(before.soak),
+            keep: self.keep.unwrap_or(before.keep),
             gates: self.gates.clone().unwrap_or_else(|| before.gates.clone()),
             on_failure: self.on_failure.unwrap_or(before.on_failure),
             freeze: self.freeze.clone().unwrap_or_else(|| before.freeze.clone()),

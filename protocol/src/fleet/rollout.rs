@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::event::Refusal;
+use crate::fleet::switch::SwitchStep;
 use crate::fleet::task::Task;
 use crate::id::{GroupName, NodeId, ReleaseId, RolloutId};
 use crate::time::UnixTime;
@@ -24,6 +25,8 @@ pub struct Rollout {
     pub phase: RolloutPhase,
     /// Index of the current stage in the policy's stages.
     pub stage: usize,
+    /// Step of a blue-green rollout; `None` for other strategies.
+    pub switch: Option<SwitchStep>,
     /// Whether a person has ordered the next stage.
     pub promoted: bool,
     /// Members that failed on `release`, with their errors.

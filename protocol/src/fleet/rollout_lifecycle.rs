@@ -55,6 +55,7 @@ impl Fleet {
             previous: group.stable.filter(|stable| *stable != new.release),
             phase: RolloutPhase::Forward,
             stage: if is_proven { last_stage } else { 0 },
+            switch: group.first_switch_step(new.release),
             promoted: false,
             failed: std::collections::BTreeMap::new(),
             resumed: 0,
@@ -73,6 +74,7 @@ impl Fleet {
             group.followed = Some(new.release);
         }
         group.service = service;
+        group.forget_prepared();
         group.generation = group.generation.next();
         group.rollouts.push(rollout);
         if group.rollouts.len() > ROLLOUT_HISTORY {
@@ -131,6 +133,12 @@ impl Fleet {
         Ok(events)
     }
 
+    /// Returns the release of a rollout, if all servers must have its static files before any serves it.
+    pub fn assets_to_share(&self, rollout: &Rollout) -> Option<ReleaseId> {
+        let has_assets = self.releases.get(&rollout.release)?.header.has_assets;
+        (has_assets && !rollout.restart && !rollout.is_back()).then_some(rollout.release)
+    }
+
     /// Returns whether `permit` belongs to a rollout that restarts services on the release that they run.
     pub fn restarts(&self, permit: &Permit) -> bool {
         permit.step().is_some_and(|step| {
@@ -141,12 +149,12 @@ impl Fleet {
     }
 
     /// Moves permits that an aborted rollout left open to the new rollout, which ends their work. While tasks must run
-    /// first, their holders return to the last complete release instead: a server with a failed release would otherwise
+    /// first or green starts, their holders return to the last complete release instead: a server with a failed release would otherwise
     /// keep the place under the cap that the task needs.
     pub(super) fn take_over(&mut self, name: &GroupName) -> Vec<Event> {
         let Some(group) = self.groups.get(name) else { return Vec::new() };
         let Some(active) = group.active() else { return Vec::new() };
-        let (id, waits) = (active.id, active.awaits_first_task());
+        let (id, waits) = (active.id, active.awaits_first_task() || active.prepares());
         let target = if waits { group.stable } else { active.target() };
         let Some(release) = target else { return Vec::new() };
         let members = &self.members;
@@ -154,7 +162,7 @@ impl Fleet {
         let left = left.filter(|permit| members.contains_key(&permit.node));
         let taken = left.filter_map(|permit| {
             let step = permit.step_mut().filter(|step| !waits || step.release != release)?;
-            (step.release, step.failure) = (release, None);
+            (step.release, step.failure, step.prepares) = (release, None, false);
             if !waits {
                 step.rollout = id;
             }
@@ -208,6 +216,9 @@ impl Fleet {
                 header.service, header.version, new.group, new.group, header.version
             );
             return Err(Refusal::NotForward(text));
+        }
+        if let Some(obstacle) = self.blue_green_obstacle(&new.group, group) {
+            return Err(Refusal::Policy(obstacle));
         }
         let is_urgent = new.direction == Direction::Urgent || mutant::active(Mutant::FreezeIgnored);
         match group.freeze_for(new.release, now).filter(|_| !is_urgent) {
@@ -297,30 +308,42 @@ impl Fleet {
             Verdict::Pause { reason } => self.active_mut(name)?.pause(reason, false),
             Verdict::Rollback { reason } => events.extend(self.turn_back(name, reason)?),
             Verdict::RolledBack => self.complete_rollback(name, now)?,
+            Verdict::Switch { servers } => events.extend(self.switch(name, servers, now)?),
+            Verdict::CompleteSwitch => self.active_mut(name)?.complete_switch()?,
         }
         let group = self.group_mut(name)?;
         group.generation = group.generation.next();
         Ok(events)
     }
 
-    /// Begins the next stage. In a freeze window, only a person can order that.
+    /// Begins the next stage.
     fn advance(&mut self, name: &GroupName, now: UnixTime) -> Result<(), Refusal> {
-        let (group, rollout) = (self.group(name)?, self.active(name)?);
-        let last = group.policy.stages.len().saturating_sub(1);
-        let is_ordered =
-            rollout.promoted || rollout.urgent || mutant::active(Mutant::StageInFreeze);
-        let window = group.freeze_for(rollout.release, now).filter(|_| !is_ordered);
-        let rollout = self.active_mut(name)?;
-        if let Some(window) = window {
-            let reason = format!(
-                "the freeze window {window} has begun. After its end: baton rollout resume -g {name}. To begin the next \
-                 stage now: baton rollout promote -g {name}"
-            );
-            rollout.pause(&reason, false);
-        } else {
+        let last = self.group(name)?.policy.stages.len().saturating_sub(1);
+        if !self.pause_in_freeze(name, now)? {
+            let rollout = self.active_mut(name)?;
             (rollout.stage, rollout.promoted) = ((rollout.stage + 1).min(last), false);
         }
         Ok(())
+    }
+
+    /// Pauses a rollout that would reach more users in a freeze window without an order, and returns whether it did.
+    pub(super) fn pause_in_freeze(
+        &mut self,
+        name: &GroupName,
+        now: UnixTime,
+    ) -> Result<bool, Refusal> {
+        let (group, rollout) = (self.group(name)?, self.active(name)?);
+        let is_ordered =
+            rollout.promoted || rollout.urgent || mutant::active(Mutant::StageInFreeze);
+        let Some(window) = group.freeze_for(rollout.release, now).filter(|_| !is_ordered) else {
+            return Ok(false);
+        };
+        let reason = format!(
+            "the freeze window {window} has begun. After its end: baton rollout resume -g {name}. To go on now: baton \
+             rollout promote -g {name}"
+        );
+        self.active_mut(name)?.pause(&reason, false);
+        Ok(true)
     }
 
     /// Turns the rollout back, together with its open permits. A holder that has begun ends on the previous
@@ -339,10 +362,11 @@ impl Fleet {
         let of_rollout = self.permits.values_mut().filter(|permit| permit.is_of(id));
         let retargeted = of_rollout.filter_map(|permit| {
             let step = permit.step_mut()?;
-            (step.release, step.failure) = (previous, None);
+            (step.release, step.failure, step.prepares) = (previous, None, false);
             Some(Event::PermitChanged(permit.id, permit.node))
         });
         let mut events: Vec<_> = retargeted.collect();
+        self.group_mut(name)?.switch_back(previous);
         events.extend(self.take_over(name));
         Ok(events)
     }
@@ -431,10 +455,16 @@ impl Fleet {
             return Err(Refusal::Order(text.to_owned()));
         }
         if promotes && !is_complete {
-            let stage = stage + 1;
-            let text = format!(
-                "stage {stage} is not complete yet: wait until its servers run the release"
-            );
+            let text = match rollout.switch {
+                None => format!(
+                    "stage {} is not complete yet: wait until its servers run the release",
+                    stage + 1
+                ),
+                Some(_) if rollout.prepares() => {
+                    "green does not run on every server yet: wait for that".to_owned()
+                }
+                Some(_) => "the servers are switched already".to_owned(),
+            };
             return Err(Refusal::Order(text));
         }
         let is_paused = matches!(rollout.phase, RolloutPhase::Paused { .. });
@@ -517,15 +547,15 @@ impl Fleet {
         name.ok_or_else(|| Refusal::Unknown(format!("rollout {rollout} under way")))
     }
 
-    fn group(&self, name: &GroupName) -> Result<&Group, Refusal> {
+    pub(super) fn group(&self, name: &GroupName) -> Result<&Group, Refusal> {
         self.groups.get(name).ok_or_else(|| Refusal::Unknown(format!("group {name}")))
     }
 
-    fn active(&self, name: &GroupName) -> Result<&Rollout, Refusal> {
+    pub(super) fn active(&self, name: &GroupName) -> Result<&Rollout, Refusal> {
         self.group(name)?.active().ok_or_else(|| nothing_under_way(name))
     }
 
-    fn active_mut(&mut self, name: &GroupName) -> Result<&mut Rollout, Refusal> {
+    pub(super) fn active_mut(&mut self, name: &GroupName) -> Result<&mut Rollout, Refusal> {
         self.group_mut(name)?.active_mut().ok_or_else(|| nothing_under_way(name))
     }
 

@@ -149,6 +149,7 @@ impl Mesh {
             size_bytes: 0,
             files: 0,
             ready_path: None,
+            has_assets: false,
             tasks,
             origin: None,
         };
@@ -750,7 +751,7 @@ fn who_reads_a_balancer_is_known_until_it_stops_or_is_removed() {
 fn a_member_that_joins_again_only_says_where_it_is_reached() {
     let mut mesh = Mesh::new(2, "1");
     let before = mesh.fleet.groups()[&mesh.group].clone();
-    let ports = Ports { service: Some(80), agent_check: Some(7401) };
+    let ports = Ports { service: Some(80), agent_check: Some(7401), side_by_side: None };
     mesh.ok(
         2,
         Command::JoinGroup { group: mesh.group.clone(), ports, incarnation: Incarnation(1) },

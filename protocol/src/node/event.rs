@@ -18,6 +18,7 @@ use crate::id::{
     RolloutId, TaskName,
 };
 use crate::membership::{ConnectionCommand, ConnectionEvent};
+use crate::slot::InstanceName;
 use crate::swarm::{TransferCommand, TransferEvent};
 use crate::time::UnixTime;
 use crate::trust::certificate::{ServerRights, SignedGrant};
@@ -47,7 +48,7 @@ pub enum Input {
     /// The store reports a result.
     Store(StoreEvent),
     /// The runtime reports an event of a group's service.
-    Service(GroupName, ServiceEvent),
+    Service(InstanceName, ServiceEvent),
     /// The task under this permit has ended, or nobody knows how it has.
     TaskEnded(PermitId, TaskOutcome),
     /// The balancer beside this node was read, for a group that this node watches.
@@ -79,7 +80,7 @@ pub enum Output {
     /// Run a command of the store. Commands for one release run in order.
     Store(StoreCommand),
     /// Run an action in the runtime of a group's service.
-    Service(GroupName, ServiceAction),
+    Service(InstanceName, ServiceAction),
     /// Run a task, or find out how it has ended. Answered by `TaskEnded`.
     Task(TaskAction),
     /// Measure a gate. Answered by `Measured`.

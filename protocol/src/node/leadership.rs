@@ -132,12 +132,12 @@ impl Node {
         }
     }
 
-    /// Tells the holder of a permit, as the leader, whether the balancers send requests to it.
+    /// Tells a node with a permit or with two instances, as the leader, whether the balancers send requests to it.
     pub(super) fn tell_holder(
         &mut self,
         now: Instant,
         holder: NodeId,
-        permit: PermitId,
+        permit: Option<PermitId>,
         (group, update): (GroupName, TrafficUpdate),
     ) {
         if holder == self.config.node {

@@ -234,8 +234,8 @@ impl Node {
             Input::Transfer(event) => self.swarm.handle(now, swarm::Input::Transfer(event)),
             Input::Persisted(token) => self.persisted(now, token),
             Input::Store(event) => self.agent.handle(now, agent::Input::Store(event)),
-            Input::Service(group, event) => {
-                self.agent.handle(now, agent::Input::Service(group, event));
+            Input::Service(instance, event) => {
+                self.agent.handle(now, agent::Input::Service(instance, event));
             }
             Input::TaskEnded(permit, outcome) => {
                 self.agent.handle(now, agent::Input::TaskEnded(permit, outcome));

@@ -115,6 +115,8 @@ impl Node {
             }
             for (name, assignment) in &mut desired.assignments {
                 assignment.has_hooks = self.config.hooks.contains(name);
+                assignment.side_by_side =
+                    self.config.groups.get(name).and_then(|it| it.side_by_side);
             }
             self.agent.handle(now, agent::Input::DesiredState(Box::new(desired)));
         }

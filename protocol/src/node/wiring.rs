@@ -221,8 +221,8 @@ impl Node {
                 agent::Output::Persist(batch) => {
                     self.persist(Owner::Agent(batch.token), batch.writes);
                 }
-                agent::Output::Service(group, action) => {
-                    self.outputs.push_back(Output::Service(group, action));
+                agent::Output::Service(instance, action) => {
+                    self.outputs.push_back(Output::Service(instance, action));
                 }
                 agent::Output::Task(action) => self.outputs.push_back(Output::Task(action)),
                 agent::Output::Measure(gate) => self.outputs.push_back(Output::Measure(gate)),

@@ -181,6 +181,7 @@ mod tests {
             size_bytes: 1_000_000,
             files: 12,
             ready_path: None,
+            has_assets: false,
             tasks: Vec::new(),
             origin: None,
         }

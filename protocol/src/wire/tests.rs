@@ -114,7 +114,7 @@ fn reports() -> Vec<(&'static str, Message)> {
         ..Report::default()
     };
     let of = |condition| {
-        let service = ServiceReport { release: Some(RELEASE), condition };
+        let service = ServiceReport::new(Some(RELEASE), condition);
         Message::Report(Report { services: [(web.clone(), service)].into(), ..report.clone() })
     };
     conditions.map(|(name, condition)| (name, of(condition))).into()
@@ -137,7 +137,7 @@ fn balancers() -> Vec<(&'static str, Message)> {
         agent: AgentLink::Unreachable,
     };
     let permit = PermitId { granted_at: LogIndex(9), ordinal: 1 };
-    let said = |traffic| Message::Balancers(permit, web.clone(), word(traffic));
+    let said = |traffic| Message::Balancers(Some(permit), web.clone(), word([traffic; 2]));
     vec![
         ("report-balancers", Message::Report(report)),
         ("balancers-unknown", said(Traffic::Unknown)),

@@ -49,6 +49,7 @@ fn line(server: &BalancerServer, group: &str) -> Result<String, String> {
              ([groups.{group}], vars = {{ port = \"8080\" }})"
         )
     })?;
+    let group = server.slot.of(&group);
     let agent = server
         .agent_port
         .map(|agent| format!(" agent-check agent-port {agent} agent-send \"{group}\\n\""));
@@ -61,7 +62,14 @@ mod tests {
 
     fn view(port: Option<u16>, agent_port: Option<u16>) -> BalancerView {
         let (name, host) = ("web1".to_owned(), Some("10.0.0.1".to_owned()));
-        let servers = vec![BalancerServer { name, host, port, agent_port, state: None }];
+        let servers = vec![BalancerServer {
+            name,
+            host,
+            port,
+            agent_port,
+            state: None,
+            slot: Default::default(),
+        }];
         let group = "web".to_owned();
         BalancerView { group, read_here: true, watched: true, servers, ..BalancerView::default() }
     }

@@ -1,7 +1,8 @@
-//! Lines that a backend needs for canaries: weights survive a restart of HAProxy, and users stay on their version.
+//! Lines that a backend needs for canaries and second slots: weights survive a restart of HAProxy, and users stay on their version.
 
 use baton_node::api::view::BalancerView;
 use baton_protocol::fleet::policy::Strategy;
+use baton_protocol::slot::Slot;
 
 use super::existing::{begins_section, lines_of};
 
@@ -11,14 +12,15 @@ const MARK: &str = " # baton canary";
 /// Keywords with which a backend binds users to servers already.
 const BINDS: [&str; 3] = ["cookie", "stick", "use-server"];
 
-/// Returns the configuration in which the backend `name` has these lines if its group has canaries, and otherwise none.
+/// Returns the configuration in which the backend `name` has those of these lines that its group needs.
 pub fn placed(config: &str, name: &str, view: &BalancerView, with_cookie: bool) -> String {
     let mut lines: Vec<_> = config.lines().collect();
     let Some(section) = lines_of(&lines, name) else { return config.to_owned() };
     let mut backend: Vec<_> =
         lines.drain(section.clone()).filter(|it| !it.ends_with(MARK)).collect();
     let mut wanted = Vec::new();
-    if view.strategy == Strategy::Canary {
+    let has_canaries = view.strategy == Strategy::Canary;
+    if has_canaries || view.servers.iter().any(|server| server.slot == Slot::Second) {
         // A backend inherits the settings of the last `defaults` before it.
         let defaults = lines.iter().take(section.start).rposition(|it| keyword(it) == "defaults");
         let defaults = lines.iter().skip(defaults.map_or(usize::MAX, |at| at + 1));
@@ -33,7 +35,11 @@ pub fn placed(config: &str, name: &str, view: &BalancerView, with_cookie: bool) 
             wanted.push("load-server-state-from-file local".to_owned());
             wanted.push(format!("server-state-file-name {}", view.state_file.display()));
         }
-        if with_cookie && mode != Some("tcp") && !BINDS.iter().any(|word| settings.contains(word)) {
+        if has_canaries
+            && with_cookie
+            && mode != Some("tcp")
+            && !BINDS.iter().any(|word| settings.contains(word))
+        {
             wanted.extend(cookie_rules(view));
         }
     }

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use baton_node::api::view::{BalancerServer, BalancerView};
+use baton_protocol::slot::Slot;
 
 /// Words that begin a section of HAProxy's configuration.
 const SECTIONS: [&str; 14] = [
@@ -36,7 +37,7 @@ pub fn with_agents(
     let is_wanted = |name: &str| backend.is_none_or(|wanted| wanted == name);
     let serves_group = |lines: &[&str]| {
         let has = |server| lines.iter().any(|line| is_of(line, server));
-        !view.servers.is_empty() && view.servers.iter().all(has)
+        !view.servers.is_empty() && view.servers.iter().filter(|it| it.slot == Slot::First).all(has)
     };
     let found = sections(&lines).into_iter().filter_map(|section| {
         let name = name_of(&section, &lines).filter(|name| is_wanted(name))?;
@@ -50,7 +51,8 @@ pub fn with_agents(
             view.group
         ));
     }
-    let changed = completed(lines.get(section.clone()).unwrap_or_default(), view);
+    let changed = with_second_slots(lines.get(section.clone()).unwrap_or_default(), view);
+    let changed = completed(&changed.iter().map(String::as_str).collect::<Vec<_>>(), view);
     let mut all: Vec<_> = lines.iter().map(|line| (*line).to_owned()).collect();
     all.splice(section, changed);
     Ok(Some((name, all.join("\n") + "\n")))
@@ -97,6 +99,46 @@ fn is_of(line: &str, server: &BalancerServer) -> bool {
     is_named && port.is_some() && port == server.port
 }
 
+/// Returns the lines of a section with a server for each second slot, below that of the first.
+fn with_second_slots(section: &[&str], view: &BalancerView) -> Vec<String> {
+    let second_line = |line: &str| {
+        let first = view.servers.iter().find(|server| is_of(line, server))?;
+        let name = Slot::Second.of(&first.name).to_string();
+        let second = view.servers.iter().find(|server| server.name == name)?;
+        let is_missing = !section.iter().any(|line| is_of(line, second));
+        is_missing.then(|| copy_for(line, second, &view.group))?
+    };
+    let mut lines: Vec<_> = section
+        .iter()
+        .flat_map(|line| [Some((*line).to_owned()), second_line(line)])
+        .flatten()
+        .collect();
+    // HAProxy takes a new server for available until its first check, and an empty slot refuses connections.
+    if lines.len() > section.len() && !section.iter().any(|line| has_word(line, "redispatch")) {
+        lines.insert(1, "    option redispatch 1".to_owned());
+    }
+    lines
+}
+
+/// Returns the line of a first slot for the second one. Its options stay, except for those that name the first.
+fn copy_for(line: &str, second: &BalancerServer, group: &str) -> Option<String> {
+    let (indent, code) = split_comment(line).0.split_once("server")?;
+    let mut words = code.split_whitespace().skip(1);
+    let (host, _) = words.next()?.rsplit_once(':')?;
+    let mut copy = format!("{indent}server {} {host}:{}", second.name, second.port?);
+    while let Some(word) = words.next() {
+        match word {
+            "cookie" => copy += &format!(" cookie {}-2", words.next()?),
+            "id" | "port" | "agent-send" => drop(words.next()),
+            "agent-check" => {
+                copy += &format!(" agent-check agent-send \"{}\\n\"", second.slot.of(&group))
+            }
+            _ => copy += &format!(" {word}"),
+        }
+    }
+    Some(copy)
+}
+
 /// Returns the lines of a section with everything that a drain needs.
 fn completed(section: &[&str], view: &BalancerView) -> Vec<String> {
     let is_server = |line: &&str| line.split_whitespace().next() == Some("server");
@@ -104,8 +146,8 @@ fn completed(section: &[&str], view: &BalancerView) -> Vec<String> {
     // servers get the same.
     let has_weights = section.iter().any(|line| has_word(line, "weight"));
     let complete = |line: &&str| {
-        let group = &view.group;
         let server = view.servers.iter().find(|server| is_of(line, server));
+        let group = server.map(|it| it.slot).unwrap_or_default().of(&view.group);
         let agent = server.and_then(|server| server.agent_port).map(|port| {
             format!("agent-check agent-port {port} agent-inter 1s agent-send \"{group}\\n\"")
         });
@@ -164,6 +206,7 @@ mod tests {
             port: Some(port),
             agent_port: Some(7401),
             state: None,
+            slot: Default::default(),
         };
         BalancerView {
             group: "web".to_owned(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use baton_node::api::request::{Accepted, DeployRequest, OrderRequest, OverrideRequest};
 use baton_node::api::view::{
-    GateView, PastRollout, RolloutNode, RolloutState, RolloutView, TaskView,
+    GateView, InstanceView, PastRollout, RolloutNode, RolloutState, RolloutView, TaskView,
 };
 use baton_protocol::fleet::command::{Direction, Order};
 use baton_protocol::id::{GroupName, PermitId};
@@ -41,7 +41,7 @@ pub enum Command {
     Pause(On),
     /// Continue a paused rollout.
     Resume(On),
-    /// Begin the next stage now, without waiting for the end of the soak or for gates.
+    /// Begin the next stage or switch to green now, without waiting for the end of the soak or for gates.
     Promote(On),
     /// Stop a rollout for good: updated servers stay updated, and no others begin.
     Abort(On),
@@ -258,7 +258,24 @@ fn in_rows(view: &RolloutView) -> String {
         or_dash(view.limit.as_ref()),
         reason.unwrap_or_default(),
         table(&["NODE", "STANDING", "VERSION", "STAGED", "CONDITION", "PERMIT"], &rows)
+            + &instances_in_rows(view)
     )
+}
+
+/// Lists the instances of the servers that have two slots.
+fn instances_in_rows(view: &RolloutView) -> String {
+    let row = |node: &RolloutNode, (role, it): (&str, &InstanceView)| {
+        let (slot, port) = (it.slot.pick(["1", "2"]), or_dash(it.port.as_ref()));
+        [&node.name, slot, &port, &it.version, role, first_line(&it.condition)]
+            .map(str::to_owned)
+            .to_vec()
+    };
+    let rows = view.nodes.iter().flat_map(|node| {
+        ["active", "spare"].into_iter().zip(&node.instances).map(|it| row(node, it))
+    });
+    let rows: Vec<_> = rows.collect();
+    let head = ["NODE", "SLOT", "PORT", "VERSION", "ROLE", "CONDITION"];
+    if rows.is_empty() { String::new() } else { format!("\n\n{}", table(&head, &rows)) }
 }
 
 #[cfg(test)]

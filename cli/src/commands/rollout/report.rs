@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_node::api::view::{
     GateState, GateView, RolloutNode, RolloutState, RolloutView, TaskState,
 };
+use baton_protocol::fleet::switch::SwitchStep;
 use indicatif::ProgressBar;
 use serde_json::json;
 
@@ -83,7 +84,12 @@ impl Report {
 
 /// Number of counted members that have reached the target of the rollout.
 fn there(view: &RolloutView) -> u64 {
-    view.arrived as u64
+    let green = view.nodes.iter().filter(|node| node.prepared && prepares(view)).count();
+    (view.arrived + green) as u64
+}
+
+fn prepares(view: &RolloutView) -> bool {
+    view.switch == Some(SwitchStep::Preparing) && !view.back
 }
 
 fn headline(view: &RolloutView) -> String {
@@ -100,10 +106,16 @@ fn headline(view: &RolloutView) -> String {
     format!("{}{stage}{reason}{}{task}{gates} {}", view.phase, staging(view), moving.join(", "))
 }
 
-/// Names the current stage, if there are several.
+/// Names the current stage, if there are several, or the step of a blue-green rollout.
 pub(super) fn stage(view: &RolloutView) -> String {
     match (view.stages, view.share_of_users) {
-        (0 | 1, _) => String::new(),
+        (0 | 1, _) => match view.switch {
+            Some(SwitchStep::Preparing) => ", before the switch",
+            Some(SwitchStep::Overlapping) => ", switching",
+            Some(SwitchStep::Switched) => ", switched",
+            None => "",
+        }
+        .to_owned(),
         (stages, None) => format!(", stage {} of {stages}", view.stage),
         (stages, Some(share)) => {
             format!(", stage {} of {stages} ({share} % of the users)", view.stage)
@@ -144,7 +156,10 @@ fn events(view: &RolloutView) -> Vec<String> {
         RolloutState::Forward => "updates the servers".to_owned(),
         other => other.to_string(),
     };
-    events.push(format!("rollout {} {phase}{stage}{}", view.id, reason.unwrap_or_default()));
+    // The end and a pause are told by `last_word`, after the last server.
+    if !view.over && view.phase != RolloutState::Paused {
+        events.push(format!("rollout {} {phase}{stage}{}", view.id, reason.unwrap_or_default()));
+    }
     if view.leader.is_none() && !view.over {
         events.push("this node knows of no leader".to_owned());
     }
@@ -163,7 +178,15 @@ fn events(view: &RolloutView) -> Vec<String> {
     for node in &view.nodes {
         if node.permit.is_some() {
             events.push(format!("{} has a permit", node.name));
-        } else if node.version.as_ref() == target && target.is_some() {
+        } else if node.prepared && prepares(view) {
+            let port = node.instances.get(1).and_then(|green| green.port);
+            events.extend(
+                port.map(|port| format!("{} has {} ready on port {port}", node.name, view.version)),
+            );
+        } else if node.version.as_ref() == target
+            && target.is_some()
+            && view.switch != Some(SwitchStep::Overlapping)
+        {
             events.push(format!("{} in service on {}", node.name, or_dash(target)));
         }
         if let Some(failure) = &node.failure {
@@ -216,6 +239,8 @@ pub(super) mod tests {
             fetched,
             permit: None,
             failure: None,
+            prepared: false,
+            instances: Vec::new(),
         };
         let nodes = vec![
             node("n1", Some(true), None),

@@ -26,15 +26,18 @@ options:
     description: How long a service must stay ready before it counts as available, such as V(10s).
     type: str
   strategy:
-    description: Meaning of the stages. They are percentages of the servers (V(rolling)) or of the users (V(canary)).
+    description: Way to the users, server by server (V(rolling)), by shares of the users (V(canary)), or all at once (V(blue-green)).
     type: str
-    choices: [rolling, canary]
+    choices: [rolling, canary, blue-green]
   stages:
     description: Stages of a rollout, as growing percentages, such as V([5, 25, 100]).
     type: list
     elements: int
   soak:
     description: Length of the pause after each stage but the last, such as V(5m).
+    type: str
+  keep:
+    description: How long blue keeps running after the switch to green, such as V(1h).
     type: str
   gates:
     description: Gates that a release must pass after each stage but the last, such as V([errors, approval]).
@@ -89,6 +92,7 @@ policy:
     min_healthy_ms: 30000
     stages: [100]
     soak_ms: 0
+    keep_ms: 900000
     on_failure: rollback
     allow_half: false
     allow_downtime: false
@@ -121,6 +125,7 @@ def wanted_policy(params):
         max_unavailable=params["max_unavailable"] and to_cap(params["max_unavailable"]),
         min_healthy_ms=params["min_healthy"] and to_milliseconds(params["min_healthy"]),
         soak_ms=params["soak"] and to_milliseconds(params["soak"]),
+        keep_ms=params["keep"] and to_milliseconds(params["keep"]),
     )
     for name in ("strategy", "stages", "gates", "freeze", "time_zone", "on_failure", "allow_half", "allow_downtime", "allow_unproven"):
         wanted[name] = params[name]
@@ -130,7 +135,7 @@ def wanted_policy(params):
 def to_arguments(params):
     """Returns the options of `baton group set`."""
     arguments = []
-    for name in ("max_unavailable", "min_healthy", "strategy", "soak", "time_zone", "on_failure"):
+    for name in ("max_unavailable", "min_healthy", "strategy", "soak", "keep", "time_zone", "on_failure"):
         if params[name] is not None:
             arguments += ["--" + name.replace("_", "-"), params[name]]
     for name in ("stages", "gates", "freeze"):
@@ -156,9 +161,10 @@ def main():
             name=dict(type="str", required=True),
             max_unavailable=dict(type="str"),
             min_healthy=dict(type="str"),
-            strategy=dict(type="str", choices=["rolling", "canary"]),
+            strategy=dict(type="str", choices=["rolling", "canary", "blue-green"]),
             stages=dict(type="list", elements="int"),
             soak=dict(type="str"),
+            keep=dict(type="str"),
             gates=dict(type="list", elements="str"),
             freeze=dict(type="list", elements="str"),
             time_zone=dict(type="str"),

@@ -8,6 +8,7 @@ use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::fleet::roster::Member;
 use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
+use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 use serde::{Deserialize, Serialize};
 
@@ -31,11 +32,13 @@ pub struct BalancerView {
     pub servers: Vec<BalancerServer>,
 }
 
-/// Group member, as a server of a load balancer.
+/// Slot of a group member, as a server of a load balancer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BalancerServer {
-    /// Name of the node and of the server.
+    /// Name of the server: that of its node, with `:2` for the second slot.
     pub name: String,
+    /// Slot of the instance.
+    pub slot: Slot,
     /// Name or address of the node's host.
     pub host: Option<String>,
     /// Port on which the service answers.
@@ -58,8 +61,10 @@ pub fn balancer(
     let status = this.agent().report(now).balancers.remove(name).map(|reading| reading.status);
     let members = group.members.iter();
     let members = members.filter_map(|(node, it)| Some((fleet.members().get(node)?, it.ports)));
+    let slots =
+        members.flat_map(|(member, ports)| ports.balanced().map(move |slot| (member, ports, slot)));
     let mut servers: Vec<_> =
-        members.map(|(member, ports)| server(member, ports, status.as_ref())).collect();
+        slots.map(|(member, ports, slot)| server(member, ports, slot, status.as_ref())).collect();
     servers.sort_by(|a, b| a.name.cmp(&b.name));
     let release = group.installable().and_then(|release| fleet.releases().get(&release));
     let header = release.and_then(|release| release.signed.header().ok());
@@ -74,16 +79,22 @@ pub fn balancer(
     })
 }
 
-fn server(member: &Member, ports: Ports, status: Option<&BalancerStatus>) -> BalancerServer {
+fn server(
+    member: &Member,
+    ports: Ports,
+    slot: Slot,
+    status: Option<&BalancerStatus>,
+) -> BalancerServer {
     let host = member.addresses.first().and_then(|it| it.as_str().rsplit_once(':'));
     let seen = match status {
-        Some(BalancerStatus::Seen(servers)) => servers.get(&member.name),
+        Some(BalancerStatus::Seen(servers)) => servers.get(&slot.of(&member.name)),
         _ => None,
     };
     BalancerServer {
-        name: member.name.to_string(),
+        name: slot.of(&member.name).to_string(),
+        slot,
         host: host.map(|(host, _)| host.to_owned()),
-        port: ports.service,
+        port: ports.of(slot),
         agent_port: ports.agent_check,
         state: seen.map(|server| server.state.clone()),
     }

@@ -176,6 +176,8 @@ pub struct PolicyView {
     pub stages: Vec<u8>,
     /// Length of the pause after each stage but the last, in milliseconds.
     pub soak_ms: u64,
+    /// Time for which blue keeps running after a switch to green, in milliseconds.
+    pub keep_ms: u64,
     /// Gates that a release must pass after each stage but the last.
     #[serde(default)]
     pub gates: Vec<GateName>,
@@ -198,6 +200,7 @@ impl From<&Policy> for PolicyView {
             strategy: policy.strategy,
             stages: policy.stages.clone(),
             soak_ms: milliseconds(policy.soak),
+            keep_ms: milliseconds(policy.keep),
             gates: policy.gates.clone(),
             on_failure: policy.on_failure,
             freeze: policy.freeze.clone(),

@@ -1,6 +1,7 @@
 //! Preview of a rollout: what it would restart, and what blocks it.
 
 use baton_protocol::agent::balancer::AgentLink;
+use baton_protocol::agent::report::MemoryShortage;
 use baton_protocol::artifact::task::TaskTitle;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::command::{Direction, NewRollout};
@@ -10,6 +11,7 @@ use baton_protocol::fleet::rollout::{Rollout, RolloutPhase};
 use baton_protocol::fleet::task::{Task, TaskOutcome};
 use baton_protocol::id::{GateName, GroupName, NodeId, ReleaseId, ServiceName};
 use baton_protocol::node::Node;
+use baton_protocol::slot::SideBySide;
 use baton_protocol::time::Instant;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +34,10 @@ pub struct Plan {
     pub installs: Vec<String>,
     /// Members that would restart under a permit.
     pub restarts: Vec<String>,
+    /// Members among those that start the release beside the old one.
+    pub side_by_side: Vec<String>,
+    /// Seconds for which blue is kept after the switch; `None` unless the rollout is blue-green.
+    pub keep_seconds: Option<u64>,
     /// Members that already run the release.
     pub current: Vec<String>,
     /// Tasks that would run once, on one server.
@@ -122,6 +128,8 @@ pub fn plan(
         servers: group.quota(stage),
         share_of_users: group.share_of_users(stage),
     });
+    let switches =
+        release.map_or(group.is_blue_green(), |it| group.first_switch_step(it).is_some());
     let window = group.freeze_at(clock::wall()).filter(|_| !is_known);
     let mut plan = Plan {
         group: group_name.to_string(),
@@ -129,11 +137,17 @@ pub fn plan(
         previous: group.stable.map(|release| version(fleet, release)),
         installs: Vec::new(),
         restarts: Vec::new(),
+        side_by_side: Vec::new(),
+        keep_seconds: switches.then_some(group.policy.keep.as_secs()),
         current: Vec::new(),
         tasks: tasks(fleet, group, planned, release),
         stages: if in_stages { stages.collect() } else { Vec::new() },
         soak_seconds: group.policy.soak.as_secs(),
-        gates: if in_stages { group.policy.gates.clone() } else { Vec::new() },
+        gates: if in_stages || (switches && !is_known) {
+            group.policy.gates.clone()
+        } else {
+            Vec::new()
+        },
         max_unavailable: group.policy.max_unavailable.to_string(),
         limit: fleet.planned_limit(group).ok(),
         took_seconds: took_seconds(group),
@@ -151,12 +165,17 @@ pub fn plan(
             Standing::Counted if release.is_some() && member.running == release => {
                 &mut plan.current
             }
-            Standing::Counted => &mut plan.restarts,
+            Standing::Counted => {
+                plan.side_by_side.extend(member.ports.side_by_side.map(|_| name(fleet, *node)));
+                plan.warnings.extend(memory_warning(this, now, group_name, *node));
+                &mut plan.restarts
+            }
             Standing::Quarantined => continue,
         };
         list.push(name(fleet, *node));
     }
-    for list in [&mut plan.installs, &mut plan.restarts, &mut plan.current] {
+    for list in [&mut plan.installs, &mut plan.restarts, &mut plan.side_by_side, &mut plan.current]
+    {
         list.sort();
     }
     if let Some(coordinator) = this.coordinator() {
@@ -208,6 +227,9 @@ fn balancer_warnings(
 ) -> Vec<String> {
     let fleet = this.fleet();
     if group.watchers.is_empty() {
+        if group.members.values().all(|it| it.ports.side_by_side == Some(SideBySide::Socket)) {
+            return Vec::new(); // these servers are never drained
+        }
         let text = format!(
             "no node reads a balancer of {group_name}: a server stops once `balancer_delay` has passed and \
              its connections have ended. If HAProxy sends to {group_name}, run on its server: baton lb haproxy -g {group_name} --apply \
@@ -235,6 +257,15 @@ fn balancer_warnings(
         )),
     };
     links.filter_map(warning).collect()
+}
+
+fn memory_warning(this: &Node, now: Instant, group: &GroupName, node: NodeId) -> Option<String> {
+    let service = this.coordinator()?.evidence().service(now, this.fleet(), group, node)?;
+    let MemoryShortage { used_mib, available_mib } = service.shortage?;
+    Some(format!(
+        "{} may lack memory for a second instance: the service uses up to {used_mib} MiB, and {available_mib} MiB are available",
+        name(this.fleet(), node)
+    ))
 }
 
 /// Names a balancer whose own cookie sends more users to a canary than its share.
@@ -278,10 +309,13 @@ fn obstacles(
             let refusal = refusal(this, name, group, release, direction);
             obstacles.extend(refusal.map(|it| it.to_string()));
         }
-        _ => obstacles.extend(fleet.planned_limit(group).err().map(|it| it.to_string())),
+        _ => {
+            obstacles.extend(fleet.planned_limit(group).err().map(|it| it.to_string()));
+            obstacles.extend(fleet.blue_green_obstacle(name, group));
+        }
     }
     obstacles.extend(silent(this, now, group));
-    obstacles.extend(unread_balancer(this, now, name, group));
+    obstacles.extend(balancer_obstacle(this, now, name, group));
     obstacles.extend(unmeasurable_gate(this, now, name, group));
     obstacles
 }
@@ -300,10 +334,19 @@ fn refusal(
     refusal.filter(|it| !matches!(it, Refusal::Frozen { .. }))
 }
 
-/// Names a balancer that its node cannot read. Then no member that is in service gets a permit.
-fn unread_balancer(this: &Node, now: Instant, name: &GroupName, group: &Group) -> Option<String> {
+/// Names a balancer that its node cannot read, or that cannot follow a shift to a second port.
+fn balancer_obstacle(this: &Node, now: Instant, name: &GroupName, group: &Group) -> Option<String> {
     group.counted().next()?;
-    this.coordinator()?.evidence().blindness(now, this.fleet(), name, group)
+    let (fleet, evidence) = (this.fleet(), this.coordinator()?.evidence());
+    let has_second =
+        |node: &NodeId| group.members.get(node).is_some_and(|it| it.ports.has_second());
+    let obstacle = || {
+        group
+            .counted()
+            .filter(has_second)
+            .find_map(|node| evidence.balancer_obstacle(now, fleet, name, node))
+    };
+    evidence.blindness(now, fleet, name, group).or_else(obstacle)
 }
 
 /// Names a gate that no server can measure. The rollout would wait for it.

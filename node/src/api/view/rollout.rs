@@ -3,14 +3,16 @@
 use core::fmt;
 
 use baton_protocol::agent::gates::{GateReading, GateResult};
-use baton_protocol::agent::report::Condition;
+use baton_protocol::agent::report::{Condition, ServiceReport};
 use baton_protocol::artifact::task::TaskTime;
 use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::group::{Group, Standing};
+use baton_protocol::fleet::group::{Group, Ports, Standing};
 use baton_protocol::fleet::rollout::{Rollout, RolloutPhase};
+use baton_protocol::fleet::switch::SwitchStep;
 use baton_protocol::fleet::task::{Task, TaskOutcome};
 use baton_protocol::id::{GateName, GroupName, NodeName, RolloutId};
 use baton_protocol::node::Node;
+use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +51,8 @@ pub struct RolloutView {
     pub stages: usize,
     /// Percentage of the users that the canaries get in this stage.
     pub share_of_users: Option<u8>,
+    /// Step of a blue-green rollout.
+    pub switch: Option<SwitchStep>,
     /// Members that count for the cap.
     pub total: usize,
     /// Members that have reached the rollout's target.
@@ -242,6 +246,43 @@ pub struct RolloutNode {
     pub permit: Option<String>,
     /// Reported reason of a failure.
     pub failure: Option<String>,
+    /// Whether the node has proved a green instance ready.
+    #[serde(default)]
+    pub prepared: bool,
+    /// Instances of a node with two slots, the one in service first; known to the leader alone.
+    #[serde(default)]
+    pub instances: Vec<InstanceView>,
+}
+
+/// Service in one of two slots.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct InstanceView {
+    /// Slot of the instance.
+    pub slot: Slot,
+    /// Port on which the instance serves.
+    pub port: Option<u16>,
+    /// Version that runs.
+    pub version: String,
+    /// Condition of the instance.
+    pub condition: String,
+}
+
+fn instances(fleet: &Fleet, ports: Ports, service: &ServiceReport) -> Vec<InstanceView> {
+    let view = |slot, release, state| InstanceView {
+        slot,
+        port: ports.of(slot),
+        version: version(fleet, release),
+        condition: condition(state),
+    };
+    let active = ports
+        .side_by_side
+        .and(service.release)
+        .map(|release| view(service.slot, release, &service.condition));
+    let spare = service
+        .spare
+        .as_ref()
+        .map(|spare| view(service.slot.other(), spare.release, &spare.condition));
+    active.into_iter().chain(spare).collect()
 }
 
 /// Returns the phase as the API names it, and its reason.
@@ -349,6 +390,8 @@ pub fn rollout(
             fetched: report.and_then(|report| report.fetching.get(&rollout.release).copied()),
             permit: fleet.permit_of(*node).map(|permit| permit.id.to_string()),
             failure: rollout.failed.get(node).cloned(),
+            prepared: member.prepared,
+            instances: service.map(|it| instances(fleet, member.ports, it)).unwrap_or_default(),
         }
     });
     let mut nodes: Vec<_> = nodes.collect();
@@ -368,6 +411,7 @@ pub fn rollout(
         stage: rollout.stage + 1,
         stages: group.policy.stages.len(),
         share_of_users: canary.map(|stage| stage.share),
+        switch: rollout.switch,
         total,
         arrived: total.saturating_sub(behind),
         limit: fleet.limit(group).ok(),

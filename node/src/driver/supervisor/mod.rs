@@ -9,6 +9,7 @@ pub(super) mod unit;
 use baton_protocol::artifact::service::Run;
 use baton_protocol::id::ReleaseId;
 
+use super::launch::Audience;
 use super::settings::SettingsFiles;
 use crate::runtime::shim::message::Start;
 use crate::runtime::systemd::user::ProcessUser;
@@ -34,12 +35,22 @@ pub(super) trait Supervisor: Send + Sync + 'static {
     /// because its supervisor does not answer.
     fn find(&mut self) -> impl Future<Output = ProcessState> + Send;
 
-    /// Starts the release to which the group's link points. Returns once its process runs, or why none does.
-    fn start(&mut self, start: &Start) -> impl Future<Output = Result<(), String>> + Send;
+    /// Starts the release to which the slot's link points. Returns once its process runs, or why none does.
+    fn start(
+        &mut self,
+        start: &Start,
+        audience: Audience,
+    ) -> impl Future<Output = Result<(), String>> + Send;
 
     /// Makes way for the next start, and returns how the process ended. A supervisor that can replace a process in one
     /// step leaves it running until then.
     fn stop(&mut self, run: &Run) -> impl Future<Output = String> + Send;
+
+    /// Stops the process for good. Nothing starts it again, not even a boot.
+    fn retire(&mut self, run: &Run) -> impl Future<Output = ()> + Send;
+
+    /// Returns the id of the service's main process.
+    fn process(&self) -> Option<u32>;
 
     /// Returns the files from which the service gets settings, besides its release; `None` if that is not known.
     fn settings_files(&mut self) -> impl Future<Output = Option<SettingsFiles>> + Send;

@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 
 use super::{ProcessState, Supervisor};
 use crate::driver::attempts::Attempts;
+use crate::driver::launch::Audience;
 use crate::driver::settings::SettingsFiles;
 use crate::runtime::exec::{ExecError, News, ServiceHandle, ShimProgram};
 use crate::runtime::shim::message::{Exited, Start, State};
@@ -19,7 +20,8 @@ use crate::runtime::systemd::user::ProcessUser;
 pub(in crate::driver) struct ShimSupervisor {
     group: GroupName,
     handle: ServiceHandle,
-    running: Option<ReleaseId>,
+    /// Release and id of the process.
+    running: Option<(ReleaseId, u32)>,
     /// Events of the shim, subscribed to once it has answered.
     news: Option<mpsc::Receiver<News>>,
 }
@@ -44,7 +46,7 @@ impl ShimSupervisor {
             }
         };
         // A stop on request has already been reported.
-        let ours = self.running == Some(exited.release);
+        let ours = self.running.is_some_and(|(release, _)| release == exited.release);
         (ours && !exited.asked).then(|| {
             self.running = None;
             in_words(&exited)
@@ -65,7 +67,7 @@ impl Supervisor for ShimSupervisor {
         self.news = Some(self.handle.events());
         match status.state {
             State::Running(running) => {
-                self.running = Some(running.release);
+                self.running = Some((running.release, running.pid));
                 ProcessState::Running(running.release)
             }
             _ => ProcessState::Ended(None),
@@ -74,7 +76,7 @@ impl Supervisor for ShimSupervisor {
 
     /// Repeats the request until the result is known. An answer can be lost, for example while the host sleeps, and a
     /// running service must not be reported as failed.
-    async fn start(&mut self, start: &Start) -> Result<(), String> {
+    async fn start(&mut self, start: &Start, _: Audience) -> Result<(), String> {
         if start.command.is_empty() {
             return Err(
                 "its baton.toml has no [run], and node.toml names no unit for the group".to_owned()
@@ -95,8 +97,7 @@ impl Supervisor for ShimSupervisor {
             }
         };
         attempts.succeeded();
-        ended.map_err(|error| error.to_string())?;
-        self.running = Some(start.release);
+        self.running = Some((start.release, ended.map_err(|error| error.to_string())?));
         Ok(())
     }
 
@@ -111,6 +112,14 @@ impl Supervisor for ShimSupervisor {
         attempts.succeeded();
         self.running = None;
         exited.map_or_else(|| "stopped".to_owned(), |it| in_words(&it))
+    }
+
+    async fn retire(&mut self, run: &Run) {
+        self.stop(run).await;
+    }
+
+    fn process(&self) -> Option<u32> {
+        self.running.map(|(_, process)| process)
     }
 
     async fn settings_files(&mut self) -> Option<SettingsFiles> {

@@ -1,8 +1,9 @@
 //! Supervision by systemd. The processes of the unit see the files of the group's release, whoever starts them.
 //!
 //! An adopted unit keeps its own user, limits, environment and log. baton writes the units of all other services. Tasks of
-//! releases run in units of their own (`task`).
+//! releases run in units of their own (`task`). `slots` has what two instances side by side need.
 
+mod slots;
 mod task;
 
 use std::collections::BTreeSet;
@@ -22,19 +23,16 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeou
 use super::{ProcessState, Supervisor};
 use crate::adoption::OwnFiles;
 use crate::config::{UnitConfig, UnitOrigin};
-use crate::driver::launch::{Launch, Launcher};
+use crate::driver::launch::{Audience, Launch, Launcher};
 use crate::driver::settings::{SETTINGS_FILE, SettingsFiles};
 use crate::runtime::shim::message::Start;
 use crate::runtime::systemd::{
-    Systemd, UnitState, drop_in, environment, last_lines, mounts, unit_file, user,
+    JOB_LOOK_EVERY, Systemd, UnitState, drop_in, environment, last_lines, mounts, unit_file, user,
 };
 use crate::store::{release_of_tree, write_atomically};
 
 /// Interval at which the unit's state is read. A crash is also noticed by the next probe.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-
-/// Interval at which the state is read while a unit restarts.
-const RESTART_LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Time for a unit to start or stop when the daemon starts. A service that crashes again and again never does; it then
 /// counts as running and not ready, so that a rollout can mend it.
@@ -63,14 +61,10 @@ pub(in crate::driver) struct UnitSupervisor {
 }
 
 impl UnitSupervisor {
-    pub(in crate::driver) fn new(
-        launcher: Launcher,
-        unit: UnitConfig,
-        dir: PathBuf,
-        data_dir: PathBuf,
-    ) -> Self {
+    pub(in crate::driver) fn new(launcher: Launcher, dir: PathBuf, data_dir: PathBuf) -> Self {
         let mut looks = interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let unit = launcher.config.unit_of(launcher.slot);
         Self { launcher, unit, dir, data_dir, systemd: Systemd::default(), looks, seen: None }
     }
 
@@ -91,10 +85,15 @@ impl UnitSupervisor {
         })
     }
 
-    /// Whether the unit was ever started. If not, nobody can have stopped it.
+    /// Whether the unit was started, and has not retired. If not, nobody can have stopped it.
     fn was_started(&self) -> bool {
         let is_written = unit_file::path(&self.unit).exists();
-        self.unit.is_adopted() || (is_written && self.dir.join(SETTINGS_FILE).exists())
+        let has_run = self.dir.join(SETTINGS_FILE).exists();
+        if self.unit.is_adopted() {
+            has_run || self.launcher.config.second.is_none()
+        } else {
+            is_written && has_run
+        }
     }
 
     async fn state_of(&self, unit: &UnitState) -> Result<ProcessState, String> {
@@ -118,6 +117,7 @@ impl UnitSupervisor {
     /// Reads the state until the unit neither starts nor stops, or until that takes too long.
     async fn settled(&mut self) -> Result<ProcessState, String> {
         let until = Instant::now() + SETTLES_WITHIN;
+        self.leave_slot_link().await?;
         loop {
             let unit = self.systemd.state(&self.unit.name).await.map_err(|it| it.to_string())?;
             if !matches!(unit, UnitState::Starting | UnitState::Ended { .. }) {
@@ -141,7 +141,7 @@ impl UnitSupervisor {
     async fn restarted(&mut self, before: &UnitState) -> UnitState {
         let name = self.unit.name.clone();
         loop {
-            sleep(RESTART_LOOK_EVERY).await;
+            sleep(JOB_LOOK_EVERY).await;
             // The order matters: a job that is over has set the state.
             let Ok(has_job) = self.systemd.has_job(&name).await else { continue };
             let Ok(unit) = self.systemd.state(&name).await else { continue };
@@ -154,7 +154,7 @@ impl UnitSupervisor {
 
     /// Returns the release that the unit's next process will run.
     fn next_release(&self) -> Result<Option<ReleaseId>, String> {
-        let current = self.launcher.store.current(&self.launcher.group);
+        let current = self.launcher.store.current(&self.launcher.link());
         let current = current.map_err(|it| it.to_string())?;
         Ok(current.or_else(|| OwnFiles::load(&self.dir).map(|own| own.release)))
     }
@@ -162,11 +162,11 @@ impl UnitSupervisor {
     /// Makes the unit's next process see the files that the present one sees. An interrupted deployment may have left
     /// another release.
     async fn keep(&mut self, mounted: Option<ReleaseId>) -> Result<(), String> {
-        let (store, group) = (&self.launcher.store, &self.launcher.group);
-        let current = store.current(group).map_err(|it| it.to_string())?;
+        let (store, link) = (&self.launcher.store, &self.launcher.link());
+        let current = store.current(link).map_err(|it| it.to_string())?;
         let is_other = current != mounted;
         if let Some(release) = mounted.filter(|_| is_other) {
-            store.set_current(group, release).map_err(|it| it.to_string())?;
+            store.set_current(link, release).map_err(|it| it.to_string())?;
         }
         // A unit that baton writes has the present settings only once a restart applies them.
         if self.unit.is_adopted() || is_other { self.show(mounted).await } else { Ok(()) }
@@ -176,7 +176,7 @@ impl UnitSupervisor {
     async fn show(&mut self, release: Option<ReleaseId>) -> Result<(), String> {
         let changed = match (&self.unit.origin, release) {
             (UnitOrigin::Adopted, _) => {
-                let link = self.launcher.store.current_link(&self.launcher.group);
+                let link = self.launcher.store.current_link(&self.launcher.link());
                 let text = drop_in::text(&self.unit, release.map(|_| link.as_path()));
                 let changed = drop_in::put(&self.unit, Some(&text));
                 let path = drop_in::path(&self.unit);
@@ -195,7 +195,7 @@ impl UnitSupervisor {
 
     /// Writes the unit file that runs a release. Returns whether it has changed.
     fn write_unit(&self, release: ReleaseId) -> Result<bool, String> {
-        let launch = self.launcher.load(release)?;
+        let launch = self.launcher.load_for(release, self.audience())?;
         let (run, variables) = (&launch.spec.run, self.dir.join(VARIABLES));
         unit_file::check(&self.unit, run)?;
         if run.is_by_unit() {
@@ -212,7 +212,7 @@ impl UnitSupervisor {
             data_dir: &self.data_dir,
             variables: &variables,
         };
-        let written = unit_file::put(&self.unit, &unit_file::text(&self.unit, &program));
+        let written = self.put_unit(unit_file::text(&self.unit, &program));
         written.map_err(|error| format!("{}: {error}", unit_file::path(&self.unit).display()))
     }
 
@@ -296,6 +296,9 @@ impl UnitSupervisor {
 impl Supervisor for UnitSupervisor {
     async fn find(&mut self) -> ProcessState {
         let mut told = None;
+        if self.audience() == Audience::Probes {
+            self.empty_slot().await; // the controller would take a trial for an instance that serves
+        }
         loop {
             match self.settled().await {
                 Ok(state) => return state,
@@ -309,8 +312,10 @@ impl Supervisor for UnitSupervisor {
         }
     }
 
-    async fn start(&mut self, start: &Start) -> Result<(), String> {
+    async fn start(&mut self, start: &Start, audience: Audience) -> Result<(), String> {
+        self.set_audience(audience).await?;
         self.prepare(start).await?;
+        self.occupy_slot().await.map_err(|it| it.to_string())?;
         let name = self.unit.name.clone();
         let before = self.systemd.state(&name).await.map_err(|it| it.to_string())?;
         self.systemd.restart(&name).await.map_err(|it| it.to_string())?;
@@ -350,10 +355,17 @@ impl Supervisor for UnitSupervisor {
         })
     }
 
+    async fn retire(&mut self, _: &Run) {
+        self.empty_slot().await;
+    }
+
+    fn process(&self) -> Option<u32> {
+        let Some(UnitState::Running { process, .. }) = self.seen else { return None };
+        Some(process)
+    }
+
     fn process_user(&self) -> Result<Option<user::ProcessUser>, String> {
-        let Some(UnitState::Running { process, .. }) = self.seen else {
-            return Err("its process does not run".to_owned());
-        };
+        let process = self.process().ok_or("its process does not run")?;
         let user = user::ProcessUser::of(process);
         user.map(Some).map_err(|error| format!("the user of process {process}: {error}"))
     }

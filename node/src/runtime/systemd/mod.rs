@@ -4,12 +4,13 @@
 //! * `unit_file`: unit of a service that has none of its own; `user`: the user that it runs as
 //! * `environment`: settings and secrets that the server gives to a service
 //! * `task`: unit that runs one task of a release; `inherited`: settings of the service that it shares
-//! * `mounts`: files that a process sees
+//! * `mounts`: files that a process sees; `socket`: listening socket that two instances share
 
 pub mod drop_in;
 pub mod environment;
 mod inherited;
 pub mod mounts;
+pub mod socket;
 pub mod task;
 pub mod unit_file;
 pub mod user;
@@ -38,6 +39,9 @@ const SERVICE: &str = "org.freedesktop.systemd1.Service";
 
 /// Time limit for an answer. A reload of all units takes the longest: seconds on a server with thousands.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Interval at which the end of a job is looked for.
+pub const JOB_LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Pause that the journal gets to take a service's last lines.
 const JOURNAL_LAG: Duration = Duration::from_millis(200);
@@ -185,7 +189,7 @@ impl Systemd {
     /// See [`SystemdError`].
     pub async fn restart(&mut self, unit: &str) -> Result<(), SystemdError> {
         // Earlier failures must not count against another release.
-        let _: () = self.ask(MANAGER_PATH, MANAGER, "ResetFailedUnit", &(unit,)).await?;
+        self.forget_failures(unit).await?;
         let job = self.ask(MANAGER_PATH, MANAGER, "RestartUnit", &(unit, "replace")).await;
         job.map(|_: OwnedObjectPath| ())
     }
@@ -197,6 +201,53 @@ impl Systemd {
     pub async fn start(&mut self, unit: &str) -> Result<(), SystemdError> {
         let job = self.ask(MANAGER_PATH, MANAGER, "StartUnit", &(unit, "replace")).await;
         job.map(|_: OwnedObjectPath| ())
+    }
+
+    /// Stops a unit, and waits for the end of its processes. systemd ends every job by itself.
+    ///
+    /// # Errors
+    /// See [`SystemdError`].
+    pub async fn stop(&mut self, unit: &str) -> Result<(), SystemdError> {
+        if self.state(unit).await? != UnitState::Inactive {
+            let _: OwnedObjectPath =
+                self.ask(MANAGER_PATH, MANAGER, "StopUnit", &(unit, "replace")).await?;
+        }
+        while self.has_job(unit).await? {
+            tokio::time::sleep(JOB_LOOK_EVERY).await;
+        }
+        self.forget_failures(unit).await
+    }
+
+    /// Returns whether a unit of any kind is active.
+    ///
+    /// # Errors
+    /// See [`SystemdError`].
+    pub async fn is_active(&mut self, unit: &str) -> Result<bool, SystemdError> {
+        let path = self.path(unit).await?;
+        Ok(self.get::<String>(&path, UNIT, "ActiveState").await? == "active")
+    }
+
+    /// Sets whether a unit starts at boot.
+    ///
+    /// # Errors
+    /// See [`SystemdError`].
+    pub async fn set_enabled(&mut self, unit: &str, is_enabled: bool) -> Result<(), SystemdError> {
+        type Changes = Vec<(String, String, String)>;
+        let changes = if is_enabled {
+            let request = (vec![unit], false, false);
+            self.ask::<_, (bool, Changes)>(MANAGER_PATH, MANAGER, "EnableUnitFiles", &request)
+                .await?
+                .1
+        } else {
+            self.ask(MANAGER_PATH, MANAGER, "DisableUnitFiles", &(vec![unit], false)).await?
+        };
+        if changes.is_empty() { Ok(()) } else { self.reload().await }
+    }
+
+    /// Resets the failures of a unit. systemd refuses that for a unit that is not loaded, which has none.
+    async fn forget_failures(&mut self, unit: &str) -> Result<(), SystemdError> {
+        let reset = self.ask(MANAGER_PATH, MANAGER, "ResetFailedUnit", &(unit,)).await;
+        reset.or_else(|error| if error.is_refusal() { Ok(()) } else { Err(error) })
     }
 
     /// Makes systemd read all unit files again. Services are not affected.
@@ -303,9 +354,9 @@ pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
     read.await.unwrap_or_default()
 }
 
-/// Returns the last lines in the journal about a unit, the oldest first. Blocks.
-pub fn tail(unit: &str, lines: usize) -> Vec<String> {
-    journal(&[&format!("--unit={unit}")], lines)
+/// Returns the last lines in the journal about some units, the oldest first. Blocks.
+pub fn tail<'a>(units: impl Iterator<Item = &'a str>, lines: usize) -> Vec<String> {
+    journal(&units.flat_map(|unit| ["--unit", unit]).collect::<Vec<_>>(), lines)
 }
 
 fn journal(filters: &[&str], lines: usize) -> Vec<String> {

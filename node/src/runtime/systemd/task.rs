@@ -122,7 +122,7 @@ impl Systemd {
             if !name.starts_with(PREFIX) {
                 continue;
             }
-            self.stop(&name).await?;
+            self.clear(&name).await?;
             let deleted = std::fs::remove_file(entry.path());
             deleted.map_err(|error| SystemdError::File(entry.path(), error))?;
         }
@@ -130,7 +130,7 @@ impl Systemd {
     }
 
     /// Stops a unit, waits until none of its processes is left, and forgets how it has ended.
-    async fn stop(&mut self, unit: &str) -> Result<(), SystemdError> {
+    async fn clear(&mut self, unit: &str) -> Result<(), SystemdError> {
         match self.ask(MANAGER_PATH, MANAGER, "StopUnit", &(unit, "replace")).await {
             Ok::<OwnedObjectPath, _>(_) => {}
             // systemd has unloaded the unit.

@@ -81,7 +81,7 @@ pub fn text(unit: &UnitConfig, program: &Program<'_>) -> String {
          \n\
          [Install]\n\
          WantedBy=multi-user.target\n",
-        stem = unit.name.trim_end_matches(".service"),
+        stem = unit.stem(),
         title = title.replace('%', "%%"),
         data_dir = data_dir.display(),
         settings = settings(unit, program),
@@ -137,9 +137,6 @@ pub fn path(unit: &UnitConfig) -> PathBuf {
 /// The file cannot be written.
 pub fn put(unit: &UnitConfig, text: &str) -> io::Result<bool> {
     let path = path(unit);
-    if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
-        return Ok(false);
-    }
     if !path.exists() {
         // Before the file, because an administrator may disable the unit later.
         let wants = Path::new(UNITS).join(WANTED_BY);
@@ -148,6 +145,26 @@ pub fn put(unit: &UnitConfig, text: &str) -> io::Result<bool> {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
+    }
+    write(&unit.name, text)
+}
+
+/// Makes the drop-in files of the unit `first` apply to `second`, too.
+///
+/// # Errors
+/// The link between their directories cannot be made.
+pub fn share_drop_ins(first: &UnitConfig, second: &UnitConfig) -> io::Result<()> {
+    let [first, second] =
+        [first, second].map(|unit| Path::new(UNITS).join(format!("{}.d", unit.name)));
+    std::fs::create_dir_all(&first)?;
+    if second.exists() { Ok(()) } else { symlink(first, second) }
+}
+
+/// Writes the file of any unit, and returns whether it has changed.
+pub(super) fn write(name: &str, text: &str) -> io::Result<bool> {
+    let path = Path::new(UNITS).join(name);
+    if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
+        return Ok(false);
     }
     write_atomically(&path, text.as_bytes()).map_err(io::Error::other)?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644))?;

@@ -49,7 +49,7 @@ fn check(left: &Path, from: &Store, releases: &[&Packed], promised: &[&Promised]
         let whole = listing(&from.tree(staged.id).unwrap());
         assert_eq!(listing(&store.tree(staged.id).unwrap()), whole, "{} is staged", staged.version);
     }
-    let current = store.current(&group()).unwrap();
+    let current = store.current(group().as_str()).unwrap();
     assert!(current.is_none_or(|release| store.is_staged(release)), "`current` points at nothing");
     for promised in promised {
         match promised {
@@ -96,11 +96,11 @@ fn a_power_cut_at_any_write_leaves_no_release_staged_that_is_not_whole() {
     let to = Store::open(&root).unwrap();
     spread(&from, &to, &first.signed);
     let first_staged = so_far();
-    to.set_current(&group(), first.id).unwrap();
+    to.set_current(group().as_str(), first.id).unwrap();
     let first_current = so_far();
     spread(&from, &to, &second.signed);
     let second_staged = so_far();
-    to.set_current(&group(), second.id).unwrap();
+    to.set_current(group().as_str(), second.id).unwrap();
     let switched = so_far();
     to.retain(&BTreeSet::from([second.id])).unwrap();
     let end = so_far() + 1;
@@ -141,7 +141,7 @@ fn all_that_the_store_changes_is_recorded() {
     record(&root);
     let to = Store::open(&root).unwrap();
     spread(&from, &to, &packed.signed);
-    to.set_current(&group(), packed.id).unwrap();
+    to.set_current(group().as_str(), packed.id).unwrap();
     let mut disk = Disk::new(&root);
     recorded(&root).into_iter().for_each(|change| disk.apply(change));
     let replayed = place();

@@ -5,7 +5,9 @@ use core::time::Duration;
 use crate::fleet::canary::CanaryStage;
 use crate::fleet::group::Standing;
 use crate::fleet::permit::PermitPhase;
+use crate::fleet::switch::Standby;
 use crate::id::{PermitId, ReleaseId, RolloutId};
+use crate::slot::SideBySide;
 
 /// Part of the log for the controller of one service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +28,14 @@ pub struct Assignment {
     pub watched: bool,
     /// Whether the node's configuration has hooks that change the traffic to the service. The log does not know this.
     pub has_hooks: bool,
+    /// Way to the second slot, by the node's present configuration.
+    pub side_by_side: Option<SideBySide>,
+    /// Release that the log records for this node.
+    pub running: Option<ReleaseId>,
+    /// Instance that a blue-green rollout needs beside that one.
+    pub standby: Option<Standby>,
+    /// Release under way whose static files the service must have, too.
+    pub assets_of: Option<ReleaseId>,
     /// Stage that limits the weight of a new release.
     pub canary: Option<CanaryStage>,
     /// Names of the changed settings that the log records for the service.
@@ -47,6 +57,8 @@ pub struct HeldPermit {
     pub failed: bool,
     /// Whether a holder that has moved nothing may still begin.
     pub may_start: bool,
+    /// Whether `release` only starts as green.
+    pub prepares: bool,
     /// Whether the service is restarted even if it already runs `release`.
     pub restart: bool,
 }

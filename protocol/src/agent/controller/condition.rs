@@ -1,7 +1,6 @@
 //! Status of the service, as the node reports it to the leader.
 
 use crate::agent::report::{Condition, ServiceReport};
-use crate::agent::service::Process;
 use crate::time::Instant;
 
 use super::ServiceController;
@@ -11,8 +10,16 @@ use super::withdrawal::Usage;
 impl ServiceController {
     /// Returns the status of the service.
     pub fn report(&self, now: Instant) -> ServiceReport {
-        let release = self.process.release().or(self.journal.installed);
-        ServiceReport { release, condition: self.condition(now) }
+        let release = self.active.process.release().or(self.journal.installed);
+        let spare = self.spare_report(now);
+        ServiceReport {
+            release,
+            condition: self.condition(now),
+            slot: self.active.slot,
+            shortage: self.active.shortage.filter(|_| spare.is_none()),
+            spare,
+            assets: self.assets_report(),
+        }
     }
 
     fn condition(&self, now: Instant) -> Condition {
@@ -26,10 +33,11 @@ impl ServiceController {
             }
             ServiceState::Steady
             | ServiceState::Asking { .. }
-            | ServiceState::Recording(AfterRecording::Ask | AfterRecording::Adopt) => {
-                self.steady_condition(now)
-            }
+            | ServiceState::Recording(
+                AfterRecording::Ask | AfterRecording::Adopt | AfterRecording::Shift,
+            ) => self.steady_condition(now),
             ServiceState::Recording(_) => moving("recording"),
+            ServiceState::Preparing { .. } => self.steady_condition(now),
             ServiceState::Draining { .. } => moving("draining"),
             ServiceState::Stopping => moving("stopping"),
             ServiceState::Starting => moving("starting"),
@@ -37,6 +45,9 @@ impl ServiceController {
             ServiceState::Probing { proven: true, .. } => Condition::Available,
             ServiceState::Probing { .. } if self.waits_for_balancer(now) => {
                 self.hook_condition().unwrap_or(Condition::AwaitsBalancer)
+            }
+            ServiceState::Probing { .. } if self.is_spare_leaving() => {
+                moving("retiring the old instance")
             }
             ServiceState::Probing { .. } if self.is_target_ready() => Condition::Settling,
             ServiceState::Probing { .. } => moving("probing"),
@@ -48,30 +59,22 @@ impl ServiceController {
         if self.journal.installed.is_none() {
             return Condition::Absent;
         }
-        if let Process::SwitchedOff { reason } = &self.process {
-            return Condition::SwitchedOff { reason: reason.clone() };
-        }
-        if self.restart.is_frozen() && matches!(self.process, Process::Stopped { .. }) {
-            return Condition::Dead { reason: self.process.complaint() };
-        }
-        match self.installed_ready_since() {
-            Some(since) if now >= since.after(self.assignment.min_healthy) => {
-                self.hook_condition().unwrap_or(Condition::Available)
-            }
-            Some(_) => Condition::Settling,
-            None if self.process.is_unseen() => Condition::Unseen,
-            None => Condition::Unready { reason: self.process.complaint() },
+        let proven_at =
+            self.installed_ready_since().map(|it| it.after(self.assignment.min_healthy));
+        match self.active.condition(now, proven_at) {
+            Condition::Available => self.hook_condition().unwrap_or(Condition::Available),
+            condition => condition,
         }
     }
 
     fn is_target_ready(&self) -> bool {
-        self.target.is_some_and(|target| self.process.ready_since(target).is_some())
+        self.target.is_some_and(|target| self.active.process.ready_since(target).is_some())
     }
 
     /// Whether an earlier incarnation has left the service out of action under the open permit. If the old release
     /// serves, it has not: continuing would take it down like the first time.
     fn is_out(&self) -> bool {
         let moved = self.moving_under().is_some();
-        moved && self.installed_ready_since().is_none() && !self.process.is_unseen()
+        moved && self.installed_ready_since().is_none() && !self.active.process.is_unseen()
     }
 }

@@ -8,7 +8,8 @@ use crate::id::Round;
 use crate::limits::EVIDENCE_AGE_MAX;
 use crate::time::Instant;
 
-use super::output::{Balance, ServiceAction, TrafficHook};
+use super::instance::Instance;
+use super::output::{Balance, TrafficHook};
 use super::state::ServiceState;
 use super::timing::last_probe;
 use super::withdrawal::Usage;
@@ -41,12 +42,12 @@ impl ServiceController {
         // While the node slept, no balancer could query it, so that time does not count.
         let slept = at.now.since(awake) > SLEEPS_FROM;
         let since = if self.move_sticky_clients(at) || slept { at.now } else { since };
-        if self.process.release().is_none() {
+        if self.active.process.release().is_none() {
             return self.record_and_start();
         }
         let spec = self.spec(at.library);
         let waited = since.after(self.blind_wait(spec));
-        let (settled, idle) = self.drained(at, since);
+        let (settled, idle) = self.drained(&self.active, at, since);
         // Connections counted before the balancer has reacted to the drain prove nothing.
         let quiet = quiet && settled;
         self.enter(ServiceState::Draining { since, awake: at.now, quiet });
@@ -55,7 +56,7 @@ impl ServiceController {
         }
         let (timeout, look) = (drain_timeout(spec), last_probe(spec));
         if self.is_over(at.now, waited.after(timeout), look) {
-            let what = self.drain_obstacle(settled);
+            let what = self.drain_obstacle(&self.active, settled);
             self.give_up(at, format!("not drained within {timeout:?}: {what}"));
         }
     }
@@ -63,28 +64,29 @@ impl ServiceController {
     /// Tells the balancers to send clients with a cookie elsewhere, if only these are left. Returns whether they were told
     /// just now. Other drains do without this step, because HAProxy can be set to cut running requests at it.
     pub(super) fn move_sticky_clients(&mut self, at: Context<'_>) -> bool {
-        let is_due = self.traffic(at.now) == Traffic::Sticky && !self.is_told(&Balance::Out);
+        let is_due = self.traffic(&self.active, at.now) == Traffic::Sticky
+            && !self.active.is_told(&Balance::Out);
         if is_due {
             self.tell_balancer(at.now, at.round, Balance::Out);
         }
         is_due
     }
 
-    /// Returns whether this was the last instruction to the balancers.
-    pub(super) fn is_told(&self, balance: &Balance) -> bool {
-        self.balance.as_ref().is_some_and(|(told, _)| told == balance)
-    }
-
     /// Returns whether the balancers no longer send to the running service, by their readings or after enough time
     /// `since` they were told, and whether no requests are left there.
-    pub(super) fn drained(&self, at: Context<'_>, since: Instant) -> (bool, bool) {
-        if self.awaits_hook(TrafficHook::BeforeDrain) {
+    pub(super) fn drained(
+        &self,
+        instance: &Instance,
+        at: Context<'_>,
+        since: Instant,
+    ) -> (bool, bool) {
+        if self.awaits_hook(instance, TrafficHook::BeforeDrain) {
             return (false, false);
         }
-        let since = since.max(self.told_at);
-        let spec = self.process.release().and_then(|release| at.library.service(release));
+        let since = since.max(instance.told_at);
+        let spec = instance.spec(at.library);
         let counts = spec.is_some_and(|spec| spec.drain.listen.is_some());
-        match self.traffic(at.now) {
+        match self.traffic(instance, at.now) {
             Traffic::Nowhere { sessions } => (true, sessions == 0),
             Traffic::Everywhere | Traffic::Somewhere | Traffic::Sticky => (false, false),
             Traffic::Unknown => (at.now >= since.after(self.blind_wait(spec)), !counts),
@@ -92,9 +94,9 @@ impl ServiceController {
     }
 
     /// Describes why a drain takes too long, and the remedy.
-    pub(super) fn drain_obstacle(&self, settled: bool) -> String {
-        if self.awaits_hook(TrafficHook::BeforeDrain) {
-            return self
+    pub(super) fn drain_obstacle(&self, instance: &Instance, settled: bool) -> String {
+        if self.awaits_hook(instance, TrafficHook::BeforeDrain) {
+            return instance
                 .hook_error()
                 .unwrap_or_else(|| "the hook before_drain has not ended".to_owned());
         }
@@ -123,11 +125,11 @@ impl ServiceController {
     }
 
     /// Returns the traffic since the last instruction to the balancers; unknown without a recent update.
-    pub(super) fn traffic(&self, now: Instant) -> Traffic {
-        let told = self.balance.as_ref().map(|(_, round)| *round).unwrap_or_default();
+    pub(super) fn traffic(&self, instance: &Instance, now: Instant) -> Traffic {
+        let told = instance.balance.as_ref().map(|(_, round)| *round).unwrap_or_default();
         match self.traffic_update {
             Some((at, update)) if now.since(at) < EVIDENCE_AGE_MAX && update.round > told => {
-                update.traffic
+                update.to(instance.slot)
             }
             _ => Traffic::Unknown,
         }
@@ -144,15 +146,13 @@ impl ServiceController {
         let balance = match (self.usage, balance) {
             (Usage::Undecided, Balance::Up) => return,
             // A drain would let the clients with a cookie back in.
-            (Usage::Withdrawn, _) | (_, Balance::Drain) if self.is_told(&Balance::Out) => return,
+            (Usage::Withdrawn, _) | (_, Balance::Drain) if self.active.is_told(&Balance::Out) => {
+                return;
+            }
             (_, Balance::Out) => Balance::Out,
             (Usage::Withdrawn, _) => Balance::Drain,
             (_, balance) => balance,
         };
-        if !self.is_told(&balance) {
-            self.service(ServiceAction::Balance(balance.clone()));
-            self.balance = Some((balance, round));
-            self.told_at = now;
-        }
+        self.outputs.extend(self.active.tell(now, round, balance));
     }
 }

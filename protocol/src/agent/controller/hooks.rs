@@ -11,7 +11,8 @@ use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 
 use super::ServiceController;
-use super::output::{Balance, ServiceAction, TrafficHook};
+use super::instance::Instance;
+use super::output::{Balance, ControllerOutput, ServiceAction, TrafficHook};
 
 /// Pauses before a failed hook runs again.
 const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
@@ -34,30 +35,57 @@ enum HookState {
 }
 
 impl ServiceController {
-    /// Starts the hook that is due, if any.
+    /// Starts the hooks that are due.
     pub(super) fn follow_hooks(&mut self, now: Instant) {
-        let Some(hook) = self.wanted_hook().filter(|_| self.assignment.has_hooks) else { return };
+        if self.assignment.has_hooks {
+            self.outputs.extend(self.active.start_hook(now));
+            self.outputs.extend(self.spare.start_hook(now));
+        }
+    }
+
+    /// Returns whether the service has hooks, and this one has not had its effect yet.
+    pub(super) fn awaits_hook(&self, instance: &Instance, hook: TrafficHook) -> bool {
+        let mistake = match hook {
+            TrafficHook::BeforeDrain => Mutant::StopBeforeHook,
+            TrafficHook::AfterReady => Mutant::CloseBeforeHook,
+        };
+        let is_done = |run: &HookRun| run.hook == hook && run.state == HookState::Succeeded;
+        self.assignment.has_hooks
+            && !instance.hook.as_ref().is_some_and(is_done)
+            && !mutant::active(mistake)
+    }
+
+    /// Returns the status of a service that is ready, while its hook has not put it into use.
+    pub(super) fn hook_condition(&self) -> Option<Condition> {
+        let unready = |reason| Condition::Unready { reason };
+        self.awaits_hook(&self.active, TrafficHook::AfterReady)
+            .then(|| self.active.hook_error().map_or(Condition::Settling, unready))
+    }
+}
+
+impl Instance {
+    /// Returns the output that starts a hook, if one is due.
+    fn start_hook(&mut self, now: Instant) -> Option<ControllerOutput> {
+        let hook = self.wanted_hook()?;
         match &mut self.hook {
-            Some(run) if run.state == HookState::Running => return,
+            Some(run) if run.state == HookState::Running => return None,
             Some(run) if run.hook == hook => match run.state {
                 HookState::Failed { again_at } if now >= again_at => run.state = HookState::Running,
-                _ => return,
+                _ => return None,
             },
             last => {
                 *last =
                     Some(HookRun { hook, state: HookState::Running, error: None, retries: RETRIES })
             }
         }
-        self.service(ServiceAction::RunHook(hook));
+        Some(self.action(ServiceAction::RunHook(hook)))
     }
 
     fn wanted_hook(&self) -> Option<TrafficHook> {
         match self.balance.as_ref()? {
             // A daemon that has just started says `Up` before its first probe.
-            (Balance::Up, _) => {
-                self.process.ready_since(self.process.release()?).map(|_| TrafficHook::AfterReady)
-            }
-            (Balance::Drain | Balance::Out | Balance::Down { .. }, _) => {
+            (Balance::Up, _) => self.ready_since().map(|_| TrafficHook::AfterReady),
+            (Balance::Drain | Balance::Out | Balance::Idle | Balance::Down { .. }, _) => {
                 Some(TrafficHook::BeforeDrain)
             }
         }
@@ -74,28 +102,9 @@ impl ServiceController {
         self.told_at = now; // `balancer_delay` counts from here
     }
 
-    /// Returns whether the service has hooks, and this one has not had its effect yet.
-    pub(super) fn awaits_hook(&self, hook: TrafficHook) -> bool {
-        let mistake = match hook {
-            TrafficHook::BeforeDrain => Mutant::StopBeforeHook,
-            TrafficHook::AfterReady => Mutant::CloseBeforeHook,
-        };
-        let is_done = |run: &HookRun| run.hook == hook && run.state == HookState::Succeeded;
-        self.assignment.has_hooks
-            && !self.hook.as_ref().is_some_and(is_done)
-            && !mutant::active(mistake)
-    }
-
     /// Returns the error of a hook that is being repeated.
     pub(super) fn hook_error(&self) -> Option<String> {
         self.hook.as_ref()?.error.clone()
-    }
-
-    /// Returns the status of a service that is ready, while its hook has not put it into use.
-    pub(super) fn hook_condition(&self) -> Option<Condition> {
-        let unready = |reason| Condition::Unready { reason };
-        self.awaits_hook(TrafficHook::AfterReady)
-            .then(|| self.hook_error().map_or(Condition::Settling, unready))
     }
 
     /// Returns when a failed hook runs again.

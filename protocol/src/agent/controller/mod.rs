@@ -10,15 +10,21 @@
 //! * `supervision`: without a permit; `permit`: from the grant to the first disruptive step; `replacement`: from the
 //!   old release to the new one; `drain`: until no balancer sends to the old one; `readiness`: until the new one is proven
 //!   ready
+//! * `instance`: the service in one slot; `side_by_side`: the new instance starts first, and takes over; `spare`: the instance
+//!   before and after its time in service; `assets`: static files of two releases
 
+mod assets;
 pub mod assignment;
 mod condition;
 mod drain;
 mod hooks;
+mod instance;
 pub mod output;
 pub(super) mod permit;
 mod readiness;
 mod replacement;
+mod side_by_side;
+mod spare;
 mod state;
 mod supervision;
 pub(super) mod timing;
@@ -30,22 +36,22 @@ use std::collections::VecDeque;
 use crate::agent::balancer::TrafficUpdate;
 use crate::agent::journal::Journal;
 use crate::agent::releases::ReleaseManager;
-use crate::agent::service::{Process, RestartPolicy, ServiceEvent};
+use crate::agent::service::{Process, ServiceEvent};
 use crate::artifact::service::ServiceSpec;
 use crate::failpoint::{self, Failpoint};
-use crate::fleet::canary::Weight;
 use crate::fleet::command::Command;
 use crate::fleet::group::Standing;
 use crate::id::{GroupName, Incarnation, Nonce, PermitId, ReleaseId, Round};
-use crate::limits::REASON_BYTES_MAX;
 use crate::mutant::{self, Mutant};
-use crate::text;
+use crate::slot::Slot;
 use crate::time::Instant;
 
+use assets::AssetExchange;
 pub use assignment::{Assignment, HeldPermit};
-use hooks::HookRun;
+use instance::Instance;
 pub use output::{Balance, ControllerOutput, ServiceAction, TrafficHook};
 use permit::ECHO_MAX;
+use spare::SpareState;
 use state::{AfterRecording, ServiceState};
 use withdrawal::{Usage, Withdrawal};
 
@@ -68,22 +74,17 @@ pub struct ServiceController {
     group: GroupName,
     assignment: Assignment,
     journal: Journal,
-    process: Process,
-    restart: RestartPolicy,
+    /// Instance that serves, or is meant to.
+    active: Instance,
+    /// Instance in the other slot, where the node has two.
+    spare: Instance,
+    spare_state: SpareState,
+    assets: Option<AssetExchange>,
     state: ServiceState,
     target: Option<ReleaseId>,
     /// Permit under which this incarnation has stopped the service, or found it stopped. Any process since then was
     /// started anew.
     renewed: Option<PermitId>,
-    /// Names of the settings that the node has changed since the service was started.
-    outdated: Option<String>,
-    /// Last instruction to the balancer, and the last round in which a leader had asked before it.
-    balance: Option<(Balance, Round)>,
-    /// Time of that instruction, or the end of its hook.
-    told_at: Instant,
-    /// Weight that the balancer was told last.
-    weight: Weight,
-    hook: Option<HookRun>,
     /// Latest traffic update from the leader, and its arrival.
     traffic_update: Option<(Instant, TrafficUpdate)>,
     handed_back: Option<PermitId>,
@@ -107,24 +108,26 @@ impl ServiceController {
         group: GroupName,
         assignment: Assignment,
         journal: Journal,
-        process: Process,
+        processes: [Process; 2],
         nonce: Nonce,
         usage: Usage,
     ) -> Self {
+        let journal = match assignment.side_by_side {
+            Some(_) => journal,
+            None => Journal { slot: Slot::First, spare: None, ..journal },
+        };
+        let instance = |slot: Slot| Instance::new(slot, slot.pick(processes.each_ref()).clone());
         let mut controller = Self {
             group,
             assignment,
             journal,
-            process,
-            restart: RestartPolicy::default(),
+            active: instance(journal.slot),
+            spare: instance(journal.slot.other()),
+            spare_state: SpareState::InUse,
+            assets: None,
             state: ServiceState::Steady,
             target: None,
             renewed: None,
-            outdated: None,
-            balance: None,
-            told_at: Instant::ZERO,
-            weight: Weight::FULL,
-            hook: None,
             traffic_update: None,
             handed_back: None,
             repeat_at: Instant::ZERO,
@@ -146,38 +149,35 @@ impl ServiceController {
         controller
     }
 
-    /// Returns the process state, when the node leaves the group.
-    pub fn into_process(self) -> Process {
-        self.process
+    /// Returns the process of each slot, when the node leaves the group.
+    pub fn into_processes(self) -> [Process; 2] {
+        match self.active.slot {
+            Slot::First => [self.active.process, self.spare.process],
+            Slot::Second => [self.spare.process, self.active.process],
+        }
     }
 
     /// Handles a new assignment.
     pub fn assign(&mut self, at: Context<'_>, assignment: Assignment) {
         // New members need no permit, so only a new or resumed rollout revives their dead service.
         if assignment.attempt > self.assignment.attempt && assignment.standing == Standing::New {
-            self.restart.reset();
+            self.active.restart.reset();
+        }
+        if assignment.attempt > self.assignment.attempt {
+            self.spare.restart.reset();
         }
         self.assignment = assignment;
         self.advance(at);
     }
 
     /// Handles an event of the runtime.
-    pub fn observe(&mut self, at: Context<'_>, event: &ServiceEvent) {
-        let was_running = self.process.release().is_some();
-        let is_to_run = self.state.is_to_run();
+    pub fn observe(&mut self, at: Context<'_>, slot: Slot, event: &ServiceEvent) {
         self.suspect(at);
-        self.process.observe(at.now, event);
-        match event {
-            ServiceEvent::Outdated(changed) => {
-                // The log shortens the text in the same way. Otherwise it would be proposed again and again.
-                let shorten = |names: &String| text::shorten(names, REASON_BYTES_MAX);
-                self.outdated = changed.as_ref().map(shorten);
-            }
-            ServiceEvent::Started { .. } => self.outdated = None,
-            ServiceEvent::HookEnded(result) => self.hook_ended(at.now, result),
-            _ => {}
-        }
         match (&mut self.state, event) {
+            (_, ServiceEvent::AssetsShared(release, result)) => {
+                self.assets_shared(at.now, *release, result)
+            }
+            _ if slot != self.active.slot => self.observe_spare(at.now, event),
             (ServiceState::Draining { quiet, .. }, ServiceEvent::Connections(count)) => {
                 *quiet = *count == 0;
             }
@@ -186,14 +186,7 @@ impl ServiceController {
                     withdrawal.quiet = *count == 0;
                 }
             }
-            (_, ServiceEvent::GivenUp { .. }) => self.restart.give_up(),
-            (_, ServiceEvent::Exited { .. } | ServiceEvent::StartFailed { .. })
-                if was_running && is_to_run =>
-            {
-                self.restart.ended(at.now);
-            }
-            (_, ServiceEvent::Probed(Ok(()))) if is_to_run => self.restart.reset(),
-            _ => {}
+            (state, _) => self.active.observe(at.now, event, state.is_to_run()),
         }
         self.advance(at);
     }
@@ -221,6 +214,7 @@ impl ServiceController {
                     self.move_on(at);
                 }
                 AfterRecording::Start => self.start(),
+                AfterRecording::Shift => self.shifted(at),
             }
         }
         self.advance(at);
@@ -234,25 +228,25 @@ impl ServiceController {
     /// Returns releases that must stay on disk for this controller.
     pub fn needs(&self) -> impl Iterator<Item = ReleaseId> {
         let held = self.assignment.held.as_ref().map(|held| held.release);
-        let all = [self.journal.installed, self.process.release(), self.target, held];
-        all.into_iter().chain([self.assignment.installable]).flatten()
+        let all = [self.journal.installed, self.active.process.release(), self.target, held];
+        all.into_iter().chain([self.assignment.installable, self.spare.process.release()]).flatten()
     }
 
     fn installed_ready_since(&self) -> Option<Instant> {
-        self.journal.installed.and_then(|release| self.process.ready_since(release))
+        self.journal.installed.and_then(|release| self.active.process.ready_since(release))
     }
 
     /// Returns the definition of the service that drains, or else of the target.
     fn spec<'a>(&self, library: &'a ReleaseManager) -> Option<&'a ServiceSpec> {
         let release = match self.state {
-            ServiceState::Draining { .. } => self.process.release(),
+            ServiceState::Draining { .. } => self.active.process.release(),
             _ => self.target,
         };
         release.and_then(|release| library.service(release))
     }
 
     fn service(&mut self, action: ServiceAction) {
-        self.outputs.push_back(ControllerOutput::Service(action));
+        self.outputs.push_back(self.active.action(action));
     }
 
     fn propose(&mut self, command: Command) {

@@ -4,14 +4,15 @@ use crate::agent::journal::Journal;
 use crate::fleet::canary::Weight;
 use crate::fleet::command::Command;
 use crate::id::ReleaseId;
+use crate::slot::Slot;
 
 /// Outputs of a service controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ControllerOutput {
     /// Journal to write to disk. Answered by [`persisted`](super::ServiceController::persisted).
     Persist(Journal),
-    /// Action for the runtime.
-    Service(ServiceAction),
+    /// Action for the runtime of one slot.
+    Service(Slot, ServiceAction),
     /// Command for the leader. It may be lost or refused silently, and is repeated.
     Propose(Command),
 }
@@ -35,6 +36,20 @@ pub enum ServiceAction {
     RunHook(TrafficHook),
     /// Start or stop reporting established connections.
     WatchConnections(bool),
+    /// Like `Start`, for an instance that no user may reach yet: it does not get a shared socket.
+    Prepare {
+        /// Release to start.
+        release: ReleaseId,
+    },
+    /// Stop the process, and leave the slot empty, also after a boot. Answered by `Retired`.
+    Retire,
+    /// Give each of two releases the static files of the other. Answered by `AssetsShared`.
+    ShareAssets {
+        /// Release in service.
+        old: ReleaseId,
+        /// Release that is rolled out.
+        new: ReleaseId,
+    },
 }
 
 /// Command of the administrator that changes the traffic to a service.
@@ -55,6 +70,8 @@ pub enum Balance {
     Drain,
     /// Send nothing, not even for clients that are bound to this server.
     Out,
+    /// Send nothing, because the other slot serves.
+    Idle,
     /// Send nothing.
     Down {
         /// Cause.

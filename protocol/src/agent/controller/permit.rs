@@ -38,8 +38,8 @@ impl ServiceController {
     pub(super) fn evaluate(&mut self, at: Context<'_>, held: &HeldPermit) {
         self.keep_running(at.now); // until it may move, however long that takes
         let untouched = self.is_untouched(at, held) || mutant::active(Mutant::MoveForgotten);
-        let is_there = self.process.ready_since(held.release).is_some() && !held.restart;
-        let is_off = matches!(self.process, Process::SwitchedOff { .. });
+        let is_there = self.active.process.ready_since(held.release).is_some() && !held.restart;
+        let is_off = matches!(self.active.process, Process::SwitchedOff { .. });
         let nothing_to_do = is_there || is_off || !held.may_start;
         // Once "never began" was proposed it must stay true, as the proposal may arrive late. The log refuses it in a
         // new incarnation, as it names the old one.
@@ -48,7 +48,7 @@ impl ServiceController {
             return self.close_unbegun(at, held.id);
         }
         // While the process is unknown, an earlier incarnation may still be stopping it.
-        let known = self.process != Process::Unknown;
+        let known = self.active.process != Process::Unknown;
         let may_ask = known && at.library.is_staged(held.release);
         let Some(incarnation) = at.incarnation.filter(|_| may_ask) else { return };
         if untouched && self.journal.step != JournalStep::Asked(held.id, incarnation) {
@@ -71,7 +71,7 @@ impl ServiceController {
             (_, PermitPhase::Granted) => true,
             (JournalStep::Asked(permit, asked_in), PermitPhase::Begun { incarnation, .. }) => {
                 let present = Some(asked_in) == at.incarnation;
-                let runs = self.process.release() == self.journal.installed;
+                let runs = self.active.process.release() == self.journal.installed;
                 permit == held.id && (present || (incarnation <= asked_in && runs))
             }
             (JournalStep::Nothing | JournalStep::Begun(_), PermitPhase::Begun { .. }) => false,
@@ -173,7 +173,7 @@ impl ServiceController {
         if in_time && held.phase == (PermitPhase::Begun { incarnation, nonce }) {
             return self.record_begun(at, held.id, since);
         }
-        let is_off = matches!(self.process, Process::SwitchedOff { .. });
+        let is_off = matches!(self.active.process, Process::SwitchedOff { .. });
         if at.now.since(first) >= ASKS_FOR || is_off || !held.may_start {
             if self.is_untouched(at, &held) {
                 return self.close_unbegun(at, held.id);

@@ -28,21 +28,25 @@ pub(super) fn stop_timeout(spec: Option<&ServiceSpec>) -> Duration {
 impl ServiceController {
     pub(super) fn probing(&mut self, at: Context<'_>, since: Instant) {
         let Some(target) = self.target else { return };
-        if self.process.release() != Some(target) {
-            return self.give_up(at, self.process.complaint());
+        if self.active.process.release() != Some(target) {
+            return self.give_up(at, self.active.process.complaint());
         }
         if mutant::active(Mutant::CloseUnproven) && self.repeat_due(at.now) {
             return self.prove(at, target);
         }
+        if let Some(obstacle) = self.spare_obstacle(at) {
+            return self.give_up(at, obstacle);
+        }
         let spec = self.spec(at.library);
         let (deadline, look) = (since.after(start_deadline(spec)), last_probe(spec));
-        let ready = self.process.ready_since(target);
+        let ready = self.active.process.ready_since(target);
         if ready.is_some() {
             // Tell the balancers before judging their traffic: their earlier state proves nothing.
             self.tell_balancer(at.now, at.round, Balance::Up);
         }
         let proven = ready.is_some_and(|ready| at.now >= self.proven_at(ready, spec))
-            && self.is_sent_to(at.now);
+            && self.is_sent_to(at.now)
+            && self.is_spare_settled(at.now);
         self.enter(ServiceState::Probing { since, proven });
         match ready {
             Some(_) => {
@@ -54,7 +58,7 @@ impl ServiceController {
                 }
             }
             None if self.is_over(at.now, deadline, look) => {
-                self.give_up(at, self.process.complaint())
+                self.give_up(at, self.active.process.complaint())
             }
             None => {}
         }
@@ -62,8 +66,10 @@ impl ServiceController {
 
     /// Withdraws readiness if no probe has run for the time of two. One may be late on a busy machine.
     pub(super) fn suspect(&mut self, at: Context<'_>) {
-        let service = self.process.release().and_then(|release| at.library.service(release));
-        self.process.suspect(at.now, last_probe(service) * 2);
+        for instance in [&mut self.active, &mut self.spare] {
+            let patience = last_probe(instance.spec(at.library)) * 2;
+            instance.process.suspect(at.now, patience);
+        }
     }
 
     /// Returns when a service that is ready since `ready` is proven. If no node reads the balancer, `balancer_delay`
@@ -73,20 +79,20 @@ impl ServiceController {
         if self.assignment.watched {
             return healthy;
         }
-        healthy.max(ready.max(self.told_at).after(balancer_delay(spec)))
+        healthy.max(ready.max(self.active.told_at).after(balancer_delay(spec)))
     }
 
     /// Whether all balancers that are read send to the service again, and its hook has put it into use.
     pub(super) fn is_sent_to(&self, now: Instant) -> bool {
         let is_seen = !self.assignment.watched
-            || self.traffic(now) == Traffic::Everywhere
+            || self.traffic(&self.active, now) == Traffic::Everywhere
             || mutant::active(Mutant::UnseenByBalancer);
-        is_seen && !self.awaits_hook(TrafficHook::AfterReady)
+        is_seen && !self.awaits_hook(&self.active, TrafficHook::AfterReady)
     }
 
     /// Whether only the balancers keep the service from being proven under its permit.
     pub(super) fn waits_for_balancer(&self, now: Instant) -> bool {
-        let ready = self.target.and_then(|target| self.process.ready_since(target));
+        let ready = self.target.and_then(|target| self.active.process.ready_since(target));
         let proven = ready.is_some_and(|ready| now >= ready.after(self.assignment.min_healthy));
         proven && !self.is_sent_to(now)
     }
@@ -114,10 +120,19 @@ impl ServiceController {
     pub(super) fn failed(&mut self, at: Context<'_>, reason: String, told: bool) {
         let Some(held) = self.moving_under().cloned() else { return };
         self.enter(ServiceState::Failed { reason: reason.clone(), told: told || held.failed });
-        if held.failed && self.process.ready_since(held.release).is_some() {
+        if held.failed
+            && self.active.process.ready_since(held.release).is_some()
+            && self.spare_obstacle(at).is_none()
+        {
             // The proof is late but valid. After an aborted rollout, nothing else could close this permit.
             self.overdue = None;
             self.enter(ServiceState::Probing { since: at.now, proven: false });
+        } else if held.failed
+            && self.is_spare_proven(at.now, held.release)
+            && self.can_shift(at)
+            && !held.restart
+        {
+            self.move_on(at); // a late proof in the other slot
         } else if held.failed {
             if !held.may_start {
                 // The rollout is paused or over, so nothing else would restart a dead service.

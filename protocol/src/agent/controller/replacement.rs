@@ -13,9 +13,23 @@ impl ServiceController {
     /// Chooses the next step by the process that is running.
     pub(super) fn move_on(&mut self, at: Context<'_>) {
         self.overdue = None;
-        let running = self.process.release();
+        let running = self.active.process.release();
         if running.is_some() && running == self.target && !self.is_to_start_anew() {
             self.enter(ServiceState::Probing { since: at.now, proven: false });
+        } else if self.goes_side_by_side() {
+            self.prepare(at);
+        } else {
+            self.replace_in_place(at);
+        }
+    }
+
+    /// Replaces the service in its own slot: the old release leaves first.
+    pub(super) fn replace_in_place(&mut self, at: Context<'_>) {
+        let running = self.active.process.release();
+        let has_echo = matches!(self.state, ServiceState::Recording(AfterRecording::Move { .. }));
+        if running.is_some() && self.assignment.side_by_side.is_some() && !has_echo {
+            // Steps side by side have taken nothing away. The first one that does needs a recent `Begin`, so ask again.
+            self.enter(ServiceState::Steady);
         } else if running.is_some() && mutant::active(Mutant::DrainLeftOut) {
             self.stop();
         } else if running.is_some() {
@@ -34,13 +48,7 @@ impl ServiceController {
 
     /// Follows a permit whose release has changed, or that is closed.
     pub(super) fn retarget(&mut self, at: Context<'_>) {
-        let under_way = matches!(
-            self.state,
-            ServiceState::Draining { .. }
-                | ServiceState::Probing { .. }
-                | ServiceState::Failed { .. }
-        );
-        if !under_way {
+        if !self.state.is_under_permit() {
             return;
         }
         let Some(held) = self.moving_under() else {
@@ -48,7 +56,7 @@ impl ServiceController {
             failpoint::reach(Failpoint::Closed);
             self.enter(ServiceState::Steady);
             self.target = None;
-            self.restart.reset();
+            self.active.restart.reset();
             self.service(ServiceAction::WatchConnections(false));
             return;
         };
@@ -72,7 +80,7 @@ impl ServiceController {
     }
 
     pub(super) fn stopping(&mut self) {
-        if matches!(self.process, Process::Stopped { .. }) {
+        if matches!(self.active.process, Process::Stopped { .. }) {
             self.record_and_start();
         }
     }
@@ -91,14 +99,14 @@ impl ServiceController {
             self.enter(ServiceState::Steady);
             return;
         };
-        self.restart.reset();
-        self.process = Process::Starting { release };
+        self.active.restart.reset();
+        self.active.process = Process::Starting { release };
         self.service(ServiceAction::Start { release });
         self.enter(ServiceState::Starting);
     }
 
     pub(super) fn starting(&mut self, at: Context<'_>) {
-        match &self.process {
+        match &self.active.process {
             Process::Running { .. } => {
                 self.overdue = None;
                 let probing = ServiceState::Probing { since: at.now, proven: false };
@@ -109,11 +117,11 @@ impl ServiceController {
             Process::Stopped { .. } | Process::SwitchedOff { .. }
                 if self.moving_under().is_some() =>
             {
-                self.give_up(at, self.process.complaint());
+                self.give_up(at, self.active.process.complaint());
             }
             Process::SwitchedOff { .. } => self.enter(ServiceState::Steady),
             Process::Stopped { .. } => {
-                self.restart.ended(at.now);
+                self.active.restart.ended(at.now);
                 self.enter(ServiceState::Steady);
             }
             Process::Unknown | Process::Starting { .. } => {}

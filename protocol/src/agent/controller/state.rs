@@ -3,6 +3,7 @@
 //! ```text
 //! Steady → Asking → Recording → Draining → Stopping → Recording → Starting → Probing → Steady
 //!                                   ╰──────────────╴ Failed ╶───────────────────╯
+//! side by side:     Recording → Preparing → Recording → Probing → Steady
 //! ```
 //! [`ServiceState::may_become`] has the complete list. Every change of state passes [`ServiceController::enter`].
 
@@ -32,6 +33,12 @@ pub(super) enum ServiceState {
     },
     /// The journal is on its way to the disk.
     Recording(AfterRecording),
+    /// The target release starts in the spare slot, and has to prove there that it is ready.
+    Preparing {
+        since: Instant,
+        /// Whether the slot is free of the instance that it had before.
+        cleared: bool,
+    },
     /// The balancers send no new requests, and running ones end.
     Draining {
         since: Instant,
@@ -70,19 +77,26 @@ pub(super) enum AfterRecording {
     },
     /// Start the release that the journal names.
     Start,
+    /// Send traffic to the slot that the journal names.
+    Shift,
 }
 
 impl ServiceState {
     /// Returns whether `next` may follow. The holder of a permit reaches the disruptive states only through
     /// [`AfterRecording::Move`]. A new member needs no permit, and stops or starts its service from `Steady`.
     fn may_become(&self, next: &Self) -> bool {
-        use AfterRecording::{Adopt, Ask, Move, Start};
+        use AfterRecording::{Adopt, Ask, Move, Shift, Start};
         let next_is_steady = matches!(next, Self::Steady);
-        let replaces =
-            matches!(next, Self::Draining { .. } | Self::Probing { .. } | Self::Recording(Start));
+        let replaces = matches!(
+            next,
+            Self::Preparing { .. }
+                | Self::Draining { .. }
+                | Self::Probing { .. }
+                | Self::Recording(Start)
+        );
         match self {
             Self::Steady => {
-                let records = matches!(next, Self::Recording(Ask | Adopt | Start));
+                let records = matches!(next, Self::Recording(Ask | Adopt | Start | Shift));
                 next_is_steady || records || matches!(next, Self::Asking { .. } | Self::Stopping)
             }
             Self::Asking { .. } => {
@@ -91,6 +105,12 @@ impl ServiceState {
             Self::Recording(Ask | Adopt) => next_is_steady,
             Self::Recording(Move { .. }) => next_is_steady || replaces,
             Self::Recording(Start) => next_is_steady || matches!(next, Self::Starting),
+            Self::Recording(Shift) => next_is_steady || matches!(next, Self::Probing { .. }),
+            Self::Preparing { .. } => {
+                next_is_steady
+                    || replaces
+                    || matches!(next, Self::Recording(Shift) | Self::Failed { .. })
+            }
             Self::Draining { .. } => {
                 next_is_steady || replaces || matches!(next, Self::Stopping | Self::Failed { .. })
             }
@@ -104,12 +124,26 @@ impl ServiceState {
         }
     }
 
+    /// Whether only the holder of a permit that has begun can be in this state.
+    pub(super) fn is_under_permit(&self) -> bool {
+        matches!(
+            self,
+            Self::Preparing { .. }
+                | Self::Draining { .. }
+                | Self::Probing { .. }
+                | Self::Failed { .. }
+        )
+    }
+
     /// Whether the service is meant to run, so that its end is a failure.
     pub(super) fn is_to_run(&self) -> bool {
         match self {
             Self::Steady
             | Self::Asking { .. }
-            | Self::Recording(AfterRecording::Ask | AfterRecording::Adopt)
+            | Self::Recording(
+                AfterRecording::Ask | AfterRecording::Adopt | AfterRecording::Shift,
+            )
+            | Self::Preparing { .. }
             | Self::Probing { .. }
             | Self::Failed { .. } => true,
             Self::Recording(AfterRecording::Move { .. } | AfterRecording::Start)
@@ -132,7 +166,10 @@ impl ServiceController {
             ServiceState::Asking { .. } => self.asking(at),
             ServiceState::Recording(AfterRecording::Ask) => self.recording_question(at),
             ServiceState::Recording(AfterRecording::Adopt) => self.follow_readiness(at),
-            ServiceState::Recording(AfterRecording::Move { .. } | AfterRecording::Start) => {}
+            ServiceState::Recording(
+                AfterRecording::Move { .. } | AfterRecording::Start | AfterRecording::Shift,
+            ) => {}
+            ServiceState::Preparing { since, cleared } => self.preparing(at, since, cleared),
             ServiceState::Draining { since, awake, quiet } => {
                 self.draining(at, since, awake, quiet)
             }
@@ -141,19 +178,15 @@ impl ServiceController {
             ServiceState::Probing { since, .. } => self.probing(at, since),
             ServiceState::Failed { reason, told } => self.failed(at, reason, told),
         }
+        self.follow_spare(at);
+        self.share_assets(at);
         self.follow_hooks(at.now);
         self.wake_at = self.next_wake(at);
     }
 
     /// Panics if the state contradicts the journal.
     pub(in crate::agent) fn check(&self) {
-        let moves = matches!(
-            self.state,
-            ServiceState::Draining { .. }
-                | ServiceState::Probing { .. }
-                | ServiceState::Failed { .. }
-        );
-        assertion::holds(!moves || self.journal.begun().is_some(), || {
+        assertion::holds(!self.state.is_under_permit() || self.journal.begun().is_some(), || {
             format!("{} is in {:?} without a permit that has begun", self.group, self.state)
         });
         let records = matches!(self.state, ServiceState::Recording(_));

@@ -29,12 +29,15 @@ impl ServiceController {
         if at.incarnation.is_some() {
             // The permit is closed, so nothing is asked or begun under it.
             let journal =
-                Journal { step: JournalStep::Nothing, weight: self.weight, ..self.journal };
+                Journal { step: JournalStep::Nothing, weight: self.active.weight, ..self.journal };
             if self.journal != journal {
                 self.journal = journal;
                 self.persist();
             }
-            if self.adopts_what_runs(at) || self.installs_without_permit(at) {
+            if self.adopts_what_runs(at)
+                || self.installs_without_permit(at)
+                || self.follows_switch(at)
+            {
                 return;
             }
         }
@@ -44,7 +47,7 @@ impl ServiceController {
     }
 
     pub(super) fn follow_readiness(&mut self, at: Context<'_>) {
-        match &self.process {
+        match &self.active.process {
             Process::Running { ready_since: Some(_), .. } => {
                 self.tell_balancer(at.now, at.round, Balance::Up);
             }
@@ -66,13 +69,13 @@ impl ServiceController {
         let wanted = self.assignment.installable.filter(|release| at.library.is_staged(*release));
         let Some(wanted) = wanted else { return false };
         let is_new = self.assignment.standing == Standing::New;
-        let other_runs = self.process.release().is_some_and(|release| release != wanted);
+        let other_runs = self.active.process.release().is_some_and(|release| release != wanted);
         let is_installed = self.journal.installed == Some(wanted) && !other_runs;
-        if !is_new || is_installed || self.process == Process::Unknown {
+        if !is_new || is_installed || self.active.process == Process::Unknown {
             return false;
         }
         self.target = Some(wanted);
-        if self.process.release().is_some() {
+        if self.active.process.release().is_some() {
             self.stop()
         } else {
             self.record_and_start()
@@ -83,7 +86,7 @@ impl ServiceController {
     /// Records the running release as installed. A journal from a restored disk names an older release, which would be
     /// started after the next crash.
     fn adopts_what_runs(&mut self, at: Context<'_>) -> bool {
-        let Process::Running { release, .. } = self.process else { return false };
+        let Process::Running { release, .. } = self.active.process else { return false };
         // A new member may only run the release that it is to install, for example that of an adopted service.
         let is_new = self.assignment.standing == Standing::New;
         let is_other = is_new && self.assignment.installable != Some(release);
@@ -98,12 +101,7 @@ impl ServiceController {
 
     pub(super) fn keep_running(&mut self, now: Instant) {
         let Some(installed) = self.journal.installed else { return };
-        if !matches!(self.process, Process::Stopped { .. }) || self.restart.is_frozen() {
-            return;
-        }
-        if self.restart.due().is_none_or(|due| due <= now) {
-            self.restart.started();
-            self.process = Process::Starting { release: installed };
+        if self.active.starts(now, installed) {
             self.service(ServiceAction::Start { release: installed });
         }
     }
@@ -112,14 +110,14 @@ impl ServiceController {
     fn tell_outdated(&mut self, at: Context<'_>) {
         let Some(incarnation) = at.incarnation.filter(|_| self.is_misstated()) else { return };
         if self.repeat_due(at.now) {
-            let (group, changed) = (self.group.clone(), self.outdated.clone());
+            let (group, changed) = (self.group.clone(), self.active.outdated.clone());
             self.propose(Command::Outdated { group, changed, incarnation });
         }
     }
 
     fn is_misstated(&self) -> bool {
-        let running = matches!(self.process, Process::Running { .. });
-        running && self.outdated != self.assignment.outdated
+        let running = matches!(self.active.process, Process::Running { .. });
+        running && self.active.outdated != self.assignment.outdated
     }
 
     fn enroll(&mut self, at: Context<'_>) {

@@ -35,11 +35,11 @@ impl ServiceController {
             ServiceState::Steady => {
                 let ready = self.installed_ready_since();
                 let proven = ready.map(|since| since.after(self.assignment.min_healthy));
-                [self.restart.due(), proven, self.has_business().then_some(self.repeat_at)]
+                [self.active.restart.due(), proven, self.has_business().then_some(self.repeat_at)]
             }
             ServiceState::Asking { again_at, .. } => {
                 let proven = self.serves_from(at.library).map(|proven| proven.max(self.repeat_at));
-                [Some(*again_at), self.restart.due(), proven]
+                [Some(*again_at), self.active.restart.due(), proven]
             }
             ServiceState::Draining { since, .. } => {
                 let settled = since.after(self.blind_wait(spec));
@@ -50,19 +50,26 @@ impl ServiceController {
                 [Some(look), Some(over), stale]
             }
             ServiceState::Probing { since, .. } => {
-                let ready = self.target.and_then(|target| self.process.ready_since(target));
+                let ready = self.target.and_then(|target| self.active.process.ready_since(target));
                 let proven = ready.map(|ready| self.proven_at(ready, spec));
                 let again = ready.map(|_| self.repeat_at);
                 let over = self.over_at(since.after(start_deadline(spec)), last_probe(spec));
                 [proven, again, Some(over)]
             }
-            ServiceState::Failed { .. } => [Some(self.repeat_at), self.restart.due(), None],
-            ServiceState::Recording(AfterRecording::Ask) => [self.restart.due(), None, None],
+            ServiceState::Preparing { .. } => {
+                [Some(self.repeat_at), self.active.restart.due(), None]
+            }
+            ServiceState::Failed { .. } => [Some(self.repeat_at), self.active.restart.due(), None],
+            ServiceState::Recording(AfterRecording::Ask) => [self.active.restart.due(), None, None],
             ServiceState::Recording(_) | ServiceState::Stopping | ServiceState::Starting => {
                 [None; 3]
             }
         };
-        let moments = moments.into_iter().chain([self.withdrawal_due(at.now), self.hook_due()]);
+        let hooks = [self.active.hook_due(), self.spare.hook_due()];
+        let moments = moments
+            .into_iter()
+            .chain(hooks)
+            .chain([self.withdrawal_due(at.now), self.spare_due(at.now)]);
         moments.flatten().filter(|moment| *moment > at.now).min()
     }
 

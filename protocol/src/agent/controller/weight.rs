@@ -24,12 +24,12 @@ impl ServiceController {
     /// Returns the weight of the release that runs, or is about to.
     pub(super) fn assigned_weight(&self) -> Weight {
         let stage = self.assignment.canary.filter(|_| !mutant::active(Mutant::WeightIgnored));
-        let release = self.process.release().or(self.journal.installed);
+        let release = self.active.process.release().or(self.journal.installed);
         stage.zip(release).map_or(Weight::FULL, |(stage, release)| stage.weight_of(release))
     }
 
     fn set_weight(&mut self, weight: Weight) {
-        if core::mem::replace(&mut self.weight, weight) != weight {
+        if core::mem::replace(&mut self.active.weight, weight) != weight {
             self.service(ServiceAction::SetWeight(weight));
         }
     }

@@ -62,7 +62,7 @@ impl ServiceController {
             Usage::InUse | Usage::Undecided => {}
         }
         if usage == Usage::InUse {
-            self.restart.reset(); // a person has worked on the server, so a dead service is worth another start
+            self.active.restart.reset(); // a person has worked on the server, so a dead service is worth another start
         }
         self.advance(at);
     }
@@ -75,14 +75,15 @@ impl ServiceController {
     /// Returns whether nobody uses the service any more.
     pub fn is_withdrawn(&self) -> bool {
         self.withdrawal.is_some_and(|withdrawal| withdrawal.is_complete)
+            && !self.is_spare_balanced()
     }
 
     /// Returns whether the service is proven ready, and used by its balancers again. A service that does not count for
     /// its group is not waited for.
     pub fn is_restored(&self, at: Context<'_>) -> bool {
-        let spec = self.process.release().and_then(|release| at.library.service(release));
+        let spec = self.active.spec(at.library);
         // A service that has run all along may be about to restart, so only the time since its return counts.
-        let ready = self.installed_ready_since().map(|ready| ready.max(self.told_at));
+        let ready = self.installed_ready_since().map(|ready| ready.max(self.active.told_at));
         let proven = ready.is_some_and(|ready| at.now >= self.proven_at(ready, spec));
         let is_used = self.usage == Usage::InUse && self.is_sent_to(at.now);
         self.assignment.standing != Standing::Counted || (proven && is_used)
@@ -93,9 +94,9 @@ impl ServiceController {
         // While the node slept, no balancer could query it, so that time does not count.
         let slept = at.now.since(withdrawal.awake) > SLEEPS_FROM;
         let since = if self.move_sticky_clients(at) || slept { at.now } else { withdrawal.since };
-        let (settled, idle) = self.drained(at, since);
+        let (settled, idle) = self.drained(&self.active, at, since);
         let quiet = withdrawal.quiet && settled;
-        let is_complete = self.process.release().is_none() || (settled && (quiet || idle));
+        let is_complete = self.active.process.release().is_none() || (settled && (quiet || idle));
         if is_complete {
             self.service(ServiceAction::WatchConnections(false));
         }
@@ -119,15 +120,15 @@ impl ServiceController {
                 Condition::Moving { step: "draining for maintenance".to_owned() }
             }
             Some(_) => {
-                let is_settled = matches!(self.traffic(now), Traffic::Nowhere { .. });
-                Condition::Undrained { obstacle: self.drain_obstacle(is_settled) }
+                let is_settled = matches!(self.traffic(&self.active, now), Traffic::Nowhere { .. });
+                Condition::Undrained { obstacle: self.drain_obstacle(&self.active, is_settled) }
             }
         }
     }
 
     /// Returns how long a withdrawal may take before its status names an obstacle.
     fn patience(&self, at: Context<'_>) -> Duration {
-        let spec = self.process.release().and_then(|release| at.library.service(release));
+        let spec = self.active.spec(at.library);
         self.blind_wait(spec) + drain_timeout(spec)
     }
 }

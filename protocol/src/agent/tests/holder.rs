@@ -25,6 +25,7 @@ use crate::id::{
 };
 use crate::machine::Machine;
 use crate::rng::Rng;
+use crate::slot::Slot;
 use crate::time::Instant;
 use crate::trust::credential::test_signer;
 
@@ -45,6 +46,7 @@ pub(super) fn signed(sequence: u64) -> SignedHeader {
         size_bytes: 0,
         files: 0,
         ready_path: None,
+        has_assets: false,
         tasks: Vec::new(),
         origin: None,
     };
@@ -62,6 +64,7 @@ pub(super) fn leased(phase: PermitPhase) -> HeldPermit {
         failed: false,
         may_start: true,
         restart: false,
+        prepares: false,
     }
 }
 
@@ -133,6 +136,10 @@ impl Holder {
                 has_hooks: false,
                 canary: None,
                 outdated: None,
+                side_by_side: None,
+                running: None,
+                standby: None,
+                assets_of: None,
             },
             incarnation: INCARNATION,
             well: false,
@@ -216,9 +223,9 @@ impl Holder {
     }
 
     pub(super) fn runs(&mut self, release: Option<ReleaseId>) {
-        self.take(Input::Service(web(), ServiceEvent::Found { running: release }));
+        self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Found { running: release }));
         if release.is_some() {
-            self.take(Input::Service(web(), ServiceEvent::Probed(Ok(()))));
+            self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(Ok(()))));
         }
     }
 
@@ -233,7 +240,7 @@ impl Holder {
     }
 
     pub(super) fn probed(&mut self) {
-        self.take(Input::Service(web(), ServiceEvent::Probed(Ok(()))));
+        self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(Ok(()))));
     }
 
     pub(super) fn condition(&self) -> Option<Condition> {
@@ -272,12 +279,15 @@ impl Holder {
         self.granted();
         self.echoed();
         self.confirmed(0);
-        self.take(Input::Service(web(), ServiceEvent::Exited { reason: "stopped".into() }));
+        self.take(Input::Service(
+            Slot::First.of(&web()),
+            ServiceEvent::Exited { reason: "stopped".into() },
+        ));
         self.confirmed(1);
         let release = Self::new_release();
-        self.take(Input::Service(web(), ServiceEvent::Started { release }));
+        self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
         let refused = Err("connection refused".to_owned());
-        self.take(Input::Service(web(), ServiceEvent::Probed(refused)));
+        self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(refused)));
     }
 
     pub(super) fn failed(&self) -> bool {

@@ -12,6 +12,7 @@ use crate::fleet::command::{CloseProof, Command};
 use crate::fleet::group::Standing;
 use crate::fleet::maintenance::WorkState;
 use crate::fleet::permit::PermitPhase;
+use crate::slot::Slot;
 
 impl Holder {
     fn permitted(&mut self, phase: PermitPhase, state: WorkState) {
@@ -115,7 +116,7 @@ fn a_drain_that_takes_too_long_is_reported_with_its_obstacle() {
     holder.permitted(PermitPhase::Granted, WorkState::Open);
     holder.may_begin();
     holder.is_synced();
-    holder.take(Input::Service(web(), ServiceEvent::Connections(1)));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Connections(1)));
     holder.passes(1);
     assert!(matches!(holder.condition(), Some(Condition::Moving { .. })));
     holder.passes(5);
@@ -126,8 +127,11 @@ fn a_drain_that_takes_too_long_is_reported_with_its_obstacle() {
 fn a_service_that_restarts_during_the_work_gets_no_requests() {
     let mut holder = out();
     let release = Holder::old();
-    holder.take(Input::Service(web(), ServiceEvent::Exited { reason: "updated".into() }));
-    holder.take(Input::Service(web(), ServiceEvent::Started { release }));
+    holder.take(Input::Service(
+        Slot::First.of(&web()),
+        ServiceEvent::Exited { reason: "updated".into() },
+    ));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
     holder.probed();
     holder.passes(3);
     assert_eq!(holder.last_balance(), Some(&Balance::Out), "sticky sessions must not go on either");
@@ -137,7 +141,7 @@ fn a_service_that_restarts_during_the_work_gets_no_requests() {
 fn the_permit_closes_once_the_services_are_proven_ready() {
     let mut holder = out();
     let refused = Err("connection refused".to_owned());
-    holder.take(Input::Service(web(), ServiceEvent::Probed(refused)));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(refused)));
     let phase = holder.maintenance.clone().unwrap().phase;
     holder.permitted(phase, WorkState::Succeeded);
     holder.passes(70);
@@ -198,7 +202,7 @@ fn a_service_that_was_dead_before_the_work_is_left_so_after_a_minute() {
 fn a_returned_server_is_left_unready_after_a_minute() {
     let mut holder = out();
     let refused = Err("connection refused".to_owned());
-    holder.take(Input::Service(web(), ServiceEvent::Probed(refused)));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(refused)));
     let phase = holder.maintenance.clone().unwrap().phase;
     holder.permitted(phase, WorkState::Returned);
     holder.passes(58);

@@ -14,6 +14,7 @@ use crate::fleet::command::Command;
 use crate::fleet::group::Standing;
 use crate::fleet::permit::PermitPhase;
 use crate::id::{Incarnation, LogIndex, PermitId, ReleaseId, Round, Term};
+use crate::slot::Slot;
 
 #[test]
 fn a_holder_moves_once_the_echo_is_there_and_its_journal_on_disk() {
@@ -92,14 +93,15 @@ fn a_disk_put_back_that_tells_of_an_older_release_is_brought_up_to_what_runs() {
     holder.told();
     holder.runs(Some(Holder::new_release()));
     assert_eq!(holder.journals.last().unwrap().1.installed, Some(Holder::new_release()));
-    holder.take(Input::Service(web(), ServiceEvent::Exited { reason: "x".into() }));
+    holder
+        .take(Input::Service(Slot::First.of(&web()), ServiceEvent::Exited { reason: "x".into() }));
     holder.passes(5);
     assert!(holder.actions.iter().all(|it| !matches!(it, ServiceAction::Start { .. })), "on disk?");
     holder.confirmed(0);
     holder.passes(5);
     let release = Holder::new_release();
     assert!(holder.actions.contains(&ServiceAction::Start { release }));
-    holder.take(Input::Service(web(), ServiceEvent::Started { release }));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
     holder.probed();
     holder.passes(2);
     assert_eq!(holder.condition(), Some(Condition::Available));
@@ -113,11 +115,14 @@ fn a_new_member_stops_what_it_is_not_to_run_whatever_its_disk_says() {
     holder.told();
     holder.runs(Some(Holder::new_release()));
     assert!(holder.actions.contains(&ServiceAction::Stop));
-    holder.take(Input::Service(web(), ServiceEvent::Exited { reason: "stopped".into() }));
+    holder.take(Input::Service(
+        Slot::First.of(&web()),
+        ServiceEvent::Exited { reason: "stopped".into() },
+    ));
     holder.confirmed(0);
     let release = Holder::old();
     assert!(holder.actions.contains(&ServiceAction::Start { release }));
-    holder.take(Input::Service(web(), ServiceEvent::Started { release }));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
     holder.probed();
     holder.passes(2);
     let enrolls =
@@ -164,7 +169,8 @@ fn who_has_said_that_it_never_began_does_not_begin_when_its_service_dies() {
     holder.passes(6);
     assert!(holder.handed_back());
     holder.proposals.clear();
-    holder.take(Input::Service(web(), ServiceEvent::Exited { reason: "x".into() }));
+    holder
+        .take(Input::Service(Slot::First.of(&web()), ServiceEvent::Exited { reason: "x".into() }));
     holder.passes(12);
     assert!(holder.handed_back());
     assert!(holder.asked().is_none());
@@ -176,7 +182,8 @@ fn a_service_that_dies_before_the_question_is_on_disk_is_started_again() {
     holder.told();
     holder.runs(Some(Holder::old()));
     holder.granted_at(PermitPhase::Granted);
-    holder.take(Input::Service(web(), ServiceEvent::Exited { reason: "x".into() }));
+    holder
+        .take(Input::Service(Slot::First.of(&web()), ServiceEvent::Exited { reason: "x".into() }));
     holder.passes(2);
     assert!(holder.actions.contains(&ServiceAction::Start { release: Holder::old() }));
     assert!(holder.asked().is_none());
@@ -249,7 +256,8 @@ fn a_service_that_crashes_while_its_node_asks_is_started_again() {
     holder.told();
     holder.runs(Some(Holder::old()));
     holder.granted();
-    holder.take(Input::Service(web(), ServiceEvent::Exited { reason: "x".into() }));
+    holder
+        .take(Input::Service(Slot::First.of(&web()), ServiceEvent::Exited { reason: "x".into() }));
     holder.passes(2);
     assert!(holder.actions.contains(&ServiceAction::Start { release: Holder::old() }));
 }
@@ -271,9 +279,12 @@ fn a_holder_says_that_it_goes_on_only_where_its_service_is_out_of_action() {
     }
     let mut holder = Holder::new(Some(PERMIT));
     holder.granted();
-    holder.take(Input::Service(web(), ServiceEvent::Found { running: old }));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Found { running: old }));
     assert_eq!(holder.condition(), Some(Condition::Unseen));
-    holder.take(Input::Service(web(), ServiceEvent::Probed(Err("status 503".to_owned()))));
+    holder.take(Input::Service(
+        Slot::First.of(&web()),
+        ServiceEvent::Probed(Err("status 503".to_owned())),
+    ));
     assert!(matches!(holder.condition(), Some(Condition::Moving { .. })));
 }
 
@@ -291,7 +302,8 @@ fn who_serves_whatever_an_earlier_life_began_gives_its_permit_back_once_that_is_
     holder.passes(2);
     assert_eq!(holder.given_back(), Some((Holder::old(), EARLIER_NONCE)));
     holder.proposals.clear();
-    holder.take(Input::Service(web(), ServiceEvent::Exited { reason: "x".into() }));
+    holder
+        .take(Input::Service(Slot::First.of(&web()), ServiceEvent::Exited { reason: "x".into() }));
     holder.passes(3);
     assert_eq!(holder.given_back(), None, "it serves no more");
     assert!(holder.asked().is_some(), "it goes on");
@@ -327,12 +339,18 @@ fn a_permit_that_takes_the_place_of_one_under_way_begins_like_any_other() {
 fn a_service_that_nobody_has_looked_at_yet_is_not_called_unready() {
     let mut holder = Holder::new(None);
     holder.granted();
-    holder.take(Input::Service(web(), ServiceEvent::Found { running: Some(Holder::old()) }));
+    holder.take(Input::Service(
+        Slot::First.of(&web()),
+        ServiceEvent::Found { running: Some(Holder::old()) },
+    ));
     assert_eq!(holder.condition(), Some(Condition::Unseen));
-    holder.take(Input::Service(web(), ServiceEvent::Probed(Err("status 503".to_owned()))));
+    holder.take(Input::Service(
+        Slot::First.of(&web()),
+        ServiceEvent::Probed(Err("status 503".to_owned())),
+    ));
     let reason = "status 503".to_owned();
     assert_eq!(holder.condition(), Some(Condition::Unready { reason }));
-    holder.take(Input::Service(web(), ServiceEvent::Probed(Ok(()))));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(Ok(()))));
     assert_eq!(holder.condition(), Some(Condition::Settling));
 }
 
@@ -365,7 +383,7 @@ fn a_deadline_that_passed_while_the_machine_slept_is_no_failure() {
     holder.now = holder.now.after(Duration::from_secs(3600));
     holder.take(Input::Timeout);
     holder.passes(1);
-    holder.take(Input::Service(web(), ServiceEvent::Probed(Ok(()))));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(Ok(()))));
     holder.passes(2);
     assert!(!holder.failed() && holder.proved());
 }
@@ -381,7 +399,7 @@ fn a_service_that_gets_ready_after_it_failed_is_proven_still() {
         (held.failed, held.may_start) = (true, false);
     }
     holder.told();
-    holder.take(Input::Service(web(), ServiceEvent::Probed(Ok(()))));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(Ok(()))));
     holder.passes(2);
     assert!(holder.proved());
 }
@@ -434,7 +452,10 @@ fn what_a_machine_sleeps_is_no_time_that_its_service_was_ready() {
 fn a_service_that_died_after_it_failed_is_started_again() {
     let mut holder = Holder::new(None);
     holder.starts();
-    holder.take(Input::Service(web(), ServiceEvent::Exited { reason: "killed".into() }));
+    holder.take(Input::Service(
+        Slot::First.of(&web()),
+        ServiceEvent::Exited { reason: "killed".into() },
+    ));
     assert!(holder.failed());
     if let Some(held) = &mut holder.assignment.held {
         (held.failed, held.may_start) = (true, false);
@@ -444,7 +465,7 @@ fn a_service_that_died_after_it_failed_is_started_again() {
     holder.passes(5);
     let release = Holder::new_release();
     assert_eq!(holder.actions, [ServiceAction::Start { release }]);
-    holder.take(Input::Service(web(), ServiceEvent::Started { release }));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
     holder.probed();
     holder.passes(2);
     assert!(holder.proved());
@@ -487,9 +508,12 @@ fn a_permit_to_restart_stops_a_service_that_runs_the_release_already_once() {
     holder.echoed();
     holder.confirmed(0);
     assert!(holder.drains());
-    holder.take(Input::Service(web(), ServiceEvent::Exited { reason: "stopped".into() }));
+    holder.take(Input::Service(
+        Slot::First.of(&web()),
+        ServiceEvent::Exited { reason: "stopped".into() },
+    ));
     holder.confirmed(1);
-    holder.take(Input::Service(web(), ServiceEvent::Started { release }));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
     holder.probed();
     holder.passes(2);
     let starts = holder.actions.iter().filter(|it| **it == ServiceAction::Start { release });

@@ -8,6 +8,7 @@ use crate::agent::report::Condition;
 use crate::agent::service::ServiceEvent;
 use crate::fleet::command::Command;
 use crate::fleet::group::Standing;
+use crate::slot::Slot;
 
 fn touched(holder: &Holder) -> bool {
     let touches = |action: &ServiceAction| {
@@ -22,7 +23,7 @@ fn a_service_that_a_person_has_stopped_stays_stopped_until_a_person_starts_it() 
     holder.told();
     holder.runs(Some(Holder::old()));
     let off = ServiceEvent::SwitchedOff { reason: "stopped by a person".to_owned() };
-    holder.take(Input::Service(web(), off));
+    holder.take(Input::Service(Slot::First.of(&web()), off));
     holder.passes(60);
     assert!(matches!(holder.condition(), Some(Condition::SwitchedOff { .. })));
     holder.granted();
@@ -31,7 +32,10 @@ fn a_service_that_a_person_has_stopped_stays_stopped_until_a_person_starts_it() 
 
     holder.assignment.held = None;
     holder.told();
-    holder.take(Input::Service(web(), ServiceEvent::Started { release: Holder::old() }));
+    holder.take(Input::Service(
+        Slot::First.of(&web()),
+        ServiceEvent::Started { release: Holder::old() },
+    ));
     holder.probed();
     holder.passes(2);
     assert_eq!(holder.condition(), Some(Condition::Available));
@@ -43,7 +47,7 @@ fn a_service_that_its_supervisor_has_given_up_waits_for_a_permit() {
     holder.told();
     holder.runs(Some(Holder::old()));
     let given_up = ServiceEvent::GivenUp { reason: "exit-code".to_owned() };
-    holder.take(Input::Service(web(), given_up));
+    holder.take(Input::Service(Slot::First.of(&web()), given_up));
     holder.passes(60);
     assert!(matches!(holder.condition(), Some(Condition::Dead { .. })) && !touched(&holder));
     holder.granted();

@@ -10,6 +10,7 @@ use crate::agent::controller::{Balance, ServiceAction};
 use crate::agent::service::ServiceEvent;
 use crate::fleet::command::{CloseProof, Command};
 use crate::id::{LogIndex, PermitId, Round, Term};
+use crate::slot::Slot;
 
 /// Creates a holder that has told the balancer to drain, after the leader's question 5.
 fn draining() -> Holder {
@@ -33,18 +34,18 @@ fn round(number: u64) -> Round {
 fn hears(holder: &mut Holder, asked: u64, traffic: Traffic) {
     let agent = AgentLink::Works;
     holder.take(Input::TrafficUpdate(
-        PERMIT,
+        Some(PERMIT),
         web(),
-        TrafficUpdate { traffic, round: round(asked), agent },
+        TrafficUpdate { traffic: [traffic; 2], round: round(asked), agent },
     ));
 }
 
 /// Returns why the holder gave up the drain while every balancer kept sending to it.
 fn failure(agent: AgentLink) -> String {
     let mut holder = draining();
-    let word = TrafficUpdate { traffic: Traffic::Everywhere, round: round(6), agent };
+    let word = TrafficUpdate { traffic: [Traffic::Everywhere; 2], round: round(6), agent };
     for _ in 0..20 {
-        holder.take(Input::TrafficUpdate(PERMIT, web(), word));
+        holder.take(Input::TrafficUpdate(Some(PERMIT), web(), word));
         holder.passes(1);
     }
     let reason = holder.proposals.iter().find_map(|it| match it {
@@ -65,11 +66,14 @@ fn a_failed_drain_names_the_cause_and_the_command_that_helps() {
 
 /// Ends the old process and makes the new one ready.
 fn starts(holder: &mut Holder) {
-    holder.take(Input::Service(web(), ServiceEvent::Exited { reason: String::new() }));
+    holder.take(Input::Service(
+        Slot::First.of(&web()),
+        ServiceEvent::Exited { reason: String::new() },
+    ));
     holder.confirmed(1);
     let release = Holder::new_release();
-    holder.take(Input::Service(web(), ServiceEvent::Started { release }));
-    holder.take(Input::Service(web(), ServiceEvent::Probed(Ok(()))));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(Ok(()))));
 }
 
 fn stops(holder: &Holder) -> bool {
@@ -119,8 +123,8 @@ fn a_word_for_another_permit_and_an_old_question_are_nothing() {
     let mut holder = draining();
     let other = PermitId { granted_at: LogIndex(8), ordinal: 0 };
     let (traffic, agent) = (Traffic::Nowhere { sessions: 0 }, AgentLink::Works);
-    let word = TrafficUpdate { traffic, round: round(6), agent };
-    holder.take(Input::TrafficUpdate(other, web(), word));
+    let word = TrafficUpdate { traffic: [traffic; 2], round: round(6), agent };
+    holder.take(Input::TrafficUpdate(Some(other), web(), word));
     holder.passes(1);
     assert!(!stops(&holder));
     holder.take(Input::Asked(round(2)));

@@ -47,6 +47,7 @@ fn sample() -> Manifest {
             balancer_delay: Duration::from_millis(2500),
         },
         tasks: Vec::new(),
+        assets: Vec::new(),
     };
     let entries = vec![
         dir("bin"),
@@ -71,6 +72,7 @@ fn header_of(manifest: &Manifest) -> Header {
         size_bytes: manifest.size_bytes(),
         files: manifest.files(),
         ready_path: None,
+        has_assets: false,
         tasks: Vec::new(),
         origin: None,
     }

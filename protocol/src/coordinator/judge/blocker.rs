@@ -27,9 +27,17 @@ impl<'a> RolloutEvaluation<'a> {
         let reason = self
             .lost_holder()
             .or_else(|| self.evidence.blindness(self.now, self.fleet, self.name, self.group))
-            .or_else(|| self.unlisted())
+            .or_else(|| self.balancer_obstacle())
+            .or_else(|| self.fleet.blue_green_obstacle(self.name, self.group))
             .or_else(|| self.out_of_service())
             .or_else(|| self.wrong_share(behind))
+            .or_else(|| self.missing_assets())
+            .or_else(|| {
+                self.prepared()
+                    .filter(|_| self.rollout.prepares())
+                    .find_map(|node| self.green_obstacle(node))
+            })
+            .or_else(|| self.unswitched(target))
             .or_else(|| self.elsewhere(behind))
             .unwrap_or_else(|| self.not_staged(behind, target));
         Some(reason)
@@ -37,11 +45,18 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Whether a holder is moving its service, which has its own deadlines, or a service only waits for `min_healthy`.
     fn is_one_on_its_way(self) -> bool {
-        let condition = |node| {
-            let service = self.evidence.service(self.now, self.fleet, self.name, node);
-            service.map(|service| &service.condition)
+        let condition = |node| self.service(node).map(|service| &service.condition);
+        let moves = |node| match condition(node) {
+            Some(Condition::Moving { .. }) => true,
+            Some(Condition::AwaitsBalancer) | None => false,
+            Some(_) => {
+                let is_working = self
+                    .fleet
+                    .permit_of(node)
+                    .is_some_and(|it| it.has_begun() && it.failure().is_none());
+                is_working && self.service(node).is_some_and(|service| service.spare.is_some())
+            }
         };
-        let moves = |node| matches!(condition(node), Some(Condition::Moving { .. }));
         let settles = |node| matches!(condition(node), Some(Condition::Settling));
         // The end of maintenance is up to people, so the rollout names it as an obstacle.
         let mut steps = self.places().filter(|permit| permit.step().is_some());
@@ -80,10 +95,11 @@ impl<'a> RolloutEvaluation<'a> {
         ))
     }
 
-    /// Names the first server that is missing in a balancer.
-    fn unlisted(self) -> Option<String> {
-        let unlisted = |node| self.evidence.unlisted(self.now, self.fleet, self.name, node);
-        self.group.counted().find_map(unlisted)
+    /// Names the first server that a balancer could not follow. A silent server has no agent-check, and is named for that.
+    fn balancer_obstacle(self) -> Option<String> {
+        let obstacle =
+            |node| self.evidence.balancer_obstacle(self.now, self.fleet, self.name, node);
+        self.group.counted().filter(|node| !self.is_silent(*node)).find_map(obstacle)
     }
 
     fn out_of_service(self) -> Option<String> {

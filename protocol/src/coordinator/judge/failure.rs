@@ -6,7 +6,7 @@ use crate::fleet::Fleet;
 use crate::fleet::command::Verdict;
 use crate::fleet::group::Standing;
 use crate::fleet::policy::OnFailure;
-use crate::id::NodeId;
+use crate::id::{NodeId, ReleaseId};
 use crate::text;
 
 impl RolloutEvaluation<'_> {
@@ -15,7 +15,8 @@ impl RolloutEvaluation<'_> {
         let (node, reason) = Fleet::failures(self.rollout)
             .next()
             .map(|(node, reason)| (node, reason.to_owned()))
-            .or_else(|| self.death(progress))?;
+            .or_else(|| self.death(progress))
+            .or_else(|| self.dead_spare(progress, self.rollout.release))?;
         let name = self.called(node);
         let reason = text::shorten(&reason, WORDS_BYTES_MAX);
         let reason =
@@ -28,6 +29,21 @@ impl RolloutEvaluation<'_> {
         let goes_back =
             self.group.policy.on_failure == OnFailure::Rollback && self.rollout.previous.is_some();
         if goes_back { Verdict::Rollback { reason } } else { Verdict::Pause { reason } }
+    }
+
+    /// Finds a member whose instance of `release` has died while it waited for a switch.
+    pub(super) fn dead_spare(
+        self,
+        progress: &mut RolloutProgress,
+        release: ReleaseId,
+    ) -> Option<(NodeId, String)> {
+        if self.rollout.switch.is_none() || progress.is_early(self.now) {
+            return None;
+        }
+        self.prepared().find_map(|node| match self.service(node)?.spare_on(release)? {
+            Condition::Dead { reason } => Some((node, reason.clone())),
+            _ => None,
+        })
     }
 
     /// Finds a member on which the release died by itself after it had arrived, or, in a group's first rollout, one
@@ -45,7 +61,7 @@ impl RolloutEvaluation<'_> {
         let newcomers = self.newcomers().filter(|_| self.rollout.previous.is_none());
         let mut on_release = arrived.map(|(node, _)| *node).chain(newcomers);
         on_release.find_map(|node| {
-            let service = self.evidence.service(self.now, self.fleet, self.name, node)?;
+            let service = self.service(node)?;
             match &service.condition {
                 Condition::Dead { reason } if service.release == Some(self.rollout.release) => {
                     Some((node, reason.clone()))

@@ -42,8 +42,8 @@ impl<'a> RolloutEvaluation<'a> {
         })
     }
 
-    /// Returns the verdict on a stage whose soak is over, once its gates allow one.
-    pub(super) fn gates(self, progress: &mut RolloutProgress) -> Option<Verdict> {
+    /// Returns the verdict on a stage whose soak is over, once its gates allow one. If they pass, it is `passed`.
+    pub(super) fn gates(self, progress: &mut RolloutProgress, passed: Verdict) -> Option<Verdict> {
         let next = self.evidence.round().next();
         let (since, waited) = progress.gates_since(self.now, next, RESULT_WITHIN);
         let gates = self.group.open_gates();
@@ -62,11 +62,14 @@ impl<'a> RolloutEvaluation<'a> {
             }
         }
         if gates.iter().any(GateName::is_approval) {
-            let stage = self.rollout.stage + 1;
-            let reason = format!("stage {stage} awaits your approval. {}", self.choices());
+            let subject = match self.rollout.prepares() {
+                true => "green".to_owned(),
+                false => format!("stage {}", self.rollout.stage + 1),
+            };
+            let reason = format!("{subject} awaits your approval. {}", self.choices());
             return Some(Verdict::Pause { reason });
         }
-        Some(Verdict::Advance)
+        Some(passed)
     }
 
     fn without_result(self, gate: &GateName, why: &str) -> Verdict {
@@ -114,8 +117,13 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Names the commands for a person who must decide about the next stage.
     fn choices(self) -> String {
+        let go_on = if self.rollout.prepares() {
+            "switch all servers to green"
+        } else {
+            "go on with the next stage"
+        };
         format!(
-            "To go on with the next stage: baton rollout promote -g {name}. To go back: baton rollout rollback -g {name}",
+            "To {go_on}: baton rollout promote -g {name}. To go back: baton rollout rollback -g {name}",
             name = self.name
         )
     }

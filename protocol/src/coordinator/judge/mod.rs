@@ -1,13 +1,15 @@
 //! Judgment of one group's rollout: a verdict, and the permits that follow from it.
 //!
-//! * `rolling`, `canary`: the strategies, each a function from the rollout and its evidence to a decision
+//! * `rolling`, `canary`, `blue_green`: the strategies, each a function from the rollout and its evidence to a decision
 //! * `progress`: state that is kept from one judgment to the next; `starts`: how long servers take to get ready
 //! * `budget`: whether the caps let one more member go; `blocker`: why a rollout does not move
-//! * `tasks`: which server runs the next task of the release
+//! * `tasks`: which server runs the next task of the release; `assets`: whether all servers have its static files
 //! * `failure`: whether the release has failed, so that the rollout turns back or pauses; `gates`: whether it may go on to the
 //!   next stage
 
+mod assets;
 mod blocker;
+mod blue_green;
 mod budget;
 mod canary;
 mod failure;
@@ -85,8 +87,10 @@ impl<'a> RolloutEvaluation<'a> {
         if !found.is_empty() && !self.awaits_task(TaskTime::Before) {
             return Some(Decision { found_on_target: found, ..self.decision() });
         }
+        // A rollout stays blue-green or not, whatever becomes of the policy.
         match self.group.policy.strategy {
-            Strategy::Rolling => self.rolling(progress, &behind),
+            _ if self.rollout.switch.is_some() => self.blue_green(progress, &behind),
+            Strategy::Rolling | Strategy::BlueGreen => self.rolling(progress, &behind),
             Strategy::Canary => self.canary(progress, &behind),
         }
     }
@@ -101,15 +105,19 @@ impl<'a> RolloutEvaluation<'a> {
         let release = self.rollout.release;
         let Some(permit) = self.permits().find(|permit| permit.node == node) else {
             let member = self.group.members.get(&node);
-            let arrived = member.is_some_and(|member| member.running == Some(release));
+            let arrived = member.is_some_and(|it| it.prepared || it.running == Some(release));
             return if arrived { Start::Ready } else { Start::Left };
         };
-        let service = self.evidence.service(self.now, self.fleet, self.name, node);
-        let service = service.filter(|it| permit.has_begun() && it.release == Some(release));
-        match service.map(|service| &service.condition) {
+        let service = self.service(node);
+        match service.filter(|_| permit.has_begun()).and_then(|it| it.condition_on(release)) {
             None => Start::Unknown,
             // The release is not to blame if the balancer does not send, for example because a person has taken it out.
             Some(Condition::Available | Condition::Settling | Condition::AwaitsBalancer) => {
+                Start::Ready
+            }
+            Some(_)
+                if service.is_some_and(|it| it.spare.is_some() && it.release == Some(release)) =>
+            {
                 Start::Ready
             }
             Some(_) => Start::Starting,
@@ -118,14 +126,14 @@ impl<'a> RolloutEvaluation<'a> {
 
     fn back(self, progress: &mut RolloutProgress) -> Option<Decision> {
         let target = self.rollout.previous?;
-        let mut failed = self.permits().filter(|permit| permit.failure().is_some());
-        if let Some(permit) = failed.next() {
-            let failure = permit.failure().unwrap_or_default();
-            let failure = text::shorten(failure, WORDS_BYTES_MAX);
+        let failed =
+            self.permits().find_map(|permit| Some((permit.node, permit.failure()?.to_owned())));
+        if let Some((node, failure)) = failed.or_else(|| self.dead_spare(progress, target)) {
+            let failure = text::shorten(&failure, WORDS_BYTES_MAX);
             let reason = format!(
                 "rollback incomplete: {} is not ready on the release before either: {failure}\nMend it, then continue with: \
                  baton rollout resume -g {}",
-                self.called(permit.node),
+                self.called(node),
                 self.name
             );
             return Some(self.verdict(Verdict::Pause { reason }));
@@ -135,7 +143,11 @@ impl<'a> RolloutEvaluation<'a> {
         if !found.is_empty() {
             return Some(Decision { found_on_target: found, ..self.decision() });
         }
-        if behind.is_empty() && self.permits().next().is_none() {
+        if self.is_overlap_over(target) {
+            return Some(self.verdict(Verdict::CompleteSwitch));
+        }
+        if behind.is_empty() && self.permits().next().is_none() && self.unswitched(target).is_none()
+        {
             return Some(self.verdict(Verdict::RolledBack));
         }
         let decision = self.grants(&behind, target, behind.len());
@@ -168,15 +180,28 @@ impl<'a> RolloutEvaluation<'a> {
             progress.stop_soaking();
             return self.with_block(progress, behind, self.decision());
         }
+        self.after_soak(progress, Verdict::Advance)
+    }
+
+    /// Returns the verdict `next` once the soak is over and the gates have passed, or a person has ordered it.
+    fn after_soak(self, progress: &mut RolloutProgress, next: Verdict) -> Option<Decision> {
         if self.is_blocked() {
             return Some(self.verdict(Verdict::Unblock));
         }
         if self.rollout.promoted {
-            return Some(self.verdict(Verdict::Advance));
+            return Some(self.verdict(next));
         }
         let is_over = progress.soaked(self.now, self.rollout.stage, self.group.policy.soak);
-        let verdict = if is_over { self.gates(progress) } else { None };
+        let verdict = if is_over { self.gates(progress, next) } else { None };
         verdict.map(|verdict| self.verdict(verdict))
+    }
+
+    /// Runs the last tasks of a rollout whose servers have all arrived, and then completes it.
+    fn finish(self, progress: &mut RolloutProgress) -> Option<Decision> {
+        match self.awaits_task(TaskTime::After) {
+            true => self.with_block(progress, &BTreeSet::new(), self.run_task()),
+            false => Some(self.verdict(Verdict::Done)),
+        }
     }
 
     fn is_blocked(self) -> bool {
@@ -225,7 +250,7 @@ impl<'a> RolloutEvaluation<'a> {
         self.fleet.permits().values().map(|permit| permit.node).collect()
     }
 
-    /// Returns members of `behind` that could go now, the most urgent first. A server that is missing in a balancer is
+    /// Returns members of `behind` that could go now, the most urgent first. A server that a balancer could not follow is
     /// left out, as its permit could never close, and so is one whose service a person has stopped.
     fn candidates(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Vec<(NodeId, PermitKind)> {
         let holders = self.holders();
@@ -238,7 +263,7 @@ impl<'a> RolloutEvaluation<'a> {
             };
             report.is_some_and(may_move)
                 && !self.evidence.is_double(self.now, *node)
-                && self.evidence.unlisted(self.now, self.fleet, self.name, *node).is_none()
+                && self.evidence.balancer_obstacle(self.now, self.fleet, self.name, *node).is_none()
         });
         let (mut idle, mut ill, mut well) = (Vec::new(), Vec::new(), Vec::new());
         for node in ready {
@@ -267,7 +292,13 @@ impl<'a> RolloutEvaluation<'a> {
     ) -> Option<Decision> {
         let newest = self.permits().map(|permit| permit.id).max();
         let fetched = if newest.is_none() { self.fetched(behind) } else { 0 };
-        let mark = Mark { stage: self.rollout.stage, newest, behind: behind.len(), fetched };
+        let mark = Mark {
+            stage: self.rollout.stage,
+            switch: self.rollout.switch,
+            newest,
+            behind: behind.len(),
+            fetched,
+        };
         let moved = progress.moved(self.now, mark);
         if !grants.grants.is_empty() || grants.task.is_some() {
             let verdict = self.is_blocked().then_some(Verdict::Unblock);
@@ -304,6 +335,10 @@ impl<'a> RolloutEvaluation<'a> {
             report => report.fetching.get(&target).copied().map(u64::from),
         });
         shares.sum()
+    }
+
+    fn service(self, node: NodeId) -> Option<&'a ServiceReport> {
+        self.evidence.service(self.now, self.fleet, self.name, node)
     }
 
     fn is_silent(self, node: NodeId) -> bool {

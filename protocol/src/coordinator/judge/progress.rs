@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use super::starts::StartTimes;
 use crate::fleet::rollout::Rollout;
+use crate::fleet::switch::SwitchStep;
 use crate::id::{PermitId, RolloutId, Round};
 use crate::time::{Instant, earliest};
 
@@ -22,6 +23,7 @@ const FIRST_WORD_WITHIN: Duration = Duration::from_secs(5);
 pub(super) struct Mark {
     /// Index of the stage. A canary may begin the next one without any permit.
     pub(super) stage: usize,
+    pub(super) switch: Option<SwitchStep>,
     /// Permit that was granted last.
     pub(super) newest: Option<PermitId>,
     /// Servers that are not on the release yet.

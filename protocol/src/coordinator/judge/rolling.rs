@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{RolloutEvaluation, RolloutProgress};
 use crate::artifact::task::TaskTime;
-use crate::fleet::command::{Decision, Verdict};
+use crate::fleet::command::Decision;
 use crate::id::NodeId;
 
 impl RolloutEvaluation<'_> {
@@ -27,10 +27,7 @@ impl RolloutEvaluation<'_> {
                 return self.soak(progress, behind);
             }
             if total > 0 && behind.is_empty() && !self.awaits_newcomers(progress) {
-                if self.awaits_task(TaskTime::After) {
-                    return self.with_block(progress, behind, self.run_task());
-                }
-                return Some(self.verdict(Verdict::Done));
+                return self.finish(progress);
             }
         }
         progress.stop_soaking(); // the stage has further servers
@@ -42,10 +39,13 @@ impl RolloutEvaluation<'_> {
     }
 
     /// Returns how many servers may start the release now, by its results on earlier ones. The first server goes alone,
-    /// and none follows while another one is overdue.
-    fn followers(self, progress: &RolloutProgress) -> usize {
+    /// and none follows while another one is overdue, or lacks the static files of the release.
+    pub(super) fn followers(self, progress: &RolloutProgress) -> usize {
         let is_one_overdue = progress.starts.overdue(self.now).next().is_some();
-        if is_one_overdue || self.fleet.first_is_on_its_way(self.name, self.rollout.id) {
+        if is_one_overdue
+            || self.missing_assets().is_some()
+            || self.fleet.first_is_on_its_way(self.name, self.rollout.id)
+        {
             return 0;
         }
         if self.group.awaits_first_proof() { 1 } else { usize::MAX }

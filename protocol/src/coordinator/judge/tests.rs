@@ -84,7 +84,7 @@ impl Lead {
     }
 
     fn says_in(&mut self, group: &str, number: u8, condition: Condition, release: ReleaseId) {
-        let report = ServiceReport { release: Some(release), condition };
+        let report = ServiceReport::new(Some(release), condition);
         let services = self.services.entry(node(number)).or_default();
         services.insert(group.parse().unwrap(), report);
     }

@@ -95,6 +95,7 @@ fn release(root: u8) -> SignedHeader {
         size_bytes: 7,
         files: 1,
         ready_path: None,
+        has_assets: false,
         tasks: Vec::new(),
         origin: None,
     };
@@ -278,8 +279,8 @@ impl Mesh {
         self.tell(at, Input::Store(event));
     }
 
-    fn serve(&mut self, at: usize, group: GroupName, action: &ServiceAction) {
-        if self.hosts[at].services.insert(group.clone()) {
+    fn serve(&mut self, at: usize, group: crate::slot::InstanceName, action: &ServiceAction) {
+        if self.hosts[at].services.insert(group.name.clone()) {
             let found = ServiceEvent::Found { running: None };
             self.tell(at, Input::Service(group.clone(), found));
         }

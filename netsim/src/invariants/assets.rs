@@ -1,0 +1,46 @@
+//! Rule Static files: no server gets a permit for a new release while a server that the leader knows to be in use lacks its
+//! static files.
+
+use baton_protocol::fleet::Fleet;
+use baton_protocol::id::NodeId;
+
+use super::Judge;
+use super::log::Committed;
+use crate::host::simulated_host::SimulatedHost;
+use crate::run::mesh::group;
+use baton_protocol::fleet::command::Command;
+
+/// Checks the grants of an entry.
+pub(super) fn check(
+    judge: &Judge,
+    hosts: &[SimulatedHost],
+    before: &Fleet,
+    entry: &Committed<'_>,
+) -> Result<(), String> {
+    let (Command::Decide(decision), Some(known)) =
+        (&entry.verified.command, before.groups().get(&group()))
+    else {
+        return Ok(());
+    };
+    let is_granted = judge.newest.permits().len() > before.permits().len()
+        && decision.judged_at == before.applied();
+    let rollout = known.active().filter(|it| {
+        is_granted && !it.is_back() && !it.has_switched() && !known.completed.contains(&it.release)
+    });
+    let has_assets =
+        |release: &_| before.releases().get(release).is_some_and(|it| it.header.has_assets);
+    let Some((release, unavailable)) =
+        rollout.map(|it| it.release).filter(has_assets).zip(decision.unavailable.get(&group()))
+    else {
+        return Ok(());
+    };
+    let is_in_use = |node: NodeId| {
+        known.counts(node) && !unavailable.contains(&node) && before.permit_of(node).is_none()
+    };
+    match hosts.iter().position(|it| is_in_use(it.config.node) && !it.assets.contains(&release)) {
+        Some(host) => Err(format!(
+            "rule Static files: a server gets the release, and host {host} lacks its files"
+        )),
+        None => Ok(()),
+    }
+}

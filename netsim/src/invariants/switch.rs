@@ -1,0 +1,87 @@
+//! Rule Switch: green gets no user before the switch is in the log, the switch names only proven servers, and blue stays in
+//! use until the second step.
+
+use core::time::Duration;
+
+use baton_protocol::agent::controller::{Balance, ServiceAction};
+use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::command::{Command, Decision, Verdict};
+use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::rollout::Rollout;
+use baton_protocol::fleet::switch::SwitchStep;
+use baton_protocol::limits::EVIDENCE_AGE_MAX;
+use baton_protocol::slot::Slot;
+
+use super::Judge;
+use super::log::Committed;
+use crate::engine::event::Host;
+use crate::host::simulated_host::SimulatedHost;
+use crate::run::mesh::group;
+
+/// Time in which a probe sees a failure, and the slowest disk writes a decision.
+const SLACK: Duration = Duration::from_secs(2);
+
+fn active(fleet: &Fleet) -> Option<&Rollout> {
+    fleet.groups().get(&group()).and_then(Group::active)
+}
+
+impl Judge {
+    /// Checks an action that the agent of `host` is about to take. A restored disk does not know which slot serves.
+    pub(super) fn check_switch_step(
+        &self,
+        machine: &SimulatedHost,
+        (host, slot): (Host, Slot),
+        action: &ServiceAction,
+    ) -> Result<(), String> {
+        let Some(rollout) = active(&self.newest).filter(|_| !machine.restored) else {
+            return Ok(());
+        };
+        let rollouts = self.newest.groups().values().flat_map(|group| &group.rollouts);
+        let is_first = rollouts.filter(|it| it.release == rollout.release).count() == 1;
+        let is_green = |slot| is_first && machine.instance(slot).release() == Some(rollout.release);
+        if rollout.prepares() && is_green(slot) && *action == ServiceAction::Balance(Balance::Up) {
+            return Err(format!("rule Switch: host {host} puts green into use before the switch"));
+        }
+        let is_undisturbed = rollout.may_start() && rollout.resumed == 0 && !rollout.is_back();
+        let overlaps = rollout.switch == Some(SwitchStep::Overlapping) && is_undisturbed;
+        if overlaps && is_green(slot.other()) && self.is_leaving(machine, (host, slot), action) {
+            return Err(format!(
+                "rule Switch: host {host} takes blue out of use before the second step"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks an entry that has switched servers to green.
+    pub(super) fn check_switch(
+        &self,
+        hosts: &[SimulatedHost],
+        before: &Fleet,
+        entry: &Committed<'_>,
+    ) -> Result<(), String> {
+        let Command::Decide(Decision { verdict: Some(Verdict::Switch { servers }), .. }) =
+            &entry.verified.command
+        else {
+            return Ok(());
+        };
+        let switched = active(&self.newest)
+            .filter(|it| it.has_switched() && active(before).is_some_and(Rollout::prepares));
+        let Some((rollout, decided)) = switched.zip(entry.decided.as_ref()) else { return Ok(()) };
+        let is_proven = |host: Host| {
+            let mut proofs = Slot::BOTH
+                .into_iter()
+                .filter_map(|slot| self.instances.get(&(host, slot))?.last_proof);
+            proofs.any(|(release, at)| {
+                release == rollout.release && decided.at.since(at) <= EVIDENCE_AGE_MAX + SLACK
+            })
+        };
+        match (0..hosts.len())
+            .find(|host| servers.contains(&hosts[*host].config.node) && !is_proven(*host))
+        {
+            Some(host) => {
+                Err(format!("rule Switch: host {host} is switched, and its green is not proven"))
+            }
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Memory that a service uses, and whether the server has as much again.
+
+use std::fs;
+
+use baton_protocol::agent::report::MemoryShortage;
+
+/// Number of processes of one service that are counted.
+const PROCESSES_MAX: usize = 4096;
+
+/// Returns the shortage that a second copy of `process` and its descendants would meet. Blocks.
+pub fn shortage(process: u32) -> Option<MemoryShortage> {
+    let available_mib = kibibytes("/proc/meminfo", "MemAvailable:")? / 1024;
+    let used_mib = used(process) / 1024;
+    (used_mib > available_mib).then_some(MemoryShortage { used_mib, available_mib })
+}
+
+/// Returns the KiB that no file holds. Pages that workers share with their parent count for each, so this is an upper limit.
+fn used(process: u32) -> u64 {
+    let (mut waiting, mut sum) = (vec![process], 0);
+    for _ in 0..PROCESSES_MAX {
+        let Some(process) = waiting.pop() else { break };
+        sum += kibibytes(&format!("/proc/{process}/status"), "RssAnon:").unwrap_or_default();
+        let children = fs::read_to_string(format!("/proc/{process}/task/{process}/children"))
+            .unwrap_or_default();
+        waiting.extend(children.split_whitespace().filter_map(|child| child.parse::<u32>().ok()));
+    }
+    sum
+}
+
+fn kibibytes(file: &str, key: &str) -> Option<u64> {
+    let text = fs::read_to_string(file).ok()?;
+    text.lines().find_map(|line| line.strip_prefix(key))?.split_whitespace().next()?.parse().ok()
+}

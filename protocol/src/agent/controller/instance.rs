@@ -1,0 +1,135 @@
+//! Instance of a service: the process in one slot, and what its balancers were told.
+
+use crate::agent::releases::ReleaseManager;
+use crate::agent::report::{Condition, MemoryShortage};
+use crate::agent::service::{Process, RestartPolicy, ServiceEvent};
+use crate::artifact::service::ServiceSpec;
+use crate::fleet::canary::Weight;
+use crate::id::{ReleaseId, Round};
+use crate::limits::REASON_BYTES_MAX;
+use crate::slot::Slot;
+use crate::text;
+use crate::time::Instant;
+
+use super::hooks::HookRun;
+use super::output::{Balance, ControllerOutput, ServiceAction};
+
+/// Instance of a service.
+#[derive(Debug)]
+pub(super) struct Instance {
+    pub(super) slot: Slot,
+    pub(super) process: Process,
+    pub(super) restart: RestartPolicy,
+    /// Names of the settings that the node has changed since the process was started.
+    pub(super) outdated: Option<String>,
+    pub(super) shortage: Option<MemoryShortage>,
+    /// Last instruction to the balancer, and the last round in which a leader had asked before it.
+    pub(super) balance: Option<(Balance, Round)>,
+    /// Time of that instruction, or the end of its hook.
+    pub(super) told_at: Instant,
+    /// Weight that the balancer was told last.
+    pub(super) weight: Weight,
+    pub(super) hook: Option<HookRun>,
+}
+
+impl Instance {
+    pub(super) fn new(slot: Slot, process: Process) -> Self {
+        Self {
+            slot,
+            process,
+            restart: RestartPolicy::default(),
+            outdated: None,
+            shortage: None,
+            balance: None,
+            told_at: Instant::ZERO,
+            weight: Weight::FULL,
+            hook: None,
+        }
+    }
+
+    /// Handles an event of the runtime. If the process `is_to_run`, its end is a failure.
+    pub(super) fn observe(&mut self, now: Instant, event: &ServiceEvent, is_to_run: bool) {
+        let was_running = self.process.release().is_some();
+        self.process.observe(now, event);
+        match event {
+            // The log shortens the text in the same way. Otherwise it would be proposed again and again.
+            ServiceEvent::Outdated(changed) => {
+                self.outdated =
+                    changed.as_ref().map(|names| text::shorten(names, REASON_BYTES_MAX));
+            }
+            ServiceEvent::Started { .. } => (self.outdated, self.shortage) = (None, None),
+            ServiceEvent::Memory(shortage) => self.shortage = *shortage,
+            ServiceEvent::HookEnded(result) => self.hook_ended(now, result),
+            ServiceEvent::GivenUp { .. } => self.restart.give_up(),
+            ServiceEvent::Exited { .. } | ServiceEvent::StartFailed { .. }
+                if was_running && is_to_run =>
+            {
+                self.restart.ended(now);
+            }
+            ServiceEvent::Probed(Ok(())) if is_to_run => self.restart.reset(),
+            _ => {}
+        }
+    }
+
+    /// Records a start of `release` if no process runs and its restart is due, and returns whether it did.
+    pub(super) fn starts(&mut self, now: Instant, release: ReleaseId) -> bool {
+        let is_due = matches!(self.process, Process::Stopped { .. })
+            && !self.restart.is_frozen()
+            && self.restart.due().is_none_or(|due| due <= now);
+        if is_due {
+            self.restart.started();
+            self.process = Process::Starting { release };
+        }
+        is_due
+    }
+
+    /// Returns since when the process has been ready without a break.
+    pub(super) fn ready_since(&self) -> Option<Instant> {
+        self.process.ready_since(self.process.release()?)
+    }
+
+    /// Returns the definition of the release that runs.
+    pub(super) fn spec<'a>(&self, library: &'a ReleaseManager) -> Option<&'a ServiceSpec> {
+        library.service(self.process.release()?)
+    }
+
+    /// Returns the status of an instance that is meant to run. `proven_at` is `None` while it is not ready.
+    pub(super) fn condition(&self, now: Instant, proven_at: Option<Instant>) -> Condition {
+        match (&self.process, proven_at) {
+            (Process::SwitchedOff { reason }, _) => {
+                Condition::SwitchedOff { reason: reason.clone() }
+            }
+            (Process::Stopped { .. }, _) if self.restart.is_frozen() => {
+                Condition::Dead { reason: self.process.complaint() }
+            }
+            (_, Some(proven_at)) if now >= proven_at => Condition::Available,
+            (_, Some(_)) => Condition::Settling,
+            (process, None) if process.is_unseen() => Condition::Unseen,
+            (process, None) => Condition::Unready { reason: process.complaint() },
+        }
+    }
+
+    /// Returns whether this was the last instruction to the balancers.
+    pub(super) fn is_told(&self, balance: &Balance) -> bool {
+        self.balance.as_ref().is_some_and(|(told, _)| told == balance)
+    }
+
+    /// Records an instruction to the balancers, and returns the output for it if it is new.
+    pub(super) fn tell(
+        &mut self,
+        now: Instant,
+        round: Round,
+        balance: Balance,
+    ) -> Option<ControllerOutput> {
+        if self.is_told(&balance) {
+            return None;
+        }
+        (self.balance, self.told_at) = (Some((balance.clone(), round)), now);
+        Some(self.action(ServiceAction::Balance(balance)))
+    }
+
+    /// Returns the output for an action on this instance.
+    pub(super) fn action(&self, action: ServiceAction) -> ControllerOutput {
+        ControllerOutput::Service(self.slot, action)
+    }
+}
