@@ -24,10 +24,12 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 pub mod api;
+pub mod blue_green;
 pub mod canary;
 pub mod client;
 pub mod flood;
 pub mod github;
+pub mod guide;
 pub mod haproxy;
 pub mod lab;
 pub mod mesh;

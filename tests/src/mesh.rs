@@ -40,6 +40,8 @@ pub struct Plan<'a> {
     pub balancer: Balancer,
     /// Percentage of the users that a canary gets first; `None` for rolling rollouts.
     pub canary: Option<u8>,
+    /// Whether each node has a second port.
+    pub side_by_side: bool,
     /// The program under test.
     pub program: &'a Path,
     /// Name of the deliberate mistake that the daemons make, if the program knows any.
@@ -55,6 +57,7 @@ impl Default for Plan<'_> {
             min_healthy: "1s",
             balancer: Balancer::None,
             canary: None,
+            side_by_side: false,
             program: baton(),
             mutant: None,
         }
@@ -90,10 +93,24 @@ pub struct Node {
     pub name: String,
     /// Port of the service.
     pub service_port: u16,
+    /// Port of the second slot, if there is one.
+    pub second_port: Option<u16>,
     /// Port of the agent that a load balancer asks, if there is one.
     pub agent_port: Option<u16>,
     dir: PathBuf,
     daemon: Option<Child>,
+}
+
+impl Node {
+    /// Returns the port of each slot.
+    pub fn ports(&self) -> impl Iterator<Item = u16> + use<> {
+        [self.service_port].into_iter().chain(self.second_port)
+    }
+
+    /// Returns the version of each instance that is ready.
+    pub fn versions(&self) -> Vec<String> {
+        self.ports().filter_map(crate::prober::probe).collect()
+    }
 }
 
 /// Running mesh. Dropping it ends all of its processes.
@@ -104,6 +121,7 @@ pub struct Mesh {
     mutant: Option<String>,
     balancer: Balancer,
     listen_on: String,
+    side_by_side: bool,
     token: String,
     /// Key with which every node but the founder gives orders.
     operator_key: String,
@@ -149,6 +167,7 @@ impl Mesh {
             mutant: plan.mutant.map(str::to_owned),
             balancer: plan.balancer,
             listen_on: plan.address.to_owned(),
+            side_by_side: plan.side_by_side,
             token: String::new(),
             operator_key: String::new(),
             recovery_key: String::new(),
@@ -232,8 +251,10 @@ impl Mesh {
              token_file = {token_file:?}\n[groups.web]\nvars = {{ port = \"{service_port}\" }}\n",
             dir.display()
         );
-        std::fs::write(dir.join("baton.toml"), text).unwrap();
-        self.nodes.push(Node { name, service_port, agent_port, dir, daemon: None });
+        let second_port = self.side_by_side.then(free_port);
+        let second = second_port.map(|port| format!("second_port = {port}\n")).unwrap_or_default();
+        std::fs::write(dir.join("baton.toml"), text + &second).unwrap();
+        self.nodes.push(Node { name, service_port, second_port, agent_port, dir, daemon: None });
     }
 
     /// Returns the directory of all files.
@@ -488,8 +509,7 @@ impl Mesh {
     #[track_caller]
     pub fn assert_version(&self, version: &str) {
         for node in &self.nodes {
-            let answer = crate::prober::probe(node.service_port);
-            assert_eq!(answer.as_deref(), Some(version), "{}", node.name);
+            assert_eq!(node.versions(), [version], "{}", node.name);
         }
     }
 }

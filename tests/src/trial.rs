@@ -58,7 +58,9 @@ impl Trial {
         act: impl FnOnce(&mut Mesh),
     ) -> Judged {
         self.balancer.haproxy.take_logged();
-        let prober = Prober::start(&self.mesh.ports());
+        // Of two ports, one is always closed.
+        let single = self.mesh.nodes.iter().filter(|node| node.second_port.is_none());
+        let prober = Prober::start(&single.map(|node| node.service_port).collect::<Vec<_>>());
         let client = Client::start(self.balancer.haproxy.front, per_second);
         std::thread::sleep(CALM);
         let begun = Instant::now();

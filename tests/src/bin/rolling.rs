@@ -31,6 +31,12 @@ struct Arguments {
     /// Begin each rollout with a canary for this percentage of the users. An extra rollout measures that share first.
     #[arg(long)]
     canary: Option<u8>,
+    /// Give each node a second port.
+    #[arg(long)]
+    side_by_side: bool,
+    /// Switch to green and back, and print the time of each switch.
+    #[arg(long, conflicts_with = "canary")]
+    blue_green: bool,
 }
 
 fn main() -> ExitCode {
@@ -41,6 +47,7 @@ fn main() -> ExitCode {
         nodes: arguments.nodes,
         max_unavailable: &cap,
         canary: arguments.canary,
+        side_by_side: arguments.side_by_side || arguments.blue_green,
         ..Plan::default()
     };
     let mut trial = Trial::start(&program, plan);
@@ -56,11 +63,16 @@ fn main() -> ExitCode {
         }
         trial.promote();
     }
+    let front = trial.balancer.haproxy.front;
     let mut broken = 0;
     for time in 1..=arguments.times {
         let version = format!("v{}", time + 1);
-        let judged =
-            trial.under_load(arguments.rate, arguments.requests, |mesh| mesh.deploy(&version));
+        let judged = trial.under_load(arguments.rate, arguments.requests, |mesh| {
+            match arguments.blue_green {
+                true => println!("switch and back: {:.1?}", mesh.switch_and_back(front, &version)),
+                false => mesh.deploy(&version),
+            }
+        });
         println!("{time}: {judged}");
         let found = judged.broken(arguments.cap);
         found.iter().for_each(|found| println!("NOT HELD: {found}"));

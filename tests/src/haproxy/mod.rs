@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::mesh::{Mesh, wait};
+use crate::mesh::{Mesh, Node, wait};
 use crate::ports::free_port;
 use crate::programs::installed;
 
@@ -32,7 +32,7 @@ pub fn find() -> Option<PathBuf> {
 
 /// Returns the configuration without the backend. Each request has one try (`retries 0`, no redispatch), so that a
 /// service that stops too early causes a failed request. Idle connections of clients stay open, because closing one
-/// could collide with the next request on it.
+/// could collide with the next request on it. Probes, which speak HTTP/1.0, are no part of the load and are not logged.
 fn frame(front: u16, log: &log::Log, socket: &Path) -> String {
     format!(
         "global\n  maxconn 4000\n  nbthread 1\n  log 127.0.0.1:{} format raw local0\n\
@@ -40,7 +40,7 @@ fn frame(front: u16, log: &log::Log, socket: &Path) -> String {
          defaults\n  mode http\n  log global\n  log-format \"{}\"\n  option dontlognull\n\
          \x20 retries 0\n  no option redispatch\n  timeout connect 2s\n  timeout client 1h\n\
          \x20 timeout server 30s\n  timeout http-keep-alive 1h\n\
-         frontend front\n  bind 127.0.0.1:{front}\n  default_backend web\n",
+         frontend front\n  bind 127.0.0.1:{front}\n  http-request set-log-level silent if HTTP_1.0\n  default_backend web\n",
         log.port(),
         socket.display(),
         log::LOG_FORMAT,
@@ -60,7 +60,9 @@ impl Haproxy {
     pub(crate) fn configure(&self, mesh: &Mesh, change: impl Fn(String) -> String) {
         wait("every agent's port is known", || {
             let ended = mesh.cli(0, &["lb", "haproxy", "-g", "web"]);
-            (ended.stdout.matches("agent-port").count() == mesh.nodes.len()).then_some(())
+            (ended.stdout.matches("agent-port").count()
+                == mesh.nodes.iter().flat_map(Node::ports).count())
+            .then_some(())
         });
         let config = self.config.to_str().unwrap();
         let apply = ["lb", "haproxy", "-g", "web", "--reload", "true", "--apply", config];
@@ -110,6 +112,9 @@ impl Haproxy {
     pub(crate) fn wait_until_it_sends(&self, mesh: &Mesh) {
         for node in &mesh.nodes {
             wait("HAProxy sends to it", || (self.state(&node.name) == "UP 100").then_some(()));
+            let second = format!("{}:2", node.name);
+            let is_idle = || node.second_port.is_none() || self.state(&second) == "DOWN (agent) 0";
+            wait("HAProxy leaves its second slot alone", || is_idle().then_some(()));
         }
     }
 

@@ -138,7 +138,7 @@ impl Lab {
         let Some((founder, others)) = self.servers.split_first() else { return };
         founder.shell("baton init acme").code(0);
         let token = wait("a token", || {
-            let ended = founder.shell(&format!("baton token --uses {}", others.len()));
+            let ended = founder.shell(&format!("baton token --uses {}", others.len().max(1)));
             (ended.code == 0).then(|| ended.stdout.trim().to_owned())
         });
         for server in others {

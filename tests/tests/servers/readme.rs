@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use baton_tests::client::Client;
+use baton_tests::guide::{Step, first_steps, steps};
 use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
 
@@ -20,47 +21,6 @@ def application(environ, start_response):
     start_response("200 OK", [("Content-Type", "text/plain")])
     return [VERSION]
 "#;
-
-/// Instruction of the README to its reader.
-#[derive(Debug, PartialEq)]
-enum Step<'a> {
-    /// `web1$ baton init acme`
-    Run { server: &'a str, command: &'a str },
-    /// A block whose first line is `# PATH on SERVER and SERVER`, with `: add at the end` if the file exists.
-    Write { path: &'a str, servers: Vec<&'a str>, append: bool, text: &'a str },
-}
-
-/// Returns the instructions in the code blocks of a section.
-fn steps<'a>(readme: &'a str, section: &str) -> Vec<Step<'a>> {
-    let (_, section) = readme.split_once(&format!("\n## {section}\n")).expect("the section exists");
-    first_steps(section)
-}
-
-/// Returns the instructions before the next heading.
-fn first_steps(text: &str) -> Vec<Step<'_>> {
-    let section = text.split("\n## ").next().unwrap();
-    // Every second part lies between two fences. Its first line names the language.
-    let blocks = section.split("```").skip(1).step_by(2);
-    blocks
-        .filter_map(|block| block.split_once('\n'))
-        .flat_map(|(_, block)| steps_of(block))
-        .collect()
-}
-
-fn steps_of(block: &str) -> Vec<Step<'_>> {
-    let first = block.lines().next().unwrap_or_default();
-    if let Some((path, place)) = first.strip_prefix("# ").and_then(|line| line.split_once(" on ")) {
-        let servers = place.split(':').next().unwrap().split(" and ").collect();
-        return vec![Step::Write {
-            path,
-            servers,
-            append: place.ends_with(": add at the end"),
-            text: block,
-        }];
-    }
-    let run = |line| str::split_once(line, "$ ").map(|(server, command)| (server, command.trim()));
-    block.lines().filter_map(run).map(|(server, command)| Step::Run { server, command }).collect()
-}
 
 #[test]
 fn the_setup_leads_three_new_servers_to_a_rollback_without_a_failed_request() {
@@ -126,15 +86,7 @@ impl Reader<'_> {
     fn follow(&mut self, step: &Step<'_>) {
         match step {
             Step::Run { server, command } => self.run(server, command),
-            Step::Write { path, servers, append, text } => {
-                let redirect = if *append { ">>" } else { ">" };
-                for server in servers {
-                    self.lab[server].put_file("/tmp/block", text);
-                    let line =
-                        format!("mkdir -p $(dirname {path}) && cat /tmp/block {redirect}{path}");
-                    self.lab[server].shell(&line).code(0);
-                }
-            }
+            Step::Write { .. } => step.follow(self.lab, 0),
         }
     }
 
@@ -169,16 +121,4 @@ impl Reader<'_> {
         self.served.push(answers[0].clone());
         self.client.get_or_insert_with(|| Client::browse((balancer.address, 80).into(), 100));
     }
-}
-
-#[test]
-fn blocks_become_files_and_commands() {
-    let readme = "\n## A\n```\n# /etc/b on web1 and web2\nc\n```\ntext\n```\nweb1$ d e   \nf\n```\n## B\n```\nweb1$ g\n```\n";
-    let write = Step::Write {
-        path: "/etc/b",
-        servers: vec!["web1", "web2"],
-        append: false,
-        text: "# /etc/b on web1 and web2\nc\n",
-    };
-    assert_eq!(steps(readme, "A"), [write, Step::Run { server: "web1", command: "d e" }]);
 }
