@@ -140,10 +140,7 @@ pub(super) fn check(
     let known = fleet.permits().get(&permit).filter(|permit| takes_place(fleet, permit));
     let group = known.and_then(|_| fleet.groups().get(&group()));
     let Some(group) = group else { return Ok(()) }; // closed meanwhile and refused, or of a server that does not count
-    // A daemon that catches up with the log can repeat a proof and follow a later switch in the same moment.
-    let has_shifted = machine.service.is_hidden && machine.spare.release() == release;
-    let service = if has_shifted { &machine.spare } else { &machine.service };
-    let Some(standing) = judge.standing.get(&(host, service.slot)) else { return Ok(()) };
+    let Some(standing) = judge.standing.get(&(host, machine.service.slot)) else { return Ok(()) };
     let local = machine.local(now);
     let (ready, up) = (standing.ready_for(local), standing.up_for(local));
     let watched = !group.watchers.is_empty();
@@ -151,8 +148,8 @@ pub(super) fn check(
     let long = |span: Option<Duration>, needed: Duration| {
         span.is_some_and(|span| span >= needed.saturating_sub(SLACK))
     };
-    let runs = release.is_some() && service.release() == release;
-    let seen = !watched || !service.unseen;
+    let runs = release.is_some() && machine.service.release() == release;
+    let seen = !watched || !machine.service.unseen;
     if runs && seen && long(ready, group.policy.min_healthy) && long(up, delay) {
         return Ok(());
     }

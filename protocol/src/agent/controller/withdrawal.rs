@@ -9,6 +9,7 @@ use crate::time::Instant;
 
 use super::drain::{CHECK_EVERY, SLEEPS_FROM, drain_timeout};
 use super::output::{Balance, ServiceAction};
+use super::state::{AfterRecording, ServiceState};
 use super::{Context, ServiceController};
 
 /// Use of a service by its balancers, as far as maintenance decides about it.
@@ -85,7 +86,9 @@ impl ServiceController {
         // A service that has run all along may be about to restart, so only the time since its return counts.
         let ready = self.installed_ready_since().map(|ready| ready.max(self.active.told_at));
         let proven = ready.is_some_and(|ready| at.now >= self.proven_at(ready, spec));
-        let is_used = self.usage == Usage::InUse && self.is_sent_to(at.now);
+        // A server that has missed a switch shifts as it returns. Its balancers know nothing of the new slot yet.
+        let is_shifting = self.state == ServiceState::Recording(AfterRecording::Shift);
+        let is_used = self.usage == Usage::InUse && !is_shifting && self.is_sent_to(at.now);
         self.assignment.standing != Standing::Counted || (proven && is_used)
     }
 
