@@ -295,6 +295,12 @@ impl Plan {
     /// Draws faults and orders at the steps of a blue-green switch, which are too short for others to hit.
     pub(crate) fn switches(&mut self, world: &mut World) {
         let until = world.now.after(SWITCH_WITHIN);
+        // A server goes away just after it has proved its green.
+        let skip = self.rng.below(self.hosts as u64);
+        self.set(
+            world,
+            TriggeredAction { trigger: Trigger::Closed, skip, action: Action::NodeAway, until },
+        );
         let back =
             if self.rng.chance(1, 3) { Action::Order(Order::Rollback) } else { Action::GoBack };
         for action in
