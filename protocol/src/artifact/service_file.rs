@@ -621,7 +621,7 @@ mod tests {
         let (service, rest) = EXAMPLE.split_once("#[[task]]").unwrap();
         // With their comment signs removed, the keys must be valid and show the defaults.
         let is_key = |line: &str| line.starts_with('#') && !line.starts_with("# ");
-        let others = ["#env", "#tcp", "#command", "#listen"];
+        let others = ["#assets", "#env", "#tcp", "#command", "#listen"];
         let live = |line: &str| match is_key(line) && !others.iter().any(|it| line.starts_with(it))
         {
             true => format!("{}\n", &line[1..]),
