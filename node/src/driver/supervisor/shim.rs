@@ -45,8 +45,9 @@ impl ShimSupervisor {
                 return None;
             }
         };
+        // News can be older than the last start, and tell of an earlier process of the same release.
+        let ours = self.running == Some((exited.release, exited.pid));
         // A stop on request has already been reported.
-        let ours = self.running.is_some_and(|(release, _)| release == exited.release);
         (ours && !exited.asked).then(|| {
             self.running = None;
             in_words(&exited)
@@ -158,4 +159,24 @@ fn in_words(exited: &Exited) -> String {
         text.push_str(&exited.last_lines.join("\n"));
     }
     text::shorten(&text, REASON_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::shim::message::Ended;
+
+    #[test]
+    fn the_end_of_an_earlier_process_of_the_release_is_not_that_of_the_service() {
+        let program = ShimProgram { program: "shim".into(), options: Vec::new() };
+        let mut shim = ShimSupervisor::new("web".parse().unwrap(), "run".into(), program);
+        let release = ReleaseId([1; 32]);
+        shim.running = Some((release, 200));
+        let end_of = |pid| {
+            let (ended, ran_for, last_lines) = (Ended::Unknown, Default::default(), Vec::new());
+            News::Exited(Box::new(Exited { release, pid, run: 1, ended, asked: false, ran_for, last_lines }))
+        };
+        assert_eq!(shim.ended(end_of(100)), None);
+        assert!(shim.ended(end_of(200)).is_some());
+    }
 }
