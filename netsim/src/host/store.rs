@@ -60,6 +60,8 @@ struct Kept {
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     kept: BTreeMap<ReleaseId, Kept>,
+    /// Seeded releases that no `Retain` has named yet. They stay, as in the real store, because the daemon may not know them.
+    unheard: BTreeSet<ReleaseId>,
 }
 
 impl Store {
@@ -73,6 +75,7 @@ impl Store {
             sealed: true,
         };
         self.kept.insert(made.signed.id(), kept);
+        self.unheard.insert(made.signed.id());
         let (header, contents) = (made.signed.clone(), made.contents.clone());
         StoreEvent::Present { header, contents, origin: true }
     }
@@ -86,6 +89,7 @@ impl Store {
 
     /// Simulates a crash: releases that are not sealed lose some chunks.
     pub(crate) fn crash(&mut self, rng: &mut Rng) {
+        self.unheard.clear();
         for kept in self.kept.values_mut().filter(|kept| !kept.sealed) {
             kept.content.retain(|_| rng.chance(1, 2));
             kept.manifest.retain(|_| rng.chance(1, 2));
@@ -176,7 +180,8 @@ impl Store {
                 None
             }
             StoreCommand::Retain { keep } => {
-                self.kept.retain(|id, _| keep.contains(id));
+                self.unheard.retain(|id| !keep.contains(id));
+                self.kept.retain(|id, _| keep.contains(id) || self.unheard.contains(id));
                 None
             }
             StoreCommand::Prepare { release } => Some(self.prepare(catalog, release)),
