@@ -166,7 +166,7 @@ fn is_unknown(replica: &Fleet, operation: &Operation) -> bool {
         Operation::Deploy { group, .. } | Operation::Restart { group, .. } => {
             !replica.groups().contains_key(group)
         }
-        Operation::Steer { group, .. } => {
+        Operation::Steer { group, .. } | Operation::SettleTask { group, .. } => {
             replica.groups().get(group).and_then(Group::active).is_none()
         }
         Operation::Maintain { node: Some(node), .. } => {
