@@ -68,6 +68,10 @@ fn seeds_that_failed_once_hold() {
     hold_in(7, [35, 104, 105].into_iter());
     hold_in(8, [639, 1832].into_iter());
     hold_in(10, [17, 82, 100].into_iter());
+    hold_with(
+        &Options { hosts: 7, two_slots: true, ..Options::default() },
+        [684, 1371].into_iter(),
+    );
 }
 
 fn calm(hosts: usize) -> Summary {
