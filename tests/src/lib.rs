@@ -12,6 +12,7 @@
 //! * [`watched`]: a real load balancer, and a witness that reads it
 //! * [`trial`]: a mesh behind the balancer, under load, with the results of all of these
 //! * [`users`], [`canary`]: clients with cookies, and the share of them that a canary gets
+//! * [`blue_green`]: a switch and back; [`guide`]: instructions that tests follow word for word
 //! * [`soak`], [`mischief`]: rollout after rollout, with a fault in each
 //! * [`flood`]: an attacker who opens connections without end
 //! * [`namespace`]: a network namespace that can be muted

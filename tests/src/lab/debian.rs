@@ -11,7 +11,12 @@ use super::slot::HOME;
 
 /// Packages of every server, besides the essential ones.
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,procps,curl,git,\
-                        ca-certificates,less,haproxy,gunicorn,nodejs,openssh-server,sudo,python3-apt";
+                        ca-certificates,less,haproxy,gunicorn,nodejs,openssh-server,sudo,python3-apt,\
+                        docker.io,podman,runc,busybox-static";
+
+/// Units that do not start at boot.
+const DISABLED: &str = "haproxy ssh containerd docker docker.socket podman podman.socket podman-restart \
+                        podman-auto-update podman-auto-update.timer";
 
 /// Returns the root directory of the system, which must not be changed. Builds the system if it is missing, which
 /// takes some 30 s on two idle cores.
@@ -42,7 +47,7 @@ fn build(codename: &str, root: &Path) -> Result<(), String> {
         .args(["--quiet", "--variant=minbase", "--dpkgopt=force-unsafe-io"])
         .arg(format!("--include={PACKAGES}"))
         // Each test starts the services that it needs.
-        .arg("--customize-hook=systemctl --root=\"$1\" disable haproxy.service ssh.service")
+        .arg(format!("--customize-hook=systemctl --root=\"$1\" disable {DISABLED}"))
         .arg(codename)
         .arg(root)
         .arg("-")

@@ -13,6 +13,7 @@
 //! lab. `cargo run --bin lab` does so for manual use.
 
 mod debian;
+mod engine;
 mod network;
 mod server;
 mod shared;
@@ -147,6 +148,15 @@ impl Lab {
         }
     }
 
+    /// Starts HAProxy on `lb1`, at port 80, in front of the group `web`.
+    #[track_caller]
+    pub fn start_balancer(&self) {
+        let balancer = &self["lb1"];
+        balancer.shell("systemctl enable --now haproxy").code(0);
+        balancer.shell(r"printf 'frontend web\n bind :80\n default_backend web\n' >>/etc/haproxy/haproxy.cfg").code(0);
+        balancer.shell("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg").code(0);
+    }
+
     /// Starts the ssh servers, and lets root on `from` log in to all others, whose host keys it knows.
     #[track_caller]
     pub fn allow_ssh(&self, from: &str) {
@@ -167,7 +177,7 @@ impl Lab {
     /// Keeps the servers when this process ends, until [`remove`](Self::remove). Each checkout of the
     /// repository can keep one lab.
     pub fn keep(mut self) {
-        std::fs::write(self.slot.keeper(), checkout().to_str().unwrap()).unwrap();
+        std::fs::write(self.slot.keeper(), keeper().to_str().unwrap()).unwrap();
         if let Some(mut remover) = self.remover.take() {
             remover.stdin.take().unwrap().write_all(b"keep\n").unwrap();
             remover.wait().unwrap();
@@ -176,7 +186,7 @@ impl Lab {
 
     /// Returns the lab that this checkout keeps.
     pub fn kept() -> Option<Self> {
-        let slot = Slot::kept_for(checkout())?;
+        let slot = Slot::kept_for(&keeper())?;
         let hosts = std::fs::read_to_string(slot.directory().join("hosts")).ok()?;
         let names = hosts.lines().filter_map(|line| line.split(' ').nth(1)).enumerate();
         let servers = names.map(|(at, name)| Server::attach(slot, name, address(slot, at)));
@@ -200,6 +210,10 @@ impl Index<&str> for Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
+        for server in self.servers.iter().filter(|_| std::thread::panicking()) {
+            let log = server.shell("journalctl --no-hostname -u 'baton*' -n 30 | cut -c 8-300; timeout 5 baton rollout status -g web");
+            eprintln!("--- {}\n{}", server.name, log.stdout);
+        }
         if let Some(mut remover) = self.remover.take() {
             drop(remover.stdin.take());
             let _ = remover.wait();
@@ -212,7 +226,7 @@ fn address(slot: Slot, others: usize) -> std::net::Ipv4Addr {
     slot.address(FIRST_ADDRESS + u8::try_from(others).expect("at most SERVERS_MAX"))
 }
 
-/// Directory of the repository.
-fn checkout() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the repository")
+/// Returns the owner of a kept lab: this checkout, and the name in `BATON_LAB` if it has several.
+fn keeper() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(std::env::var("BATON_LAB").unwrap_or_default())
 }

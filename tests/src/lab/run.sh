@@ -17,6 +17,9 @@ echo $$ >"$cgroup/power/cgroup.procs"
 # Limits of services work only where the host has these for version 2.
 echo '+cpu +memory +pids' 2>/dev/null >"$cgroup/cgroup.subtree_control" || true
 
+# A server may change the settings of its own network, as container engines do.
+export SYSTEMD_NSPAWN_API_VFS_WRITABLE=network
+
 ip -n "$switch" link set "$port" up
 # A reboot ends systemd-nspawn with 133, so that whoever runs it starts it again.
 status=133

@@ -135,6 +135,7 @@ impl Server {
             .args([&self.slot.name(), &self.name])
             .args(["--quiet", "--boot", "--register=no", "--keep-unit", "--console=pipe"])
             .args(["--resolv-conf=off", "--timezone=off", "--capability=CAP_NET_ADMIN"])
+            .arg("--system-call-filter=@keyring bpf") // for containers on the server
             .arg(format!("--machine={name}"))
             .arg(format!("--hostname={}", self.name))
             .arg(format!("--network-namespace-path=/run/netns/{name}"))
@@ -214,6 +215,21 @@ impl Server {
             Some(mut command) => run(&mut command),
             None => Ended { code: -1, stdout: String::new(), stderr: "it is off".to_owned() },
         }
+    }
+
+    /// Runs a command line that must succeed, and returns its output.
+    #[track_caller]
+    pub fn output(&self, line: &str) -> String {
+        self.shell(line).code(0).stdout.trim().to_owned()
+    }
+
+    /// Repeats a command line until it succeeds.
+    #[track_caller]
+    pub fn wait_for(&self, line: &str) {
+        crate::mesh::wait(line, || {
+            std::thread::sleep(Duration::from_millis(200));
+            (self.shell(line).code == 0).then_some(())
+        });
     }
 
     /// Command that runs a program on the server, as root in its home directory; `None` if the server is

@@ -1,0 +1,73 @@
+//! Container engines on the servers of a lab, and an image with the web server of BusyBox.
+
+use super::Server;
+
+/// Image whose last layer has the files of the service.
+const DOCKERFILE: &str =
+    "FROM scratch\nWORKDIR /www\nCMD [\"./serve\"]\nCOPY bin /bin\nCOPY www /www\n";
+
+/// Programs in the image. The first process of a container gets only the signals that it handles.
+const PROGRAMS: [(&str, &str); 3] = [
+    ("serve", "trap exit TERM; httpd -f -p ${PORT:-80} & wait"),
+    ("jobs", JOBS),
+    (
+        "cgi-bin/index.cgi",
+        "sleep ${QUERY_STRING:-0.1}; printf 'Content-Length: 2\\r\\n\\r\\n'; cat ../VERSION",
+    ),
+];
+
+/// Worker that records its start and its signal in `$LOG`. In version `xx`, it fails.
+const JOBS: &str = "v=$(cat VERSION); [ $v != xx ] || { echo no queue; exit 1; }
+trap 'echo quit $v >>$LOG; exit' QUIT; echo start $v >>$LOG; while :; do sleep 0.2; done";
+
+impl Server {
+    /// Sets up `docker` or `podman`. Without a bridge, containers need the network of the server.
+    #[track_caller]
+    pub fn start_engine(&self, engine: &str, has_bridge: bool) {
+        // The disk of a server is an overlay, and cannot hold another one.
+        if engine == "podman" {
+            self.put_file(
+                "/etc/containers/containers.conf",
+                "[containers]\npids_limit = 0\n[engine]\nruntime = 'runc'\n",
+            );
+            let storage = "[storage]\ndriver = 'vfs'\nrunroot = '/run/containers/storage'\ngraphroot = '/var/lib/containers/storage'\n";
+            self.put_file("/etc/containers/storage.conf", storage);
+            self.shell("rm -rf /etc/cni/net.d/* /var/lib/containers").code(0);
+            return;
+        }
+        let network = if has_bridge { "" } else { r#", "iptables": false, "bridge": "none""# };
+        self.put_file(
+            "/etc/docker/daemon.json",
+            format!(r#"{{ "storage-driver": "vfs"{network} }}"#),
+        );
+        // Tests kill the engine more often than its unit allows.
+        self.put_file(
+            "/etc/systemd/system/docker.service.d/lab.conf",
+            "[Unit]\nStartLimitIntervalSec=0\n",
+        );
+        self.shell("systemctl daemon-reload && systemctl start docker").code(0);
+    }
+
+    /// Writes the sources of an image to `/root/shop`. Its service answers with its version of two characters.
+    #[track_caller]
+    pub fn put_image_sources(&self, version: &str) {
+        self.put_file("/root/shop/Dockerfile", DOCKERFILE);
+        self.put_file("/root/shop/www/VERSION", version);
+        for (name, script) in PROGRAMS {
+            self.put_file(&format!("/root/shop/www/{name}"), format!("#!/bin/sh\n{script}\n"));
+        }
+        let links = "for name in sh httpd sleep cat ls; do ln -sf busybox bin/$name; done";
+        self.shell(&format!(
+            "cd shop && chmod -R +x www && mkdir -p bin && cp -p /bin/busybox bin && {links}"
+        ))
+        .code(0);
+    }
+
+    /// Builds the image `shop:VERSION`.
+    #[track_caller]
+    pub fn build_image(&self, engine: &str, version: &str) {
+        self.put_image_sources(version);
+        self.shell(&format!("{engine} build --quiet --network host --tag shop:{version} shop"))
+            .code(0);
+    }
+}
