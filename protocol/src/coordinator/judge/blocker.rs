@@ -18,7 +18,10 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns why no member of `behind` gets a permit for `target`; `None` if the rollout only waits for a server that
     /// makes progress.
     pub(super) fn blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Option<String> {
-        if let Err(error) = self.fleet.limit(self.group) {
+        // The cap holds up no installation.
+        if let Err(error) = self.fleet.limit(self.group)
+            && !behind.is_empty()
+        {
             return Some(error.to_string());
         }
         if self.is_one_on_its_way() {
@@ -153,6 +156,14 @@ impl<'a> RolloutEvaluation<'a> {
         let complaint = self.evidence.complaint(self.now, self.fleet, self.name, node);
         let refusal = self.evidence.refusal(self.now, self.fleet, self.name, node);
         let refusal = refusal.map(|refusal| format!(", and {refusal}")).unwrap_or_default();
+        let trouble = self
+            .evidence
+            .fresh(self.now, self.fleet, node)
+            .and_then(|it| it.troubles.get(&self.rollout.release));
+        let complaint = complaint
+            + &trouble
+                .map(|it| format!(", and cannot fetch the release ({it})"))
+                .unwrap_or_default();
         let complaint = text::shorten(&complaint, COMPLAINT_BYTES_MAX);
         format!("{} is {complaint}{refusal}", self.called(node))
     }
