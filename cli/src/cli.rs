@@ -47,7 +47,7 @@ enum Command {
     /// Configure the load balancer in front of a group.
     #[command(subcommand)]
     Lb(lb::Command),
-    /// Create a release from a directory, or read it from its file, and spread it without activating it.
+    /// Create a release from a directory or an image, or read it from its file, and spread it without activating it.
     Seed(deploy::SeedArguments),
     Sign(sign::Arguments),
     /// Make, list or revoke keys that sign releases and orders.
@@ -184,7 +184,7 @@ async fn act(shared: Shared, command: Command) -> Outcome {
         Command::Group(command) => group::run(&shared, command).await,
         Command::Lb(command) => lb::run(&shared, command).await,
         Command::Seed(arguments) => deploy::seed(&shared, arguments).await,
-        Command::Sign(arguments) => sign::run(&shared, arguments),
+        Command::Sign(arguments) => sign::run(&shared, arguments).await,
         Command::Credential(command) => credential::run(&shared, command).await,
         Command::Plan(arguments) => deploy::plan(&shared, arguments).await,
         Command::Deploy(arguments) if !shared.remote.is_empty() => {

@@ -13,6 +13,7 @@ mod file;
 mod git;
 mod github;
 mod haproxy;
+mod image;
 mod key_flags;
 mod login;
 mod output;

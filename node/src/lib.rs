@@ -5,6 +5,7 @@ pub mod api;
 mod balancer;
 mod clock;
 pub mod config;
+pub mod container;
 pub mod curl;
 pub mod daemon;
 pub mod driver;

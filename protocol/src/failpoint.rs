@@ -22,6 +22,10 @@ pub enum Failpoint {
     StartRecorded,
     /// `current` points to the new release; nothing is running.
     CurrentMoved,
+    /// The unit names the new release; its old process still runs.
+    UnitWritten,
+    /// systemd was told to restart the unit.
+    RestartOrdered,
     /// The new process is running; the agent does not know yet.
     Started,
     /// The service is ready, but not yet for long enough.
@@ -40,6 +44,8 @@ pub enum Failpoint {
     Synced,
     /// The release is at its final path; nobody was notified yet.
     Renamed,
+    /// The engine has read the layers of an image, but not its manifest.
+    HalfLoaded,
     /// The last chunk that only the origin had has reached another node.
     SeededOnce,
     /// The journal records that a task begins; nothing was started yet.
@@ -62,7 +68,7 @@ pub enum Failpoint {
 
 impl Failpoint {
     /// All failpoints.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 29] = [
         Self::Granted,
         Self::Begun,
         Self::BegunRecorded,
@@ -71,6 +77,8 @@ impl Failpoint {
         Self::Stopped,
         Self::StartRecorded,
         Self::CurrentMoved,
+        Self::UnitWritten,
+        Self::RestartOrdered,
         Self::Started,
         Self::Ready,
         Self::Proven,
@@ -80,6 +88,7 @@ impl Failpoint {
         Self::HalfFetched,
         Self::Synced,
         Self::Renamed,
+        Self::HalfLoaded,
         Self::SeededOnce,
         Self::TaskRecorded,
         Self::TaskStarted,

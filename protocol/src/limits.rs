@@ -84,3 +84,6 @@ pub const GATE_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
 /// Maximum age of the health evidence on which a permit is granted or begun.
 pub const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(3);
+
+/// Workers of one release. Each has a unit, whose state is read at every probe.
+pub const WORKERS_MAX: usize = 16;

@@ -6,21 +6,22 @@ use std::time::Duration;
 
 use baton_node::api::request::{Accepted, PlanRequest, SeedRequest};
 use baton_node::api::view::{Plan, SeedView, SeededView};
-use baton_protocol::artifact::origin::Origin;
 use baton_protocol::artifact::service;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::{GateName, GroupName, ServiceName, Version};
+use clap::builder::ArgPredicate;
 use indicatif::ProgressBar;
-use tempfile::TempDir;
 
 use crate::client::Client;
 use crate::commands::adopt::changes;
 use crate::commands::asset::AssetArguments;
 use crate::commands::build::{self, Built};
+use crate::commands::source::{Source, absolute};
 use crate::commands::{definition, rollout};
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
-use crate::git::{self, Checkout, Repository};
+use crate::git::Repository;
+use crate::image::ImageArguments;
 use crate::output::{Format, bytes, print_line, show};
 use crate::progress::bar;
 use crate::value::parse_duration;
@@ -28,14 +29,11 @@ use crate::value::parse_duration;
 /// Interval at which the progress of packing is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Directory of temporary checkouts. The system itself removes what an interrupted command leaves there.
-pub const CHECKOUTS: &str = "/var/tmp";
-
 /// Arguments of `baton seed`.
 #[derive(Debug, clap::Args)]
 pub struct SeedArguments {
     /// Directory to release, file of `baton sign`, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.
-    #[arg(required_unless_present = "example_config")]
+    #[arg(required_unless_present_any = ["example_config", "image"], default_value_if("image", ArgPredicate::IsPresent, "."))]
     source: Option<String>,
     /// Print an example baton.toml that explains every key, and exit.
     #[arg(long)]
@@ -48,6 +46,8 @@ pub struct SeedArguments {
     version: Option<Version>,
     #[command(flatten)]
     asset: AssetArguments,
+    #[command(flatten)]
+    image: ImageArguments,
 }
 
 /// Arguments of `baton plan`.
@@ -60,7 +60,7 @@ pub struct PlanArguments {
     group: GroupName,
 }
 
-/// Roll out a directory, a release file or a seeded version, and wait for the end.
+/// Roll out a directory, an image, a release file or a seeded version, and wait for the end.
 ///
 /// On a machine outside the mesh, such as a CI runner, name a server with --remote. The variable BATON_KEY then holds a key that
 /// `baton credential new` has made, and the server has `remote_listen` in its configuration. Only new parts are uploaded.
@@ -68,6 +68,8 @@ pub struct PlanArguments {
 /// Examples:
 ///
 ///   baton deploy ./build -g web --version v42
+///
+///   baton deploy --image shop:v42 -g web
 ///
 ///   baton deploy github:acme/shop@v42 -g web
 ///
@@ -79,6 +81,11 @@ pub struct PlanArguments {
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Directory, release file, version that was seeded before, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.
+    #[arg(
+        required = false,
+        required_unless_present = "image",
+        default_value_if("image", ArgPredicate::IsPresent, ".")
+    )]
     pub what: String,
     /// Group to deploy to.
     #[arg(short, long)]
@@ -100,16 +107,18 @@ pub struct Arguments {
     pub timeout: Duration,
     #[command(flatten)]
     pub asset: AssetArguments,
+    #[command(flatten)]
+    pub image: ImageArguments,
 }
 
 /// `baton seed`.
 pub async fn seed(shared: &Shared, arguments: SeedArguments) -> Outcome {
-    let SeedArguments { source, service, version, asset, .. } = arguments;
+    let SeedArguments { source, service, version, asset, image, .. } = arguments;
     let Some(source) = source.filter(|_| !arguments.example_config) else {
         print_line(service::EXAMPLE.trim_end());
         return Ok(Exit::Done);
     };
-    let source = Source::find(shared, &source, &asset)?;
+    let source = Source::find(shared, &source, &asset)?.with_image(shared, &image, None).await?;
     build::refuse(&source)?;
     let seeded = seed_source(shared, &source, service, version).await?;
     show(shared.output, &seeded, in_words);
@@ -145,14 +154,24 @@ pub async fn plan(shared: &Shared, arguments: PlanArguments) -> Outcome {
 impl Arguments {
     /// Returns whether a new release is to be made, rather than one deployed that the mesh has.
     pub fn has_files(&self) -> bool {
-        self.asset.asset.is_some() || is_path(&self.what)
+        self.asset.asset.is_some() || self.image.image.is_some() || is_path(&self.what)
     }
 
     /// Returns the arguments for a deployment without options.
     pub fn of(what: String, group: GroupName) -> Self {
         let (service, version, timeout) = (None, None, Duration::ZERO);
-        let asset = AssetArguments::default();
-        Self { what, group, service, version, ignore_freeze: false, no_wait: true, timeout, asset }
+        let (asset, image) = Default::default();
+        Self {
+            what,
+            group,
+            service,
+            version,
+            ignore_freeze: false,
+            no_wait: true,
+            timeout,
+            asset,
+            image,
+        }
     }
 }
 
@@ -180,6 +199,7 @@ pub async fn begin(
                 Some(repository) => Source::fetch(shared, repository, &arguments.asset)?,
                 None => Source::find(shared, &arguments.what, &arguments.asset)?,
             };
+            let source = source.with_image(shared, &arguments.image, Some(group)).await?;
             seed_complete(shared, arguments, source).await?
         }
         false => arguments.what.clone(),
@@ -196,7 +216,7 @@ pub async fn begin(
 async fn seed_complete(
     shared: &Shared,
     arguments: &Arguments,
-    source: Source,
+    mut source: Source,
 ) -> Result<String, Failed> {
     if source.path.is_dir()
         && let Some(from) = definition::complete(shared, &arguments.group, &source.path).await?
@@ -208,8 +228,8 @@ async fn seed_complete(
             )
         });
     }
-    let source = match build::run(shared, arguments, &source).await? {
-        Built::Directory(path) => Source { path, ..source },
+    source.path = match build::run(shared, arguments, &source).await? {
+        Built::Directory(path) => path,
         Built::Release(id) => return Ok(id),
     };
     let (service, version) = (arguments.service.clone(), arguments.version.clone());
@@ -273,69 +293,6 @@ pub async fn planned(
 /// Returns whether `what` names files or a repository rather than a version. Versions have no slash.
 fn is_path(what: &str) -> bool {
     what.contains('/') || what == "." || what == ".." || Path::new(what).exists()
-}
-
-/// Files that are to become a release.
-pub struct Source {
-    /// Absolute path of a directory or a release file. The node may have another working directory than this command.
-    pub path: PathBuf,
-    /// Commit that the directory contains, if known.
-    pub origin: Option<Origin>,
-    /// Version that the commit suggests.
-    pub version: Option<Version>,
-    /// Whether these are the files of a commit, which may need a build.
-    pub is_commit: bool,
-    /// Directory that vanishes after the release is packed.
-    _checkout: Option<TempDir>,
-}
-
-impl Source {
-    /// Finds a directory or a file. Fetches a commit or an asset if `what` names a repository.
-    pub fn find(shared: &Shared, what: &str, asset: &AssetArguments) -> Result<Self, Failed> {
-        let Some(repository) = Repository::parse(what) else {
-            asset.refuse_for(what)?;
-            let path = absolute(what)?;
-            let origin = path.is_dir().then(|| git::origin_of(&path)).flatten();
-            return Ok(Self { path, origin, version: None, is_commit: false, _checkout: None });
-        };
-        Self::fetch(shared, &asset.authorize(repository)?, asset)
-    }
-
-    /// Fetches a commit, or the asset of a release.
-    pub fn fetch(
-        shared: &Shared,
-        repository: &Repository,
-        asset: &AssetArguments,
-    ) -> Result<Self, Failed> {
-        let Some(name) = &asset.asset else { return Self::check_out(shared, repository) };
-        let directory = temporary_directory()?;
-        let (path, checkout) = asset.fetch(shared, repository, name, directory.path())?;
-        let (origin, version) = (Some(checkout.origin), Some(checkout.version));
-        Ok(Self { path, origin, version, is_commit: false, _checkout: Some(directory) })
-    }
-
-    /// Fetches a commit.
-    fn check_out(shared: &Shared, repository: &Repository) -> Result<Self, Failed> {
-        tell(shared, || format!("fetching {repository}"));
-        let checkout = temporary_directory()?;
-        // A build gets these files. The directory above stays closed to everybody but root.
-        let path = checkout.path().join("files");
-        std::fs::create_dir(&path).map_err(Failed::error)?;
-        let Checkout { origin, version } = repository.check_out(&path)?;
-        tell(shared, || format!("commit {} by {}", origin.commit, origin.author));
-        let (origin, version) = (Some(origin), Some(version));
-        Ok(Self { path, origin, version, is_commit: true, _checkout: Some(checkout) })
-    }
-}
-
-fn temporary_directory() -> Result<TempDir, Failed> {
-    let directory = tempfile::Builder::new().prefix("baton-checkout-").tempdir_in(CHECKOUTS);
-    directory.map_err(|error| Failed::refused(format!("{CHECKOUTS}: {error}")))
-}
-
-fn absolute(what: &str) -> Result<PathBuf, Failed> {
-    let path = Path::new(what).canonicalize();
-    path.map_err(|error| Failed::refused(format!("{what}: {error}")))
 }
 
 fn check_directory(what: &str) -> Result<PathBuf, Failed> {

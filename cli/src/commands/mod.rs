@@ -25,6 +25,7 @@ pub mod run;
 mod setup;
 pub mod show;
 pub mod sign;
+pub mod source;
 pub mod task;
 pub mod token;
 pub mod unadopt;

@@ -18,8 +18,9 @@ use baton_protocol::trust::credential::{KnownCredentials, Signer};
 use baton_protocol::trust::release::{self, TrustedRelease};
 
 use crate::client::Client;
-use crate::commands::deploy::{self, Arguments, Source, tell};
+use crate::commands::deploy::{self, Arguments, tell};
 use crate::commands::sign::{self, NewRelease, SignedRelease};
+use crate::commands::source::Source;
 use crate::commands::{build, rollout};
 use crate::context::{Shared, person};
 use crate::exit::{Exit, Failed, Outcome};
@@ -135,7 +136,9 @@ async fn upload(
     signer: &Signer,
     arguments: &Arguments,
 ) -> Result<Chosen, Failed> {
-    let source = Source::find(shared, &arguments.what, &arguments.asset)?;
+    let source = Source::find(shared, &arguments.what, &arguments.asset)?
+        .with_image(shared, &arguments.image, None)
+        .await?;
     build::refuse(&source)?;
     if source.path.is_file() {
         let file = ReleaseFile::open(&source.path).map_err(Failed::refused)?;

@@ -57,11 +57,13 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
     }
     match shared.client().get(&format!("/v1/environments/{group}")).await? {
         ServiceEnvironment::Systemd { unit, settings } => {
-            let mut run = in_unit(&unit, &settings, &command);
-            match has_terminal() {
-                true => Err(cannot_run(&run.exec())),
-                false => follow(run, &unit).await,
-            }
+            run_in_unit(&unit, &settings, &[SHELL.map(OsString::from).into(), command].concat())
+                .await
+        }
+        ServiceEnvironment::Container { unit, settings, client, image } => {
+            let input = if has_terminal() { "-it" } else { "-i" };
+            let words = client.into_iter().chain([input.to_owned(), image]).map(OsString::from);
+            run_in_unit(&unit, &settings, &words.chain(command).collect::<Vec<_>>()).await
         }
         ServiceEnvironment::Shim { directory, variables } => {
             let mut run = Command::new(SHELL[0]);
@@ -71,6 +73,15 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
     }
 }
 
+async fn run_in_unit(
+    unit: &str,
+    settings: &[String],
+    command: &[OsString],
+) -> Result<ExitCode, Failed> {
+    let mut run = in_unit(unit, settings, command);
+    if has_terminal() { Err(cannot_run(&run.exec())) } else { follow(run, unit).await }
+}
+
 /// Returns the call of `systemd-run` that runs a command in a unit of its own.
 fn in_unit(unit: &str, settings: &[String], command: &[OsString]) -> Command {
     let mut run = Command::new("systemd-run");
@@ -78,7 +89,7 @@ fn in_unit(unit: &str, settings: &[String], command: &[OsString]) -> Command {
     run.arg(if has_terminal() { "--pty" } else { "--pipe" }).arg(format!("--unit={unit}"));
     settings.iter().for_each(|setting| _ = run.args(["-p", setting]));
     let words = command.iter().map(|word| escaped(&word.to_string_lossy()));
-    run.arg("--").args(SHELL.map(escaped)).args(words);
+    run.arg("--").args(words);
     run
 }
 

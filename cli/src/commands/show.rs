@@ -82,7 +82,7 @@ fn in_words(it: &Status) -> String {
             + &in_maintenance(&it.maintenance)
             + &outdated(&it.groups)
             + &untrusted(&it.groups)
-            + &switched_off(&it.groups)
+            + &stopped(&it.groups)
     )
 }
 
@@ -112,11 +112,16 @@ fn untrusted(groups: &[GroupView]) -> String {
     groups.iter().filter_map(line).collect()
 }
 
-/// Names the services that a person has stopped.
-fn switched_off(groups: &[GroupView]) -> String {
+/// Names the services that a person has stopped, and the workers that do not run.
+fn stopped(groups: &[GroupView]) -> String {
     let of = |group: &GroupView| {
         let name = group.name.clone();
-        group.switched_off.clone().into_iter().map(move |server| format!("\n{name}: {server}"))
+        group
+            .switched_off
+            .clone()
+            .into_iter()
+            .chain(group.failed_workers.clone())
+            .map(move |server| format!("\n{name}: {server}"))
     };
     groups.iter().flat_map(of).collect()
 }

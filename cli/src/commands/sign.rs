@@ -11,12 +11,14 @@ use baton_protocol::swarm::Bitmap;
 use baton_protocol::time::UnixTime;
 use baton_protocol::trust::credential::Signer;
 use baton_protocol::trust::release::{self, ReleaseError};
+use clap::builder::ArgPredicate;
 use serde::Serialize;
 use tempfile::TempDir;
 
+use crate::commands::source::Source;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
-use crate::git;
+use crate::image::ImageArguments;
 use crate::output::{bytes, show};
 use crate::value::since_1970;
 
@@ -34,6 +36,11 @@ const KEY_VARIABLE: &str = "BATON_KEY";
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Directory to release. Its baton.toml says how to run the service.
+    #[arg(
+        required = false,
+        required_unless_present = "image",
+        default_value_if("image", ArgPredicate::IsPresent, ".")
+    )]
     directory: PathBuf,
     /// Version of the release.
     #[arg(long)]
@@ -47,6 +54,8 @@ pub struct Arguments {
     /// File with the key, instead of the variable BATON_KEY.
     #[arg(long)]
     key_file: Option<PathBuf>,
+    #[command(flatten)]
+    image: ImageArguments,
 }
 
 #[derive(Serialize)]
@@ -60,13 +69,15 @@ struct Signed {
 }
 
 /// Signs a release, and writes it to a file.
-pub fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let Arguments { directory, version, service, to, key_file } = arguments;
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let Arguments { directory, version, service, to, key_file, image } = arguments;
     let signer = signer(key_file.as_deref())?;
     let beside = to.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
     let beside = if beside.as_os_str().is_empty() { Path::new(".") } else { beside };
+    let source =
+        Source::here(&directory.to_string_lossy())?.with_image(shared, &image, None).await?;
+    let (directory, origin) = (source.path.clone(), source.origin.clone());
     check_outside(&directory, beside)?;
-    let origin = git::origin_of(&directory);
     let new = NewRelease { directory, service, version, origin };
     let release = SignedRelease::make(&signer, new, beside)?;
     let header = release.header();

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_node::adoption::{OwnFiles, files};
+use baton_node::adoption::{OwnFiles, WORKERS_LINK, files};
 use baton_node::api::request::{Accepted, GroupRequest};
 use baton_node::api::view::Status;
-use baton_node::config::{UnitConfig, edit};
-use baton_node::runtime::systemd::{Systemd, drop_in};
+use baton_node::config::{GroupConfig, UnitConfig, edit};
+use baton_node::runtime::systemd::{Systemd, drop_in, unit_file};
 use baton_node::store::release_of_tree;
 use baton_protocol::fleet::policy::PolicyChange;
 use baton_protocol::id::GroupName;
@@ -20,7 +20,7 @@ use crate::output::print_line;
 /// Give an adopted service back to its unit.
 ///
 /// The files of the present release go to the directory of the service. After one restart under a permit, the service
-/// runs without baton.
+/// runs without baton. A container needs no restart: it runs on in the unit that baton has written.
 ///
 /// Example:  baton unadopt -g web
 #[derive(Debug, clap::Args)]
@@ -41,13 +41,14 @@ pub struct Arguments {
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let Arguments { group, last, config: config_file } = &arguments;
     let config = load(config_file)?;
-    let unit = config.adopted().find(|(name, _)| *name == group).map(|(_, unit)| unit.clone());
-    let unit = unit.ok_or_else(|| {
+    let settings =
+        config.groups.get(group).filter(|it| it.unit.is_adopted() || it.container.is_some());
+    let settings @ GroupConfig { unit, .. } = settings.ok_or_else(|| {
         let text =
             format!("{} names no unit for {group}; nothing was changed", config_file.display());
         Failed::refused(text)
     })?;
-    if config.groups.get(group).is_some_and(|it| it.second.is_some()) {
+    if settings.second.is_some() {
         return Err(Failed::refused(format!(
             "{group} has two slots here. When `baton rollout status -g {group}` shows only slot 1 for this server, remove \
              second_port from {}, restart baton, and repeat this command. `baton restart` changes the slot",
@@ -57,7 +58,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let state = config.run_dir.join(group.as_str());
     let current = config.data_dir.join("current").join(group.as_str());
     // Before the first deployment, the service runs from its own files.
-    if current.exists() {
+    if unit.is_adopted() && current.exists() {
         check_last(shared, group, *last).await?;
         if let Some(warning) = changes::describe(
             &config,
@@ -66,7 +67,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         ) {
             print_line(&warning);
         }
-        let exit = give_back(shared, group, &unit, &current, &state).await?;
+        let exit = give_back(shared, group, unit, &current, &state).await?;
         if exit != Exit::Done {
             return Ok(exit);
         }
@@ -74,11 +75,17 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let text = std::fs::read_to_string(config_file).map_err(Failed::error)?;
     let text = edit::without_group(&text, group).map_err(Failed::error)?;
     leave(shared, group, config_file, &text).await?;
-    clean_up(&unit, &current, &state).await?;
+    clean_up(settings, &current, &state).await?;
     if *last {
         allow_downtime(shared, group, false).await?;
     }
-    print_line(&format!("{} runs without baton, from {}", unit.name, unit.directory.display()));
+    print_line(&match settings.container {
+        None => format!("{} runs without baton, from {}", unit.name, unit.directory.display()),
+        Some(_) if current.exists() => {
+            format!("the container runs without baton, in {}", unit_file::path(unit).display())
+        }
+        Some(_) => "the container runs without baton, as before".to_owned(),
+    });
     Ok(Exit::Done)
 }
 
@@ -137,11 +144,20 @@ async fn give_back(
 }
 
 /// Removes what baton has written for the service.
-pub async fn clean_up(unit: &UnitConfig, current: &Path, state: &Path) -> Result<(), Failed> {
-    if drop_in::put(unit, None).map_err(Failed::error)? {
-        Systemd::default().reload().await.map_err(Failed::error)?;
+pub async fn clean_up(settings: &GroupConfig, current: &Path, state: &Path) -> Result<(), Failed> {
+    let (unit, mut systemd) = (&settings.unit, Systemd::default());
+    if unit.is_adopted() {
+        let mut units = settings.worker_units().chain([unit.clone()]);
+        units.try_for_each(|unit| drop_in::put(&unit, None).map(drop)).map_err(Failed::error)?;
+        let _ = std::fs::remove_file(current);
+        let _ = std::fs::remove_file(format!("{}{WORKERS_LINK}", current.display()));
+    } else if !current.exists() {
+        // Without its file, the unit that watches the container cannot stop it.
+        unit_file::remove(unit).map_err(Failed::error)?;
+        systemd.reload().await.map_err(Failed::error)?;
+        systemd.stop(&unit.name).await.map_err(Failed::error)?;
     }
-    let _ = std::fs::remove_file(current);
+    systemd.reload().await.map_err(Failed::error)?;
     OwnFiles::remove(state).map_err(Failed::error)
 }
 

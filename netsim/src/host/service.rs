@@ -166,6 +166,7 @@ impl Service {
                 Follow::Nothing
             }
             ServiceAction::RunHook(hook) => Follow::Hook(*hook),
+            ServiceAction::SetActive(_) => Follow::Nothing,
             ServiceAction::SetWeight(weight) => {
                 self.weight = *weight;
                 Follow::Nothing

@@ -222,7 +222,7 @@ fn spec(balancer_delay: Duration) -> ServiceSpec {
         run: Run {
             command: vec!["./web".to_owned()],
             env: BTreeMap::new(),
-            stop_signal: 15,
+            stop_signal: Some(15),
             stop_timeout: Duration::from_secs(10),
         },
         ready: Readiness {
@@ -238,5 +238,7 @@ fn spec(balancer_delay: Duration) -> ServiceSpec {
         },
         tasks: Vec::new(),
         assets: Vec::new(),
+        workers: [].into(),
+        container: None,
     }
 }

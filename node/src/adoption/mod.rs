@@ -13,6 +13,9 @@ use baton_protocol::id::ReleaseId;
 use crate::config::UnitConfig;
 use crate::store::write_atomically;
 
+/// End of the name of the link to the release that adopted workers run, after the name of their group.
+pub const WORKERS_LINK: &str = "+workers";
+
 /// File in the directory of a group's state on a node.
 const FILE: &str = "own-files";
 

@@ -1,9 +1,11 @@
 //! Changes to the config file that keep its comments and its order.
 
-use baton_protocol::id::GroupName;
-use toml_edit::{Array, DocumentMut, Item, Table, TomlError, Value};
+use std::path::Path;
 
-use super::UnitConfig;
+use baton_protocol::id::GroupName;
+use toml_edit::{Array, DocumentMut, Item, Table, TableLike, TomlError, Value};
+
+use super::{ContainerConfig, UnitConfig};
 
 /// Returns the text after a change. New tables stand below the comments of a file that has nothing else.
 fn changed(text: &str, change: impl FnOnce(&mut DocumentMut)) -> Result<String, TomlError> {
@@ -19,7 +21,7 @@ fn changed(text: &str, change: impl FnOnce(&mut DocumentMut)) -> Result<String, 
     })
 }
 
-/// Returns the text of a config file with the unit and the port of a group's service.
+/// Returns the text of a config file with the units and the port of a group's service.
 ///
 /// # Errors
 /// The text is not TOML.
@@ -27,12 +29,43 @@ pub fn with_unit(
     text: &str,
     group: &GroupName,
     unit: &UnitConfig,
+    workers: &[String],
     port: u16,
 ) -> Result<String, TomlError> {
-    changed(text, |document| put_unit(document, group, unit, port))
+    changed(text, |document| {
+        change_group(document, group, port, |table| put_unit(table, unit, workers))
+    })
 }
 
-fn put_unit(document: &mut DocumentMut, group: &GroupName, unit: &UnitConfig, port: u16) {
+/// Returns the text of a config file with the container and the port of a group's service.
+///
+/// # Errors
+/// The text is not TOML.
+pub fn with_container(
+    text: &str,
+    group: &GroupName,
+    container: &ContainerConfig,
+    env_file: &Path,
+    port: u16,
+) -> Result<String, TomlError> {
+    let written: DocumentMut = toml::to_string(container).unwrap_or_default().parse()?;
+    let keys = written.iter().filter(|(_, item)| !item.as_array().is_some_and(Array::is_empty));
+    let put = |table: &mut dyn TableLike| {
+        table.insert("env_file", value(&env_file.display().to_string()));
+        table.insert(
+            "container",
+            Item::Table(keys.map(|(key, item)| (key, item.clone())).collect()),
+        );
+    };
+    changed(text, |document| change_group(document, group, port, put))
+}
+
+fn change_group(
+    document: &mut DocumentMut,
+    group: &GroupName,
+    port: u16,
+    change: impl FnOnce(&mut dyn TableLike),
+) {
     let groups = document.entry("groups").or_insert_with(|| {
         let mut groups = Table::new();
         groups.set_implicit(true); // only [groups.web] is written
@@ -42,7 +75,23 @@ fn put_unit(document: &mut DocumentMut, group: &GroupName, unit: &UnitConfig, po
     let table =
         groups.as_table_like_mut().map(|groups| groups.entry(group.as_str()).or_insert_with(new));
     let Some(table) = table.and_then(Item::as_table_like_mut) else { return };
-    table.insert("unit", value(&unit.name));
+    change(table);
+    let vars = table
+        .entry("vars")
+        .or_insert_with(|| Item::Value(Value::InlineTable(toml_edit::InlineTable::new())));
+    if let Some(vars) = vars.as_table_like_mut() {
+        vars.insert("port", value(&port.to_string()));
+    }
+}
+
+fn put_unit(table: &mut dyn TableLike, unit: &UnitConfig, workers: &[String]) {
+    if workers.is_empty() {
+        table.remove("units");
+        table.insert("unit", value(&unit.name));
+    } else {
+        table.remove("unit");
+        table.insert("units", Item::Value([&unit.name].into_iter().chain(workers).collect()));
+    }
     table.remove("user"); // the unit names one
     table.insert("directory", value(&unit.directory.display().to_string()));
     if unit.persist.is_empty() {
@@ -50,12 +99,6 @@ fn put_unit(document: &mut DocumentMut, group: &GroupName, unit: &UnitConfig, po
     } else {
         let paths = unit.persist.iter().map(|path| path.display().to_string());
         table.insert("persist", Item::Value(Value::Array(paths.collect::<Array>())));
-    }
-    let vars = table
-        .entry("vars")
-        .or_insert_with(|| Item::Value(Value::InlineTable(toml_edit::InlineTable::new())));
-    if let Some(vars) = vars.as_table_like_mut() {
-        vars.insert("port", value(&port.to_string()));
     }
 }
 
@@ -111,11 +154,11 @@ mod tests {
         let persist = ["uploads", ".env"].map(str::to_owned);
         let unit = UnitConfig::adopted("shop.service", "/srv/shop", &persist).unwrap();
         let before = "# mine\nname = \"web1\" # here\n";
-        let with = with_unit(before, &web, &unit, 8080).unwrap();
+        let with = with_unit(before, &web, &unit, &[], 8080).unwrap();
         let expected = "# mine\nname = \"web1\" # here\n\n[groups.web]\nunit = \"shop.service\"\n\
              directory = \"/srv/shop\"\npersist = [\"uploads\", \".env\"]\nvars = { port = \"8080\" }\n";
         assert_eq!(with, expected);
-        assert_eq!(with_unit(&with, &web, &unit, 8080).unwrap(), expected);
+        assert_eq!(with_unit(&with, &web, &unit, &[], 8080).unwrap(), expected);
         assert_eq!(without_group(&with, &web).unwrap(), before);
     }
 

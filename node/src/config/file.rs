@@ -10,6 +10,7 @@ use baton_protocol::text::nearest;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use crate::config::container::{self, ContainerConfig};
 use crate::config::error::{ConfigError, Source};
 use crate::config::gate::{self, GateConfig, GateSettings};
 use crate::config::group::{self, GroupSettings};
@@ -183,7 +184,9 @@ impl Text<'_> {
             let key = format!("{key}.{word}");
             match word {
                 "vars" => group.vars = self.texts(&key, value)?,
-                "unit" => group.unit = Some(self.parsed(&key, value, unit::unit_name)?),
+                "unit" => group.units.insert(0, self.parsed(&key, value, unit::unit_name)?),
+                "units" => group.units.extend(self.parsed_list(&key, value, unit::unit_name)?),
+                "container" => group.container = Some(self.container(&key, value)?),
                 "directory" => group.directory = Some(self.parsed(&key, value, unit::directory)?),
                 "persist" => group.persist = self.parsed_list(&key, value, unit::persisted)?,
                 "user" => group.user = Some(self.parsed(&key, value, unit::user)?),
@@ -212,6 +215,44 @@ impl Text<'_> {
         };
         group.check().map_err(wrong)?;
         Ok(group)
+    }
+
+    fn container(
+        &self,
+        key: &str,
+        value: &Spanned<DeValue<'_>>,
+    ) -> Result<ContainerConfig, ConfigError> {
+        let table = self.table(key, value, "a table such as [groups.web.container]")?;
+        let engine = table.get("engine").ok_or_else(|| ConfigError::Value {
+            at: self.at(value),
+            key: key.to_owned(),
+            why: "name the engine: engine = \"docker\", or \"podman\"".to_owned(),
+        })?;
+        let mut config =
+            ContainerConfig::new(self.parsed(&format!("{key}.engine"), engine, str::parse)?);
+        for (name, value) in table {
+            let word = name.get_ref().as_ref();
+            let key = format!("{key}.{word}");
+            let text = || self.parsed(&key, value, |it| Ok(Some(it.to_owned())));
+            let list = || self.parsed_list(&key, value, |it| Ok(it.to_owned()));
+            match word {
+                "engine" => {}
+                "name" => config.name = Some(self.parsed(&key, value, container::name)?),
+                "network" => config.network = text()?,
+                "ip" => config.ip = text()?,
+                "aliases" => config.aliases = list()?,
+                "ports" => config.ports = list()?,
+                "volumes" => config.volumes = list()?,
+                "user" => config.user = text()?,
+                "memory" => config.memory = text()?,
+                "cpus" => config.cpus = text()?,
+                "arguments" => {
+                    config.arguments = self.parsed_list(&key, value, container::argument)?
+                }
+                _ => return Err(self.unknown(name, key, nearest(word, &container::KEYS))),
+            }
+        }
+        Ok(config)
     }
 
     fn hooks(&self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<HooksConfig, ConfigError> {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::{SideBySide, Slot};
 
+use super::container::ContainerConfig;
 use super::hooks::HooksConfig;
 use super::unit::{Environment, UnitConfig, UnitOrigin, generated_name};
 
@@ -20,6 +21,10 @@ pub struct GroupConfig {
     pub hooks: HooksConfig,
     /// Second slot, for two instances side by side.
     pub second: Option<SecondSlot>,
+    /// Names of adopted units that run workers from the same files.
+    pub workers: Vec<String>,
+    /// Rights of containers; `None` if this server runs no images for the group.
+    pub container: Option<ContainerConfig>,
 }
 
 /// Settings of the second slot.
@@ -32,6 +37,24 @@ pub struct SecondSlot {
 }
 
 impl GroupConfig {
+    /// Whether the settings work only where systemd runs the services.
+    pub fn needs_systemd(&self) -> bool {
+        self.unit.needs_systemd()
+            || self.container.is_some()
+            || self.side_by_side() == Some(SideBySide::Socket)
+    }
+
+    /// Returns the adopted units of the workers.
+    pub fn worker_units(&self) -> impl Iterator<Item = UnitConfig> {
+        self.workers.iter().map(|name| self.unit.named(name))
+    }
+
+    /// Returns patterns for the names of all units of the service.
+    pub fn unit_patterns(&self) -> Vec<String> {
+        let slots = self.slots().map(|slot| self.unit_of(slot).name);
+        slots.chain(self.workers.clone()).chain([self.unit.worker_prefix() + "*"]).collect()
+    }
+
     /// Returns the slots of the service.
     pub fn slots(&self) -> impl Iterator<Item = Slot> + use<> {
         Slot::BOTH.into_iter().take(1 + usize::from(self.second.is_some()))
@@ -53,7 +76,7 @@ impl GroupConfig {
             }
             (_, Some(_), None) => format!("{}.service", slot.of(&self.unit.stem())),
         };
-        UnitConfig { name, ..self.unit.clone() }
+        self.unit.named(&name)
     }
 }
 
@@ -61,7 +84,9 @@ impl GroupConfig {
 #[derive(Default)]
 pub(super) struct GroupSettings {
     pub(super) vars: BTreeMap<String, String>,
-    pub(super) unit: Option<String>,
+    /// Unit of the service, and then those of its workers.
+    pub(super) units: Vec<String>,
+    pub(super) container: Option<ContainerConfig>,
     pub(super) directory: Option<PathBuf>,
     pub(super) persist: Vec<PathBuf>,
     pub(super) user: Option<String>,
@@ -72,8 +97,10 @@ pub(super) struct GroupSettings {
 }
 
 /// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 11] = [
+pub(super) const KEYS: [&str; 13] = [
     "unit",
+    "units",
+    "container",
     "directory",
     "persist",
     "user",
@@ -89,7 +116,11 @@ pub(super) const KEYS: [&str; 11] = [
 impl GroupSettings {
     /// Refuses keys that contradict each other, with the reason.
     pub(super) fn check(&self) -> Result<(), &'static str> {
-        match (&self.unit, &self.directory, &self.user) {
+        self.check_container()?;
+        match (self.units.first(), &self.directory, &self.user) {
+            (Some(first), ..) if self.units.iter().skip(1).any(|it| it == first) => {
+                Err("a unit is named twice: write either unit or units")
+            }
             (Some(_), None, _) => Err("a service that a unit runs needs both unit and directory"),
             (Some(_), _, Some(_)) => Err("the unit names its user already: remove user"),
             (None, None, _) if !self.persist.is_empty() => {
@@ -99,9 +130,22 @@ impl GroupSettings {
         }
     }
 
+    fn check_container(&self) -> Result<(), &'static str> {
+        match &self.container {
+            Some(_) if !self.units.is_empty() => {
+                Err("baton writes the unit of a container itself: remove unit, or container")
+            }
+            Some(_) if self.socket => Err("a container cannot share a socket: remove socket"),
+            Some(container) if self.second_port.is_some() && !container.allows_two_slots() => Err(
+                "with second_port, two containers run at once: remove ip and aliases, and use ${port} in all ports",
+            ),
+            _ => Ok(()),
+        }
+    }
+
     fn second(&self) -> Result<Option<SecondSlot>, &'static str> {
         let first = self.vars.get("port").and_then(|port| port.parse::<u16>().ok());
-        match (first, self.second_port, &self.unit) {
+        match (first, self.second_port, self.units.first()) {
             (_, None, _) if self.socket => {
                 Err("socket needs a second_port, on which each new release is tried first")
             }
@@ -125,7 +169,8 @@ impl GroupSettings {
     pub(super) fn resolve(self, group: &GroupName, data_dir: &Path) -> GroupConfig {
         let own = || data_dir.join("current").join(group.as_str());
         let second = self.second().unwrap_or_default(); // `check` has refused errors
-        let (name, origin) = match self.unit {
+        let mut units = self.units.into_iter();
+        let (name, origin) = match units.next() {
             Some(name) => (name, UnitOrigin::Adopted),
             None => (generated_name(group), UnitOrigin::Generated { user: self.user }),
         };
@@ -136,6 +181,13 @@ impl GroupSettings {
             origin,
             environment: self.environment,
         };
-        GroupConfig { vars: self.vars, unit, hooks: self.hooks, second }
+        GroupConfig {
+            vars: self.vars,
+            unit,
+            hooks: self.hooks,
+            second,
+            workers: units.collect(),
+            container: self.container,
+        }
     }
 }

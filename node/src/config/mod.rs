@@ -4,6 +4,7 @@
 //! (`BATON_<KEY>`), the command line's flags and the commented example follow the table. Flags override the
 //! environment, which overrides the file, which overrides the defaults.
 
+mod container;
 pub mod edit;
 mod error;
 mod file;
@@ -27,6 +28,7 @@ use baton_protocol::trust::token::{JoinToken, TOKEN_ADDRESS_BYTES_MAX};
 pub use error::{ConfigError, Source};
 pub use table::{KEYS, Key, Shape};
 
+pub use container::{ContainerConfig, PORT_VARIABLE};
 pub use gate::{Condition, GateCheck, GateConfig, PrometheusCheck};
 pub use group::{GroupConfig, SecondSlot};
 pub use hooks::{Hook, HooksConfig};

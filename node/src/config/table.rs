@@ -221,7 +221,20 @@ const GROUPS: &str = "
 #before_start = [\"/usr/local/bin/clear-cache\"]
 #after_ready = [\"/usr/local/bin/join-balancer\"]
 #timeout = \"20s\"
-# A service that has a systemd unit already. `baton adopt` writes this.
+# Lets the group run releases that are images. Only the engine is needed. The other keys are options of `docker run`.
+#[groups.web.container]
+#engine = \"docker\"
+#name = \"shop\"
+#network = \"backend\"
+#ip = \"172.20.0.10\"
+#aliases = [\"www\"]
+#ports = [\"10.0.0.1:${port}:80\"]
+#volumes = [\"uploads:/app/uploads\"]
+#user = \"1000:1000\"
+#memory = \"1g\"
+#cpus = \"2\"
+#arguments = [\"--cap-drop=ALL\"]
+# A service that has a systemd unit already. `baton adopt` writes this. With workers: units = [the service, its workers].
 #[groups.shop]
 #unit = \"shop.service\"
 #directory = \"/srv/shop\"

@@ -74,6 +74,22 @@ impl UnitConfig {
         self.name.strip_suffix(".service").unwrap_or(&self.name)
     }
 
+    /// Returns another unit with the same settings.
+    #[must_use]
+    pub fn named(&self, name: &str) -> Self {
+        Self { name: name.to_owned(), ..self.clone() }
+    }
+
+    /// Returns the beginning of the names that baton gives to the units of workers.
+    pub fn worker_prefix(&self) -> String {
+        format!("{}:worker-", self.stem())
+    }
+
+    /// Returns the name for the container that this unit runs. Engines allow no colon.
+    pub fn container_name(&self) -> String {
+        self.stem().replace(':', "__")
+    }
+
     /// Whether the administrator wrote the unit.
     pub fn is_adopted(&self) -> bool {
         self.origin == UnitOrigin::Adopted

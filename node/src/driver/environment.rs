@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::Driver;
-use super::launch::Launcher;
+use super::launch::{Launch, Launcher};
 use super::tasks::TaskRunner;
 
 /// Name of the file with the environment variables of such a command. The one of the service may have other variables
@@ -25,6 +25,17 @@ pub enum ServiceEnvironment {
         unit: String,
         /// Lines of the unit's section `[Service]`.
         settings: Vec<String>,
+    },
+    /// An engine runs the command in a new container, from a unit of its own.
+    Container {
+        /// Name for the unit.
+        unit: String,
+        /// Lines of the unit's section `[Service]`.
+        settings: Vec<String>,
+        /// Client of the engine, with its options.
+        client: Vec<String>,
+        /// Name of the image.
+        image: String,
     },
     /// The service runs as the daemon's user.
     Shim {
@@ -60,6 +71,10 @@ async fn environment(
         TaskRunner::Unit(mut unit) => {
             // No two commands may share the file into which secrets are printed.
             let name = format!("baton-run-{}.service", crate::clock::wall_ms());
+            if let Some(launch @ Launch { container: Some(service), .. }) = &launch {
+                launch.load_image().await?;
+                return unit.container_environment(&name, launch, service, RUN_VARIABLES);
+            }
             let settings = unit.settings_of(&name, launch.as_ref(), RUN_VARIABLES).await?;
             Ok(ServiceEnvironment::Systemd { unit: name, settings: lines(&settings) })
         }
@@ -72,6 +87,6 @@ async fn environment(
 }
 
 /// Returns the settings in `text`, each in one line. `%%` stands for `%` only in unit files.
-fn lines(text: &str) -> Vec<String> {
+pub(super) fn lines(text: &str) -> Vec<String> {
     text.replace("%%", "%").lines().map(str::to_owned).collect()
 }

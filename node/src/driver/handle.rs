@@ -21,7 +21,7 @@ use super::environment::ServiceEnvironment;
 use super::launch::state_dir;
 use super::packing::Packing;
 use super::shutdown::{self, Shutdown};
-use crate::config::{GateConfig, UnitConfig};
+use crate::config::{GateConfig, GroupConfig, UnitConfig};
 use crate::gates::{self, Subject};
 use crate::runtime::{logs, systemd};
 use crate::store::{PackProgress, Store};
@@ -100,8 +100,8 @@ pub enum SeedError {
 pub struct NodeHandle {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) run_dir: PathBuf,
-    /// Units of the groups whose service systemd runs, one for each slot.
-    pub(super) units: BTreeMap<GroupName, Vec<UnitConfig>>,
+    /// Groups whose service systemd runs.
+    pub(super) units: BTreeMap<GroupName, GroupConfig>,
     pub(super) packing: Packing,
     pub(super) shutdown: Shutdown,
     pub(super) contact: Contact,
@@ -223,7 +223,7 @@ impl NodeHandle {
     pub fn tail(&self, group: &GroupName, lines: u32) -> Vec<String> {
         let lines = lines as usize;
         if let Some(units) = self.units.get(group) {
-            return systemd::tail(units.iter().map(|unit| unit.name.as_str()), lines);
+            return systemd::tail(units.unit_patterns().iter().map(String::as_str), lines);
         }
         // A shim writes to its directory at each start.
         let mut dirs = Slot::BOTH.map(|slot| state_dir(&self.run_dir, &slot.of(group)));
@@ -235,7 +235,7 @@ impl NodeHandle {
 
     /// Returns the unit that runs a group's service on this node; `None` if systemd runs no such service here.
     pub fn unit(&self, group: &GroupName) -> Option<&UnitConfig> {
-        self.units.get(group)?.first()
+        self.units.get(group).map(|group| &group.unit)
     }
 
     /// Returns the directory of a service's shim.

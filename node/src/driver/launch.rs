@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use baton_protocol::artifact::container::ContainerSpec;
 use baton_protocol::artifact::service::{Probe, ServiceSpec, fill};
 use baton_protocol::artifact::task::TaskSpec;
 use baton_protocol::fleet::task::TaskRun;
@@ -11,6 +12,8 @@ use baton_protocol::id::{GroupName, PermitId, ReleaseId, Version};
 use baton_protocol::slot::{InstanceName, Slot};
 
 use crate::config::{GroupConfig, SecondSlot};
+use crate::container::Container;
+use crate::container::image::{self, ImageName};
 use crate::store::Store;
 
 /// Source of the instructions: the releases on the disk, and this node's variables.
@@ -49,6 +52,21 @@ pub(super) struct Launch {
     /// Address whose connections are counted.
     pub(super) listen: Option<SocketAddr>,
     pub(super) tree: PathBuf,
+    /// Container of the service, if the release is an image.
+    pub(super) container: Option<Container>,
+}
+
+impl Launch {
+    /// Returns the container if it has a network of its own.
+    pub(super) fn isolated(&self) -> Option<&Container> {
+        self.container.as_ref().filter(|container| !container.config.has_host_network())
+    }
+
+    /// Makes sure that the engine has the image, if the release is one. Somebody may have pruned it.
+    pub(super) async fn load_image(&self) -> Result<(), String> {
+        let Some(container) = &self.container else { return Ok(()) };
+        image::load(container.config.engine, &container.image, &self.tree).await
+    }
 }
 
 /// Instructions for running one task of a release.
@@ -105,7 +123,7 @@ impl Launcher {
             Probe::Http(address) | Probe::Tcp(address) => {
                 address.split('/').any(|part| part.ends_with(&own))
             }
-            Probe::Command(_) => false,
+            Probe::Command(_) => self.load(release)?.isolated().is_some(),
         };
         if probe(Audience::Users)? == probe(Audience::Probes)?
             && (!is_own || self.socket().is_some())
@@ -132,11 +150,47 @@ impl Launcher {
         let spec = spec.ok_or("its baton.toml says nothing of how it is run ([run], [ready])")?;
         let mut vars = self.config.vars.clone();
         vars.extend(self.port(audience).map(|port| ("port".to_owned(), port)));
-        let spec = fill(spec, &vars).map_err(|it| it.to_string())?;
+        let mut spec = fill(spec, &vars).map_err(|it| it.to_string())?;
         let listen = spec.drain.address().map_err(|it| it.to_string())?;
         let tree = self.store.tree(release).map_err(|it| it.to_string())?;
         let header = self.store.header(release).map_err(|it| it.to_string())?;
-        let version = header.header().map_err(|it| it.to_string())?.version;
-        Ok(Launch { release, version, spec, listen, tree })
+        let header = header.header().map_err(|it| it.to_string())?;
+        let image = ImageName { service: header.service, release };
+        let container = spec.container.clone().map(|it| self.container(image, it)).transpose()?;
+        if let (Some(container), Probe::Command(command)) = (&container, &mut spec.ready.probe) {
+            *command = container.exec(command);
+        }
+        Ok(Launch { release, version: header.version, spec, listen, tree, container })
+    }
+
+    fn container(&self, image: ImageName, spec: ContainerSpec) -> Result<Container, String> {
+        let config = self.config.container.as_ref().ok_or_else(|| {
+            format!(
+                "the release is an image, and this server's node.toml names no engine. Add [groups.{}.container] with engine = \
+                 \"docker\" or \"podman\", and run: systemctl restart baton",
+                self.group
+            )
+        })?;
+        let inside = spec.port.map(|port| port.to_string());
+        let config = self
+            .port(Audience::Users)
+            .map_or_else(|| config.clone(), |port| config.at_port(&port, inside));
+        let name = config.name.clone().filter(|_| self.slot == Slot::First);
+        let name = name.unwrap_or_else(|| self.config.unit_of(self.slot).container_name());
+        Ok(Container { name, image, client: config.engine.program()?, spec, config })
+    }
+
+    /// Refuses a probe by TCP where another program accepts the connections.
+    pub(super) fn check_listener(&self, launch: &Launch) -> Result<(), String> {
+        let why = match launch.spec.ready.probe {
+            Probe::Tcp(_) if self.socket().is_some() => {
+                "systemd accepts every connection to a socket"
+            }
+            Probe::Tcp(_) if launch.container.as_ref().is_some_and(|it| it.config.has_proxy()) => {
+                "Docker accepts every connection to a published port"
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("{why}, so [ready] in baton.toml needs http or command"))
     }
 }

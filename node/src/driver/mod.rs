@@ -61,7 +61,7 @@ use baton_protocol::id::{GroupName, PermitId};
 use baton_protocol::machine::Machine as _;
 use baton_protocol::membership::{Address, ConnectionCommand, Roster};
 use baton_protocol::node::{Input, Node, Output};
-use baton_protocol::slot::{InstanceName, SideBySide, Slot};
+use baton_protocol::slot::{InstanceName, Slot};
 use baton_protocol::swarm::{TransferCommand, TransferEvent};
 use baton_protocol::time::Instant;
 use baton_protocol::trust::credential::Signer;
@@ -69,7 +69,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::balancer::HaProxy;
-use crate::config::{BalancerConfig, Config, GroupConfig};
+use crate::config::{BalancerConfig, Config};
+use crate::container::Engines;
 use crate::net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
 use crate::runtime::agent_check::AgentCheck;
 use crate::runtime::exec::ShimProgram;
@@ -123,10 +124,8 @@ pub async fn start(
     answer_query: AnswerQuery,
 ) -> Result<(NodeHandle, impl Future<Output = Result<(), NodeError>>), NodeError> {
     let by_systemd = systemd::runs_this_process();
-    let needs_systemd = |(_, group): &(&GroupName, &GroupConfig)| {
-        group.unit.needs_systemd() || group.side_by_side() == Some(SideBySide::Socket)
-    };
-    if let Some((group, _)) = config.groups.iter().find(needs_systemd).filter(|_| !by_systemd) {
+    if let Some((group, _)) = config.groups.iter().find(|(_, it)| !by_systemd && it.needs_systemd())
+    {
         return Err(NodeError::NeedsSystemd(group.clone()));
     }
     let identity = identity::establish(&config)?;
@@ -153,8 +152,7 @@ pub async fn start(
     let (packing, contact, shutdown) = Default::default();
     let (requests, requested) = mpsc::channel(REQUESTS_MAX);
     let units = config.groups.iter().filter(|(_, it)| by_systemd || it.unit.is_adopted());
-    let units =
-        units.map(|(group, it)| (group.clone(), it.slots().map(|slot| it.unit_of(slot)).collect()));
+    let units = units.map(|(group, it)| (group.clone(), it.clone()));
     let settings_key = blake3::derive_key(SETTINGS_KEY_CONTEXT, &identity.key.seed());
     let handle = NodeHandle {
         requests,
@@ -169,7 +167,7 @@ pub async fn start(
         haproxy_socket: config.balancer.haproxy.clone(),
     };
     let Net { handle: net, events, bulk } = net;
-    let (store_commands, stored) = storage::start(Arc::clone(&store), bulk)?;
+    let (store_commands, stored) = storage::start(Arc::clone(&store), Engines::of(&config), bulk)?;
     let (tell_service, services) = mpsc::channel(SERVICE_EVENTS_MAX);
     let (tell_task, tasks) = mpsc::channel(TASKS_MAX);
     let (tell_gate, gates) = mpsc::channel(GATES_MAX);

@@ -17,6 +17,7 @@ use super::packing::Packing;
 use super::storage::contents;
 use crate::clock;
 use crate::config::UnitConfig;
+use crate::container::Engines;
 use crate::store::{
     PackProgress, PackRequest, ReleaseFile, SourceError, Store, StoreError, check_runnable,
 };
@@ -74,6 +75,9 @@ impl Inbox {
                 true => context.pack(&seed, &note),
                 false => context.import(&seed),
             };
+            if let Ok(seeded) = &result {
+                context.engines.load(&context.store, seeded.header.id());
+            }
             packing.ended(&seed.source);
             let _ = tell.send(Outcome { result, seed, answer });
         });
@@ -97,6 +101,7 @@ impl Driver {
             mesh: self.node.config().mesh,
             credentials: self.node.fleet().credentials().clone(),
             known: self.known_releases(),
+            engines: Engines::of(&self.config),
             units: self.config.adopted().map(|(_, unit)| unit.clone()).collect(),
         };
         self.seeded.start(context, seed, answer, free_from);
@@ -146,6 +151,7 @@ struct SeedContext {
     credentials: KnownCredentials,
     known: Vec<SignedHeader>,
     units: Vec<UnitConfig>,
+    engines: Engines,
 }
 
 impl SeedContext {
@@ -257,6 +263,7 @@ mod tests {
             mesh: MeshId(key.public()),
             credentials: KnownCredentials::default(),
             known: Vec::new(),
+            engines: Engines::default(),
             units: Vec::new(),
         };
         let seed =

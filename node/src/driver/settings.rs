@@ -30,6 +30,8 @@ pub(super) struct SettingsFiles {
     pub(super) variables: Vec<PathBuf>,
     /// Files that are passed on whole, by name.
     pub(super) credentials: BTreeMap<String, PathBuf>,
+    /// Options that the server's configuration gives to a container.
+    pub(super) container: Vec<String>,
 }
 
 /// Keyed hash of each setting, by its name.
@@ -54,6 +56,9 @@ impl Settings {
         }
         for (name, file) in &files.credentials {
             add(name, &read(file));
+        }
+        if !files.container.is_empty() {
+            add("container", &codec::encode(&files.container));
         }
         Self(hashes)
     }
@@ -135,6 +140,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (env, key) = (dir.path().join("shop.env"), dir.path().join("tls.key"));
         let files = SettingsFiles {
+            container: Vec::new(),
             variables: vec![env.clone(), dir.path().join("missing")],
             credentials: [("tls.key".to_owned(), key.clone())].into(),
         };

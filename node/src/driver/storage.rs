@@ -7,6 +7,7 @@ use baton_protocol::id::{NodeId, ReleaseId};
 use baton_protocol::swarm::{ObjectId, Part};
 use tokio::sync::mpsc;
 
+use crate::container::Engines;
 use crate::net::{BulkEvent, BulkFrame};
 use crate::store::{Store, StoreError};
 
@@ -33,6 +34,7 @@ enum Job {
 /// Starts the thread that does all writing, in order. Returns the channels for its commands and its results.
 pub(super) fn start(
     store: Arc<Store>,
+    engines: Engines,
     mut chunks: mpsc::Receiver<BulkEvent>,
 ) -> std::io::Result<(mpsc::UnboundedSender<StoreCommand>, mpsc::Receiver<Stored>)> {
     // Each release has at most one command under way, which limits the queue. The loop must never wait for the
@@ -51,7 +53,7 @@ pub(super) fn start(
         };
         while let Some(job) = runtime.block_on(next()) {
             let result = match job {
-                Job::Command(command) => apply(&store, command),
+                Job::Command(command) => apply(&store, &engines, command),
                 Job::Chunk(chunk) => write(&store, chunk),
             };
             if result.is_some_and(|result| tell.blocking_send(result).is_err()) {
@@ -62,7 +64,7 @@ pub(super) fn start(
     Ok((commands, stored))
 }
 
-fn apply(store: &Store, command: StoreCommand) -> Option<Stored> {
+fn apply(store: &Store, engines: &Engines, command: StoreCommand) -> Option<Stored> {
     let (release, result) = match command {
         StoreCommand::Begin { header } => {
             let release = header.id();
@@ -71,14 +73,16 @@ fn apply(store: &Store, command: StoreCommand) -> Option<Stored> {
                 Err(error) => (release, Err(error)),
             }
         }
-        StoreCommand::Prepare { release } => (release, prepare(store, release)),
+        StoreCommand::Prepare { release } => (release, prepare(store, engines, release)),
         StoreCommand::Seal { release } => {
-            (release, store.seal(release).map(|()| StoreEvent::Sealed { release }))
+            let sealed = store.seal(release).map(|()| engines.load(store, release));
+            (release, sealed.map(|()| StoreEvent::Sealed { release }))
         }
         StoreCommand::Retain { keep } => {
             if let Err(error) = store.retain(&keep) {
                 tracing::warn!(%error, "removing releases");
             }
+            engines.prune(store);
             return None;
         }
     };
@@ -100,8 +104,10 @@ pub(super) fn contents(store: &Store, release: ReleaseId) -> Result<Contents, St
     Ok(Contents { chunks: manifest.unique_chunks().into(), service: manifest.service().cloned() })
 }
 
-fn prepare(store: &Store, release: ReleaseId) -> Result<StoreEvent, StoreError> {
-    let have = store.prepare(release)?.present;
+fn prepare(store: &Store, engines: &Engines, release: ReleaseId) -> Result<StoreEvent, StoreError> {
+    let prepared = store.prepare(release)?;
+    engines.check_space(store, &prepared)?;
+    let have = prepared.present;
     Ok(StoreEvent::Prepared { release, contents: contents(store, release)?, have })
 }
 

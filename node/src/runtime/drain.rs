@@ -199,10 +199,22 @@ fn belongs(source: SocketAddr, listening: SocketAddr) -> bool {
     source.port() == listening.port() && (any || source.ip().to_canonical() == wanted)
 }
 
+/// Returns the number of established connections to a port in the network of `process`, such as that of a container.
+///
+/// # Errors
+/// The process has ended.
+pub fn established_in(process: u32, port: u16) -> io::Result<usize> {
+    in_tables(&format!("/proc/{process}/net"), (Ipv4Addr::UNSPECIFIED, port).into())
+}
+
 fn by_proc(listening: SocketAddr) -> io::Result<usize> {
-    let v4 = fs::read_to_string("/proc/net/tcp")?;
+    in_tables("/proc/net", listening)
+}
+
+fn in_tables(directory: &str, listening: SocketAddr) -> io::Result<usize> {
+    let v4 = fs::read_to_string(format!("{directory}/tcp"))?;
     // A host without IPv6 has no such file, and no such connections.
-    let v6 = fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
+    let v6 = fs::read_to_string(format!("{directory}/tcp6")).unwrap_or_default();
     let sockets = v4.lines().chain(v6.lines()).filter_map(established_source);
     Ok(sockets.filter(|source| belongs(*source, listening)).count())
 }

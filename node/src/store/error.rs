@@ -150,6 +150,11 @@ pub enum SourceError {
          `baton seed --example-config` explains every key"
     )]
     NotRunnable,
+    /// The release is to run in a container, and has no image.
+    #[error(
+        "has a baton.toml with [container], but no image: add --image shop:v2, or save it there as image.tar"
+    )]
+    NoImage,
     /// The program that `baton.toml` names does not exist.
     #[error("is missing, but run.command in baton.toml starts it")]
     NoProgram,

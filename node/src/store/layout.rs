@@ -10,6 +10,7 @@
 //! staging/pack-<n>/                       a release that is being made of a directory
 //! current/<group>                         a link to the tree that the group runs
 //! current/<group>+1, +2                   the same for each slot, where the group has two
+//! current/<group>+workers                 the same for adopted workers
 //! trash/                                  what is being removed
 //! ```
 

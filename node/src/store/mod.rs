@@ -134,6 +134,11 @@ impl Store {
         Ok(store)
     }
 
+    /// Returns the data directory.
+    pub fn root(&self) -> &Path {
+        &self.layout.root
+    }
+
     /// Returns every staged release, by service and sequence.
     pub fn list(&self) -> Vec<Staged> {
         let mut list: Vec<_> = self.state().staged.values().cloned().collect();

@@ -13,6 +13,7 @@ use baton_protocol::limits::SERVICE_FILE_BYTES_MAX;
 use super::error::At;
 use super::walk::walk;
 use super::{SourceError, StoreError};
+use crate::container::image;
 
 /// Name of the service definition at the root of a release.
 const SERVICE_FILE: &str = "baton.toml";
@@ -31,8 +32,15 @@ const MAY_RUN: u32 = 0o111;
 pub fn check_runnable(source: &Path, has_unit: bool) -> Result<Option<ServiceName>, StoreError> {
     let file = service_file(source)?;
     let spec = check_service(source, file.spec.as_ref(), has_unit)?;
+    if spec.container.is_some() {
+        let has_image = image::config_file(source).is_file();
+        return has_image
+            .then_some(file.service)
+            .ok_or_else(|| StoreError::source(source, SourceError::NoImage));
+    }
     let tasks = spec.tasks.iter().map(|task| &task.command);
-    let mut programs = [&spec.run.command].into_iter().chain(tasks).filter_map(|it| it.first());
+    let mut programs =
+        spec.processes().map(|run| &run.command).chain(tasks).filter_map(|it| it.first());
     programs.try_for_each(|program| check_program(source, program))?;
     Ok(file.service)
 }
@@ -43,7 +51,7 @@ pub(super) fn check_service<'a>(
     spec: Option<&'a ServiceSpec>,
     has_unit: bool,
 ) -> Result<&'a ServiceSpec, StoreError> {
-    let spec = spec.filter(|spec| has_unit || !spec.run.is_by_unit());
+    let spec = spec.filter(|spec| has_unit || !spec.needs_own_unit());
     spec.ok_or_else(|| StoreError::source(source, SourceError::NotRunnable))
 }
 
@@ -68,8 +76,10 @@ fn check_program(source: &Path, name: &str) -> Result<(), StoreError> {
 /// # Errors
 /// The directory cannot become a release, with the path to blame.
 pub fn inspect(source: &Path) -> Result<(ServiceName, Vec<TaskTitle>), StoreError> {
-    check_runnable(source, true)?;
-    walk(source, &[])?;
+    if image::archive_in(source).is_none() {
+        check_runnable(source, true)?;
+        walk(source, &[])?;
+    }
     let ServiceFile { service, spec, .. } = service_file(source)?;
     let service = service.ok_or_else(|| StoreError::source(source, SourceError::NoService))?;
     Ok((service, spec.map(|spec| spec.titles()).unwrap_or_default()))

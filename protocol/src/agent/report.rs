@@ -57,6 +57,8 @@ pub struct ServiceReport {
     pub spare: Option<SpareReport>,
     /// Memory, if there is too little of it for a second instance.
     pub shortage: Option<MemoryShortage>,
+    /// Reason why a worker of the service does not run.
+    pub worker_failure: Option<String>,
     /// Release whose static files the service has got, too, or the error at that.
     pub assets: Option<(ReleaseId, Result<(), String>)>,
 }
@@ -64,7 +66,15 @@ pub struct ServiceReport {
 impl ServiceReport {
     /// Returns the status of a service with one instance.
     pub fn new(release: Option<ReleaseId>, condition: Condition) -> Self {
-        Self { release, condition, slot: Slot::First, spare: None, shortage: None, assets: None }
+        Self {
+            release,
+            condition,
+            slot: Slot::First,
+            spare: None,
+            shortage: None,
+            worker_failure: None,
+            assets: None,
+        }
     }
 
     /// Returns the condition of the spare instance, if that runs `release`.

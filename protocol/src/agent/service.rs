@@ -65,6 +65,19 @@ pub enum ServiceEvent {
     Memory(Option<MemoryShortage>),
     /// Result of `ShareAssets` for this new release; `Err` describes the problem.
     AssetsShared(ReleaseId, Result<(), String>),
+    /// State of the service's workers. This comes before each successful probe.
+    Workers(WorkerState),
+}
+
+/// State of all workers of a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WorkerState {
+    /// Not all of them run the release of the service yet.
+    Replacing,
+    /// All of them run, or there are none.
+    Running,
+    /// A worker has ended or could not start, for this reason.
+    Failed(String),
 }
 
 /// State of a service's process.
@@ -128,6 +141,7 @@ impl Process {
             ServiceEvent::Connections(_)
             | ServiceEvent::Outdated(_)
             | ServiceEvent::Memory(_)
+            | ServiceEvent::Workers(_)
             | ServiceEvent::AssetsShared(..)
             | ServiceEvent::HookEnded(_) => {}
         }

@@ -4,6 +4,7 @@ mod permits;
 mod releases;
 mod units;
 mod watched;
+mod workers;
 
 use core::time::Duration;
 

@@ -5,12 +5,17 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::container::ContainerSpec;
 use super::path::SafePath;
 pub use super::service_file::{
     BuildSpec, EXAMPLE, LEAST_FILE, ServiceFile, SpecError, fill, parse, variables,
 };
 use super::task::{TaskSpec, TaskTitle};
 pub use super::template::TemplateError;
+use crate::id::WorkerName;
+
+/// Number of the signal that usually asks a process to stop.
+const SIGTERM: i32 = 15;
 
 /// Service definition that a release carries. Texts may contain `${name}`, which each node replaces by the variable in
 /// its own configuration of the group.
@@ -26,9 +31,23 @@ pub struct ServiceSpec {
     pub tasks: Vec<TaskSpec>,
     /// Directories with static files. While two releases are in service, each has the files of both there.
     pub assets: Vec<SafePath>,
+    /// Further processes, which get no requests. They also have the variables of `run`.
+    pub workers: BTreeMap<WorkerName, Run>,
+    /// Settings for all these processes, if the release is an image.
+    pub container: Option<ContainerSpec>,
 }
 
 impl ServiceSpec {
+    /// Whether the release has neither a command nor an image, so that only a unit of the server can start it.
+    pub fn needs_own_unit(&self) -> bool {
+        self.run.command.is_empty() && self.container.is_none()
+    }
+
+    /// Returns the settings of the main process and of each worker.
+    pub fn processes(&self) -> impl Iterator<Item = &Run> {
+        [&self.run].into_iter().chain(self.workers.values())
+    }
+
     /// Returns the names and times of the tasks.
     pub fn titles(&self) -> Vec<TaskTitle> {
         self.tasks.iter().map(|task| task.title.clone()).collect()
@@ -38,12 +57,12 @@ impl ServiceSpec {
 /// Settings for starting and stopping a service (runtime `exec`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
-    /// Program and its arguments. A relative program is a file of the release. Empty if a unit starts the service.
+    /// Program and its arguments. A relative program is a file of the release. Empty if a unit or an image names it.
     pub command: Vec<String>,
     /// Environment variables, added to a small fixed set.
     pub env: BTreeMap<String, String>,
-    /// Number of the signal that asks the service to stop (15 is SIGTERM).
-    pub stop_signal: i32,
+    /// Number of the signal that asks the service to stop; `None` for that of the image, or SIGTERM.
+    pub stop_signal: Option<i32>,
     /// Time that the service has to stop before it is killed.
     pub stop_timeout: Duration,
 }
@@ -52,12 +71,12 @@ impl Run {
     /// Settings of a release without a command, which a systemd unit of the server starts.
     pub fn by_unit() -> Self {
         let (env, stop_timeout) = (BTreeMap::new(), Duration::from_secs(10));
-        Self { command: Vec::new(), env, stop_signal: 15, stop_timeout }
+        Self { command: Vec::new(), env, stop_signal: None, stop_timeout }
     }
 
-    /// Whether the release has no command, so that only a systemd unit of the server can start it.
-    pub fn is_by_unit(&self) -> bool {
-        self.command.is_empty()
+    /// Returns the number of the signal that stops a program outside of a container.
+    pub fn signal(&self) -> i32 {
+        self.stop_signal.unwrap_or(SIGTERM)
     }
 }
 

@@ -6,14 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
+use super::container::{ContainerError, ContainerSpec, check_variable};
 use super::duration::{self, DurationError};
 use super::keys::{self, UnknownKey};
 use super::path::SafePath;
 use super::service::{Drain, Probe, Readiness, Run, ServiceSpec};
 use super::task::{TaskSpec, TaskTime, TaskTitle};
 use super::template::{self, TemplateError};
-use crate::id::{IdError, ServiceName};
-use crate::limits::{SERVICE_FILE_BYTES_MAX, TASKS_MAX};
+use crate::id::{IdError, ServiceName, WorkerName};
+use crate::limits::{SERVICE_FILE_BYTES_MAX, TASKS_MAX, WORKERS_MAX};
 
 /// Example of a `baton.toml` that explains every key.
 pub const EXAMPLE: &str = include_str!("example.toml");
@@ -106,6 +107,22 @@ pub enum SpecError {
     /// There are too many tasks.
     #[error("{0} tasks: at most {TASKS_MAX} are allowed in one release")]
     TooManyTasks(usize),
+    /// A worker is not valid.
+    #[error(
+        "worker {0}: each worker needs a name of its own, and a command such as [\"bin/jobs\"]"
+    )]
+    Worker(WorkerName),
+    /// There are too many workers.
+    #[error("{0} workers: at most {WORKERS_MAX} are allowed in one release")]
+    TooManyWorkers(usize),
+    /// The release cannot run in a container.
+    #[error(transparent)]
+    Container(#[from] ContainerError),
+    /// A key of `[container]` would give rights on the server.
+    #[error(
+        "container.{0}: each server decides this itself, in [groups.NAME.container] of its node.toml"
+    )]
+    ServerKey(&'static str),
     /// A `${name}` is malformed or has no value.
     #[error(transparent)]
     Template(#[from] TemplateError),
@@ -152,11 +169,22 @@ struct RawFile {
     drain: Option<RawDrain>,
     #[serde(default)]
     task: Vec<RawTask>,
+    #[serde(default)]
+    worker: Vec<RawWorker>,
+    container: Option<ContainerSpec>,
     build: Option<RawBuild>,
 }
 
 #[derive(Deserialize)]
+struct RawWorker {
+    name: WorkerName,
+    #[serde(flatten)]
+    run: RawRun,
+}
+
+#[derive(Deserialize)]
 struct RawRun {
+    #[serde(default)]
     command: Vec<String>,
     #[serde(default)]
     env: BTreeMap<String, String>,
@@ -213,14 +241,19 @@ const TASK_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 const PORT: &str = "port";
 
 /// Sections of the file and their keys. The first one is the top level.
-const SECTIONS: [(&str, &[&str]); 6] = [
-    ("", &["service", "assets", "run", "ready", "drain", "task", "build"]),
+const SECTIONS: [(&str, &[&str]); 8] = [
+    ("", &["service", "assets", "run", "ready", "drain", "task", "build", "worker", "container"]),
     ("run", &["command", "env", "stop_signal", "stop_timeout"]),
     ("ready", &["http", "tcp", "command", "interval", "timeout", "deadline"]),
     ("drain", &["listen", "timeout", "balancer_delay"]),
     ("task", &["name", "command", "when", "timeout"]),
     ("build", &["command", "output", "timeout"]),
+    ("worker", &["name", "command", "env", "stop_signal", "stop_timeout"]),
+    ("container", &["port", "entrypoint", "user", "memory", "cpus", "arguments"]),
 ];
+
+/// Keys of a container that only a server's configuration may have.
+const SERVER_KEYS: [&str; 4] = ["engine", "network", "ports", "volumes"];
 
 /// Parses a `baton.toml`.
 ///
@@ -232,23 +265,31 @@ pub fn parse(text: &str) -> Result<ServiceFile, SpecError> {
     }
     let malformed = |error: toml::de::Error| SpecError::Toml(error.to_string());
     check_keys(&text.parse().map_err(malformed)?)?;
-    let raw: RawFile = toml::from_str(text).map_err(malformed)?;
-    let service = raw.service.map(|name| name.parse().map_err(SpecError::Service)).transpose()?;
-    let tasks = tasks_of(raw.task)?;
-    let assets = raw.assets.into_iter().map(|text| directory(text).map_err(SpecError::Assets));
-    let assets = assets.collect::<Result<Vec<_>, _>>()?;
-    let spec = match (raw.run, raw.ready, raw.drain) {
-        (None, None, None) if tasks.is_empty() && assets.is_empty() => None,
-        (_, None, _) => return Err(SpecError::NoSection("ready")),
-        (run, Some(ready), drain) => {
-            Some(spec_of(run, ready, drain.unwrap_or_default(), tasks, assets)?)
-        }
-    };
-    let build = raw.build.map(build_of).transpose()?;
+    let mut raw: RawFile = toml::from_str(text).map_err(malformed)?;
+    let service =
+        raw.service.take().map(|name| name.parse().map_err(SpecError::Service)).transpose()?;
+    let build = raw.build.take().map(build_of).transpose()?;
+    let spec = raw.has_service().then(|| spec_of(raw)).transpose()?;
     Ok(ServiceFile { service, spec, build })
 }
 
+impl RawFile {
+    fn has_service(&self) -> bool {
+        let sections = [
+            self.run.is_some(),
+            self.ready.is_some(),
+            self.drain.is_some(),
+            self.container.is_some(),
+        ];
+        sections.contains(&true) || self.task.len() + self.worker.len() + self.assets.len() > 0
+    }
+}
+
 fn check_keys(file: &toml::Table) -> Result<(), SpecError> {
+    let is_given = |key: &&str| file.get("container").is_some_and(|it| it.get(key).is_some());
+    if let Some(key) = SERVER_KEYS.into_iter().find(is_given) {
+        return Err(SpecError::ServerKey(key));
+    }
     for (section, known) in SECTIONS {
         let tables = match file.get(section) {
             _ if section.is_empty() => vec![file],
@@ -300,16 +341,38 @@ fn directory(text: String) -> Result<SafePath, String> {
     inside.parse().map_err(|_| text)
 }
 
-fn spec_of(
-    run: Option<RawRun>,
-    ready: RawReady,
-    drain: RawDrain,
-    tasks: Vec<TaskSpec>,
-    assets: Vec<SafePath>,
-) -> Result<ServiceSpec, SpecError> {
-    let run = run.map_or(Ok(Run::by_unit()), run_of)?;
-    let mut spec =
-        ServiceSpec { run, ready: ready_of(ready)?, drain: drain_of(drain)?, tasks, assets };
+fn workers_of(raw: Vec<RawWorker>, main: &Run) -> Result<BTreeMap<WorkerName, Run>, SpecError> {
+    let mut workers = BTreeMap::new();
+    for RawWorker { name, run } in raw {
+        let mut run = run_of(run)?;
+        run.env = main.env.clone().into_iter().chain(run.env).collect();
+        if run.command.first().is_none_or(String::is_empty)
+            || workers.insert(name.clone(), run).is_some()
+        {
+            return Err(SpecError::Worker(name));
+        }
+    }
+    Ok(workers)
+}
+
+fn spec_of(raw: RawFile) -> Result<ServiceSpec, SpecError> {
+    let tasks = tasks_of(raw.task)?;
+    let ready = raw.ready.ok_or(SpecError::NoSection("ready"))?;
+    let lacks_command = |run: &RawRun| run.command.first().is_none_or(String::is_empty);
+    if raw.container.is_none() && raw.run.as_ref().is_some_and(lacks_command) {
+        return Err(SpecError::NoCommand);
+    }
+    let run = raw.run.map_or(Ok(Run::by_unit()), run_of)?;
+    let assets = raw.assets.into_iter().map(|text| directory(text).map_err(SpecError::Assets));
+    let mut spec = ServiceSpec {
+        workers: workers_of(raw.worker, &run)?,
+        run,
+        ready: ready_of(ready)?,
+        drain: drain_of(raw.drain.unwrap_or_default())?,
+        tasks,
+        assets: assets.collect::<Result<_, _>>()?,
+        container: raw.container,
+    };
     if spec.drain.listen.is_none() && variables(&spec).contains(PORT) {
         spec.drain.listen = Some(format!("0.0.0.0:${{{PORT}}}"));
     }
@@ -338,7 +401,14 @@ impl ServiceSpec {
         if self.tasks.len() > TASKS_MAX {
             return Err(SpecError::TooManyTasks(self.tasks.len()));
         }
-        if let Some((key, _)) = spans.into_iter().chain(tasks).find(|(_, span)| *span > SPAN_MAX) {
+        if self.workers.len() > WORKERS_MAX {
+            return Err(SpecError::TooManyWorkers(self.workers.len()));
+        }
+        self.check_container()?;
+        let workers = self.workers.values().map(|run| ("worker.stop_timeout", run.stop_timeout));
+        if let Some((key, _)) =
+            spans.into_iter().chain(tasks).chain(workers).find(|(_, span)| *span > SPAN_MAX)
+        {
             return Err(SpecError::TooLong(key));
         }
         match &self.ready.probe {
@@ -346,16 +416,23 @@ impl ServiceSpec {
             Probe::Tcp(_) | Probe::Command(_) => Ok(()),
         }
     }
+
+    fn check_container(&self) -> Result<(), ContainerError> {
+        let Some(container) = &self.container else { return Ok(()) };
+        if !self.assets.is_empty() {
+            return Err(ContainerError::Assets);
+        }
+        let mut variables = self.processes().flat_map(|run| &run.env);
+        variables.try_for_each(|(name, value)| check_variable(name, value))?;
+        container.check()
+    }
 }
 
 fn run_of(raw: RawRun) -> Result<Run, SpecError> {
-    if raw.command.first().is_none_or(String::is_empty) {
-        return Err(SpecError::NoCommand);
-    }
     Ok(Run {
         command: raw.command,
         env: raw.env,
-        stop_signal: raw.stop_signal.map_or(Ok(15), signal_of)?,
+        stop_signal: raw.stop_signal.map(signal_of).transpose()?,
         stop_timeout: span("run.stop_timeout", raw.stop_timeout, Duration::from_secs(10))?,
     })
 }
@@ -498,9 +575,11 @@ fn map_texts(
 ) -> Result<ServiceSpec, TemplateError> {
     let all = |texts: &[String]| texts.iter().map(|text| map(text)).collect::<Result<_, _>>();
     let mut spec = spec.clone();
-    spec.run.command = all(&spec.run.command)?;
-    for value in spec.run.env.values_mut() {
-        *value = map(value)?;
+    for run in [&mut spec.run].into_iter().chain(spec.workers.values_mut()) {
+        run.command = all(&run.command)?;
+        for value in run.env.values_mut() {
+            *value = map(value)?;
+        }
     }
     spec.ready.probe = match &spec.ready.probe {
         Probe::Http(url) => Probe::Http(map(url)?),
@@ -529,7 +608,7 @@ mod tests {
         let file = parse(LEAST).unwrap();
         let spec = file.spec.unwrap();
         assert_eq!(file.service, None);
-        assert_eq!((spec.run.stop_signal, spec.run.stop_timeout.as_secs()), (15, 10));
+        assert_eq!((spec.run.signal(), spec.run.stop_timeout.as_secs()), (15, 10));
         let ready = &spec.ready;
         let seconds = [ready.interval, ready.timeout, ready.deadline].map(|d| d.as_secs());
         assert_eq!(seconds, [1, 2, 60]);
@@ -564,7 +643,7 @@ mod tests {
         let vars = [("port", "81"), ("a", "b")].map(|(k, v)| (k.to_owned(), v.to_owned())).into();
         let spec = fill(&spec, &vars).unwrap();
         assert_eq!(spec.run.command, ["bin/web", "--port", "81"]);
-        assert_eq!((spec.run.stop_signal, spec.run.stop_timeout.as_secs()), (2, 60));
+        assert_eq!((spec.run.signal(), spec.run.stop_timeout.as_secs()), (2, 60));
         assert_eq!((spec.run.env["A"].as_str(), spec.run.env["HOME"].as_str()), ("b", "${HOME}"));
         assert_eq!(spec.ready.probe, Probe::Http("http://127.0.0.1:81/ready".into()));
         assert_eq!(spec.ready.interval, Duration::from_millis(250));
@@ -614,14 +693,13 @@ mod tests {
             run: Run { command, ..least.run },
             ready: Readiness { probe, ..least.ready },
             drain: Drain { listen: Some("0.0.0.0:${port}".to_owned()), ..least.drain },
-            tasks: Vec::new(),
-            assets: Vec::new(),
+            ..least
         };
         assert_eq!(example, filled);
         let (service, rest) = EXAMPLE.split_once("#[[task]]").unwrap();
         // With their comment signs removed, the keys must be valid and show the defaults.
         let is_key = |line: &str| line.starts_with('#') && !line.starts_with("# ");
-        let others = ["#assets", "#env", "#tcp", "#command", "#listen"];
+        let others = ["#assets", "#env", "#tcp", "#command", "#listen", "#stop_signal"];
         let live = |line: &str| match is_key(line) && !others.iter().any(|it| line.starts_with(it))
         {
             true => format!("{}\n", &line[1..]),
@@ -635,7 +713,9 @@ mod tests {
             [build]\ncommand = ['make', 'dist']\noutput = 'dist'\n";
         let rest: String =
             rest.lines().filter(|it| !it.starts_with("# ")).map(uncommented).collect();
-        assert_eq!(shown(&rest), shown(least));
+        let (defaults, _) = rest.split_once("[[worker]]").unwrap();
+        assert_eq!(shown(defaults), shown(least));
+        assert_eq!(shown(&rest).spec.unwrap().workers.len(), 1);
         for (section, keys) in SECTIONS {
             let start =
                 if section.is_empty() { 0 } else { EXAMPLE.find(&format!("[{section}]")).unwrap() };
@@ -703,7 +783,7 @@ mod tests {
     fn what_cannot_be_run_is_refused_by_its_key() {
         assert_eq!(parse("[run]\ncommand = ['x']\n"), Err(SpecError::NoSection("ready")));
         let without_run = parse("[ready]\ntcp = 'a:1'\n").unwrap().spec.unwrap();
-        assert!(without_run.run.is_by_unit());
+        assert!(without_run.needs_own_unit());
         assert_eq!(parse(&LEAST.replace("'bin/web'", "")), Err(SpecError::NoCommand));
         assert_eq!(parse(&format!("{LEAST}command = ['x']")), Err(SpecError::OneProbe));
         assert_eq!(
@@ -732,7 +812,7 @@ mod tests {
         };
         assert_eq!(signal("'TREM'"), Err(SpecError::Signal("TREM".into())));
         assert_eq!(signal("65"), Err(SpecError::Signal("65".into())));
-        assert_eq!(signal("'SIGKILL'").unwrap().spec.unwrap().run.stop_signal, 9);
+        assert_eq!(signal("'SIGKILL'").unwrap().spec.unwrap().run.signal(), 9);
         assert!(refused("[run").contains("TOML parse error"));
         assert!(refused("run = 3\n[ready]\ntcp='a:1'").contains("invalid type"));
     }

@@ -1,26 +1,32 @@
-//! `baton adopt`: takes over a service that runs under systemd, without a restart.
+//! `baton adopt`: takes over a service that runs under systemd or in a container, without a restart.
 //!
 //! * `service`: what the unit and its processes say about the service
+//! * `container`, `inspected`: the same from an engine; `subject`: either of the two
 
 pub mod changes;
+mod container;
+mod inspected;
 mod others;
 mod service;
+mod subject;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use baton_node::adoption::OwnFiles;
-use baton_node::adoption::files::{self, Difference};
+use baton_node::adoption::files::Difference;
 use baton_node::api::request::{Accepted, ByPerson, RestartRequest, SeedRequest};
 use baton_node::api::view::{ReleaseView, RolloutView, SeededView, Status};
-use baton_node::config::{Config, UnitConfig, edit};
-use baton_node::runtime::systemd::{drop_in, unit_file};
+use baton_node::config::{Config, GroupConfig};
+use baton_node::container::Engine;
+use baton_node::runtime::systemd::unit_file;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::fleet::group::Standing;
 use baton_protocol::id::{GroupName, ReleaseId};
+use tempfile::TempDir;
 
-use crate::commands::definition::{SERVICE_FILE, files_of};
+use crate::commands::definition::files_of;
 use crate::commands::node::DEFAULT_CONFIG;
 use crate::commands::rollout::{follow, start};
 use crate::commands::unadopt::clean_up;
@@ -28,10 +34,10 @@ use crate::commands::{daemon, join};
 use crate::context::{DATA_DIR, Shared, person};
 use crate::exit::{Exit, Failed, Outcome};
 use crate::file::replace;
-use crate::output::{is_confirmed, print_line};
+use crate::output::{bytes, is_confirmed, print_line};
 use crate::ssh::destination;
 use others::Others;
-use service::Service;
+use subject::Subject;
 
 /// Version of the files that a service had before its adoption.
 const FIRST: &str = "0";
@@ -51,17 +57,30 @@ const COUNTED_WITHIN: Duration = Duration::from_secs(120);
 /// Differences that are named. Further ones are counted.
 const NAMED_MAX: usize = 10;
 
-/// Adopt a service that runs under systemd, without a restart.
+/// Adopt a service that runs under systemd or in a container, without a restart.
 ///
 /// The files of the service become the first release of the group. The unit keeps its user, limits, environment and
 /// log, and from now on `baton deploy` replaces the files. The other servers of the group need the same command:
 /// --with runs it there over ssh. --balancer lets HAProxy drain the servers before each restart.
 ///
-/// Example:  baton adopt shop.service -g web --with web2 --balancer lb1
+/// The image of a container becomes the first release. Later containers get its name, volumes, ports and variables.
+///
+/// Examples:
+///
+///   baton adopt shop.service -g web --with web2 --balancer lb1
+///
+///   baton adopt --container shop -g web --with web2 --balancer lb1
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Unit of the service.
-    unit: String,
+    /// Unit of the service, and then the units of workers that use the same files.
+    #[arg(value_name = "UNIT", required_unless_present = "container")]
+    units: Vec<String>,
+    /// Container to adopt instead of a unit.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["units", "directory", "persist"])]
+    container: Option<String>,
+    /// Engine that runs the container, if both have one of this name: docker or podman.
+    #[arg(long, requires = "container")]
+    engine: Option<Engine>,
     /// Group of the servers that run this service.
     #[arg(short, long)]
     group: GroupName,
@@ -94,11 +113,19 @@ pub struct Arguments {
     config: PathBuf,
 }
 
+impl Arguments {
+    /// Returns the name of the service's unit or container.
+    fn name(&self) -> &str {
+        self.units.first().or(self.container.as_ref()).map_or("", String::as_str)
+    }
+}
+
 /// Adoption on this server.
 struct Adoption<'a> {
     shared: &'a Shared,
     group: &'a GroupName,
-    unit: UnitConfig,
+    subject: Subject,
+    settings: GroupConfig,
     config_file: &'a Path,
     /// Config file before the adoption.
     before: String,
@@ -111,7 +138,7 @@ struct Adoption<'a> {
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let others = Others::connect(&arguments)?;
     let exit = if is_adopted(&arguments)? {
-        print_line(&format!("{} was adopted here already", arguments.unit));
+        print_line(&format!("{} was adopted here already", arguments.name()));
         Exit::Done
     } else {
         adopt(shared, &arguments).await?
@@ -125,44 +152,54 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 /// Whether an earlier adoption of this service was completed. Refuses a group whose service baton runs already.
 fn is_adopted(arguments: &Arguments) -> Result<bool, Failed> {
     let (group, config) = (&arguments.group, load(&arguments.config)?);
-    let Some(present) = config.groups.get(group).map(|group| &group.unit) else { return Ok(false) };
-    if !present.is_adopted() && unit_file::path(present).exists() {
-        let text = format!("{group} is the group of {}, which runs here already", present.name);
+    let Some(GroupConfig { unit, container, workers, .. }) = config.groups.get(group) else {
+        return Ok(false);
+    };
+    let name = container.as_ref().and_then(|it| it.name.as_ref()).unwrap_or(&unit.name);
+    let is_done =
+        name == arguments.name() && OwnFiles::load(&config.run_dir.join(group.as_str())).is_some();
+    let has_release = config.data_dir.join("current").join(group.as_str()).exists();
+    if !is_done && !unit.is_adopted() && has_release && unit_file::path(unit).exists() {
+        let text = format!("{group} is the group of {}, which runs here already", unit.name);
         return Err(Failed::refused(text));
     }
-    let state = config.run_dir.join(group.as_str());
-    Ok(present.name == arguments.unit && OwnFiles::load(&state).is_some())
+    match arguments.units.iter().skip(1).find(|worker| is_done && !workers.contains(worker)) {
+        Some(worker) => Err(Failed::refused(format!(
+            "{name} was adopted without {worker}. In {}, write units = {:?}, and run: systemctl restart baton",
+            arguments.config.display(),
+            arguments.units
+        ))),
+        None => Ok(is_done),
+    }
 }
 
 async fn adopt(shared: &Shared, arguments: &Arguments) -> Outcome {
     let Arguments { group, config: config_file, .. } = arguments;
-    let service = Service::inspect(arguments).await?;
+    let subject = Subject::inspect(arguments).await?;
     let status: Status = shared.client().get("/v1/status").await?;
     let known = status.groups.iter().find(|it| it.name == group.as_str());
     let version = known.and_then(|group| group.version.clone());
     let before = std::fs::read_to_string(config_file).map_err(|error| {
         Failed::refused(format!("{}: {error}; name it with --config", config_file.display()))
     })?;
-    let after = edit::with_unit(&before, group, &service.unit, service.port);
+    let after = subject.config(&before, group);
     let after =
         after.map_err(|error| Failed::refused(format!("{}: {error}", config_file.display())))?;
-    let definition = service.unit.directory.join(SERVICE_FILE);
-    let definition = (version.is_none() && !definition.exists()).then_some(definition);
-    print_line(&service.in_words());
+    let definition = subject.missing_definition().filter(|_| version.is_none());
+    print_line(&subject.in_words());
     if arguments.dry_run {
         print_line(&format!("\nwould write {}:\n\n{after}", config_file.display()));
-        if let Some(path) = &definition {
-            print_line(&format!("would write {}:\n\n{}", path.display(), service.definition()));
+        if let Some((path, text)) = &definition {
+            print_line(&format!("would write {}:\n\n{text}", path.display()));
         }
-        let drop_in = (drop_in::path(&service.unit), drop_in::text(&service.unit, None));
-        print_line(&format!("would write {}:\n\n{}", drop_in.0.display(), drop_in.1));
+        print_line(&subject.preview());
         return Ok(Exit::Done);
     }
     if !is_confirmed("Adopt it like this? To change something: baton adopt --help") {
         return Err(Failed::refused("nothing was changed"));
     }
-    if let Some(path) = definition {
-        write(&path, &service.definition())?;
+    if let Some((path, text)) = definition {
+        write(&path, &text)?;
     }
     write(config_file, &after)?;
     let config = match load(config_file) {
@@ -175,17 +212,18 @@ async fn adopt(shared: &Shared, arguments: &Arguments) -> Outcome {
     let adoption = Adoption {
         shared,
         group,
-        unit: service.unit.clone(),
+        subject,
+        settings: config
+            .groups
+            .get(group)
+            .cloned()
+            .ok_or_else(|| Failed::error("the group was not written"))?,
         config_file,
         before,
         state: config.run_dir.join(group.as_str()),
         data_dir: config.data_dir,
     };
-    restart_daemon(shared).await?;
-    let adopted = match version {
-        None => adoption.first().await,
-        Some(version) => adoption.further(&version, arguments.replace).await,
-    };
+    let adopted = adoption.complete(version, arguments.replace).await;
     // After a timeout or Ctrl-C, a restart may still be under way. The server must stay in the group until it is over.
     if adopted.as_ref().is_err_and(|failed| failed.exit != Exit::TimedOut) {
         adoption.undo().await?;
@@ -194,6 +232,18 @@ async fn adopt(shared: &Shared, arguments: &Arguments) -> Outcome {
 }
 
 impl Adoption<'_> {
+    /// Lets the daemon take over. `version` is that of the group's release, if it has one.
+    async fn complete(&self, version: Option<String>, replace: bool) -> Outcome {
+        if let Subject::Container(container) = &self.subject {
+            container.watch(&self.settings.unit, &self.data_dir).await?;
+        }
+        restart_daemon(self.shared).await?;
+        match version {
+            None => self.first().await,
+            Some(version) => self.further(&version, replace).await,
+        }
+    }
+
     /// Makes the files of this server the first release of the group.
     async fn first(&self) -> Outcome {
         self.joined().await?;
@@ -202,7 +252,8 @@ impl Adoption<'_> {
         // After an earlier adoption there is another release 0. The new one is named after the time.
         let is_taken = releases.iter().any(|release| release.version == FIRST);
         let version = (!is_taken).then(|| FIRST.parse()).transpose().map_err(Failed::error)?;
-        let source = self.unit.directory.clone();
+        let (directory, image) = (&self.settings.unit.directory, self.image().await?);
+        let source = image.as_ref().map_or(directory.as_path(), TempDir::path).to_owned();
         let request = SeedRequest { source, service: None, version, origin: None };
         let seeded: SeededView = client.post("/v1/seed", &request).await?;
         if let Some(why) = seeded.obstacle {
@@ -210,37 +261,38 @@ impl Adoption<'_> {
         }
         let release = parsed(&seeded.release)?;
         self.record(release)?;
-        print_line(&format!(
-            "release {} = {} ({} files); nothing was restarted",
-            seeded.version,
-            self.unit.directory.display(),
-            seeded.files
-        ));
+        let content = match image {
+            Some(_) => format!("the image of the container ({})", bytes(seeded.size_bytes)),
+            None => format!("{} ({} files)", directory.display(), seeded.files),
+        };
+        print_line(&format!("release {} = {content}; nothing was restarted", seeded.version));
         let started =
             start(self.shared, self.group.clone(), seeded.release, Direction::Forward).await?;
         follow(self.shared, self.group, started, false, COUNTED_WITHIN).await
     }
 
+    async fn image(&self) -> Result<Option<TempDir>, Failed> {
+        let Subject::Container(container) = &self.subject else { return Ok(None) };
+        print_line("reading the image");
+        container.files().await.map(Some)
+    }
+
     /// Adds this server to a group that has a release.
     async fn further(&self, version: &str, replace: bool) -> Outcome {
         let (release, tree) = self.fetched(version).await?;
-        let differences = files::compare(&self.unit.directory, &tree, &self.unit.persist);
-        let differences = differences.map_err(Failed::error)?;
-        if !differences.is_empty() && !replace {
+        let difference = self.subject.difference(&tree, version)?;
+        if let Some(difference) = difference.as_ref().filter(|_| !replace) {
             return Err(Failed::refused(format!(
-                "the files in {} are not those of release {version}:\n{}\nThe service was not touched. To replace \
-                 the files by a restart under a permit, add --replace",
-                self.unit.directory.display(),
-                in_words(&differences)
+                "{difference}\nThe service was not touched. To replace it by a restart under a permit, add --replace"
             )));
         }
         self.record(release)?;
         self.counted().await?;
-        if differences.is_empty() {
+        if difference.is_none() {
             print_line(&format!("identical to release {version}; nothing was restarted"));
             return Ok(Exit::Done);
         }
-        print_line(&format!("replacing {} files under a permit", differences.len()));
+        print_line(&format!("restarting with release {version} under a permit"));
         restart_here(self.shared, self.group).await
     }
 
@@ -311,7 +363,7 @@ impl Adoption<'_> {
     async fn undo(&self) -> Result<(), Failed> {
         leave(self.shared, self.group, self.config_file, &self.before).await?;
         let current = self.data_dir.join("current").join(self.group.as_str());
-        clean_up(&self.unit, &current, &self.state).await
+        clean_up(&self.settings, &current, &self.state).await
     }
 }
 

@@ -49,9 +49,13 @@ fn balancer_command(group: &GroupName, action: &str) -> String {
 
 /// Returns the command that adopts the service on another server, with the same options.
 fn command(arguments: &Arguments) -> String {
-    let Arguments { unit, group, directory, persist, port, ready, replace, .. } = arguments;
-    let mut words = vec!["baton adopt".to_owned(), quoted(unit), format!("-g {group}")];
-    let texts = [("directory", directory), ("ready", ready)];
+    let Arguments {
+        units, container, engine, group, directory, persist, port, ready, replace, ..
+    } = arguments;
+    let mut words = vec!["baton adopt".to_owned(), format!("-g {group}")];
+    words.extend(units.iter().map(|unit| quoted(unit)));
+    words.extend(engine.map(|engine| format!("--engine {engine}")));
+    let texts = [("container", container), ("directory", directory), ("ready", ready)];
     let texts = texts.into_iter().filter_map(|(name, text)| Some((name, text.as_ref()?)));
     words.extend(texts.map(|(name, text)| format!("--{name} {}", quoted(text))));
     words.extend(persist.iter().map(|path| format!("--persist {}", quoted(path))));

@@ -27,6 +27,7 @@ const LISTENS: &str = "0A";
 /// Service that is to be adopted.
 pub(super) struct Service {
     pub(super) unit: UnitConfig,
+    pub(super) workers: Vec<String>,
     pub(super) port: u16,
     user: String,
     ready: Probe,
@@ -35,12 +36,13 @@ pub(super) struct Service {
 impl Service {
     /// Asks systemd and the kernel for everything that the arguments leave open.
     pub(super) async fn inspect(arguments: &Arguments) -> Result<Self, Failed> {
-        let name = &arguments.unit;
+        let (name, workers) =
+            (arguments.name(), arguments.units.iter().skip(1).cloned().collect::<Vec<_>>());
         let mut systemd = Systemd::default();
-        let state = systemd.state(name).await.map_err(Failed::error)?;
-        let UnitState::Running { process, .. } = state else {
-            return Err(Failed::refused(format!("{name} does not run: systemctl status {name}")));
-        };
+        let process = process_of(&mut systemd, name).await?;
+        for worker in &workers {
+            process_of(&mut systemd, worker).await?;
+        }
         let settings = systemd.settings(name).await.map_err(Failed::error)?;
         let directory = directory(arguments, &settings)?;
         let persist = match arguments.persist.as_slice() {
@@ -54,18 +56,15 @@ impl Service {
         }
         let port = match arguments.port {
             Some(port) => port,
-            None => port_of(&settings)?,
+            None => only_port(&ports_in(&settings.cgroup))?,
         };
         let ready = readiness(arguments.ready.as_deref(), port).await?;
         let user = if settings.user.is_empty() { "root".to_owned() } else { settings.user };
-        Ok(Self { unit, port, user, ready })
+        Ok(Self { unit, workers, port, user, ready })
     }
 
     pub(super) fn in_words(&self) -> String {
-        let ready = match &self.ready {
-            Probe::Http(url) => format!("ready at {url}"),
-            _ => "ready when it accepts connections".to_owned(),
-        };
+        let ready = ready_in_words(&self.ready);
         let persist: Vec<_> = self.unit.persist.iter().map(|it| it.display().to_string()).collect();
         let kept = match persist.as_slice() {
             [] => "nothing in it belongs to the server".to_owned(),
@@ -83,21 +82,40 @@ impl Service {
     /// Returns a `baton.toml` for the service.
     pub(super) fn definition(&self) -> String {
         let name = self.unit.name.split(['.', '@']).next().unwrap_or_default();
-        let port = format!(":{}", self.port);
-        let ready = match &self.ready {
-            Probe::Http(url) => format!("http = \"{}\"", url.replacen(&port, ":${port}", 1)),
-            _ => "tcp = \"127.0.0.1:${port}\"".to_owned(),
-        };
-        format!(
-            "# Each release needs this file. `baton seed --example-config` explains every key.\n\
-             service = \"{name}\"\n\n[ready]\n{ready}\n"
-        )
+        definition(name, &self.ready, self.port)
     }
+}
+
+async fn process_of(systemd: &mut Systemd, name: &str) -> Result<u32, Failed> {
+    match systemd.state(name).await.map_err(Failed::error)? {
+        UnitState::Running { process, .. } => Ok(process),
+        _ => Err(Failed::refused(format!("{name} does not run: systemctl status {name}"))),
+    }
+}
+
+pub(super) fn ready_in_words(ready: &Probe) -> String {
+    match ready {
+        Probe::Http(url) => format!("ready at {url}"),
+        _ => "ready when it accepts connections".to_owned(),
+    }
+}
+
+/// Returns the part of a `baton.toml` that every service needs.
+pub(super) fn definition(name: &str, ready: &Probe, port: u16) -> String {
+    let port = format!(":{port}");
+    let ready = match ready {
+        Probe::Http(url) => format!("http = \"{}\"", url.replacen(&port, ":${port}", 1)),
+        _ => "tcp = \"127.0.0.1:${port}\"".to_owned(),
+    };
+    format!(
+        "# Each release needs this file. `baton seed --example-config` explains every key.\n\
+             service = \"{name}\"\n\n[ready]\n{ready}\n"
+    )
 }
 
 fn directory(arguments: &Arguments, settings: &UnitSettings) -> Result<String, Failed> {
     if !settings.root.is_empty() {
-        let text = format!("{} has a RootDirectory, which is not supported", arguments.unit);
+        let text = format!("{} has a RootDirectory, which is not supported", arguments.name());
         return Err(Failed::refused(text));
     }
     let named = arguments.directory.clone().or_else(|| {
@@ -105,7 +123,8 @@ fn directory(arguments: &Arguments, settings: &UnitSettings) -> Result<String, F
         (!directory.is_empty() && directory != "~").then(|| directory.to_owned())
     });
     named.ok_or_else(|| {
-        let text = format!("{} has no WorkingDirectory: name it with --directory", arguments.unit);
+        let text =
+            format!("{} has no WorkingDirectory: name it with --directory", arguments.name());
         Failed::refused(text)
     })
 }
@@ -163,11 +182,13 @@ fn has_changed_since(path: &Path, time: SystemTime) -> bool {
     false
 }
 
-/// Returns the only port at which the processes of a unit accept connections.
-fn port_of(settings: &UnitSettings) -> Result<u16, Failed> {
-    let processes = format!("/sys/fs/cgroup{}/cgroup.procs", settings.cgroup);
-    let processes = fs::read_to_string(processes).unwrap_or_default();
-    let ports: BTreeSet<u16> = processes.lines().flat_map(ports_of).collect();
+/// Returns the ports at which the processes of a control group accept connections.
+pub(super) fn ports_in(cgroup: &str) -> BTreeSet<u16> {
+    let processes = fs::read_to_string(format!("/sys/fs/cgroup{cgroup}/cgroup.procs"));
+    processes.unwrap_or_default().lines().flat_map(ports_of).collect()
+}
+
+pub(super) fn only_port(ports: &BTreeSet<u16>) -> Result<u16, Failed> {
     match (ports.first(), ports.len()) {
         (Some(port), 1) => Ok(*port),
         (None, _) => {
@@ -205,7 +226,7 @@ fn listening(table: &str, sockets: &BTreeSet<String>) -> Vec<u16> {
     table.lines().filter_map(port).collect()
 }
 
-async fn readiness(path: Option<&str>, port: u16) -> Result<Probe, Failed> {
+pub(super) async fn readiness(path: Option<&str>, port: u16) -> Result<Probe, Failed> {
     let paths = path.map_or_else(|| READY_PATHS.to_vec(), |path| vec![path]);
     let mut seen = String::new();
     for path in paths {

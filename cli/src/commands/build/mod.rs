@@ -18,7 +18,8 @@ use baton_protocol::artifact::service::{self, ServiceFile};
 use baton_protocol::id::{ServiceName, Version};
 
 use crate::commands::definition::{SERVICE_FILE, files_of};
-use crate::commands::deploy::{Arguments, Source, tell};
+use crate::commands::deploy::{Arguments, tell};
+use crate::commands::source::Source;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed};
 

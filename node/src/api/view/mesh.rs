@@ -157,6 +157,9 @@ pub struct GroupView {
     /// Members whose service a person has stopped, each with the command that starts it; known to the leader alone.
     #[serde(default)]
     pub switched_off: Vec<String>,
+    /// Members on which a worker does not run, each with the reason; known to the leader alone.
+    #[serde(default)]
+    pub failed_workers: Vec<String>,
 }
 
 /// Rules for rollouts on a group, beside its cap. `baton group set` changes them.
@@ -306,6 +309,11 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             let Condition::SwitchedOff { reason } = &service.condition else { return None };
             Some(format!("{} is {reason}", name(fleet, *node)))
         });
+        let failed_workers = group.members.keys().filter_map(|node| {
+            let reason =
+                evidence?.service(now, fleet, group_name, *node)?.worker_failure.as_ref()?;
+            Some(format!("on {}, {}", name(fleet, *node), reason.lines().next()?))
+        });
         let unavailable = evidence.map(|it| {
             let out = it.unavailable(now, fleet, group_name, group).into_iter();
             let reason = |node| it.complaint(now, fleet, group_name, node);
@@ -319,6 +327,7 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
         }
         GroupView {
             switched_off: switched_off.collect(),
+            failed_workers: failed_workers.collect(),
             other_versions,
             name: group_name.to_string(),
             service: group.service.as_ref().map(ToString::to_string),

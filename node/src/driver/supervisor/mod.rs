@@ -6,10 +6,11 @@
 pub(super) mod shim;
 pub(super) mod unit;
 
+use baton_protocol::agent::service::WorkerState;
 use baton_protocol::artifact::service::Run;
 use baton_protocol::id::ReleaseId;
 
-use super::launch::Audience;
+use super::launch::{Audience, Launch};
 use super::settings::SettingsFiles;
 use crate::runtime::shim::message::Start;
 use crate::runtime::systemd::user::ProcessUser;
@@ -48,6 +49,14 @@ pub(super) trait Supervisor: Send + Sync + 'static {
 
     /// Stops the process for good. Nothing starts it again, not even a boot.
     fn retire(&mut self, run: &Run) -> impl Future<Output = ()> + Send;
+
+    /// Returns the state of the workers of a release. If its instance `is_in_use`, this first replaces
+    /// the workers of another release.
+    fn tend_workers(
+        &mut self,
+        launch: &Launch,
+        is_in_use: bool,
+    ) -> impl Future<Output = WorkerState> + Send;
 
     /// Returns the id of the service's main process.
     fn process(&self) -> Option<u32>;

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use baton_protocol::agent::service::WorkerState;
 use baton_protocol::artifact::service::Run;
 use baton_protocol::id::{GroupName, ReleaseId};
 use baton_protocol::limits::REASON_BYTES_MAX;
@@ -10,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::{ProcessState, Supervisor};
 use crate::driver::attempts::Attempts;
-use crate::driver::launch::Audience;
+use crate::driver::launch::{Audience, Launch};
 use crate::driver::settings::SettingsFiles;
 use crate::runtime::exec::{ExecError, News, ServiceHandle, ShimProgram};
 use crate::runtime::shim::message::{Exited, Start, State};
@@ -105,7 +106,7 @@ impl Supervisor for ShimSupervisor {
     async fn stop(&mut self, run: &Run) -> String {
         let mut attempts = Attempts::new(&self.group, "stopping the service");
         let exited = loop {
-            match self.handle.stop(run.stop_signal, run.stop_timeout).await {
+            match self.handle.stop(run.signal(), run.stop_timeout).await {
                 Ok(exited) => break exited,
                 Err(error) => attempts.failed(&error).await,
             }
@@ -117,6 +118,15 @@ impl Supervisor for ShimSupervisor {
 
     async fn retire(&mut self, run: &Run) {
         self.stop(run).await;
+    }
+
+    async fn tend_workers(&mut self, launch: &Launch, _: bool) -> WorkerState {
+        let reason = "[[worker]] needs a daemon that systemd has started: systemctl start baton";
+        if launch.spec.workers.is_empty() {
+            WorkerState::Running
+        } else {
+            WorkerState::Failed(reason.to_owned())
+        }
     }
 
     fn process(&self) -> Option<u32> {
@@ -132,7 +142,7 @@ impl Supervisor for ShimSupervisor {
     }
 
     async fn shut_down(&mut self, run: &Run) {
-        if let Err(error) = self.handle.stop(run.stop_signal, run.stop_timeout).await {
+        if let Err(error) = self.handle.stop(run.signal(), run.stop_timeout).await {
             tracing::error!(group = %self.group, %error, "stopping the service");
         }
     }
@@ -174,7 +184,15 @@ mod tests {
         shim.running = Some((release, 200));
         let end_of = |pid| {
             let (ended, ran_for, last_lines) = (Ended::Unknown, Default::default(), Vec::new());
-            News::Exited(Box::new(Exited { release, pid, run: 1, ended, asked: false, ran_for, last_lines }))
+            News::Exited(Box::new(Exited {
+                release,
+                pid,
+                run: 1,
+                ended,
+                asked: false,
+                ran_for,
+                last_lines,
+            }))
         };
         assert_eq!(shim.ended(end_of(100)), None);
         assert!(shim.ended(end_of(200)).is_some());

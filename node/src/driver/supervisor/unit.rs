@@ -1,20 +1,23 @@
 //! Supervision by systemd. The processes of the unit see the files of the group's release, whoever starts them.
 //!
 //! An adopted unit keeps its own user, limits, environment and log. baton writes the units of all other services. Tasks of
-//! releases run in units of their own (`task`). `slots` has what two instances side by side need.
+//! releases run in units of their own (`task`). `slots` has what two instances side by side need. `generated` writes units, and
+//! `workers` replaces the further processes of a release.
 
+mod generated;
 mod slots;
 mod task;
+mod workers;
 
 use std::collections::BTreeSet;
-use std::fs::Permissions;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use baton_protocol::agent::service::WorkerState;
 use baton_protocol::artifact::service::Run;
+use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::id::ReleaseId;
 use baton_protocol::limits::REASON_BYTES_MAX;
 use baton_protocol::text;
@@ -23,13 +26,15 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeou
 use super::{ProcessState, Supervisor};
 use crate::adoption::OwnFiles;
 use crate::config::{UnitConfig, UnitOrigin};
+use crate::container::release_of_client;
 use crate::driver::launch::{Audience, Launch, Launcher};
 use crate::driver::settings::{SETTINGS_FILE, SettingsFiles};
 use crate::runtime::shim::message::Start;
 use crate::runtime::systemd::{
     JOB_LOOK_EVERY, Systemd, UnitState, drop_in, environment, last_lines, mounts, unit_file, user,
 };
-use crate::store::{release_of_tree, write_atomically};
+use crate::store::release_of_tree;
+use workers::Workers;
 
 /// Interval at which the unit's state is read. A crash is also noticed by the next probe.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -44,9 +49,6 @@ const SETTINGS_WITHIN: Duration = Duration::from_secs(1);
 /// Last lines of the service's output in the reason of a failure.
 const LINES: usize = 10;
 
-/// Name of the file with the environment variables of a release.
-const VARIABLES: &str = "variables";
-
 /// Service that systemd runs.
 pub(in crate::driver) struct UnitSupervisor {
     launcher: Launcher,
@@ -58,6 +60,7 @@ pub(in crate::driver) struct UnitSupervisor {
     looks: Interval,
     /// State that was reported last.
     seen: Option<UnitState>,
+    workers: Workers,
 }
 
 impl UnitSupervisor {
@@ -65,14 +68,25 @@ impl UnitSupervisor {
         let mut looks = interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let unit = launcher.config.unit_of(launcher.slot);
-        Self { launcher, unit, dir, data_dir, systemd: Systemd::default(), looks, seen: None }
+        Self {
+            launcher,
+            unit,
+            dir,
+            data_dir,
+            systemd: Systemd::default(),
+            looks,
+            seen: None,
+            workers: Workers::default(),
+        }
     }
 
-    /// Returns the release whose files a process sees instead of the service's own; `None` if it sees these.
+    /// Returns the release that baton has given to a process; `None` if it has the files or the container from before an adoption.
     fn mounted(&self, process: u32) -> Result<Option<ReleaseId>, String> {
-        let mounted = mounts::mounted_at(process, &self.unit.directory);
-        let mounted = mounted.map_err(|error| format!("the files of process {process}: {error}"));
-        Ok(mounted?.as_deref().and_then(release_of_tree))
+        let failed = |error| format!("the files of process {process}: {error}");
+        match mounts::mounted_at(process, &self.unit.directory).map_err(failed)? {
+            None if !self.unit.is_adopted() => release_of_client(process).map_err(failed),
+            mounted => Ok(mounted.as_deref().and_then(release_of_tree)),
+        }
     }
 
     /// Returns the release whose files a process sees. Until the first deployment after an adoption, these are the
@@ -165,8 +179,12 @@ impl UnitSupervisor {
         let (store, link) = (&self.launcher.store, &self.launcher.link());
         let current = store.current(link).map_err(|it| it.to_string())?;
         let is_other = current != mounted;
-        if let Some(release) = mounted.filter(|_| is_other) {
-            store.set_current(link, release).map_err(|it| it.to_string())?;
+        if is_other {
+            let moved = mounted.map_or_else(
+                || store.remove_current(link),
+                |release| store.set_current(link, release),
+            );
+            moved.map_err(|it| it.to_string())?;
         }
         // A unit that baton writes has the present settings only once a restart applies them.
         if self.unit.is_adopted() || is_other { self.show(mounted).await } else { Ok(()) }
@@ -183,7 +201,7 @@ impl UnitSupervisor {
                 changed.map_err(|error| format!("{}: {error}", path.display()))?
             }
             (UnitOrigin::Generated { .. }, Some(release)) => self.write_unit(release)?,
-            (UnitOrigin::Generated { .. }, None) => false,
+            (UnitOrigin::Generated { .. }, None) => self.watch_container()?,
         };
         // An earlier reload may have failed, or its daemon may have been killed before it.
         let is_stale = self.systemd.needs_reload(&self.unit.name).await.unwrap_or(true);
@@ -191,49 +209,6 @@ impl UnitSupervisor {
             self.systemd.reload().await.map_err(|it| it.to_string())?;
         }
         Ok(())
-    }
-
-    /// Writes the unit file that runs a release. Returns whether it has changed.
-    fn write_unit(&self, release: ReleaseId) -> Result<bool, String> {
-        let launch = self.launcher.load_for(release, self.audience())?;
-        let (run, variables) = (&launch.spec.run, self.dir.join(VARIABLES));
-        unit_file::check(&self.unit, run)?;
-        if run.is_by_unit() {
-            return Err(
-                "its baton.toml has no [run], and node.toml names no unit for the group".to_owned()
-            );
-        }
-        self.write_variables(&launch, &variables)?;
-        let program = unit_file::Program {
-            title: format!("{} {}", self.launcher.group, launch.version),
-            tree: &launch.tree,
-            run,
-            user: &self.user(),
-            data_dir: &self.data_dir,
-            variables: &variables,
-        };
-        let written = self.put_unit(unit_file::text(&self.unit, &program));
-        written.map_err(|error| format!("{}: {error}", unit_file::path(&self.unit).display()))
-    }
-
-    /// Writes the environment variables of a release.
-    fn write_variables(&self, launch: &Launch, variables: &Path) -> Result<(), String> {
-        let (id, version) = (launch.release.to_string(), launch.version.to_string());
-        let ours = [
-            ("LANG", "C.UTF-8"),
-            ("BATON_RELEASE", &id),
-            ("BATON_VERSION", &version),
-            ("BATON_GROUP", self.launcher.group.as_str()),
-        ];
-        let given = launch.spec.run.env.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let text = unit_file::variables(ours.into_iter().chain(given));
-        let fails =
-            |path: &Path, error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
-        std::fs::create_dir_all(&self.dir).map_err(|error| fails(&self.dir, &error))?;
-        // Other users must not read the variables.
-        let only_root = Permissions::from_mode(0o700);
-        std::fs::set_permissions(&self.dir, only_root).map_err(|error| fails(&self.dir, &error))?;
-        write_atomically(variables, text.as_bytes()).map_err(|error| fails(variables, &error))
     }
 
     /// Returns the user that a service of a generated unit runs as.
@@ -270,12 +245,18 @@ impl UnitSupervisor {
                 false => Ok(()),
             };
         }
-        self.prepare_tree(start.release, &start.tree).await?;
+        let launch = self.launcher.load(start.release)?;
+        self.prepare_files(&launch).await?;
+        self.stop_other_container(&self.unit.clone(), launch.container.as_ref()).await?;
         self.show(Some(start.release)).await
     }
 
-    /// Makes the files of a release usable for the service's user.
-    async fn prepare_tree(&mut self, release: ReleaseId, tree: &Path) -> Result<(), String> {
+    /// Makes the files of a release usable for the service's user, or for the engine.
+    async fn prepare_files(&mut self, launch: &Launch) -> Result<(), String> {
+        if launch.container.is_some() {
+            return launch.load_image().await;
+        }
+        let (release, tree) = (launch.release, &launch.tree);
         let user = self.prepare_user().await?;
         for kept in &self.unit.persist {
             let on_server = self.unit.directory.join(kept);
@@ -314,11 +295,14 @@ impl Supervisor for UnitSupervisor {
 
     async fn start(&mut self, start: &Start, audience: Audience) -> Result<(), String> {
         self.set_audience(audience).await?;
+        self.workers.renew();
         self.prepare(start).await?;
+        failpoint::reach(Failpoint::UnitWritten);
         self.occupy_slot().await.map_err(|it| it.to_string())?;
         let name = self.unit.name.clone();
         let before = self.systemd.state(&name).await.map_err(|it| it.to_string())?;
         self.systemd.restart(&name).await.map_err(|it| it.to_string())?;
+        failpoint::reach(Failpoint::RestartOrdered);
         let unit = self.restarted(&before).await;
         let state = self.state_of(&unit).await;
         self.seen = Some(unit);
@@ -352,11 +336,16 @@ impl Supervisor for UnitSupervisor {
         Some(SettingsFiles {
             variables: variables.into_iter().collect(),
             credentials: settings.credentials.clone(),
+            container: self.launcher.config.container.iter().flat_map(|it| it.options()).collect(),
         })
     }
 
     async fn retire(&mut self, _: &Run) {
         self.empty_slot().await;
+    }
+
+    async fn tend_workers(&mut self, launch: &Launch, is_in_use: bool) -> WorkerState {
+        self.follow_with_workers(launch, is_in_use).await.unwrap_or_else(WorkerState::Failed)
     }
 
     fn process(&self) -> Option<u32> {

@@ -24,22 +24,24 @@ pub(super) fn lines(unit: &UnitConfig) -> String {
         text.push_str(&format!("EnvironmentFile={}\n", file.display()));
     }
     if !command.is_empty() {
-        let printed = printed(unit);
-        let printed = printed.to_string_lossy();
-        let words: Vec<_> = ["-c", SCRIPT, &printed]
-            .into_iter()
-            .chain(command.iter().map(String::as_str))
-            .collect();
-        let words: Vec<_> = words.into_iter().map(quoted).collect();
-        // `+` runs as root and `:` leaves `$` to the shell. Commands that reload or stop the service need the file, too.
-        text.push_str(&format!("ExecStartPre=+:/bin/sh {}\n", words.join(" ")));
-        text.push_str(&format!("EnvironmentFile=-{printed}\n"));
-        text.push_str(&format!("ExecStopPost=+-/bin/rm -f {printed}\n"));
+        text.push_str(&format!("{}EnvironmentFile=-{}\n", printing(unit), printed(unit).display()));
     }
     for (name, path) in credentials {
         text.push_str(&format!("LoadCredential={name}:{}\n", path.display()));
     }
     text
+}
+
+/// Returns the lines that run the command which prints settings, if there is one.
+pub(super) fn printing(unit: &UnitConfig) -> String {
+    let (command, printed) = (&unit.environment.command, printed(unit).display().to_string());
+    if command.is_empty() {
+        return String::new();
+    }
+    let words = ["-c", SCRIPT, &printed].into_iter().chain(command.iter().map(String::as_str));
+    let words: Vec<_> = words.map(quoted).collect();
+    // `+` runs as root and `:` leaves `$` to the shell. Commands that reload or stop the service need the file, too.
+    format!("ExecStartPre=+:/bin/sh {}\nExecStopPost=+-/bin/rm -f {printed}\n", words.join(" "))
 }
 
 /// Returns the line that deletes what a command has printed as soon as the unit has started. For units whose only process
@@ -56,7 +58,7 @@ pub fn is_printed(path: &Path) -> bool {
     path.starts_with(PRINTED)
 }
 
-fn printed(unit: &UnitConfig) -> PathBuf {
+pub(super) fn printed(unit: &UnitConfig) -> PathBuf {
     Path::new(PRINTED).join(unit.name.replace(".service", ".env"))
 }
 

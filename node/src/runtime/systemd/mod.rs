@@ -1,11 +1,12 @@
 //! Units of systemd: their state, and restarts, over the system's message bus.
 //!
 //! * `drop_in`: file that shows the processes of an adopted unit the files of a release
-//! * `unit_file`: unit of a service that has none of its own; `user`: the user that it runs as
+//! * `unit_file`: unit of a service that has none of its own; `user`: the user that it runs as; `container`: lines for an image
 //! * `environment`: settings and secrets that the server gives to a service
 //! * `task`: unit that runs one task of a release; `inherited`: settings of the service that it shares
 //! * `mounts`: files that a process sees; `socket`: listening socket that two instances share
 
+pub mod container;
 pub mod drop_in;
 pub mod environment;
 mod inherited;
@@ -203,15 +204,24 @@ impl Systemd {
         job.map(|_: OwnedObjectPath| ())
     }
 
+    /// Orders the stop of a unit.
+    ///
+    /// # Errors
+    /// See [`SystemdError`].
+    pub async fn order_stop(&mut self, unit: &str) -> Result<(), SystemdError> {
+        if self.state(unit).await? != UnitState::Inactive {
+            let _: OwnedObjectPath =
+                self.ask(MANAGER_PATH, MANAGER, "StopUnit", &(unit, "replace")).await?;
+        }
+        Ok(())
+    }
+
     /// Stops a unit, and waits for the end of its processes. systemd ends every job by itself.
     ///
     /// # Errors
     /// See [`SystemdError`].
     pub async fn stop(&mut self, unit: &str) -> Result<(), SystemdError> {
-        if self.state(unit).await? != UnitState::Inactive {
-            let _: OwnedObjectPath =
-                self.ask(MANAGER_PATH, MANAGER, "StopUnit", &(unit, "replace")).await?;
-        }
+        self.order_stop(unit).await?;
         while self.has_job(unit).await? {
             tokio::time::sleep(JOB_LOOK_EVERY).await;
         }

@@ -59,12 +59,31 @@ pub fn check(unit: &UnitConfig, run: &Run) -> Result<(), String> {
 /// command in one step.
 pub fn text(unit: &UnitConfig, program: &Program<'_>) -> String {
     let Program { title, tree, run, data_dir, .. } = program;
+    let lines = format!(
+        "{}ExecStart={}\nKillSignal={}\nTimeoutStopSec={}ms\n",
+        settings(unit, program),
+        command(tree, &unit.directory, &run.command),
+        run.signal(),
+        run.stop_timeout.as_millis(),
+    );
+    frame(unit, title, data_dir, "", &lines)
+}
+
+/// Returns the text of a unit file around `lines` for its section `[Service]`. The unit starts after the units in `needs`.
+pub(super) fn frame(
+    unit: &UnitConfig,
+    title: &str,
+    data_dir: &Path,
+    needs: &str,
+    lines: &str,
+) -> String {
+    let needs = format!("network-online.target {needs}");
     format!(
         "# Written by baton at each deployment. To change settings: systemctl edit {stem}\n\
          [Unit]\n\
          Description={title}, deployed by baton\n\
-         Wants=network-online.target\n\
-         After=network-online.target\n\
+         Wants={needs}\n\
+         After={needs}\n\
          # At a shutdown, baton drains the service before systemd stops it.\n\
          Before=baton.service\n\
          RequiresMountsFor={data_dir}\n\
@@ -72,10 +91,7 @@ pub fn text(unit: &UnitConfig, program: &Program<'_>) -> String {
          \n\
          [Service]\n\
          Type=exec\n\
-         {settings}\
-         ExecStart={command}\n\
-         KillSignal={signal}\n\
-         TimeoutStopSec={stop_timeout}ms\n\
+         {lines}\
          Restart=always\n\
          RestartSec=1s\n\
          \n\
@@ -84,10 +100,7 @@ pub fn text(unit: &UnitConfig, program: &Program<'_>) -> String {
         stem = unit.stem(),
         title = title.replace('%', "%%"),
         data_dir = data_dir.display(),
-        settings = settings(unit, program),
-        command = command(tree, &unit.directory, &run.command),
-        signal = run.stop_signal,
-        stop_timeout = run.stop_timeout.as_millis(),
+        needs = needs.trim_end(),
     )
 }
 
@@ -147,6 +160,15 @@ pub fn put(unit: &UnitConfig, text: &str) -> io::Result<bool> {
         }
     }
     write(&unit.name, text)
+}
+
+/// Removes the unit file. A process of the unit runs on.
+///
+/// # Errors
+/// A file cannot be removed.
+pub fn remove(unit: &UnitConfig) -> io::Result<()> {
+    let files = [Path::new(UNITS).join(WANTED_BY).join(&unit.name), path(unit)];
+    files.iter().filter(|file| file.symlink_metadata().is_ok()).try_for_each(std::fs::remove_file)
 }
 
 /// Makes the drop-in files of the unit `first` apply to `second`, too.

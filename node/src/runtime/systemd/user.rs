@@ -74,7 +74,11 @@ impl ProcessUser {
             others => format!("--groups={others}"),
         };
         let ids = [format!("--reuid={user}"), format!("--regid={group}")];
-        ["setpriv".to_owned()].into_iter().chain(ids).chain([others, "--".to_owned()]).collect()
+        ["setpriv".to_owned()]
+            .into_iter()
+            .chain(ids)
+            .chain([others, "--no-new-privs".to_owned(), "--".to_owned()])
+            .collect()
     }
 }
 

@@ -19,6 +19,7 @@ impl ServiceController {
             shortage: self.active.shortage.filter(|_| spare.is_none()),
             spare,
             assets: self.assets_report(),
+            worker_failure: self.active.workers.failure(),
         }
     }
 
@@ -49,6 +50,9 @@ impl ServiceController {
             ServiceState::Probing { .. } if self.is_spare_leaving() => {
                 moving("retiring the old instance")
             }
+            ServiceState::Probing { .. } if !self.active.workers.is_proven() => {
+                moving("replacing its workers")
+            }
             ServiceState::Probing { .. } if self.is_target_ready() => Condition::Settling,
             ServiceState::Probing { .. } => moving("probing"),
             ServiceState::Failed { reason, .. } => Condition::Unready { reason: reason.clone() },
@@ -62,7 +66,10 @@ impl ServiceController {
         let proven_at =
             self.installed_ready_since().map(|it| it.after(self.assignment.min_healthy));
         match self.active.condition(now, proven_at) {
-            Condition::Available => self.hook_condition().unwrap_or(Condition::Available),
+            Condition::Available => self
+                .hook_condition()
+                .or_else(|| self.worker_condition())
+                .unwrap_or(Condition::Available),
             condition => condition,
         }
     }

@@ -13,6 +13,7 @@ use crate::time::Instant;
 
 use super::hooks::HookRun;
 use super::output::{Balance, ControllerOutput, ServiceAction};
+use super::workers::WorkerHealth;
 
 /// Instance of a service.
 #[derive(Debug)]
@@ -30,6 +31,7 @@ pub(super) struct Instance {
     /// Weight that the balancer was told last.
     pub(super) weight: Weight,
     pub(super) hook: Option<HookRun>,
+    pub(super) workers: WorkerHealth,
 }
 
 impl Instance {
@@ -44,6 +46,7 @@ impl Instance {
             told_at: Instant::ZERO,
             weight: Weight::FULL,
             hook: None,
+            workers: WorkerHealth::default(),
         }
     }
 
@@ -57,7 +60,9 @@ impl Instance {
                 self.outdated =
                     changed.as_ref().map(|names| text::shorten(names, REASON_BYTES_MAX));
             }
-            ServiceEvent::Started { .. } => (self.outdated, self.shortage) = (None, None),
+            ServiceEvent::Started { .. } => {
+                (self.outdated, self.shortage, self.workers) = Default::default()
+            }
             ServiceEvent::Memory(shortage) => self.shortage = *shortage,
             ServiceEvent::HookEnded(result) => self.hook_ended(now, result),
             ServiceEvent::GivenUp { .. } => self.restart.give_up(),

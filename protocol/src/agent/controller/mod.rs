@@ -11,7 +11,7 @@
 //!   old release to the new one; `drain`: until no balancer sends to the old one; `readiness`: until the new one is proven
 //!   ready
 //! * `instance`: the service in one slot; `side_by_side`: the new instance starts first, and takes over; `spare`: the instance
-//!   before and after its time in service; `assets`: static files of two releases
+//!   before and after its time in service; `assets`: static files of two releases; `workers`: processes without requests
 
 mod assets;
 pub mod assignment;
@@ -30,6 +30,7 @@ mod supervision;
 pub(super) mod timing;
 mod weight;
 pub mod withdrawal;
+mod workers;
 
 use std::collections::VecDeque;
 
@@ -140,6 +141,7 @@ impl ServiceController {
             outputs: VecDeque::new(),
         };
         controller.restore_weight();
+        controller.tell_roles();
         // While an agent-check is down, the balancer keeps its last answer. If that may have been a drain, nothing is
         // sent until the process is known: the permit may be closed by now, and a wrong guess would take a working
         // service out.
@@ -176,6 +178,11 @@ impl ServiceController {
         match (&mut self.state, event) {
             (_, ServiceEvent::AssetsShared(release, result)) => {
                 self.assets_shared(at.now, *release, result)
+            }
+            (_, ServiceEvent::Workers(state)) => {
+                let instance =
+                    if slot == self.active.slot { &mut self.active } else { &mut self.spare };
+                instance.workers.observe(at.now, state, self.assignment.min_healthy);
             }
             _ if slot != self.active.slot => self.observe_spare(at.now, event),
             (ServiceState::Draining { quiet, .. }, ServiceEvent::Connections(count)) => {

@@ -50,6 +50,8 @@ pub enum ServiceAction {
         /// Release that is rolled out.
         new: ReleaseId,
     },
+    /// Say whether this is the active one of two slots. The group's link and its workers follow that one.
+    SetActive(bool),
 }
 
 /// Command of the administrator that changes the traffic to a service.

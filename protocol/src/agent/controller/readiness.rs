@@ -44,8 +44,13 @@ impl ServiceController {
             // Tell the balancers before judging their traffic: their earlier state proves nothing.
             self.tell_balancer(at.now, at.round, Balance::Up);
         }
+        // Only now, so that a worker never keeps a ready service out of use.
+        if let Some(failure) = ready.and(self.active.workers.failure()) {
+            return self.give_up(at, failure);
+        }
         let proven = ready.is_some_and(|ready| at.now >= self.proven_at(ready, spec))
             && self.is_sent_to(at.now)
+            && self.active.workers.is_proven()
             && self.is_spare_settled(at.now);
         self.enter(ServiceState::Probing { since, proven });
         match ready {
@@ -123,6 +128,7 @@ impl ServiceController {
         if held.failed
             && self.active.process.ready_since(held.release).is_some()
             && self.spare_obstacle(at).is_none()
+            && self.active.workers.failure().is_none()
         {
             // The proof is late but valid. After an aborted rollout, nothing else could close this permit.
             self.overdue = None;

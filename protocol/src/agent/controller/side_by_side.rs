@@ -161,6 +161,8 @@ impl ServiceController {
     fn shift(&mut self) {
         self.outputs.push_back(self.spare.action(ServiceAction::WatchConnections(false)));
         core::mem::swap(&mut self.active, &mut self.spare);
+        self.tell_roles();
+        self.active.workers.forget_failure();
         self.spare_state = SpareState::InUse;
         self.renewed = self.moving_under().map(|held| held.id);
         self.journal.slot = self.active.slot;
@@ -174,6 +176,14 @@ impl ServiceController {
             self.record(AfterRecording::Start);
         } else {
             self.record(AfterRecording::Shift);
+        }
+    }
+
+    /// Tells both slots which of them is active.
+    pub(super) fn tell_roles(&mut self) {
+        if self.assignment.side_by_side.is_some() {
+            self.outputs.push_back(self.spare.action(ServiceAction::SetActive(false)));
+            self.service(ServiceAction::SetActive(true));
         }
     }
 

@@ -32,7 +32,7 @@ fn sample() -> Manifest {
         run: Run {
             command: vec!["bin/web".into(), "--port=${port}".into()],
             env: [("RUST_LOG".into(), "info".into())].into(),
-            stop_signal: 15,
+            stop_signal: Some(15),
             stop_timeout: Duration::from_secs(10),
         },
         ready: Readiness {
@@ -48,6 +48,8 @@ fn sample() -> Manifest {
         },
         tasks: Vec::new(),
         assets: Vec::new(),
+        workers: [].into(),
+        container: None,
     };
     let entries = vec![
         dir("bin"),

@@ -100,10 +100,20 @@ impl UnitSupervisor {
             self.systemd.set_enabled(&self.unit.name, false).await?;
         }
         self.systemd.stop(&self.unit.name).await?;
+        self.remove_adopted_container().await;
         self.remove(TRIAL)
     }
 
-    fn remove(&self, name: &str) -> Result<(), SystemdError> {
+    /// Removes the stopped container of an adoption, if it is left. Its restart policy would start it at the next boot.
+    async fn remove_adopted_container(&self) {
+        if let Some(config) = &self.launcher.config.container
+            && let (Some(name), Slot::First) = (&config.name, self.launcher.slot)
+        {
+            let _ = config.engine.ask(&["rm", name]).await;
+        }
+    }
+
+    pub(super) fn remove(&self, name: &str) -> Result<(), SystemdError> {
         let path = self.dir.join(name);
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {

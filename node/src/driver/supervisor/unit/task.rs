@@ -5,11 +5,12 @@ use baton_protocol::fleet::task::TaskOutcome;
 use tokio::time::sleep;
 
 use super::{LOOK_EVERY, UnitSupervisor, said};
-use crate::config::UnitConfig;
+use crate::container::Container;
+use crate::driver::environment::{ServiceEnvironment, lines};
 use crate::driver::launch::{Launch, TaskLaunch};
 use crate::driver::tasks::lost;
 use crate::runtime::systemd::task::{TaskState, put, text, unit_name};
-use crate::runtime::systemd::{drop_in, environment, unit_file};
+use crate::runtime::systemd::{container, drop_in, environment, unit_file};
 
 /// Name of the file with the environment variables of a task, which may belong to another release than the service.
 const TASK_VARIABLES: &str = "task-variables";
@@ -63,16 +64,56 @@ impl UnitSupervisor {
     async fn prepare_task(&mut self, task: &TaskLaunch, name: &str) -> Result<(), String> {
         let TaskLaunch { launch, spec, .. } = task;
         let run = Run { command: spec.command.clone(), ..launch.spec.run.clone() };
-        unit_file::check(&self.unit, &run)?;
-        self.prepare_tree(launch.release, &launch.tree).await?;
-        let settings = self.settings_of(name, Some(launch), TASK_VARIABLES).await?;
+        self.prepare_files(launch).await?;
+        let (settings, command) = if let Some(service) = &launch.container {
+            self.task_in_container(name, launch, service, &run)?
+        } else {
+            unit_file::check(&self.unit, &run)?;
+            let command = unit_file::command(&launch.tree, &self.unit.directory, &run.command);
+            (self.settings_of(name, Some(launch), TASK_VARIABLES).await?, command)
+        };
         let title =
             format!("task {} of {} {}", spec.title.name, self.launcher.group, launch.version);
-        let command = unit_file::command(&launch.tree, &self.unit.directory, &run.command);
         self.systemd.clear_tasks().await.map_err(|it| it.to_string())?;
         let written = put(name, &text(&title, &settings, &command, spec.timeout));
         written.map_err(|error| format!("{name}: {error}"))?;
         self.systemd.reload().await.map_err(|it| it.to_string())
+    }
+
+    /// Returns the settings and the command of a unit that runs a task beside the container of the `service`.
+    fn task_in_container(
+        &self,
+        name: &str,
+        launch: &Launch,
+        service: &Container,
+        run: &Run,
+    ) -> Result<(String, String), String> {
+        let (unit, variables) =
+            (self.unit.named(name), self.variables_file(launch, TASK_VARIABLES));
+        self.write_variables(launch, run, &variables)?;
+        let own = service.beside(unit.container_name());
+        let settings = container::settings(&unit, &own) + &environment::deletion(&unit);
+        let settings = format!("{settings}ExecStartPost=-{}\n", container::removal(&own));
+        Ok((settings, container::command(&unit, &own, run, &variables)))
+    }
+
+    /// Returns how a person's command runs beside the container of the `service`, in a unit called `name`.
+    pub(in crate::driver) fn container_environment(
+        &self,
+        name: &str,
+        launch: &Launch,
+        service: &Container,
+        variables: &str,
+    ) -> Result<ServiceEnvironment, String> {
+        let (unit, variables) = (self.unit.named(name), self.variables_file(launch, variables));
+        self.write_variables(launch, &launch.spec.run, &variables)?;
+        let own = service.beside(unit.container_name());
+        Ok(ServiceEnvironment::Container {
+            settings: lines(&container::settings(&unit, &own)),
+            client: container::options(&unit, &own, &launch.spec.run, &variables),
+            image: own.image.to_string(),
+            unit: unit.name,
+        })
     }
 
     /// Returns the lines that give a unit called `name` the user, files and settings of the service, with this release. Its
@@ -84,7 +125,7 @@ impl UnitSupervisor {
         variables: &str,
     ) -> Result<String, String> {
         // With another name, the settings that a command prints get a file of their own.
-        let unit = UnitConfig { name: name.to_owned(), ..self.unit.clone() };
+        let unit = self.unit.named(name);
         let deletion = environment::deletion(&unit);
         let service = &self.unit.name;
         let written = match unit.is_adopted() {
@@ -101,7 +142,7 @@ impl UnitSupervisor {
         }
         let launch = launch.ok_or("no release is installed on this server yet")?;
         let variables = self.dir.join(variables);
-        self.write_variables(launch, &variables)?;
+        self.write_variables(launch, &launch.spec.run, &variables)?;
         let program = unit_file::Program {
             title: String::new(),
             tree: &launch.tree,

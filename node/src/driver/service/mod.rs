@@ -1,42 +1,36 @@
 //! Task of one instance on this host, between the node and the service's supervisor.
 
-use std::io;
-use std::net::SocketAddr;
+mod changes;
+mod probes;
+mod traffic;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use baton_protocol::agent::controller::{Balance, ServiceAction};
 use baton_protocol::agent::service::ServiceEvent;
-use baton_protocol::artifact::service::{Probe, Run};
+use baton_protocol::artifact::service::Run;
 use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::{GroupName, ReleaseId};
 use baton_protocol::slot::InstanceName;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::hooks::Hooks;
 use super::launch::{Audience, Launch, Launcher};
-use super::settings::{SETTINGS_FILE, Settings, SettingsKey};
+use super::settings::{Settings, SettingsKey};
 use super::shutdown::Shutdown;
 use super::supervisor::{ProcessState, Supervisor};
 use crate::config::Hook;
-use crate::runtime::agent_check::{AgentCheck, AgentState};
-use crate::runtime::probe::probe;
+use crate::runtime::agent_check::AgentCheck;
 use crate::runtime::shim::message::Start;
-use crate::runtime::{drain, memory};
 use crate::store::{Store, StoreError};
+use probes::WarmUp;
 
 /// Pause between two counts of connections while a service drains.
 const COUNT_EVERY: Duration = Duration::from_millis(100);
-
-/// Least time that a balancer gets, at the machine's shutdown, to see that the service goes: HAProxy asks an
-/// agent every 2 s by default. A longer `balancer_delay` wins.
-const BALANCER_SEES_WITHIN: Duration = Duration::from_secs(3);
-
-/// Time for the hook at the machine's shutdown. The drain and the stop must still fit into systemd's 90 s.
-const SHUTDOWN_HOOK_WITHIN: Duration = Duration::from_secs(10);
 
 /// Pause between two comparisons of the settings with those that the service was started with.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
@@ -73,19 +67,9 @@ struct Service<S> {
     /// Last instruction for the balancer.
     balance: Option<Balance>,
     weight: Weight,
+    /// Whether this is the only slot, or the active one of two.
+    is_active: bool,
     probed: mpsc::Sender<(ReleaseId, Result<(), String>)>,
-}
-
-/// Time that an instance needs before it accepts connections. On a shared socket, the other instance answers all probes until
-/// then.
-#[derive(Clone, Copy)]
-enum WarmUp {
-    None,
-    /// The trial of the instance has started at this time.
-    Measuring(Instant),
-    Measured(Duration),
-    /// Probes prove nothing before this time.
-    Until(Instant),
 }
 
 /// Starts the task of one service. It first reports what is running.
@@ -108,6 +92,7 @@ async fn run<S: Supervisor>(
 ) {
     let (probed, mut answers) = mpsc::channel(1);
     let mut service = Service {
+        is_active: setup.launcher.config.second.is_none(),
         setup,
         supervisor,
         running: None,
@@ -190,47 +175,6 @@ impl<S: Supervisor> Service<S> {
         }
     }
 
-    /// Returns the file with the settings that the service was started with.
-    fn settings_file(&self) -> PathBuf {
-        self.setup.dir.join(SETTINGS_FILE)
-    }
-
-    /// Returns the settings with which the service would be started now; `None` if they cannot be found out.
-    async fn present_settings(&mut self) -> Option<Settings> {
-        let files = self.supervisor.settings_files().await?;
-        let run = &self.running.as_ref()?.spec.run;
-        Some(Settings::now(&self.setup.settings_key, run, &files))
-    }
-
-    /// Records the present settings as those that the service was started with.
-    async fn record_settings(&mut self) {
-        let Some(settings) = self.present_settings().await else { return };
-        if let Err(error) = settings.store(&self.settings_file()) {
-            tracing::warn!(group = %self.setup.group, %error, "a changed configuration will not be seen");
-        }
-        (self.started_with, self.changed) = (settings, None);
-    }
-
-    /// Reports which settings have changed since the service was started.
-    async fn compare_settings(&mut self) {
-        let Some(settings) = self.present_settings().await else { return };
-        let changed = settings.changed_since(&self.started_with);
-        if changed != self.changed {
-            self.changed.clone_from(&changed);
-            self.tell(ServiceEvent::Outdated(changed)).await;
-        }
-    }
-
-    /// Reports whether a second instance would lack memory.
-    async fn check_memory(&self) {
-        let Some(process) = self.setup.launcher.config.second.and(self.supervisor.process()) else {
-            return;
-        };
-        if let Ok(shortage) = tokio::task::spawn_blocking(move || memory::shortage(process)).await {
-            self.tell(ServiceEvent::Memory(shortage)).await;
-        }
-    }
-
     async fn act(&mut self, action: ServiceAction) {
         match action {
             ServiceAction::Start { release } => {
@@ -245,15 +189,17 @@ impl<S: Supervisor> Service<S> {
             ServiceAction::Retire => self.retire().await,
             ServiceAction::ShareAssets { old, new } => self.share_assets(old, new),
             ServiceAction::Balance(balance) => {
-                if balance == Balance::Up {
-                    self.become_current().await;
-                }
                 self.balance = Some(balance);
+                self.become_current().await;
                 self.tell_balancer();
             }
             ServiceAction::SetWeight(weight) => {
                 self.weight = weight;
                 self.tell_balancer();
+            }
+            ServiceAction::SetActive(is_active) => {
+                self.is_active = is_active;
+                self.become_current().await;
             }
             ServiceAction::RunHook(hook) => self.start_hook(hook.into()),
             ServiceAction::WatchConnections(on) => self.counting = on,
@@ -286,9 +232,20 @@ impl<S: Supervisor> Service<S> {
         async { changed.await.map_err(|it| it.to_string())?.map_err(|it| it.to_string()) }
     }
 
-    /// Points the group's link at the release of this slot, if that has a link of its own.
+    fn is_in_use(&self) -> bool {
+        self.is_active && self.balance == Some(Balance::Up)
+    }
+
+    /// Points the group's link at the release of this slot, if the slot is in use and has a link of its own.
     async fn become_current(&self) {
-        let Some(running) = self.setup.launcher.config.second.and(self.running.as_ref()) else {
+        let Some(running) = self
+            .setup
+            .launcher
+            .config
+            .second
+            .and(self.running.as_ref())
+            .filter(|_| self.is_in_use())
+        else {
             return;
         };
         let (group, release) = (self.setup.group.clone(), running.release);
@@ -319,11 +276,7 @@ impl<S: Supervisor> Service<S> {
     async fn begin(&mut self, release: ReleaseId, audience: Audience) -> Result<(), String> {
         failpoint::reach(Failpoint::StartRecorded);
         let launch = self.setup.launcher.load_for(release, audience)?;
-        if self.setup.launcher.socket().is_some()
-            && matches!(launch.spec.ready.probe, Probe::Tcp(_))
-        {
-            return Err("systemd accepts every connection to a socket, so [ready] in baton.toml needs http or command".to_owned());
-        }
+        self.setup.launcher.check_listener(&launch)?;
         self.setup.hooks.run(Hook::BeforeStart, Some(&launch)).await?;
         let link = self.setup.launcher.link();
         self.with_store(move |store| store.set_current(&link, release)).await?;
@@ -345,9 +298,7 @@ impl<S: Supervisor> Service<S> {
         started?;
         (self.running, self.crash, self.has_arrived) = (Some(launch), None, false);
         self.record_settings().await;
-        if self.balance == Some(Balance::Up) {
-            self.become_current().await;
-        }
+        self.become_current().await;
         failpoint::reach(Failpoint::Started);
         Ok(())
     }
@@ -374,36 +325,6 @@ impl<S: Supervisor> Service<S> {
         self.tell(ServiceEvent::Retired).await;
     }
 
-    /// Drains and stops the service because the machine shuts down. Reports that the service is not ready, but
-    /// not that it has ended, because an end would count against its release.
-    async fn shut_down(&mut self) {
-        let Some(running) = &self.running else { return };
-        let (group, drain) = (&self.setup.group, &running.spec.drain);
-        tracing::info!(%group, "the machine shuts down: draining and stopping the service");
-        self.tell(ServiceEvent::Probed(Err("the server is shutting down".to_owned()))).await;
-        let mut delay = drain.balancer_delay;
-        if let Some(agent_check) = &self.setup.agent_check {
-            agent_check.set(self.setup.launcher.balanced_as(), AgentState::DownDrain);
-            delay = delay.max(BALANCER_SEES_WITHIN);
-        }
-        let hook = self.setup.hooks.run(Hook::BeforeDrain, Some(running));
-        if timeout(SHUTDOWN_HOOK_WITHIN, hook).await.is_err() {
-            tracing::warn!(%group, "the hook before_drain has not ended within {SHUTDOWN_HOOK_WITHIN:?}");
-        }
-        sleep(delay).await;
-        if timeout(drain.timeout, self.all_answered()).await.is_err() {
-            tracing::warn!(%group, "requests are not answered within {:?}", drain.timeout);
-        }
-        self.supervisor.shut_down(&running.spec.run).await;
-    }
-
-    /// Returns when no request waits for an answer any more, or when that cannot be found out.
-    async fn all_answered(&self) {
-        while self.connections(drain::unanswered).await.is_some_and(|count| count > 0) {
-            sleep(COUNT_EVERY).await;
-        }
-    }
-
     async fn ended(&mut self, reason: String) {
         self.running = None;
         self.tell(ServiceEvent::Exited { reason }).await;
@@ -422,6 +343,12 @@ impl<S: Supervisor> Service<S> {
             ProcessState::Restarting(reason) => {
                 self.crash = Some(reason.clone());
                 self.tell(ServiceEvent::Probed(Err(reason))).await;
+                // The restarts would fail for ever if somebody has pruned the image.
+                if let Some(running) = &self.running
+                    && let Err(error) = running.load_image().await
+                {
+                    tracing::warn!(group = %self.setup.group, error, "the image of the service");
+                }
             }
             ProcessState::GivenUp(reason) => {
                 self.running = None;
@@ -430,92 +357,6 @@ impl<S: Supervisor> Service<S> {
             ProcessState::SwitchedOff(reason) => {
                 self.running = None;
                 self.tell(ServiceEvent::SwitchedOff { reason }).await;
-            }
-        }
-    }
-
-    /// Tells the balancer the new state. `Up` waits for the first successful probe: a daemon that has just
-    /// started, perhaps together with its machine, does not know yet whether the service works.
-    fn tell_balancer(&self) {
-        let Some(balance) = self.balance.clone() else { return };
-        let drains = balance == Balance::Drain;
-        let state = match balance {
-            Balance::Up if !self.was_ready => return,
-            Balance::Up => AgentState::Up { weight_percent: self.weight.0 },
-            Balance::Drain => AgentState::Drain,
-            Balance::Out => AgentState::DownDrain,
-            Balance::Idle => AgentState::Idle,
-            Balance::Down { reason } => AgentState::Down { reason },
-        };
-        if let Some(agent_check) = &self.setup.agent_check {
-            agent_check.set(self.setup.launcher.balanced_as(), state);
-        }
-        if drains {
-            failpoint::reach(Failpoint::Draining);
-        }
-    }
-
-    /// Probes the service in the background. Returns the pause before the next probe.
-    fn ask(&mut self) -> Duration {
-        let Some(running) = &self.running else { return COUNT_EVERY };
-        let ready = &running.spec.ready;
-        if !self.probing {
-            self.probing = true;
-            let (what, tree): (Probe, _) = (ready.probe.clone(), running.tree.clone());
-            let (within, release) = (ready.timeout, running.release);
-            let answers = self.probed.clone();
-            let user = match what {
-                Probe::Command(_) => self.supervisor.process_user(),
-                Probe::Http(_) | Probe::Tcp(_) => Ok(None),
-            };
-            tokio::spawn(async move {
-                let answer = match user {
-                    Ok(user) => probe(&what, &tree, user, within).await,
-                    Err(reason) => Err(reason),
-                };
-                let _ = answers.send((release, answer)).await;
-            });
-        }
-        ready.interval
-    }
-
-    async fn take_answer(&mut self, release: ReleaseId, answer: Result<(), String>) {
-        self.probing = false;
-        let is_early = matches!(self.warm_up, WarmUp::Until(until) if Instant::now() < until);
-        if !is_early && self.running.as_ref().is_some_and(|running| running.release == release) {
-            if answer.is_ok() {
-                self.passed_probe();
-            }
-            let answer = answer.map_err(|seen| self.crash.clone().unwrap_or(seen));
-            self.tell(ServiceEvent::Probed(answer)).await;
-        }
-    }
-
-    fn passed_probe(&mut self) {
-        (self.has_arrived, self.crash) = (true, None);
-        if let WarmUp::Measuring(since) = self.warm_up {
-            self.warm_up = WarmUp::Measured(since.elapsed());
-        }
-        if !std::mem::replace(&mut self.was_ready, true) {
-            self.tell_balancer();
-        }
-    }
-
-    async fn count(&self) {
-        if let Some(count) = self.connections(drain::established).await {
-            self.tell(ServiceEvent::Connections(count)).await;
-        }
-    }
-
-    /// Returns the number of connections to the service by `count`; `None` if they cannot be counted.
-    async fn connections(&self, count: fn(SocketAddr) -> io::Result<usize>) -> Option<u32> {
-        let listen = self.running.as_ref()?.listen?;
-        let counted = tokio::task::spawn_blocking(move || count(listen)).await;
-        match counted.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
-            Ok(count) => Some(u32::try_from(count).unwrap_or(u32::MAX)),
-            Err(error) => {
-                tracing::warn!(%error, "counting connections");
-                None
             }
         }
     }
@@ -543,6 +384,8 @@ mod tests {
             unit,
             hooks: Default::default(),
             second: None,
+            workers: Vec::new(),
+            container: None,
         };
         let launcher = Launcher {
             group: group.clone(),
@@ -561,7 +404,7 @@ mod tests {
             tell,
         };
         let _actions = start(setup, shim);
-        let said = timeout(Duration::from_secs(1), told.recv()).await;
+        let said = tokio::time::timeout(Duration::from_secs(1), told.recv()).await;
         assert!(said.is_err(), "{said:?}");
     }
 }

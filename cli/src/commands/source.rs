@@ -1,0 +1,131 @@
+//! Sources of releases: directories, release files, commits, assets and images.
+
+use std::path::{Path, PathBuf};
+
+use baton_node::container::image::archive_in;
+use baton_node::store::read_service_file;
+use baton_protocol::artifact::origin::Origin;
+use baton_protocol::id::{GroupName, Version};
+use tempfile::TempDir;
+
+use crate::commands::asset::AssetArguments;
+use crate::commands::definition;
+use crate::commands::deploy::tell;
+use crate::context::Shared;
+use crate::exit::Failed;
+use crate::git::{self, Checkout, Repository};
+use crate::image::{self, ImageArguments};
+
+/// Directory of temporary checkouts. The system itself removes what an interrupted command leaves there.
+pub const CHECKOUTS: &str = "/var/tmp";
+
+/// Files that are to become a release.
+pub struct Source {
+    /// Absolute path of a directory or a release file. The node may have another working directory than this command.
+    pub path: PathBuf,
+    /// Commit that the directory contains, if known.
+    pub origin: Option<Origin>,
+    /// Version that the commit suggests.
+    pub version: Option<Version>,
+    /// Whether these are the files of a commit, which may need a build.
+    pub is_commit: bool,
+    /// Directory that vanishes after the release is packed.
+    _checkout: Option<TempDir>,
+}
+
+impl Source {
+    /// Finds a directory or a file of this machine.
+    pub fn here(what: &str) -> Result<Self, Failed> {
+        let path = absolute(what)?;
+        let origin = path.is_dir().then(|| git::origin_of(&path)).flatten();
+        Ok(Self { path, origin, version: None, is_commit: false, _checkout: None })
+    }
+
+    /// Finds a directory or a file. Fetches a commit or an asset if `what` names a repository.
+    pub fn find(shared: &Shared, what: &str, asset: &AssetArguments) -> Result<Self, Failed> {
+        let Some(repository) = Repository::parse(what) else {
+            asset.refuse_for(what)?;
+            return Self::here(what);
+        };
+        Self::fetch(shared, &asset.authorize(repository)?, asset)
+    }
+
+    /// Returns the files for an image instead, if one is named or lies in the directory. Its `baton.toml` is that of this source, or else that of the
+    /// release that `group` runs.
+    pub async fn with_image(
+        self,
+        shared: &Shared,
+        arguments: &ImageArguments,
+        group: Option<&GroupName>,
+    ) -> Result<Self, Failed> {
+        let brought =
+            archive_in(&self.path).filter(|_| image::check_definition(&self.path, "").is_ok());
+        let Some(name) =
+            &arguments.image.clone().or(brought.map(|path| path.display().to_string()))
+        else {
+            return Ok(self);
+        };
+        let directory = temporary_directory()?;
+        let path = directory.path().to_owned();
+        if let Some(text) = read_service_file(&self.path).map_err(Failed::refused)? {
+            std::fs::write(path.join(definition::SERVICE_FILE), text).map_err(Failed::error)?;
+        } else if let Some(group) = group
+            && let Some(from) = definition::complete(shared, group, &path).await?
+        {
+            tell(shared, || {
+                format!(
+                    "using the baton.toml of release {from}, as {} has none",
+                    self.path.display()
+                )
+            });
+        }
+        image::check_definition(&path, &self.path.to_string_lossy())?;
+        tell(shared, || format!("reading the image {name}"));
+        let version = self.version.or(Some(image::add(name, arguments.engine, &path).await?));
+        Ok(Self {
+            path,
+            origin: self.origin,
+            version,
+            is_commit: false,
+            _checkout: Some(directory),
+        })
+    }
+
+    /// Fetches a commit, or the asset of a release.
+    pub fn fetch(
+        shared: &Shared,
+        repository: &Repository,
+        asset: &AssetArguments,
+    ) -> Result<Self, Failed> {
+        let Some(name) = &asset.asset else { return Self::check_out(shared, repository) };
+        let directory = temporary_directory()?;
+        let (path, checkout) = asset.fetch(shared, repository, name, directory.path())?;
+        let (origin, version) = (Some(checkout.origin), Some(checkout.version));
+        Ok(Self { path, origin, version, is_commit: false, _checkout: Some(directory) })
+    }
+
+    /// Fetches a commit.
+    fn check_out(shared: &Shared, repository: &Repository) -> Result<Self, Failed> {
+        tell(shared, || format!("fetching {repository}"));
+        let checkout = temporary_directory()?;
+        // A build gets these files. The directory above stays closed to everybody but root.
+        let path = checkout.path().join("files");
+        std::fs::create_dir(&path).map_err(Failed::error)?;
+        let Checkout { origin, version } = repository.check_out(&path)?;
+        tell(shared, || format!("commit {} by {}", origin.commit, origin.author));
+        let (origin, version) = (Some(origin), Some(version));
+        Ok(Self { path, origin, version, is_commit: true, _checkout: Some(checkout) })
+    }
+}
+
+/// Makes a directory that vanishes when it is dropped.
+pub fn temporary_directory() -> Result<TempDir, Failed> {
+    let directory = tempfile::Builder::new().prefix("baton-checkout-").tempdir_in(CHECKOUTS);
+    directory.map_err(|error| Failed::refused(format!("{CHECKOUTS}: {error}")))
+}
+
+/// Returns the full path of a file that exists.
+pub fn absolute(what: &str) -> Result<PathBuf, Failed> {
+    let path = Path::new(what).canonicalize();
+    path.map_err(|error| Failed::refused(format!("{what}: {error}")))
+}

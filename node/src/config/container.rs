@@ -1,0 +1,153 @@
+//! Rights that this server gives to the containers of a group: the table `[groups.NAME.container]`.
+
+use serde::Serialize;
+
+use crate::container::Engine;
+
+/// Placeholder for the port of a slot.
+pub const PORT_VARIABLE: &str = "${port}";
+
+/// Names of the keys, for suggestions.
+pub(super) const KEYS: [&str; 11] = [
+    "engine",
+    "name",
+    "network",
+    "ip",
+    "aliases",
+    "ports",
+    "volumes",
+    "user",
+    "memory",
+    "cpus",
+    "arguments",
+];
+
+/// Settings of this server for the containers of a group. The values are those of `docker run`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ContainerConfig {
+    /// Engine that runs the containers.
+    pub engine: Engine,
+    /// Name of the service's container in the first slot; `None` for that of its unit.
+    pub name: Option<String>,
+    /// Network; `None` for the engine's default.
+    pub network: Option<String>,
+    /// Address of the service in that network.
+    pub ip: Option<String>,
+    /// Further names of the service in that network.
+    pub aliases: Vec<String>,
+    /// Ports that are published. Without any, the variable `port` is.
+    pub ports: Vec<String>,
+    /// Volumes, and directories of the server.
+    pub volumes: Vec<String>,
+    /// User inside the containers.
+    pub user: Option<String>,
+    /// Limit of each container's memory.
+    pub memory: Option<String>,
+    /// Limit of each container's processors.
+    pub cpus: Option<String>,
+    /// Any further options.
+    pub arguments: Vec<String>,
+}
+
+impl ContainerConfig {
+    /// Returns the defaults.
+    pub fn new(engine: Engine) -> Self {
+        let (name, network, ip, user, memory, cpus) = Default::default();
+        let (aliases, ports, volumes, arguments) = Default::default();
+        Self { engine, name, network, ip, aliases, ports, volumes, user, memory, cpus, arguments }
+    }
+
+    /// Whether the containers share the network of the server.
+    pub fn has_host_network(&self) -> bool {
+        self.network.as_deref() == Some("host")
+    }
+
+    /// Whether a connection succeeds even if the service does not listen, because Docker's proxy accepts it.
+    pub fn has_proxy(&self) -> bool {
+        self.engine == Engine::Docker && !self.has_host_network()
+    }
+
+    /// Returns the settings for a slot with this port. The release listens at `inside`, or else at the same port.
+    pub(crate) fn at_port(&self, port: &str, inside: Option<String>) -> Self {
+        let mut ports: Vec<_> =
+            self.ports.iter().map(|it| it.replace(PORT_VARIABLE, port)).collect();
+        if ports.is_empty() && !self.has_host_network() {
+            ports.push(format!("{port}:{}", inside.as_deref().unwrap_or(port)));
+        }
+        Self { ports, ..self.clone() }
+    }
+
+    /// Returns the port inside the container to which a port of the server leads.
+    pub(crate) fn port_inside(&self, port: u16) -> u16 {
+        let inside = |published: &String| {
+            let mut parts =
+                published.trim_end_matches("/tcp").rsplit(':').map(|part| part.parse::<u16>().ok());
+            parts.next()?.filter(|_| parts.next() == Some(Some(port)))
+        };
+        self.ports.iter().find_map(inside).unwrap_or(port)
+    }
+
+    /// Returns the options for the engine.
+    pub(crate) fn options(&self) -> Vec<String> {
+        let all = [
+            ("network", self.network.as_slice()),
+            ("ip", self.ip.as_slice()),
+            ("network-alias", &self.aliases),
+            ("publish", &self.ports),
+            ("volume", &self.volumes),
+            ("user", self.user.as_slice()),
+            ("memory", self.memory.as_slice()),
+            ("cpus", self.cpus.as_slice()),
+        ];
+        let options = all.into_iter().flat_map(|(option, values)| {
+            values.iter().map(move |value| format!("--{option}={value}"))
+        });
+        // A setuid program in the image would otherwise leave the user that the server has chosen.
+        let keeps_user = self.user.is_some()
+            && !self.arguments.iter().any(|it| it.contains("no-new-privileges"));
+        options
+            .chain(keeps_user.then(|| "--security-opt=no-new-privileges".to_owned()))
+            .chain(self.arguments.clone())
+            .collect()
+    }
+
+    /// Whether two containers could run at once, each with its own address.
+    pub(super) fn allows_two_slots(&self) -> bool {
+        self.ip.is_none()
+            && self.aliases.is_empty()
+            && self.ports.iter().all(|it| it.contains(PORT_VARIABLE))
+    }
+}
+
+/// Checks the name of a container.
+pub(super) fn name(text: &str) -> Result<String, String> {
+    super::unit::credential(text)
+        .map_err(|_| format!("\"{text}\" is not the name of a container, such as shop"))
+}
+
+/// Refuses an option that would take the container away from its unit, or that has a key of its own.
+pub(super) fn argument(text: &str) -> Result<String, String> {
+    match text.split('=').next().unwrap_or_default() {
+        "-d" | "--detach" | "--restart" | "--rm" | "--pull" => {
+            Err(format!("remove {text}: baton starts, restarts and removes the container"))
+        }
+        "--name" | "--net" | "--network" | "--ip" | "--network-alias" | "-p" | "--publish" => {
+            Err(format!("instead of {text}, use the key name, network, ip, aliases or ports"))
+        }
+        _ => Ok(text.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_are_counted_at_the_port_inside() {
+        let mut config = ContainerConfig::new(Engine::Docker);
+        assert_eq!(config.at_port("8001", Some("80".into())).port_inside(8001), 80);
+        config.ports =
+            ["8001:53/udp", "9000:90", "[::1]:${port}:3000/tcp"].map(String::from).into();
+        assert_eq!(config.at_port("8001", None).port_inside(8001), 3000);
+    }
+}

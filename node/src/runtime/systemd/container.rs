@@ -1,0 +1,130 @@
+//! Unit whose process is the client of an engine, attached to a container.
+//!
+//! The client runs as root. So no variable of a release may reach it: the engine reads them from files.
+
+use std::path::Path;
+use std::time::Duration;
+
+use baton_protocol::artifact::service::Run;
+
+use super::unit_file::{Program, frame};
+use super::{environment, quoted};
+use crate::config::UnitConfig;
+use crate::container::{Container, Engine};
+
+/// Script that stops and removes the container `$1` with the client `$0`, and keeps its volumes. It fails if the container
+/// stays, or if the engine does not list its containers within `$2` seconds.
+const REMOVE: &str = "name=$1 within=$2; \
+    exists() { all=$(timeout $within $0 ps --all --format={{.Names}}) || exit; echo \"$all\" | grep -qxF $name; }; \
+    exists || exit 0; $0 stop $name >/dev/null; exists || exit 0; $0 rm --force $name >/dev/null || ! exists";
+
+/// Time for which a unit that stops waits for the engine. systemd restarts a crashed Docker only after this unit has stopped.
+const LISTS_WITHIN: Duration = Duration::from_secs(5);
+
+/// Time that the engine gets beyond the time in which the container has to stop.
+const ENGINE_TIME: Duration = Duration::from_secs(60);
+
+/// Directory in which a container finds the credentials.
+const CREDENTIALS: &str = "/run/credentials";
+
+/// Returns the text of the unit file.
+pub fn text(unit: &UnitConfig, program: &Program<'_>, container: &Container) -> String {
+    let lines = format!(
+        "{}ExecStart={}\nExecStop=-{}\nTimeoutSec={}ms\n",
+        settings(unit, container),
+        command(unit, container, program.run, program.variables),
+        removal(container),
+        (program.run.stop_timeout + ENGINE_TIME).as_millis(),
+    );
+    frame(unit, &program.title, program.data_dir, needs(container.config.engine), &lines)
+}
+
+/// Returns the text of a unit that only watches an adopted container. The first deployment replaces both.
+///
+/// # Errors
+/// The engine is not installed.
+pub fn watching(
+    unit: &UnitConfig,
+    engine: Engine,
+    name: &str,
+    data_dir: &Path,
+) -> Result<String, String> {
+    let client = engine.program()?.display().to_string();
+    // Without this variable, podman moves the container's monitor out of the unit, where systemd would kill it.
+    let lines = format!(
+        "UnsetEnvironment=INVOCATION_ID\nExecStartPre={client} start {name}\nExecStart={client} wait {name}\nExecStop=-{client} stop {name}\n"
+    );
+    Ok(frame(unit, &format!("container {name}"), data_dir, needs(engine), &lines))
+}
+
+fn needs(engine: Engine) -> &'static str {
+    match engine {
+        Engine::Docker => "docker.service",
+        Engine::Podman => "",
+    }
+}
+
+/// Returns the lines that every unit with a container needs. A container outlives a killed client, and a power cut leaves
+/// a stopped one. So it is removed both before the client starts and after its end.
+pub fn settings(unit: &UnitConfig, container: &Container) -> String {
+    let patient = removal_within(container, ENGINE_TIME);
+    let (removal, printing) = (removal(container), environment::printing(unit));
+    format!(
+        "UnsetEnvironment=INVOCATION_ID\n{printing}ExecStartPre={patient}\nExecStopPost=-{removal}\n"
+    )
+}
+
+/// Returns the command that removes a container when its unit stops.
+pub fn removal(container: &Container) -> String {
+    removal_within(container, LISTS_WITHIN)
+}
+
+fn removal_within(container: &Container, time: Duration) -> String {
+    let (client, seconds) = (container.client.to_string_lossy(), time.as_secs().to_string());
+    line(["/bin/sh", "-c", REMOVE, &client, &container.name, &seconds].map(String::from))
+}
+
+/// Returns the value of `ExecStart`.
+pub fn command(unit: &UnitConfig, container: &Container, run: &Run, variables: &Path) -> String {
+    line(
+        [
+            options(unit, container, run, variables),
+            vec![container.image.to_string()],
+            run.command.clone(),
+        ]
+        .concat(),
+    )
+}
+
+/// Returns the client with all options, also those for the server's settings and secrets.
+pub fn options(
+    unit: &UnitConfig,
+    container: &Container,
+    run: &Run,
+    variables: &Path,
+) -> Vec<String> {
+    let (given, mut words) = (&unit.environment, container.options(run));
+    let printed = (!given.command.is_empty()).then(|| environment::printed(unit));
+    let files = [Some(variables), given.file.as_deref(), printed.as_deref()];
+    words.extend(files.iter().flatten().map(|file| format!("--env-file={}", file.display())));
+    words.extend(given.credentials.iter().map(|(name, file)| {
+        format!("--mount=type=bind,source={},target={CREDENTIALS}/{name},readonly", file.display())
+    }));
+    words.extend(
+        (!given.credentials.is_empty())
+            .then(|| format!("--env=CREDENTIALS_DIRECTORY={CREDENTIALS}")),
+    );
+    words
+}
+
+/// Returns the text of a file for `--env-file`, which knows no quotes.
+pub fn variables<'a>(variables: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+    variables.map(|(name, value)| format!("{name}={value}\n")).collect()
+}
+
+/// Returns a command for a unit file. `:` keeps systemd from replacing variables.
+fn line(words: impl IntoIterator<Item = String>) -> String {
+    let mut words = words.into_iter();
+    let program = format!(":{}", words.next().unwrap_or_default());
+    [program].into_iter().chain(words.map(|word| quoted(&word))).collect::<Vec<_>>().join(" ")
+}

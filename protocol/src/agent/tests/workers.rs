@@ -1,0 +1,43 @@
+//! Workers of a service, under a permit and without one.
+
+use super::holder::Holder;
+use super::web;
+use crate::agent::Input;
+use crate::agent::report::Condition;
+use crate::agent::service::{ServiceEvent, WorkerState};
+use crate::slot::Slot;
+
+fn report(holder: &mut Holder, state: WorkerState, seconds: u64) {
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Workers(state)));
+    holder.probed();
+    holder.passes(seconds);
+}
+
+#[test]
+fn a_permit_stays_open_until_the_workers_have_run_for_long_enough() {
+    let mut holder = Holder::new(None);
+    holder.starts();
+    report(&mut holder, WorkerState::Replacing, 300);
+    report(&mut holder, WorkerState::Running, 2);
+    assert!(!holder.proved() && !holder.failed());
+    report(&mut holder, WorkerState::Running, 0);
+    assert!(holder.proved());
+}
+
+#[test]
+fn a_worker_that_ends_under_the_permit_fails_the_release() {
+    let mut holder = Holder::new(None);
+    holder.starts();
+    report(&mut holder, WorkerState::Failed("crashed".into()), 5);
+    assert!(holder.failed() && !holder.proved());
+}
+
+#[test]
+fn a_worker_that_ends_later_leaves_the_server_in_use() {
+    let mut holder = Holder::new(None);
+    holder.told();
+    holder.runs(Some(Holder::old()));
+    report(&mut holder, WorkerState::Failed("crashed".into()), 5);
+    assert_eq!(holder.condition(), Some(Condition::Available));
+    assert!(holder.agent.report(holder.now).services[&web()].worker_failure.is_some());
+}
