@@ -25,7 +25,7 @@ const RELEASE: &str = r#"
 service = "shop"
 assets = ["static"]
 [run]
-command = ["gunicorn", "--bind", "0.0.0.0:${port}", "shop"]
+command = ["gunicorn", "--threads", "4", "--bind", "0.0.0.0:${port}", "shop"]
 [ready]
 http = "http://127.0.0.1:${port}/"
 "#;
@@ -77,13 +77,7 @@ fn get(server: &Server, address: &str) -> String {
 fn two_ports_allow_rolling_and_blue_green_without_a_failed_request() {
     let Some(lab) = start(&["web1", "web2", "lb1"]) else { return };
     let (web, balancer) = (&lab["web1"], &lab["lb1"]);
-    balancer.shell("systemctl enable --now haproxy").code(0);
-    balancer
-        .shell(
-            r"printf 'frontend web\n bind :80\n default_backend web\n' >>/etc/haproxy/haproxy.cfg",
-        )
-        .code(0);
-    balancer.shell("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg").code(0);
+    lab.start_balancer();
     let client = Client::browse((balancer.address, 80).into(), 20);
     add_slots(&lab, "By port");
     build(web, "v2");
