@@ -91,6 +91,7 @@ fn the_example_says_the_defaults_and_names_every_key() {
     let text = Config::example();
     let (example, default) = (load(&text).unwrap(), load("").unwrap());
     assert_eq!(format!("{example:?}"), format!("{default:?}"));
+    let (text, _groups) = text.split_once("#[groups.").unwrap();
     for key in KEYS {
         let set =
             |line: &str| line.trim_start_matches('#').starts_with(&format!("{} = ", key.name));

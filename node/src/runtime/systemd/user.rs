@@ -110,7 +110,7 @@ mod tests {
         let id = |option| Command::new("id").arg(option).output().unwrap().stdout;
         assert_eq!(own.user.to_string(), String::from_utf8_lossy(&id("-u")).trim());
         let user = ProcessUser { user: 5, group: 6, others: "7,8".to_owned() };
-        let words = ["setpriv", "--reuid=5", "--regid=6", "--groups=7,8", "--"];
+        let words = ["setpriv", "--reuid=5", "--regid=6", "--groups=7,8", "--no-new-privs", "--"];
         assert_eq!(user.prefix(), words);
         let alone = ProcessUser { others: String::new(), ..user };
         assert_eq!(alone.prefix()[3], "--clear-groups");
