@@ -133,10 +133,11 @@ fn put_balancer(document: &mut DocumentMut, group: &GroupName, backend: &str) {
         let entry = entry.as_str().unwrap_or_default();
         entry.split('=').next() == Some(group.as_str())
     };
-    groups.retain(|entry| !is_of_group(entry));
-    match backend == group.as_str() {
-        true => groups.push(backend),
-        false => groups.push(format!("{group}={backend}")),
+    let wanted =
+        if backend == group.as_str() { backend.to_owned() } else { format!("{group}={backend}") };
+    if !groups.iter().any(|entry| entry.as_str() == Some(&wanted)) {
+        groups.retain(|entry| !is_of_group(entry));
+        groups.push(wanted);
     }
 }
 

@@ -99,11 +99,13 @@ pub async fn let_node_read(
 
 /// Waits until the node has read each server from HAProxy, and the whole mesh knows that this node reads it. A rollout that
 /// began earlier would restart servers without waiting for HAProxy.
-pub async fn wait_until_seen(client: &Client, path: &str) -> Result<(), Failed> {
+pub async fn wait_until_seen(client: &Client, written: &BalancerView) -> Result<(), Failed> {
     let until = Instant::now() + SEEN_WITHIN;
     loop {
-        let view: BalancerView = client.get(path).await?;
-        let unseen = view.servers.iter().find(|server| server.state.is_none());
+        let view: BalancerView = client.get(&format!("/v1/balancers/{}", written.group)).await?;
+        let is_written = |name: &str| written.servers.iter().any(|server| server.name == name);
+        let unseen =
+            view.servers.iter().find(|server| server.state.is_none() && is_written(&server.name));
         let missing = match unseen {
             None if view.read_here => return Ok(()),
             None => "the mesh does not know yet that this server reads HAProxy".to_owned(),

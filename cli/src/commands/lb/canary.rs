@@ -7,7 +7,7 @@ use baton_protocol::slot::Slot;
 use super::existing::{begins_section, lines_of};
 
 /// Comment that marks these lines, so that they can be replaced in a backend that somebody else wrote.
-const MARK: &str = " # baton canary";
+const MARK: &str = " # added by baton";
 
 /// Keywords with which a backend binds users to servers already.
 const BINDS: [&str; 3] = ["cookie", "stick", "use-server"];

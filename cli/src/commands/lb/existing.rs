@@ -1,5 +1,7 @@
 //! A backend that somebody else wrote: baton only adds what its servers need to be drained.
 
+use std::collections::BTreeMap;
+use std::net::ToSocketAddrs as _;
 use std::ops::Range;
 
 use baton_node::api::view::{BalancerServer, BalancerView};
@@ -23,8 +25,8 @@ const SECTIONS: [&str; 14] = [
     "userlist",
 ];
 
-/// Returns the name of the backend that has all servers of the group, and the configuration in which each of them has an
-/// agent-check. Returns `None` if there is no such backend, or if baton has written it.
+/// Returns the name of the group's backend, and the configuration in which it has each server, under the name of its node and with
+/// an agent-check. Returns `None` if there is no such backend, or if baton has written it.
 ///
 /// # Errors
 /// Several backends have all servers.
@@ -37,7 +39,11 @@ pub fn with_agents(
     let is_wanted = |name: &str| backend.is_none_or(|wanted| wanted == name);
     let serves_group = |lines: &[&str]| {
         let has = |server| lines.iter().any(|line| is_of(line, server));
-        !view.servers.is_empty() && view.servers.iter().filter(|it| it.slot == Slot::First).all(has)
+        let firsts = || view.servers.iter().filter(|it| it.slot == Slot::First);
+        // A backend may have only some of the servers on purpose.
+        let agent = format!("\"{}\\n\"", view.group);
+        let is_known = backend.is_some() || lines.iter().any(|line| has_word(line, &agent));
+        firsts().any(has) && (is_known || firsts().all(has))
     };
     let found = sections(&lines).into_iter().filter_map(|section| {
         let name = name_of(&section, &lines).filter(|name| is_wanted(name))?;
@@ -47,15 +53,53 @@ pub fn with_agents(
     let Some((name, section)) = found.pop() else { return Ok(None) };
     if let Some((other, _)) = found.pop() {
         return Err(format!(
-            "the backends {other} and {name} both have all servers of {}: name one with --backend",
+            "the backends {other} and {name} both have the servers of {}: name one with --backend",
             view.group
         ));
     }
-    let changed = with_second_slots(lines.get(section.clone()).unwrap_or_default(), view);
-    let changed = completed(&changed.iter().map(String::as_str).collect::<Vec<_>>(), view);
+    let changed = with_all_nodes(lines.get(section.clone()).unwrap_or_default(), view);
+    let changed = with_second_slots(&changed.iter().map(String::as_str).collect::<Vec<_>>(), view);
+    let mut changed = completed(&changed.iter().map(String::as_str).collect::<Vec<_>>(), view);
+    // HAProxy takes a new server for available until its first check, although its service may not listen yet.
+    if changed.len() > section.len() && !changed.iter().any(|line| has_word(line, "redispatch")) {
+        changed.insert(1, "    option redispatch 1".to_owned());
+    }
     let mut all: Vec<_> = lines.iter().map(|line| (*line).to_owned()).collect();
     all.splice(section, changed);
     Ok(Some((name, all.join("\n") + "\n")))
+}
+
+/// Returns whether a frontend sends requests to a backend of this name.
+pub fn is_used(config: &str, name: &str) -> bool {
+    config.lines().any(|line| {
+        let mut words = line.split_whitespace();
+        matches!(words.next(), Some("default_backend" | "use_backend" | "listen"))
+            && words.next() == Some(name)
+    })
+}
+
+/// Returns the name of a backend that somebody else wrote, and that has any server of the group.
+pub fn partly_serving(config: &str, view: &BalancerView) -> Option<String> {
+    let lines: Vec<_> = config.lines().collect();
+    let is_member = |line: &&str| view.servers.iter().any(|server| is_of(line, server));
+    let mut serving = sections(&lines)
+        .into_iter()
+        .filter(|it| lines.get(it.clone()).unwrap_or_default().iter().any(is_member));
+    serving.find_map(|section| name_of(&section, &lines)).map(str::to_owned)
+}
+
+/// Returns the old and the new name of each server in a backend that has kept its address, but not its name.
+pub fn renamed<'a>(before: &'a str, after: &'a str, backend: &str) -> Vec<(&'a str, &'a str)> {
+    let [old, new] = [before, after].map(|config| {
+        let mut lines: Vec<_> = config.lines().collect();
+        let servers =
+            lines.drain(lines_of(&lines, backend).unwrap_or_default()).filter_map(server_in);
+        servers.map(|(name, host, port)| ((host, port), name)).collect::<BTreeMap<_, _>>()
+    });
+    old.iter()
+        .filter_map(|(address, name)| Some((*name, *new.get(address)?)))
+        .filter(|(old, new)| old != new)
+        .collect()
 }
 
 /// Returns whether a line is the first one of a section.
@@ -91,12 +135,44 @@ fn name_of<'a>(section: &Range<usize>, lines: &[&'a str]) -> Option<&'a str> {
     backend_name(lines.get(section.start)?).filter(|_| !is_ours)
 }
 
-/// Whether a line defines this server. Servers of two groups can have the same name, but not the same port.
-fn is_of(line: &str, server: &BalancerServer) -> bool {
+/// Returns the name, host and port in the line of a server.
+fn server_in(line: &str) -> Option<(&str, &str, u16)> {
     let mut words = line.split_whitespace();
-    let is_named = words.next() == Some("server") && words.next() == Some(&server.name);
-    let port = words.next().and_then(|address| address.rsplit_once(':')?.1.parse().ok());
-    is_named && port.is_some() && port == server.port
+    let name = words.next().filter(|word| *word == "server").and(words.next())?;
+    let (host, port) = words.next()?.rsplit_once(':')?;
+    Some((name, host, port.parse().ok()?))
+}
+
+/// Whether a line defines this server, by its name or its address. Servers of two groups differ in their ports.
+fn is_of(line: &str, server: &BalancerServer) -> bool {
+    let Some((name, host, _)) = server_in(line).filter(|(.., port)| Some(*port) == server.port)
+    else {
+        return false;
+    };
+    let addresses = |host: &str| format!("{host}:0").to_socket_addrs().into_iter().flatten();
+    let is_there = |own: &String| addresses(own).any(|own| addresses(host).any(|it| it == own));
+    name == server.name || host == server.name || server.host.as_ref().is_some_and(is_there)
+}
+
+/// Returns the lines of a section with a server for each node. The node beside HAProxy finds a server by the name of its node.
+fn with_all_nodes(section: &[&str], view: &BalancerView) -> Vec<String> {
+    let member = |line: &str| view.servers.iter().find(|server| is_of(line, server));
+    let renamed = |line: &&str| {
+        let ((indent, rest), (name, ..)) = (line.split_once("server")?, server_in(line)?);
+        Some(format!("{indent}server{}", rest.replacen(name, &member(line)?.name, 1)))
+    };
+    let mut lines: Vec<_> =
+        section.iter().map(|line| renamed(line).unwrap_or_else(|| (*line).to_owned())).collect();
+    if let Some((at, last)) = section.iter().enumerate().rfind(|(_, line)| member(line).is_some()) {
+        let is_new = |it: &&BalancerServer| {
+            it.slot == Slot::First && !section.iter().any(|line| is_of(line, it))
+        };
+        lines.splice(
+            at + 1..at + 1,
+            view.servers.iter().filter(is_new).filter_map(|new| copy_for(last, new, &view.group)),
+        );
+    }
+    lines
 }
 
 /// Returns the lines of a section with a server for each second slot, below that of the first.
@@ -108,30 +184,31 @@ fn with_second_slots(section: &[&str], view: &BalancerView) -> Vec<String> {
         let is_missing = !section.iter().any(|line| is_of(line, second));
         is_missing.then(|| copy_for(line, second, &view.group))?
     };
-    let mut lines: Vec<_> = section
+    section
         .iter()
         .flat_map(|line| [Some((*line).to_owned()), second_line(line)])
         .flatten()
-        .collect();
-    // HAProxy takes a new server for available until its first check, and an empty slot refuses connections.
-    if lines.len() > section.len() && !section.iter().any(|line| has_word(line, "redispatch")) {
-        lines.insert(1, "    option redispatch 1".to_owned());
-    }
-    lines
+        .collect()
 }
 
-/// Returns the line of a first slot for the second one. Its options stay, except for those that name the first.
-fn copy_for(line: &str, second: &BalancerServer, group: &str) -> Option<String> {
+/// Returns a line for a new node, or for the second slot of the same node. Options stay, unless they concern only the original.
+fn copy_for(line: &str, new: &BalancerServer, group: &str) -> Option<String> {
     let (indent, code) = split_comment(line).0.split_once("server")?;
     let mut words = code.split_whitespace().skip(1);
     let (host, _) = words.next()?.rsplit_once(':')?;
-    let mut copy = format!("{indent}server {} {host}:{}", second.name, second.port?);
+    let host = new.slot.pick([new.host.as_deref(), Some(host)])?;
+    let mut copy = format!("{indent}server {} {host}:{}", new.name, new.port?);
     while let Some(word) = words.next() {
         match word {
+            "cookie" if new.slot == Slot::First => {
+                copy += &format!(" cookie {}", words.next().and(Some(&new.name))?)
+            }
+            "addr" if new.slot == Slot::First => drop(words.next()),
+            "backup" | "disabled" if new.slot == Slot::First => {}
             "cookie" => copy += &format!(" cookie {}-2", words.next()?),
             "id" | "port" | "agent-send" => drop(words.next()),
             "agent-check" => {
-                copy += &format!(" agent-check agent-send \"{}\\n\"", second.slot.of(&group))
+                copy += &format!(" agent-check agent-send \"{}\\n\"", new.slot.of(&group))
             }
             _ => copy += &format!(" {word}"),
         }
@@ -230,6 +307,30 @@ mod tests {
         assert_eq!(again.1, after, "it is complete");
         assert_eq!(with_agents(before, Some("web"), &view(80)), Ok(None));
         assert_eq!(with_agents(before, None, &view(81)).unwrap().unwrap().0, "api");
+    }
+
+    #[test]
+    fn servers_are_found_by_their_addresses_and_new_ones_are_added() {
+        let mut view = view(80);
+        view.servers[0].host = Some("10.0.0.1".to_owned());
+        let before = "backend shop\n  server app1 10.0.0.1:80 cookie a\n  server e 10.0.0.2:80 cookie b maxconn 9\n";
+        assert_eq!(with_agents(before, None, &view), Ok(None));
+        assert_eq!(partly_serving(before, &view).unwrap(), "shop");
+        view.servers[1].host = Some("10.0.0.2".to_owned());
+        let (_, after) = with_agents(before, None, &view).unwrap().unwrap();
+        assert!(after.contains("  server web2 10.0.0.2:80 cookie b maxconn 9 check"), "{after}");
+        view.servers.push(BalancerServer {
+            name: "web3".to_owned(),
+            host: Some("10.0.0.3".to_owned()),
+            ..view.servers[0].clone()
+        });
+        let (_, after) = with_agents(&after, None, &view).unwrap().unwrap();
+        assert!(
+            after.contains(
+                "  server web3 10.0.0.3:80 cookie web3 maxconn 9 check weight 100 agent-check"
+            ),
+            "{after}"
+        );
     }
 
     #[test]
