@@ -40,7 +40,15 @@ fn judge(seen: &Observations, name: &str) -> Finding {
                 "no answer on {}: the server is off, or a firewall is in the way",
                 port(first)
             );
-            Finding::of(CHECK, name, problem, format!("start {name}, or {}", open(name, first)))
+            Finding::of(
+                CHECK,
+                name,
+                problem,
+                format!(
+                    "start {name}, or {}\n    If it is lost for good: baton nodes replace {name}. If it has founded the mesh, first: baton recover",
+                    open(name, first)
+                ),
+            )
         }
         (_, []) => {
             let problem = "the daemon accepts connections, but does not answer";

@@ -15,11 +15,12 @@ pub fn membership(status: &Status) -> Option<Finding> {
 /// Checks that the voters have a leader.
 pub fn quorum(seen: &Observations) -> Vec<Finding> {
     let status = &seen.status;
-    if status.leader.is_some() {
-        return Vec::new();
-    }
     let silent = status.voters.iter().filter(|name| seen.health.silent.contains(name));
     let silent: Vec<_> = silent.map(String::as_str).collect();
+    // A lost leader is still named for some seconds.
+    if status.leader.is_some() && silent.len() <= status.voters_to_spare {
+        return Vec::new();
+    }
     let (problem, fix) = match silent.as_slice() {
         [] => (
             "no quorum: the voters elect no leader".to_owned(),
@@ -27,7 +28,7 @@ pub fn quorum(seen: &Observations) -> Vec<Finding> {
         ),
         names => (
             format!(
-                "no quorum: {} of {} voters do not answer, so nothing can be deployed or rolled back",
+                "no quorum: {} of {} voters do not answer, so nothing can be deployed or rolled back from here. If only this server is cut off, the others still work",
                 names.len(),
                 status.voters.len()
             ),
@@ -48,6 +49,13 @@ pub fn spare_voter(seen: &Observations) -> Vec<Finding> {
     }
     let voters = status.voters.join(" or ");
     let problem = format!("while {voters} is down, nothing can be deployed or rolled back");
+    if status.connected > 2 {
+        return vec![Finding::general(
+            "voters",
+            problem,
+            "further servers are about to vote. In a minute: baton doctor",
+        )];
+    }
     let fix = "add a server, or a witness that runs no service: baton init MESH --with HOST, or --witness HOST";
     vec![Finding::general("voters", problem, fix)]
 }
@@ -97,7 +105,7 @@ mod tests {
     #[test]
     fn two_servers_need_a_witness_and_one_alone_does_not() {
         let mut seen = three_servers();
-        (seen.status.members, seen.status.voters_to_spare) = (2, 0);
+        (seen.status.members, seen.status.connected, seen.status.voters_to_spare) = (2, 2, 0);
         assert!(spare_voter(&seen)[0].fix.contains("--witness"));
         seen.status.members = 1;
         assert_eq!(spare_voter(&seen), []);

@@ -36,12 +36,26 @@ pub fn disks(seen: &Observations) -> Vec<Finding> {
         let problem =
             format!("the disk of the data directory is nearly full: {} are free", bytes(free));
         let fix = format!(
-            "on {}: apt-get clean; journalctl --vacuum-size=100M; then look for more: du -xhd2 / | sort -h",
+            "on {}: to see what fills it: du -xahd2 $(stat -c %m /var/lib/baton) | sort -h | tail",
             node.node
         );
         Some(Finding::of("disks", &node.node, problem, fix))
     };
     seen.health.nodes.iter().filter_map(finding).collect()
+}
+
+/// Names workers that do not run.
+pub fn workers(seen: &Observations) -> Vec<Finding> {
+    let failed = seen
+        .status
+        .groups
+        .iter()
+        .flat_map(|group| group.failed_workers.iter().map(|it| (&group.name, it)));
+    failed
+        .map(|(group, problem)| {
+            Finding::of("services", group, problem, format!("there: baton logs -g {group}"))
+        })
+        .collect()
 }
 
 /// Names services that are not ready.

@@ -1,5 +1,6 @@
 //! `baton follow`: deploys each push to a branch, or each release on GitHub, without a CI system.
 
+pub mod obstacle;
 mod report;
 mod source;
 mod unit;
@@ -65,6 +66,9 @@ pub struct Arguments {
     /// Group to deploy to.
     #[arg(short, long)]
     group: GroupName,
+    /// Deploy a commit only when this other group runs it, for example because both migrate the same database.
+    #[arg(long, value_name = "GROUP")]
+    after: Option<GroupName>,
     /// Time between two checks. At least 3m for releases without --token-file, because GitHub then answers few requests.
     #[arg(long, default_value = "1m", value_parser = parse_duration)]
     every: Duration,
@@ -86,6 +90,9 @@ pub struct Arguments {
 /// Follows a source here, or installs a systemd unit that does.
 pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
     check_key(shared, &arguments.group)?;
+    if arguments.after.as_ref() == Some(&arguments.group) {
+        return Err(Failed::refused("--after needs another group than -g"));
+    }
     if let Some(path) = &mut arguments.token_file {
         // The unit runs in another directory.
         let full = path.canonicalize();
@@ -98,6 +105,7 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
             deploy::tell(shared, || why);
         }
         follower.past().await?;
+        follower.past_of(follower.after.unwrap_or(follower.group)).await?;
         return unit::install(shared, &arguments, follower.source.repository()).await;
     }
     let trigger = Arc::new(Notify::new());
@@ -109,6 +117,7 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
         () = follower.follow(arguments.every, &trigger) => {}
         _ = signals.next() => {}
     }
+    obstacle::record(shared, &arguments.group, None);
     Ok(Exit::Done)
 }
 
@@ -133,6 +142,8 @@ struct Follower<'a> {
     shared: &'a Shared,
     source: Source,
     group: &'a GroupName,
+    /// Group that gets each target first.
+    after: Option<&'a GroupName>,
     reporter: Option<Reporter>,
     /// Target that the last check has found.
     latest: Option<Target>,
@@ -142,6 +153,8 @@ struct Follower<'a> {
     settled: Option<Target>,
     /// Target that could not be deployed yet.
     refused: Option<Attempts>,
+    /// Reason to wait that was printed last.
+    waits_for: String,
 }
 
 /// Target whose result is still to be reported.
@@ -153,6 +166,7 @@ struct UnderWay {
 /// Attempts to deploy a target that is refused, for example because its `baton.toml` is wrong or the disk is full.
 struct Attempts {
     target: Target,
+    reason: String,
     pause: Duration,
     again_at: Instant,
 }
@@ -181,7 +195,18 @@ impl<'a> Follower<'a> {
             false => Source::Branch(repository),
         };
         let (latest, under_way, settled, refused) = (None, None, None, None);
-        Ok(Self { shared, source, group, reporter, latest, under_way, settled, refused })
+        Ok(Self {
+            shared,
+            source,
+            group,
+            after: arguments.after.as_ref(),
+            reporter,
+            latest,
+            under_way,
+            settled,
+            refused,
+            waits_for: String::new(),
+        })
     }
 
     /// Checks the source again and again.
@@ -189,7 +214,14 @@ impl<'a> Follower<'a> {
         print_line(&format!("following {} for {}", self.source, self.group));
         let mut last_obstacle = String::new();
         loop {
-            let waits = match self.check().await {
+            let checked = self.check().await;
+            let failure =
+                checked.as_ref().err().filter(|it| it.exit != Exit::Frozen).map(|it| &it.message);
+            let refused = self.refused.as_ref().filter(|it| {
+                Some(&it.target) == self.latest.as_ref() && self.settled != self.latest
+            });
+            obstacle::record(self.shared, self.group, failure.or(refused.map(|it| &it.reason)));
+            let waits = match checked {
                 Ok(waits) => {
                     last_obstacle.clear();
                     waits
@@ -220,7 +252,13 @@ impl<'a> Follower<'a> {
     /// has news.
     async fn check(&mut self) -> Result<bool, Failed> {
         let past = self.past().await?;
-        if past.iter().any(|rollout| !rollout.over) {
+        if let Some(open) = past.iter().find(|rollout| !rollout.over) {
+            if let (Some(RolloutState::Paused), Some(reason)) = (open.phase, &open.reason) {
+                self.say_once(format!(
+                    "later pushes wait, because the rollout of {} is paused: {reason}",
+                    open.version
+                ));
+            }
             return Ok(true);
         }
         if let Some(UnderWay { target, report }) = self.under_way.take()
@@ -243,7 +281,8 @@ impl<'a> Follower<'a> {
                 self.settled = Some(target);
                 Ok(false)
             }
-            None => self.deploy(&target).await,
+            None if self.is_due(&target).await? => self.deploy(&target).await,
+            None => Ok(false),
         }
     }
 
@@ -259,7 +298,31 @@ impl<'a> Follower<'a> {
     }
 
     async fn past(&self) -> Result<Vec<PastRollout>, Failed> {
-        self.shared.client().get(&format!("/v1/groups/{}/rollouts", self.group)).await
+        self.past_of(self.group).await
+    }
+
+    async fn past_of(&self, group: &GroupName) -> Result<Vec<PastRollout>, Failed> {
+        self.shared.client().get(&format!("/v1/groups/{group}/rollouts")).await
+    }
+
+    /// Returns whether the group that goes first runs the target.
+    async fn is_due(&mut self, target: &Target) -> Result<bool, Failed> {
+        let Some(first) = self.after else { return Ok(true) };
+        let runs = |it: &PastRollout| {
+            it.phase == Some(RolloutState::Done) && target.is(&it.version, it.commit.as_deref())
+        };
+        let is_due = self.past_of(first).await?.first().is_some_and(runs);
+        if !is_due {
+            self.say_once(format!("{target} waits until {first} runs it"));
+        }
+        Ok(is_due)
+    }
+
+    fn say_once(&mut self, reason: String) {
+        if self.waits_for != reason {
+            print_line(&reason);
+            self.waits_for = reason;
+        }
     }
 
     /// Starts the rollout of a target. Returns whether it is under way.
@@ -295,7 +358,8 @@ impl<'a> Follower<'a> {
             let pause = last.map_or(PAUSE, |last| last.pause * 2).max(started.elapsed());
             let pause = pause.min(RETRY_MAX);
             let again_at = Instant::now() + pause;
-            self.refused = Some(Attempts { target: target.clone(), pause, again_at });
+            self.refused =
+                Some(Attempts { target: target.clone(), reason: failed.message, pause, again_at });
             return Ok(false);
         }
         Err(failed)
@@ -317,7 +381,8 @@ impl<'a> Follower<'a> {
     /// Returns the id of the group's release of a target, if the mesh has one.
     async fn release_of(&self, target: &Target) -> Result<Option<String>, Failed> {
         let status: Status = self.shared.client().get("/v1/status").await?;
-        let group = status.groups.into_iter().find(|group| group.name == self.group.as_str());
+        let first = self.after.unwrap_or(self.group);
+        let group = status.groups.into_iter().find(|group| group.name == first.as_str());
         let Some(service) = group.and_then(|group| group.service) else { return Ok(None) };
         let releases: Vec<ReleaseView> = self.shared.client().get("/v1/releases").await?;
         let is_meant = |it: &ReleaseView| {

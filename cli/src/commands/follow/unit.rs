@@ -3,12 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use baton_node::api::view::Status;
 use baton_node::runtime::systemd::{UNITS, quoted};
 use baton_protocol::id::GroupName;
 use serde_json::json;
 
 use super::Arguments;
 use crate::commands::daemon::{BY_HAND, is_installed, systemctl};
+use crate::commands::deploy::tell;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::git::Repository;
@@ -64,6 +66,13 @@ pub async fn install(shared: &Shared, arguments: &Arguments, repository: &Reposi
     started.map_err(|why| {
         Failed::error(format!("{unit} does not run: {why} (journalctl -u {unit} -n 20)"))
     })?;
+    if let Some(other) = unordered_group(shared, arguments).await? {
+        tell(shared, || {
+            format!(
+                "warning: {other} follows the same source, so both groups run its tasks at once. To take turns, repeat this command with --after {other}"
+            )
+        });
+    }
     let what = if *releases { "release" } else { "push" };
     let words = format!(
         "{group} follows {source}: this server deploys each {what}. Its messages: journalctl -u {unit}"
@@ -71,6 +80,23 @@ pub async fn install(shared: &Shared, arguments: &Arguments, repository: &Reposi
     let answer = json!({"group": group, "branch": source, "releases": releases, "unit": unit});
     done(shared.output, answer, &words);
     Ok(Exit::Done)
+}
+
+/// Returns another group that gets the same source from this server, if neither waits for the other.
+async fn unordered_group(
+    shared: &Shared,
+    arguments: &Arguments,
+) -> Result<Option<GroupName>, Failed> {
+    let status: Status = shared.client().get("/v1/status").await?;
+    let is_unordered = |group: &GroupName| {
+        std::fs::read_to_string(path(group)).is_ok_and(|unit| {
+            unit.contains(&quoted(&arguments.source)) && !unit.contains("--after=")
+        })
+    };
+    let mut groups = status.groups.iter().filter_map(|group| group.name.parse().ok());
+    Ok(groups.find(|group| {
+        arguments.after.is_none() && *group != arguments.group && is_unordered(group)
+    }))
 }
 
 /// Stops and removes the unit.
@@ -100,6 +126,7 @@ fn text(arguments: &Arguments) -> String {
         format!("--api={api}"),
         "--foreground".to_owned(),
     ];
+    words.extend(arguments.after.as_ref().map(|first| format!("--after={first}")));
     words.extend(releases.then(|| "--releases".to_owned()));
     words.extend(asset.as_ref().map(|name| format!("--asset={name}")));
     words.extend(webhook.map(|address| format!("--webhook={address}")));
