@@ -140,10 +140,24 @@ pub async fn plan(shared: &Shared, arguments: PlanArguments) -> Outcome {
         true => (None, Some(check_directory(what)?)),
         false => (Some(what.to_owned()), None),
     };
+    let lacks_definition =
+        directory.as_ref().is_some_and(|it| !it.join(definition::SERVICE_FILE).exists());
+    let inherited = if lacks_definition {
+        planned(&shared.client(), group, None).await?.previous
+    } else {
+        None
+    };
+    if let Some(from) = &inherited {
+        tell(shared, || {
+            format!("{what} has no baton.toml; baton deploy copies that of release {from}")
+        });
+    }
+    let directory = directory.filter(|_| inherited.is_none());
     let request = PlanRequest { group: group.clone(), release, directory };
-    let plan: Plan = shared.client().post("/v1/plan", &request).await?;
+    let mut plan: Plan = shared.client().post("/v1/plan", &request).await?;
+    plan.blocked = plan.blocked.or_else(|| changes::obstacle(shared, group, what));
     show(shared.output, &plan, plan_in_words);
-    changes::warn_before_deploy(shared, group);
+    changes::hidden(shared, Some(group)).into_iter().for_each(|warning| tell(shared, || warning));
     match (&plan.blocked, &plan.frozen) {
         (Some(_), _) => Ok(Exit::Refused),
         (None, Some(_)) => Ok(Exit::Frozen),
@@ -193,6 +207,8 @@ pub async fn begin(
     let group = &arguments.group;
     // Packing can take long, so first refuse what would be refused for any release.
     check_plan(&planned(&client, group, None).await?)?;
+    changes::obstacle(shared, group, &arguments.what)
+        .map_or(Ok(()), |why| Err(Failed::refused(why)))?;
     let release = match arguments.has_files() {
         true => {
             let source = match repository {
@@ -207,7 +223,7 @@ pub async fn begin(
     let mut plan = planned(&client, group, Some(&release)).await?;
     plan.frozen.take_if(|_| direction == Direction::Urgent);
     announce(shared, &plan)?;
-    changes::warn_before_deploy(shared, group);
+    changes::hidden(shared, Some(group)).into_iter().for_each(|warning| tell(shared, || warning));
     rollout::start(shared, group.clone(), release, direction).await
 }
 

@@ -65,7 +65,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             group,
             "The release replaces them, and they are kept beside the directory",
         ) {
-            print_line(&warning);
+            print_line(&format!("warning: {warning}"));
         }
         let exit = give_back(shared, group, unit, &current, &state).await?;
         if exit != Exit::Done {

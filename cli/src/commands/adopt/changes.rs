@@ -8,7 +8,6 @@ use baton_node::config::Config;
 use baton_protocol::id::GroupName;
 
 use super::{in_words, load};
-use crate::commands::deploy::tell;
 use crate::commands::node::DEFAULT_CONFIG;
 use crate::context::Shared;
 
@@ -19,17 +18,44 @@ pub fn describe(config: &Config, group: &GroupName, consequence: &str) -> Option
     let files = in_words(&changed.into_iter().map(Difference::Changed).collect());
     let directory = unit.directory.display();
     (!files.is_empty()).then(|| {
-        format!(
-            "warning: files in {directory} have changed since the adoption. {consequence}:\n{files}"
-        )
+        format!("files in {directory} have changed since the adoption. {consequence}:\n{files}")
     })
 }
 
-/// Warns of changed files on this server that a release would hide from the service.
-pub fn warn_before_deploy(shared: &Shared, group: &GroupName) {
-    let config = load(Path::new(DEFAULT_CONFIG)).ok().filter(|it| it.data_dir == shared.data_dir);
-    let consequence = "They stay there, but the service sees only its release";
-    if let Some(warning) = config.and_then(|config| describe(&config, group, consequence)) {
-        tell(shared, || warning);
+fn config_here(shared: &Shared) -> Option<Config> {
+    load(Path::new(DEFAULT_CONFIG)).ok().filter(|it| it.data_dir == shared.data_dir)
+}
+
+/// Whether the service on this server runs from a release, and no longer from its own directory.
+fn is_deployed(config: &Config, group: &GroupName) -> bool {
+    config.data_dir.join("current").join(group.as_str()).exists()
+}
+
+/// Returns why the first deployment after an adoption must not begin: its rollback would bring back older files than those in use.
+pub fn obstacle(shared: &Shared, group: &GroupName, source: &str) -> Option<String> {
+    let config = config_here(shared).filter(|config| !is_deployed(config, group))?;
+    let directory = &config.groups.get(group)?.unit.directory;
+    if Path::new(source).canonicalize().is_ok_and(|source| source == *directory) {
+        return None;
     }
+    let changed = describe(&config, group, "A rollback would return to the files of that time")?;
+    Some(format!(
+        "{changed}\nTo keep the present files as a release first: baton deploy {} -g {group}\nTo give them up: baton restart -g {group}",
+        directory.display()
+    ))
+}
+
+/// Returns warnings of changed files on this server that a release hides from its service, in one group or in all.
+pub fn hidden(shared: &Shared, only: Option<&GroupName>) -> Vec<String> {
+    let Some(config) = config_here(shared) else { return Vec::new() };
+    let groups = config
+        .groups
+        .keys()
+        .filter(|it| only.is_none_or(|only| only == *it) && is_deployed(&config, it));
+    let consequence =
+        "They stay there, but the service sees only its release, which baton deploy changes";
+    groups
+        .filter_map(|group| describe(&config, group, consequence))
+        .map(|it| format!("warning: {it}"))
+        .collect()
 }

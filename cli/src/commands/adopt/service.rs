@@ -89,7 +89,9 @@ impl Service {
 async fn process_of(systemd: &mut Systemd, name: &str) -> Result<u32, Failed> {
     match systemd.state(name).await.map_err(Failed::error)? {
         UnitState::Running { process, .. } => Ok(process),
-        _ => Err(Failed::refused(format!("{name} does not run: systemctl status {name}"))),
+        _ => Err(Failed::refused(format!(
+            "{name} does not run: systemctl status {name}. A new server needs no adoption, only the unit and the node.toml of the others"
+        ))),
     }
 }
 

@@ -5,15 +5,17 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitCode, ExitStatus};
 use std::time::{Duration, Instant};
 
-use baton_node::api::view::{GroupView, NodeView, Status};
+use baton_node::api::view::{NodeView, Status};
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::{GroupName, MaintenanceId};
 use baton_protocol::text;
+use baton_protocol::trust::certificate::MemberRole;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use super::wait::{End, Goal, wait};
 use super::{check_services, reboot, report, request};
+use crate::commands::adopt::changes;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, code_of};
 use crate::output::tell_line;
@@ -86,6 +88,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
     }
     let mut signals = Signals::catch()?;
     let server = this_server(shared, arguments.group.as_ref()).await?;
+    changes::hidden(shared, arguments.group.as_ref()).iter().for_each(|warning| tell_line(warning));
     let not_done = if arguments.reboot { "there is no reboot" } else { "the command was not run" };
     let id = request(&shared.client(), None, arguments.work(), arguments.reboot).await?;
     match wait(shared, &mut signals, id, Goal::Out, arguments.timeout).await {
@@ -135,17 +138,24 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
 async fn this_server(shared: &Shared, group: Option<&GroupName>) -> Result<String, Failed> {
     let status: Status = shared.client().get("/v1/status").await?;
     let name = status.node.ok_or_else(|| Failed::refused("this server is in no mesh yet"))?;
-    let Some(group) = group else { return Ok(name) };
     let nodes: Vec<NodeView> = shared.client().get("/v1/nodes").await?;
     let node = nodes.into_iter().find(|node| node.name == name);
-    if node.is_some_and(|node| node.groups.contains(&group.to_string())) {
-        return Ok(name);
+    let (role, groups) =
+        node.map_or((MemberRole::Member, Vec::new()), |node| (node.role, node.groups));
+    match group {
+        Some(group) if !groups.contains(&group.to_string()) => {
+            return Err(Failed::refused(format!(
+                "{name} is not in group {group}. To see its groups: baton nodes. To add a running service: baton adopt UNIT -g {group}"
+            )));
+        }
+        None if groups.is_empty() && role == MemberRole::Member => {
+            tell_line(&format!(
+                "warning: baton knows no service on {name}, and drains nothing: baton adopt UNIT -g GROUP"
+            ));
+        }
+        _ => {}
     }
-    let known = status.groups.iter().map(|it: &GroupView| it.name.as_str()).collect::<Vec<_>>();
-    Err(Failed::refused(format!(
-        "{name} is not in group {group}; the mesh has these groups: {}",
-        known.join(", ")
-    )))
+    Ok(name)
 }
 
 /// Runs the command with the terminal, environment and directory of this process. Signals reach the command, and this
