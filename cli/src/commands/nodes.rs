@@ -191,6 +191,7 @@ fn in_rows(nodes: &[NodeView]) -> String {
         vec![
             node.name.clone(),
             node.role.to_string(),
+            dash_or(&node.groups),
             or_dash(node.zone.as_ref()),
             yes(node.votes),
             yes(node.connected),
@@ -200,7 +201,17 @@ fn in_rows(nodes: &[NodeView]) -> String {
         ]
     };
     let rows: Vec<_> = nodes.iter().map(row).collect();
-    let head = ["NODE", "ROLE", "ZONE", "VOTES", "CONNECTED", "QUARANTINED IN", "ADDRESSES", "ID"];
+    let head = [
+        "NODE",
+        "ROLE",
+        "GROUPS",
+        "ZONE",
+        "VOTES",
+        "CONNECTED",
+        "QUARANTINED IN",
+        "ADDRESSES",
+        "ID",
+    ];
     let maintenance =
         nodes.iter().filter_map(|node| Some((&node.name, node.maintenance.as_ref()?)));
     let maintenance = maintenance.map(|(name, state)| format!("\n{name} is {state}"));

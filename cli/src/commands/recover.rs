@@ -97,8 +97,8 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         facts.push(format!(
-            "{} goes on without {}. Now replace the lost servers: with one or two voters, the next loss stops the mesh \
-             again",
+            "{} goes on without {}. With one or two voters, the next loss stops the mesh again, so add new servers: \
+             baton init {0} --with HOST",
             mesh.name,
             names(&arguments.lost)
         ));

@@ -168,6 +168,8 @@ error=$(awk '/^(baton|error): / { text = ""; found = 1; sub(/^[a-z]*: /, "") }
   END { printf "%s", text }' "$work/messages")
 status="On a server, \`baton rollout status -g $group\` shows the state of each server."
 choice="On a server, continue with \`baton rollout resume -g $group\`, or go back with \`baton rollout rollback -g $group\`."
+# Some pauses need another command, which their reason names.
+case $reason in *"baton rollout promote"* | *"baton task"*) choice="Run one of these commands on a server." ;; esac
 case $code in
   0)
     [ "$BATON_WAIT" = true ] || {

@@ -211,9 +211,17 @@ impl Fleet {
             return Err(Refusal::ReleaseExpired);
         }
         if group.sequence.is_some_and(|last| header.sequence <= last) {
+            let has_failed = group.rollouts.iter().any(|it| {
+                it.release == new.release && matches!(it.phase, RolloutPhase::RolledBack { .. })
+            });
             let text = format!(
-                "{} {} is not newer than what {} had; to go back to it: baton rollout rollback -g {} --to {}",
-                header.service, header.version, new.group, new.group, header.version
+                "{} {} is not newer than what {} had{}; to go back to it: baton rollout rollback -g {} --to {}",
+                header.service,
+                header.version,
+                new.group,
+                if has_failed { ", and was rolled back before" } else { "" },
+                new.group,
+                header.version
             );
             return Err(Refusal::NotForward(text));
         }

@@ -103,7 +103,7 @@ impl Rollout {
         };
         let reason = format!(
             "the task {name} {problem}\nTo run it again: baton task again {name} -g {group}\nIf its work is done: \
-             baton task done {name} -g {group}"
+             baton task done {name} -g {group}\nTo deploy a corrected release instead: baton rollout abort -g {group}"
         );
         self.pause(&reason, false);
     }

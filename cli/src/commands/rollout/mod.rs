@@ -174,12 +174,13 @@ fn before(last: &RolloutView, past: &[PastRollout]) -> Result<String, Failed> {
     }
     let previous = last.previous.clone().filter(|_| last.phase != RolloutState::RolledBack);
     previous.ok_or_else(|| {
-        Failed::refused(format!(
-            "the last rollout of {group} ({phase}) left no version to return to; choose one of baton releases: \
-             baton rollout rollback -g {group} --to VERSION",
-            group = last.group,
-            phase = last.phase
-        ))
+        let served = past.iter().filter(|it| it.phase == Some(RolloutState::Done)).map(|it| &it.version);
+        let mut earlier = served.filter(|it| **it != last.version && Some(*it) != last.previous.as_ref());
+        let (group, present) = (&last.group, last.previous.as_ref().unwrap_or(&last.version));
+        Failed::refused(match earlier.next() {
+            Some(earlier) => format!("{group} is back on {present} already. To go back further: baton rollout rollback -g {group} --to {earlier}"),
+            None => format!("{group} has had no release before {present}. To choose one of baton releases: baton rollout rollback -g {group} --to VERSION"),
+        })
     })
 }
 
@@ -195,7 +196,26 @@ async fn reverse(shared: &Shared, group: &GroupName, id: String, timeout: Durati
 
 async fn steer(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
     order(shared, group, wanted).await?;
-    done(shared.output, json!({"order": wanted, "group": group}), &format!("{wanted}: {group}"));
+    let effect = match wanted {
+        Order::Pause => "pauses when the servers that have begun are done".to_owned(),
+        Order::Resume => {
+            format!("goes on. If it awaits an approval: baton rollout promote -g {group}")
+        }
+        Order::Promote => {
+            format!("goes on. To wait for its end: baton rollout status -g {group} --wait")
+        }
+        Order::Abort => {
+            "is stopped for good, and each server keeps the release that it has".to_owned()
+        }
+        Order::Rollback => {
+            format!("turns back. To wait for its end: baton rollout status -g {group} --wait")
+        }
+    };
+    done(
+        shared.output,
+        json!({"order": wanted, "group": group}),
+        &format!("the rollout of {group} {effect}"),
+    );
     Ok(Exit::Done)
 }
 
@@ -232,7 +252,12 @@ fn in_rows(view: &RolloutView) -> String {
         ]
     };
     let rows: Vec<_> = view.nodes.iter().map(row).collect();
-    let reason = view.reason.as_ref().map(|reason| format!("\n{reason}"));
+    let stale = view
+        .leader
+        .is_none()
+        .then_some("this server reaches no leader, so this state may be old: baton doctor");
+    let reason: String =
+        view.reason.as_deref().into_iter().chain(stale).map(|it| format!("\n{it}")).collect();
     let task = |task: &TaskView| {
         let node = task.node.as_ref().map(|node| format!(" on {node}"));
         format!(
@@ -256,7 +281,7 @@ fn in_rows(view: &RolloutView) -> String {
         view.total,
         view.permits,
         or_dash(view.limit.as_ref()),
-        reason.unwrap_or_default(),
+        reason,
         table(&["NODE", "STANDING", "VERSION", "STAGED", "CONDITION", "PERMIT"], &rows)
             + &instances_in_rows(view)
     )

@@ -175,7 +175,10 @@ fn events(view: &RolloutView) -> Vec<String> {
             _ => {}
         }
     }
-    for node in &view.nodes {
+    // A server that is back comes before the next permit. Otherwise it would look as if both were down.
+    let (holders, others): (Vec<_>, Vec<_>) =
+        view.nodes.iter().partition(|node| node.permit.is_some());
+    for node in others.into_iter().chain(holders) {
         if node.permit.is_some() {
             events.push(format!("{} has a permit", node.name));
         } else if node.prepared && prepares(view) {
@@ -200,7 +203,10 @@ fn last_word(view: &RolloutView) -> String {
     let reason = view.reason.clone().unwrap_or_default();
     match view.phase {
         RolloutState::Done if view.restart => {
-            format!("done: {} of {} restarted on {}", view.arrived, view.total, view.version)
+            format!(
+                "done: after the restart, {} of {} are in service on {}",
+                view.arrived, view.total, view.version
+            )
         }
         RolloutState::Done => {
             format!("done: {} of {} on {}", view.arrived, view.total, view.version)

@@ -13,7 +13,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use baton_node::api::view::Status;
+use baton_node::api::view::{GroupView, NodeView, Status};
 use baton_protocol::trust::certificate::MemberRole;
 use futures::{StreamExt as _, stream};
 use serde::Serialize;
@@ -34,6 +34,9 @@ const SERVERS_AT_ONCE: usize = 8;
 
 /// Time limit for the new servers to connect to each other and to become voters.
 const COMPLETE_WITHIN: Duration = Duration::from_secs(20);
+
+/// Time in which a daemon that has just started joins the groups of its configuration.
+const GROUPS_WITHIN: Duration = Duration::from_secs(8);
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
@@ -111,16 +114,44 @@ impl Connected {
         let changed = changed.map(|server| server.host.login.host).collect();
         let spare = to_spare(&status);
         let Status { mesh, members, voters, voters_to_spare, groups, .. } = status;
-        let next = groups.first().map_or_else(
-            || NEXT.to_owned(),
-            |group| format!("next: baton deploy DIRECTORY -g {}", group.name),
-        );
+        let next = match groups.first() {
+            Some(group) => next_step(group, &without_group(shared).await?.join(", ")),
+            None => NEXT.to_owned(),
+        };
         let completed = Completed { mesh, members, voters, voters_to_spare, changed };
         show(shared.output, &completed, |it| {
             let (members, voters) = (it.members, it.voters.join(", "));
             format!("all {members} servers reach each other\nvoters: {voters} ({spare})\n{next}")
         });
         Ok(Exit::Done)
+    }
+}
+
+/// Returns the members that are in no group, after they have had time to join theirs.
+async fn without_group(shared: &Shared) -> Result<Vec<String>, Failed> {
+    let until = Instant::now() + GROUPS_WITHIN;
+    loop {
+        let mut nodes: Vec<NodeView> = shared.client().get("/v1/nodes").await?;
+        nodes.retain(|node| node.role == MemberRole::Member && node.groups.is_empty());
+        if nodes.is_empty() || Instant::now() >= until {
+            return Ok(nodes.into_iter().map(|node| node.name).collect());
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+fn next_step(GroupView { name, version, .. }: &GroupView, idle: &str) -> String {
+    if !idle.is_empty() {
+        return format!(
+            "in no group yet: {idle}\nnext: add [groups.{name}] to /etc/baton/node.toml there, and restart baton. An adopted \
+             service also needs its unit there, not started yet"
+        );
+    }
+    match version {
+        None => format!("next: baton deploy DIRECTORY -g {name}"),
+        Some(_) => format!(
+            "new servers install the present release\nnext, on HAProxy's server: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg"
+        ),
     }
 }
 

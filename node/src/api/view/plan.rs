@@ -109,7 +109,7 @@ pub fn plan(
 ) -> Result<Plan, String> {
     let fleet = this.fleet();
     let group = fleet.groups().get(group_name).ok_or_else(|| {
-        format!("there is no group {group_name}; to list the groups: baton group list")
+        format!("there is no group {group_name}; to list the groups: baton group list. After a change of node.toml: systemctl restart baton")
     })?;
     let release = match planned {
         Planned::Release(text) | Planned::NewOrEarlier(text) => {
@@ -231,8 +231,8 @@ fn balancer_warnings(
             return Vec::new(); // these servers are never drained
         }
         let text = format!(
-            "no node reads a balancer of {group_name}: a server stops once `balancer_delay` has passed and \
-             its connections have ended. If HAProxy sends to {group_name}, run on its server: baton lb haproxy -g {group_name} --apply \
+            "no node reads a balancer of {group_name}: requests that reach a server during its restart fail, unless hooks or a \
+             balancer_delay keep them away. If HAProxy sends to {group_name}, run on its server: baton lb haproxy -g {group_name} --apply \
              /etc/haproxy/haproxy.cfg"
         );
         return vec![text];
