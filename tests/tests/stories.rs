@@ -1,0 +1,116 @@
+//! Features in the combinations in which new users have met them, on booted servers with the Debian package.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use baton_tests::client::Client;
+use baton_tests::guide::steps;
+use baton_tests::lab::{Lab, Server};
+use baton_tests::package::debian_package;
+
+const OPERATION: &str = include_str!("../../docs/guide/operation.md");
+
+const SHOP: &str = "const version = require('fs').readFileSync('VERSION');
+require('http').createServer((_, response) => response.end(version)).listen(process.argv[2]);";
+
+/// Forms a mesh of `web1`, `web2` and `lb1`, after `prepare` has run for each web server. `web3` is not in it yet.
+fn start(prepare: impl Fn(&Server)) -> Option<Lab> {
+    let package = debian_package()?;
+    let lab = Lab::start(["web1", "web2", "web3", "lb1"])?;
+    lab.allow_ssh("web1");
+    lab["web1"].install_package(&package);
+    lab.servers()[..3].iter().for_each(prepare);
+    lab["web1"].output(
+        "baton init acme --with web2 --witness lb1 && baton group set web --min-healthy 1s",
+    );
+    Some(lab)
+}
+
+fn put_shop(server: &Server, directory: &str, version: &str) {
+    server.put_file(&format!("{directory}/shop.js"), SHOP);
+    server.put_file(&format!("{directory}/VERSION"), version);
+}
+
+fn add_to_haproxy(lab: &Lab, text: &str) {
+    lab["lb1"].put_file("/tmp/more.cfg", text);
+    lab["lb1"].output("cat /tmp/more.cfg >>/etc/haproxy/haproxy.cfg");
+}
+
+#[test]
+fn a_team_moves_from_its_own_scripts_to_baton_grows_and_leaves_again() {
+    let unit = "[Service]\nWorkingDirectory=/srv/shop\nExecStart=node shop.js 8000\n";
+    let Some(lab) = start(|server| {
+        put_shop(server, "/srv/shop", "v1");
+        server.put_file("/etc/systemd/system/shop.service", unit);
+        server.output(
+            "mkdir /srv/shop/uploads && echo secret >/srv/shop/.env && systemctl start shop",
+        );
+    }) else {
+        return;
+    };
+    let (web, balancer) = (&lab["web1"], &lab["lb1"]);
+    // Without retries, HAProxy hides no restart that was not drained.
+    add_to_haproxy(
+        &lab,
+        &format!(
+            "listen shop\n bind :80\n retries 0\n server app1 {}:8000\n server app2 web2:8000\n",
+            web.address
+        ),
+    );
+    balancer.output("systemctl start haproxy");
+    web.output("baton adopt shop.service -g web --persist uploads,.env --with web2 --balancer lb1");
+    balancer.output("sed -i 's/^listen shop/listen store/' /etc/haproxy/haproxy.cfg && systemctl reload haproxy");
+    balancer.output("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg");
+    let client = Client::browse((balancer.address, 80).into(), 20);
+
+    for server in &lab.servers()[..2] {
+        server.output("printf v2 >/srv/shop/VERSION && baton guard -- systemctl restart shop");
+    }
+    put_shop(web, "/root/build", "v3");
+    let refusal = web.shell("baton deploy ./build -g web").code(2).stderr;
+    assert!(refusal.contains("baton deploy /srv/shop -g web"), "{refusal}");
+    web.output("baton deploy /srv/shop -g web && baton plan ./build -g web");
+    lab["web3"].output("systemctl stop shop && rm /srv/shop/shop.js");
+    lab["web3"].put_file("/etc/baton/node.toml", web.output("cat /etc/baton/node.toml"));
+    for step in steps(OPERATION, "Add a server") {
+        step.follow(&lab, 0);
+        web.wait_for("curl -sf web3:8000");
+    }
+    assert_eq!(web.output("curl -sf 'web[1-3]:8000'"), "v2v2v2");
+    web.output("baton deploy ./build -g web --version v3");
+
+    web.output("dpkg --install baton*.deb"); // an upgrade takes the same steps
+    let removal = web.output("apt-get remove --yes baton 2>&1 | tr -d '\\r'");
+    let served = client.finish();
+    assert_eq!(served.failed, 0, "{served:?}");
+    for command in removal.split_once("with one restart:\n").unwrap().1.lines().take(3) {
+        web.output(command);
+    }
+    web.output("apt-get purge --yes baton && test ! -e /var/lib/baton && systemctl restart shop");
+    web.wait_for("curl -sf localhost:8000 | grep v3 && grep secret /srv/shop/.env");
+}
+
+#[test]
+fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
+    let groups = "[groups.web]\nvars = { port = '8000' }\n[groups.api]\nvars = { port = '9000' }\n";
+    let Some(lab) = start(|server| server.put_file("/etc/baton/node.toml", groups)) else { return };
+    let (web, balancer) = (&lab["web1"], &lab["lb1"]);
+    put_shop(web, "/root/shop", "v1");
+    let release = "service = 'shop'\n[run]\ncommand = ['node', 'shop.js', '${port}']\n[ready]\nhttp = 'http://127.0.0.1:${port}/'\n";
+    web.put_file("/root/shop/baton.toml", release);
+    web.output("cd shop && git init -b main && git add . && git -c user.name=test -c user.email=test@example.org commit -m v1");
+    let follow = "baton follow git+file:///root/shop#main --every 2s";
+    web.output(&format!("baton group set api --min-healthy 1s && {follow} -g api --after web"));
+    web.wait_for("journalctl -u baton-follow@api | grep 'waits until web runs it'");
+    web.output(&format!("! curl -s web1:9000 && {follow} -g web"));
+    web.wait_for("baton rollout list -g api | grep -w done");
+
+    add_to_haproxy(
+        &lab,
+        "frontend web\n bind :80\n default_backend web\nfrontend api\n bind :81\n default_backend api\n",
+    );
+    steps(OPERATION, "Add a server").iter().for_each(|step| step.follow(&lab, 0));
+    balancer.output("baton lb haproxy -g api --apply /etc/haproxy/haproxy.cfg");
+    web.wait_for("[ $(curl -sf lb1:80 lb1:81 web3:8000) = v1v1v1 ]");
+    web.output("mv shop gone");
+    web.wait_for("baton doctor | grep 'cannot deploy what it follows'");
+}
