@@ -79,7 +79,7 @@ pub fn is_used(config: &str, name: &str) -> bool {
 }
 
 /// Returns the name of a backend that somebody else wrote, and that has any server of the group.
-pub fn partly_serving(config: &str, view: &BalancerView) -> Option<String> {
+pub fn find_partial(config: &str, view: &BalancerView) -> Option<String> {
     let lines: Vec<_> = config.lines().collect();
     let is_member = |line: &&str| view.servers.iter().any(|server| is_of(line, server));
     let mut serving = sections(&lines)
@@ -100,6 +100,31 @@ pub fn renamed<'a>(before: &'a str, after: &'a str, backend: &str) -> Vec<(&'a s
         .filter_map(|(address, name)| Some((*name, *new.get(address)?)))
         .filter(|(old, new)| old != new)
         .collect()
+}
+
+/// Returns the names of a backend's servers that have no agent-check.
+pub fn list_undrained<'a>(config: &'a str, backend: &str) -> Vec<&'a str> {
+    let mut lines: Vec<_> = config.lines().collect();
+    let section = lines_of(&lines, backend).unwrap_or_default();
+    let without = lines.drain(section).filter(|line| !has_word(line, "agent-check"));
+    without.filter_map(server_in).map(|(name, ..)| name).collect()
+}
+
+/// Refuses to rename a server that another line refers to.
+pub fn check_references(before: &str, after: &str, backend: &str) -> Result<(), String> {
+    for (old, new) in renamed(before, after, backend) {
+        let refers = |line: &&str| {
+            line.contains(&format!("{backend}/{old}"))
+                || (has_word(line, "use-server") && has_word(line, old))
+        };
+        if let Some(line) = after.lines().find(refers) {
+            return Err(format!(
+                "baton finds a server by the name of its node. Rename {old} to {new}, also in: {}",
+                line.trim()
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether a line is the first one of a section.
@@ -159,7 +184,10 @@ fn with_all_nodes(section: &[&str], view: &BalancerView) -> Vec<String> {
     let member = |line: &str| view.servers.iter().find(|server| is_of(line, server));
     let renamed = |line: &&str| {
         let ((indent, rest), (name, ..)) = (line.split_once("server")?, server_in(line)?);
-        Some(format!("{indent}server{}", rest.replacen(name, &member(line)?.name, 1)))
+        let new = member(line)?.name.as_str();
+        let is_taken =
+            section.iter().filter_map(|line| server_in(line)).any(|(name, ..)| name == new);
+        (!is_taken).then(|| format!("{indent}server{}", rest.replacen(name, new, 1)))
     };
     let mut lines: Vec<_> =
         section.iter().map(|line| renamed(line).unwrap_or_else(|| (*line).to_owned())).collect();
@@ -315,7 +343,7 @@ mod tests {
         view.servers[0].host = Some("10.0.0.1".to_owned());
         let before = "backend shop\n  server app1 10.0.0.1:80 cookie a\n  server e 10.0.0.2:80 cookie b maxconn 9\n";
         assert_eq!(with_agents(before, None, &view), Ok(None));
-        assert_eq!(partly_serving(before, &view).unwrap(), "shop");
+        assert_eq!(find_partial(before, &view).unwrap(), "shop");
         view.servers[1].host = Some("10.0.0.2".to_owned());
         let (_, after) = with_agents(before, None, &view).unwrap().unwrap();
         assert!(after.contains("  server web2 10.0.0.2:80 cookie b maxconn 9 check"), "{after}");

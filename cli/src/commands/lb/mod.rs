@@ -106,10 +106,12 @@ impl Arguments {
     /// Returns the name of the group's backend, and the configuration with it.
     fn changed(&self, before: &str, view: &BalancerView) -> Result<(String, String), Failed> {
         let (name, own) = (self.name(), self.own_backend(view)?);
-        let existing = existing::with_agents(before, self.backend.as_deref(), view)
-            .map_err(Failed::refused)?;
+        // Another backend may have the same servers, such as one for administrators.
+        let is_own = section::exists(before, name) && existing::is_used(before, name);
+        let wanted = if is_own { Some(name) } else { self.backend.as_deref() };
+        let existing = existing::with_agents(before, wanted, view).map_err(Failed::refused)?;
         let is_meant = self.backend.is_some() || existing::is_used(before, name);
-        let (name, after) = match (existing, existing::partly_serving(before, view)) {
+        let (name, after) = match (existing, existing::find_partial(before, view)) {
             (Some(found), _) => found,
             (None, Some(other)) if !is_meant || other == name => {
                 return Err(Failed::refused(format!(
@@ -121,6 +123,7 @@ impl Arguments {
                 (name.to_owned(), section::placed(before, name, &own).map_err(Failed::refused)?)
             }
         };
+        existing::check_references(before, &after, &name).map_err(Failed::refused)?;
         let after = canary::placed(&after, &name, view, !self.no_cookie);
         Ok((name, after))
     }
@@ -193,6 +196,11 @@ fn report(
     }
     for (old, new) in existing::renamed(before, after, name) {
         words += &format!("\nserver {old} is now called {new}, like its node");
+    }
+    for server in existing::list_undrained(after, name) {
+        words += &format!(
+            "\nwarning: server {server} has no agent-check. If it is a node of the group, its requests fail during restarts"
+        );
     }
     let is_used = existing::is_used(after, name);
     if !is_used {

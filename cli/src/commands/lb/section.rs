@@ -4,6 +4,12 @@ fn marks(name: &str) -> [String; 2] {
     ["begin", "end"].map(|word| format!("# baton: {word} of backend {name}"))
 }
 
+/// Returns whether baton has written a backend of this name.
+pub fn exists(config: &str, name: &str) -> bool {
+    let [begin, _] = marks(name);
+    config.lines().any(|line| line.trim() == begin)
+}
+
 /// Returns the file with `text` between the markers of this backend. Replaces the old part, or appends a new one.
 ///
 /// # Errors
