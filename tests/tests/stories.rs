@@ -82,9 +82,9 @@ fn a_team_moves_from_its_own_scripts_to_baton_grows_and_leaves_again() {
     let removal = web.output("apt-get remove --yes baton 2>&1 | tr -d '\\r'");
     let served = client.finish();
     assert_eq!(served.failed, 0, "{served:?}");
-    for command in removal.split_once("with one restart:\n").unwrap().1.lines().take(3) {
-        web.output(command);
-    }
+    let commands: Vec<_> =
+        removal.split_once("with one restart:\n").unwrap().1.lines().take(4).collect();
+    web.output(&commands.join("\n"));
     web.output("apt-get purge --yes baton && test ! -e /var/lib/baton && systemctl restart shop");
     web.wait_for("curl -sf localhost:8000 | grep v3 && grep secret /srv/shop/.env");
 }
