@@ -175,6 +175,9 @@ fn every_node_tells_what_serves_and_what_a_deployment_would_be_refused_for() {
     let elsewhere = refused(&mesh, 1, &good);
     assert!(elsewhere.contains("no key to sign releases"), "{elsewhere}");
     std::fs::remove_file(format!("{good}/baton.toml")).unwrap();
+    let inherited = mesh.cli(0, &["plan", &good, "-g", "web"]).code(0).stdout;
+    assert!(inherited.contains("baton deploy copies that of release"), "{inherited}");
+    std::fs::write(format!("{good}/baton.toml"), "").unwrap();
     let incomplete = refused(&mesh, 0, &good);
     assert!(incomplete.contains("baton.toml"), "{incomplete}");
 
