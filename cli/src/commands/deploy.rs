@@ -157,7 +157,9 @@ pub async fn plan(shared: &Shared, arguments: PlanArguments) -> Outcome {
     let mut plan: Plan = shared.client().post("/v1/plan", &request).await?;
     plan.blocked = plan.blocked.or_else(|| changes::obstacle(shared, group, what));
     show(shared.output, &plan, plan_in_words);
-    changes::hidden(shared, Some(group)).into_iter().for_each(|warning| tell(shared, || warning));
+    changes::describe_hidden(shared, Some(group))
+        .into_iter()
+        .for_each(|warning| tell(shared, || warning));
     match (&plan.blocked, &plan.frozen) {
         (Some(_), _) => Ok(Exit::Refused),
         (None, Some(_)) => Ok(Exit::Frozen),
@@ -223,7 +225,9 @@ pub async fn begin(
     let mut plan = planned(&client, group, Some(&release)).await?;
     plan.frozen.take_if(|_| direction == Direction::Urgent);
     announce(shared, &plan)?;
-    changes::hidden(shared, Some(group)).into_iter().for_each(|warning| tell(shared, || warning));
+    changes::describe_hidden(shared, Some(group))
+        .into_iter()
+        .for_each(|warning| tell(shared, || warning));
     rollout::start(shared, group.clone(), release, direction).await
 }
 

@@ -46,7 +46,7 @@ pub fn obstacle(shared: &Shared, group: &GroupName, source: &str) -> Option<Stri
 }
 
 /// Returns warnings of changed files on this server that a release hides from its service, in one group or in all.
-pub fn hidden(shared: &Shared, only: Option<&GroupName>) -> Vec<String> {
+pub fn describe_hidden(shared: &Shared, only: Option<&GroupName>) -> Vec<String> {
     let Some(config) = config_here(shared) else { return Vec::new() };
     let groups = config
         .groups

@@ -179,7 +179,7 @@ impl RunningContainer {
     pub(super) async fn watch(&self, unit: &UnitConfig, data_dir: &Path) -> Result<(), Failed> {
         self.store_variables()
             .map_err(|error| Failed::error(format!("{}: {error}", self.env_file.display())))?;
-        let text = container::watching(unit, self.config.engine, &self.name, data_dir)
+        let text = container::watcher_text(unit, self.config.engine, &self.name, data_dir)
             .map_err(Failed::error)?;
         unit_file::put(unit, &text).map_err(Failed::error)?;
         let mut systemd = Systemd::default();

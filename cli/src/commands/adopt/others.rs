@@ -72,6 +72,6 @@ fn run(server: &Remote, command: &str) -> Result<(), Failed> {
         return Ok(());
     }
     let why = ended.stderr.trim().trim_start_matches("baton: ");
-    let why = if why.is_empty() { "correct what its last line names" } else { why };
+    let why = if why.is_empty() { "the adoption has stopped, for the reason above" } else { why };
     Err(Failed::error(format!("{host}: {why}\nThen repeat this command")))
 }

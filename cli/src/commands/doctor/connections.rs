@@ -45,7 +45,7 @@ fn judge(seen: &Observations, name: &str) -> Finding {
                 name,
                 problem,
                 format!(
-                    "start {name}, or {}\n    If it is lost for good: baton nodes replace {name}. If it has founded the mesh, first: baton recover",
+                    "start {name}, or {}\n    If {name} is lost for good: baton nodes replace {name}. If {name} has founded the mesh, first: baton recover",
                     open(name, first)
                 ),
             )

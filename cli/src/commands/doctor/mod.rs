@@ -87,7 +87,7 @@ pub async fn run(shared: &Shared) -> Outcome {
 
 fn follower(shared: &Shared, group: &str) -> Option<Finding> {
     let problem =
-        format!("this server cannot deploy what it follows: {}", obstacle::of(shared, group)?);
+        format!("this server cannot deploy what it follows: {}", obstacle::read(shared, group)?);
     Some(Finding::of("follow", group, problem, format!("journalctl -u baton-follow@{group} -n 50")))
 }
 

@@ -381,9 +381,14 @@ impl<'a> Follower<'a> {
     /// Returns the id of the group's release of a target, if the mesh has one.
     async fn release_of(&self, target: &Target) -> Result<Option<String>, Failed> {
         let status: Status = self.shared.client().get("/v1/status").await?;
-        let first = self.after.unwrap_or(self.group);
-        let group = status.groups.into_iter().find(|group| group.name == first.as_str());
-        let Some(service) = group.and_then(|group| group.service) else { return Ok(None) };
+        let service_of = |name: &GroupName| {
+            status.groups.iter().find(|it| it.name == name.as_str())?.service.clone()
+        };
+        // Before its first deployment, a group has no service. Without an asset of its own, it gets that of the first group.
+        let first = self.after.filter(|_| self.source.asset().asset.is_none());
+        let Some(service) = service_of(self.group).or_else(|| service_of(first?)) else {
+            return Ok(None);
+        };
         let releases: Vec<ReleaseView> = self.shared.client().get("/v1/releases").await?;
         let is_meant = |it: &ReleaseView| {
             let origin = it.origin.as_ref().filter(|origin| !origin.is_modified);

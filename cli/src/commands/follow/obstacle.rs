@@ -10,7 +10,7 @@ fn path(shared: &Shared, group: &str) -> PathBuf {
     shared.data_dir.join(format!("follow-{group}.error"))
 }
 
-/// Records the present obstacle, or that there is none. The journal has it, too, so a full disk loses nothing.
+/// Records the present obstacle, or that there is none. Errors are ignored, as the journal has the obstacle too.
 pub(super) fn record(shared: &Shared, group: &GroupName, reason: Option<&String>) {
     let path = path(shared, group.as_str());
     let Some(reason) = reason else { return drop(std::fs::remove_file(path)) };
@@ -23,6 +23,6 @@ pub(super) fn record(shared: &Shared, group: &GroupName, reason: Option<&String>
 }
 
 /// Returns the obstacle for a group.
-pub fn of(shared: &Shared, group: &str) -> Option<String> {
+pub fn read(shared: &Shared, group: &str) -> Option<String> {
     std::fs::read_to_string(path(shared, group)).ok()
 }

@@ -88,7 +88,9 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
     }
     let mut signals = Signals::catch()?;
     let server = this_server(shared, arguments.group.as_ref()).await?;
-    changes::hidden(shared, arguments.group.as_ref()).iter().for_each(|warning| tell_line(warning));
+    changes::describe_hidden(shared, arguments.group.as_ref())
+        .iter()
+        .for_each(|warning| tell_line(warning));
     let not_done = if arguments.reboot { "there is no reboot" } else { "the command was not run" };
     let id = request(&shared.client(), None, arguments.work(), arguments.reboot).await?;
     match wait(shared, &mut signals, id, Goal::Out, arguments.timeout).await {

@@ -171,7 +171,9 @@ impl<S: Supervisor> Service<S> {
             .load_for(release, if is_trial { Audience::Probes } else { Audience::Users })
         {
             Ok(launch) => self.running = Some(launch),
-            Err(error) => tracing::error!(group = %self.setup.group, %error, "what runs"),
+            Err(error) => {
+                tracing::error!(group = %self.setup.group, %error, "the running release cannot be read")
+            }
         }
     }
 
@@ -252,7 +254,7 @@ impl<S: Supervisor> Service<S> {
         if let Err(error) =
             self.with_store(move |store| store.set_current(group.as_str(), release)).await
         {
-            tracing::error!(group = %self.setup.group, error, "the link to the current release");
+            tracing::error!(group = %self.setup.group, error, "the link to the current release cannot be changed");
         }
     }
 
@@ -347,7 +349,7 @@ impl<S: Supervisor> Service<S> {
                 if let Some(running) = &self.running
                     && let Err(error) = running.load_image().await
                 {
-                    tracing::warn!(group = %self.setup.group, error, "the image of the service");
+                    tracing::warn!(group = %self.setup.group, error, "the image cannot be loaded again");
                 }
             }
             ProcessState::GivenUp(reason) => {

@@ -43,7 +43,7 @@ pub fn text(unit: &UnitConfig, program: &Program<'_>, container: &Container) -> 
 ///
 /// # Errors
 /// The engine is not installed.
-pub fn watching(
+pub fn watcher_text(
     unit: &UnitConfig,
     engine: Engine,
     name: &str,

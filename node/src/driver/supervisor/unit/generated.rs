@@ -53,7 +53,7 @@ impl UnitSupervisor {
         else {
             return Ok(false);
         };
-        let text = container::watching(&self.unit, engine, name, &self.data_dir)?;
+        let text = container::watcher_text(&self.unit, engine, name, &self.data_dir)?;
         self.put_unit(text).map_err(failed_at(&unit_file::path(&self.unit)))
     }
 

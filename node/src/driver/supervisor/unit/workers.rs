@@ -22,7 +22,7 @@ const RECORD: &str = "workers";
 /// Knowledge of one slot about the workers.
 #[derive(Default)]
 pub(super) struct Workers {
-    /// Whether they need a restart even if they run the same release.
+    /// Whether the workers need a restart even if they run the same release.
     is_due: bool,
     /// Whether no worker of another release is left.
     are_others_gone: bool,
