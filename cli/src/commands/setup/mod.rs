@@ -113,9 +113,9 @@ impl Connected {
         let changed = servers.into_iter().filter(|server| server.is_changed);
         let changed = changed.map(|server| server.host.login.host).collect();
         let spare = to_spare(&status);
-        let Status { mesh, members, voters, voters_to_spare, groups, .. } = status;
+        let Status { mesh, members, voters, voters_to_spare, groups, id, .. } = status;
         let next = match groups.first() {
-            Some(group) => next_step(group, &without_group(shared).await?.join(", ")),
+            Some(group) => next_step(group, &without_group(shared, &id).await?.join(", ")),
             None => NEXT.to_owned(),
         };
         let completed = Completed { mesh, members, voters, voters_to_spare, changed };
@@ -127,12 +127,14 @@ impl Connected {
     }
 }
 
-/// Returns the members that are in no group, after they have had time to join theirs.
-async fn without_group(shared: &Shared) -> Result<Vec<String>, Failed> {
+/// Returns the members that are in no group, after they have had time to join theirs. The founder is left out, as it need not run a service.
+async fn without_group(shared: &Shared, founder: &str) -> Result<Vec<String>, Failed> {
     let until = Instant::now() + GROUPS_WITHIN;
     loop {
         let mut nodes: Vec<NodeView> = shared.client().get("/v1/nodes").await?;
-        nodes.retain(|node| node.role == MemberRole::Member && node.groups.is_empty());
+        nodes.retain(|node| {
+            node.id != founder && node.role == MemberRole::Member && node.groups.is_empty()
+        });
         if nodes.is_empty() || Instant::now() >= until {
             return Ok(nodes.into_iter().map(|node| node.name).collect());
         }
