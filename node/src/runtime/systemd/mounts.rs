@@ -18,7 +18,10 @@ pub fn mounted_at(process: u32, directory: &Path) -> io::Result<Option<PathBuf>>
 pub fn is_being_prepared(process: u32) -> bool {
     let program = std::fs::read_link(format!("/proc/{process}/exe"));
     let name = program.as_deref().ok().and_then(Path::file_name);
-    name.is_some_and(|name| name == "systemd" || name == "systemd-executor")
+    // In the middle of an exec, a process has its new program, but no arguments yet.
+    let lacks_arguments =
+        || std::fs::read(format!("/proc/{process}/cmdline")).is_ok_and(|words| words.is_empty());
+    name.is_some_and(|name| name == "systemd" || name == "systemd-executor" || lacks_arguments())
 }
 
 /// Finds a mount in a `mountinfo` file (proc(5)). Of several at the same place, the last one is visible.
