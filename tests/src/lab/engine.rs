@@ -16,8 +16,9 @@ const PROGRAMS: [(&str, &str); 3] = [
     ),
 ];
 
-/// Worker that records its start and its signal in `$LOG`. In version `xx`, it fails.
-const JOBS: &str = "v=$(cat VERSION); [ $v != xx ] || { echo no queue; exit 1; }
+/// Worker that records its start and its signal in `$LOG`. In version `xx`, it fails after a second: journald cannot
+/// assign the output of a process that has ended already.
+const JOBS: &str = "v=$(cat VERSION); [ $v != xx ] || { echo no queue; sleep 1; exit 1; }
 trap 'echo quit $v >>$LOG; exit' QUIT; echo start $v >>$LOG; while :; do sleep 0.2; done";
 
 impl Server {

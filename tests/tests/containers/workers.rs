@@ -18,9 +18,12 @@ fn update_and_fail(web: &Server, source: impl Fn(&str) -> String) {
     let deploy = |version| {
         web.shell(&format!("baton deploy {} -g web --version {version}", source(version)))
     };
+    web.wait_for("grep 'start v1' /srv/log");
     deploy("v2").code(0);
     web.wait_for("grep 'start v2' /srv/log");
+    web.output("baton group set web --min-healthy 6s"); // longer than the bad worker lives
     let failed = deploy("xx").code(3).stdout;
+    web.output("baton group set web --min-healthy 1s");
     assert!(failed.contains("mail.service has ended") && failed.contains("no queue"), "{failed}");
     web.wait_for("tail -n 1 /srv/log | grep 'start v2'");
     assert_eq!(web.output("cat /srv/log"), "start v1\nquit v1\nstart v2\nquit v2\nstart v2");
