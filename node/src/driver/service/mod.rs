@@ -62,8 +62,9 @@ struct Service<S> {
     warm_up: WarmUp,
     counting: bool,
     probing: bool,
-    /// Whether the service has passed a probe since the daemon started.
+    /// Whether the service has passed a probe since the daemon started, or since it was last out of use.
     was_ready: bool,
+    probe_at: Instant,
     /// Last instruction for the balancer.
     balance: Option<Balance>,
     weight: Weight,
@@ -104,6 +105,7 @@ async fn run<S: Supervisor>(
         counting: false,
         probing: false,
         was_ready: false,
+        probe_at: Instant::now(),
         balance: None,
         weight: Weight::FULL,
         probed,
@@ -114,7 +116,6 @@ async fn run<S: Supervisor>(
         () = ended.closed() => return,
         () = shutdown.cancelled() => return,
     }
-    let mut probe_at = Instant::now();
     let mut counts = interval(COUNT_EVERY);
     counts.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut comparisons = interval(COMPARE_EVERY);
@@ -128,8 +129,8 @@ async fn run<S: Supervisor>(
             },
             state = service.supervisor.change() => service.take_change(state).await,
             Some((release, answer)) = answers.recv() => service.take_answer(release, answer).await,
-            () = sleep_until(probe_at) => {
-                probe_at = Instant::now() + service.ask();
+            () = sleep_until(service.probe_at) => {
+                service.probe_at = Instant::now() + service.ask();
             }
             _ = counts.tick(), if service.counting => service.count().await,
             _ = comparisons.tick() => { service.compare_settings().await; service.check_memory().await; }
@@ -191,6 +192,10 @@ impl<S: Supervisor> Service<S> {
             ServiceAction::Retire => self.retire().await,
             ServiceAction::ShareAssets { old, new } => self.share_assets(old, new),
             ServiceAction::Balance(balance) => {
+                // Maintenance may have restarted the service since its last probe.
+                if self.balance == Some(Balance::Out) {
+                    (self.was_ready, self.probe_at) = (false, Instant::now());
+                }
                 self.balance = Some(balance);
                 self.become_current().await;
                 self.tell_balancer();
