@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use baton_node::api::problem::Problem;
 use http_body_util::combinators::BoxBody;
@@ -16,8 +17,15 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
+use crate::commands::daemon;
 use crate::exit::Failed;
 use crate::remote::RemoteServer;
+
+/// Time for a daemon to read its state and open its socket, on a busy server.
+const STARTS_WITHIN: Duration = Duration::from_secs(20);
+
+/// Pause between two attempts to reach a daemon that is starting.
+const CONNECT_EVERY: Duration = Duration::from_millis(100);
 
 /// Body of a request.
 pub type Body = BoxBody<Bytes, io::Error>;
@@ -78,13 +86,28 @@ impl Client {
             .map_err(Failed::error)?;
         match self {
             Self::Local(socket) => {
-                let stream = UnixStream::connect(socket).await;
-                let stream = stream.map_err(|error| unreachable(socket, &error))?;
-                let mut sender = begin(stream).await?;
+                let mut sender = begin(connect(socket).await?).await?;
                 read(sender.send_request(request).await.map_err(lost)?).await?.decode()
             }
             Self::Remote(server) => server.ask(request).await?.decode(),
         }
+    }
+}
+
+/// Connects to the daemon. `systemctl restart baton` returns before the daemon listens, so a daemon that is starting gets time.
+async fn connect(socket: &Path) -> Result<UnixStream, Failed> {
+    let until = Instant::now() + STARTS_WITHIN;
+    loop {
+        let error = match UnixStream::connect(socket).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => error,
+        };
+        let is_closed =
+            matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused);
+        if !is_closed || Instant::now() >= until || !daemon::is_running_for(socket) {
+            return Err(unreachable(socket, &error));
+        }
+        tokio::time::sleep(CONNECT_EVERY).await;
     }
 }
 

@@ -10,6 +10,9 @@ use crate::output::Format;
 /// Data directory of the daemon's package.
 pub const DATA_DIR: &str = "/var/lib/baton";
 
+/// Name of the daemon's socket in its data directory.
+pub const SOCKET: &str = "baton.sock";
+
 /// Options of every command.
 #[derive(Clone, Debug, Args)]
 pub struct Shared {
@@ -47,7 +50,7 @@ impl Shared {
     /// Returns the path of the socket on which the node of this machine answers.
     pub fn socket_path(&self) -> PathBuf {
         let socket = self.socket.clone();
-        socket.unwrap_or_else(|| self.data_dir.join("baton.sock"))
+        socket.unwrap_or_else(|| self.data_dir.join(SOCKET))
     }
 }
 

@@ -12,7 +12,7 @@ use baton_protocol::trust::credential::{Credential, Rights, Scope, SignedCredent
 use baton_protocol::trust::key::SecretKey;
 use serde_json::json;
 
-use crate::commands::{daemon, token};
+use crate::commands::{daemon, join, token};
 use crate::context::{Shared, person};
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{done, listed, local_time, show, table, yes};
@@ -94,7 +94,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         }
         Command::List => list(shared).await,
         Command::Revoke { key } => revoke(shared, &key).await,
-        Command::Use => store(shared),
+        Command::Use => store(shared).await,
     }
 }
 
@@ -188,7 +188,7 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
 }
 
 /// Stores the key from standard input, so that it appears in no list of processes and no shell history.
-fn store(shared: &Shared) -> Outcome {
+async fn store(shared: &Shared) -> Outcome {
     let dir = &shared.data_dir;
     let node = keys::load_or_create(dir, KeyFile::Node).map_err(Failed::error)?;
     let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(Failed::error)?;
@@ -206,7 +206,7 @@ fn store(shared: &Shared) -> Outcome {
     }
     keys::store_signer(dir, &signer).map_err(Failed::refused)?;
     let next = match daemon::restart(shared)? {
-        true => "",
+        true => join::admitted(shared).await.map(|_| "")?,
         false => "; restart the daemon now",
     };
     let Credential { name, rights, .. } = signer.credential();

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::context::{DATA_DIR, Shared};
+use crate::context::{DATA_DIR, SOCKET, Shared};
 use crate::exit::Failed;
 
 /// The unit that baton's package installs.
@@ -27,6 +27,11 @@ pub fn restart(shared: &Shared) -> Result<bool, Failed> {
 /// Whether there is a unit for this data directory.
 pub fn is_installed(shared: &Shared) -> bool {
     shared.data_dir == Path::new(DATA_DIR) && systemctl(&["cat", UNIT]).is_ok()
+}
+
+/// Whether the unit runs a daemon that is meant to answer on `socket`.
+pub fn is_running_for(socket: &Path) -> bool {
+    socket == Path::new(DATA_DIR).join(SOCKET) && systemctl(&["is-active", UNIT]).is_ok()
 }
 
 /// Runs `systemctl`, and returns its error.

@@ -4,7 +4,7 @@ pub mod adopt;
 mod asset;
 mod build;
 pub mod credential;
-mod daemon;
+pub mod daemon;
 mod definition;
 pub mod deploy;
 pub mod doctor;

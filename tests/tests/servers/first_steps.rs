@@ -21,6 +21,9 @@ fn each_server_takes_one_command_and_a_closed_port_is_named() {
     assert!(closed.stderr.contains("cannot reach web1:7: connection refused"), "{closed:?}");
     let joined = web2.shell(&format!("echo {} | baton join", token(""))).code(0);
     assert!(joined.stdout.contains("web2 is a member of mesh acme"), "{joined:?}");
+    let slow = "[Service]\nExecStart=\nExecStart=sh -c 'sleep 1; exec baton node'\n";
+    web2.put_file("/run/systemd/system/baton.service.d/slow.conf", slow);
+    web2.shell("systemctl daemon-reload && systemctl restart baton && baton status").code(0);
     web2.reboot();
     wait("the daemon starts at boot", || {
         web2.shell("baton status").stdout.contains("2 connected").then_some(())
