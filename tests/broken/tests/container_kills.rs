@@ -85,6 +85,18 @@ fn one_container_of_docker_runs_whatever_is_killed() {
     kill_each("docker", "dockerd");
 }
 
+/// A kill between the start of a container and Docker's record of it is too rare to wait for. The test undoes the record instead.
+#[test]
+fn a_container_that_docker_has_forgotten_does_not_keep_its_port() {
+    let Some(lab) = start("docker") else { return };
+    let web = &lab["web1"];
+    let old = web.output("pgrep --oldest --exact httpd");
+    let forget =
+        r#"sed -i 's/"Running":true/"Running":false/' /var/lib/docker/containers/*/config.v2.json"#;
+    web.output(&format!("kill -STOP $(pidof dockerd) && {forget} && kill -9 $(pidof dockerd)"));
+    web.wait_for(&format!("! kill -0 {old} && curl -sf -m 30 localhost && [ $({COUNT}) = 1 ]"));
+}
+
 /// podman has no daemon. A process `conmon` owns each container.
 #[test]
 fn one_container_of_podman_runs_whatever_is_killed() {

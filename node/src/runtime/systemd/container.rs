@@ -14,9 +14,15 @@ use crate::container::{Container, Engine};
 
 /// Script that stops and removes the container `$1` with the client `$0`, and keeps its volumes. It fails if the container
 /// stays, or if the engine does not list its containers within `$2` seconds.
+///
+/// A Docker that dies while it starts a container believes afterward that the container never ran. The processes would keep their
+/// port forever, so the script kills all that remain in the container's control group.
 const REMOVE: &str = "name=$1 within=$2; \
-    exists() { all=$(timeout $within $0 ps --all --format={{.Names}}) || exit; echo \"$all\" | grep -qxF $name; }; \
-    exists || exit 0; $0 stop $name >/dev/null; exists || exit 0; $0 rm --force $name >/dev/null || ! exists";
+    exists() { all=$(timeout $within $0 ps --all --no-trunc --format={{.Names}}={{.ID}}) || exit; \
+    for one in $all; do id=${one#$name=}; [ $id = $one ] || return 0; done; return 1; }; \
+    exists || exit 0; $0 stop $name >/dev/null; \
+    for process in $(grep -lsF $id /proc/[0-9]*/cgroup | cut -d/ -f3); do kill -9 $process 2>/dev/null; done; \
+    exists || exit 0; $0 rm --force $name >/dev/null || ! exists";
 
 /// Time for which a unit that stops waits for the engine. systemd restarts a crashed Docker only after this unit has stopped.
 const LISTS_WITHIN: Duration = Duration::from_secs(5);
