@@ -20,9 +20,9 @@ pub const DEFAULT_CONFIG: &str = "/etc/baton/node.toml";
 /// Services keep running without the daemon.
 ///
 /// Every key of the config file can also be given as a flag, or as BATON_<KEY> in the environment. A node that has
-/// not founded or joined a mesh yet needs at least a join token:
+/// not founded or joined a mesh yet needs at least a file with a join token:
 ///
-///   baton node --token btn1.k3…
+///   baton node --token-file /etc/baton/token
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Config file [default: /etc/baton/node.toml, if it exists].

@@ -30,7 +30,7 @@ const SHORT_ID: usize = 10;
 ///
 ///   baton token | ssh web2 sudo baton join
 ///
-/// Example for two application servers that may run only the service shop:  baton token --uses 2 --group shop
+/// Example for two application servers that may join only the group web:  baton token --uses 2 --group web
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Arguments {

@@ -44,7 +44,7 @@ impl Node {
 
     /// Returns the config file.
     pub fn config(&self) -> PathBuf {
-        self.dir.join("baton.toml")
+        self.dir.join("node.toml")
     }
 
     /// Returns the text of the config file. All nodes but the founder need a `token`.

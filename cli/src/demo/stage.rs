@@ -189,7 +189,7 @@ impl Play<'_> {
     /// Installs version 1 on all nodes, where nothing has run before.
     async fn install(&mut self) -> anyhow::Result<()> {
         let begun = Instant::now();
-        self.view.say("version 1 is installed");
+        self.view.say("installing version 1");
         let code = self.deploy("v1", INSTALL_WITHIN, |_| ()).await?;
         if code != Some(0) {
             bail!(
@@ -254,7 +254,7 @@ impl Play<'_> {
         let flowing = (Instant::now(), load.count.sent());
         prober.look(super::tally::Tally::begin);
         sleep(CALM).await;
-        self.view.say("version 2 is deployed");
+        self.view.say("deploying version 2");
         let staged = tokio::spawn(staged(self.nodes.clone(), Instant::now()));
         let code = self
             .deploy("v2", ROLLOUT_WITHIN, |view| {

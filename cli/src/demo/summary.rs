@@ -158,7 +158,7 @@ impl fmt::Display for Summary {
         if let Some(reason) = &self.reason {
             line("rolled back because", reason.clone())?;
         }
-        line("min_healthy", "1s, for a short demo; it is 10s unless said".to_owned())?;
+        line("min_healthy", "1s, for a short demo; the default is 10s".to_owned())?;
         self.failures.iter().try_for_each(|failure| writeln!(f, "  failed: {failure}"))
     }
 }

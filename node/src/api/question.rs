@@ -21,7 +21,7 @@ pub enum Question {
 }
 
 impl Question {
-    /// Decodes a question that another node has sent, and answers it if `peer` leads.
+    /// Decodes a question that another node has sent, and answers it if this node leads.
     pub fn answer(text: &[u8], this: &Node, now: Instant) -> Option<Vec<u8>> {
         let question = serde_json::from_slice(text).ok().filter(|_| this.leads())?;
         let answer = match question {

@@ -238,7 +238,13 @@ const GROUPS: &str = "
 #[groups.shop]
 #unit = \"shop.service\"
 #directory = \"/srv/shop\"
-# Check that a release must pass before the next stage of a rollout: a command, an address or a query of Prometheus.
+# Second port, for two instances side by side. With socket, both share the first port.
+#[groups.api]
+#vars = { port = \"9000\" }
+#second_port = 9001
+#socket = true
+# Check that a release must pass before the next stage of a rollout. Each gate can have a timeout. Instead of command, it
+# can have http, or prometheus with query, pass, fail, requests and min_requests.
 #[gates.smoke]
 #command = [\"/usr/local/bin/smoke-test\"]
 ";

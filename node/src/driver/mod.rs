@@ -113,7 +113,7 @@ const GATES_MAX: usize = 16;
 /// Results of tasks that may wait. A node runs one task at a time.
 const TASKS_MAX: usize = 16;
 
-/// Starts a node whose services are run by `shim`. Returns its handle, and a future that must be polled. When
+/// Starts a node. Without systemd, `shim` runs its services. Returns its handle, and a future that must be polled. When
 /// that is dropped the node ends, and its services go on.
 ///
 /// # Errors

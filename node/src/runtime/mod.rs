@@ -2,7 +2,7 @@
 //!
 //! * [`shim`]: a small process per service that outlives the daemon and owns the child
 //! * [`exec`]: the daemon's handle on that shim
-//! * [`systemd`]: services that have a unit of their own
+//! * [`systemd`]: services in an adopted unit, or in one that baton writes
 //! * [`probe`]: whether a service answers
 //! * [`drain`]: how many connections it still has, from the kernel
 //! * [`agent_check`]: answers to HAProxy; `http_check`: answers to other balancers

@@ -175,7 +175,7 @@ impl Lab {
     }
 
     /// Keeps the servers when this process ends, until [`remove`](Self::remove). Each checkout of the
-    /// repository can keep one lab.
+    /// repository can keep one lab for each value of `BATON_LAB`.
     pub fn keep(mut self) {
         std::fs::write(self.slot.keeper(), keeper().to_str().unwrap()).unwrap();
         if let Some(mut remover) = self.remover.take() {

@@ -36,7 +36,7 @@ pub struct Arguments {
     /// Group whose servers the backend contains.
     #[arg(short, long)]
     group: GroupName,
-    /// Name of the backend [default: the name of the group].
+    /// Name of the backend [default: the backend that has the group's servers, or else the name of the group].
     #[arg(long)]
     backend: Option<String>,
     /// Path, or method and path, of HAProxy's health check [default: the release's `ready.http`; without it,

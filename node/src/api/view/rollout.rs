@@ -200,7 +200,7 @@ impl fmt::Display for TaskState {
     }
 }
 
-/// RolloutPhase of a rollout.
+/// Phase of a rollout, as the API names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutState {

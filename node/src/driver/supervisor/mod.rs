@@ -1,7 +1,7 @@
 //! Supervisors of services: they own the processes, and outlive the daemon.
 //!
 //! * `shim`: a small process per service, started by the daemon
-//! * `unit`: systemd, for a service that has a unit of its own
+//! * `unit`: systemd, with an adopted unit or one that baton writes
 
 pub(super) mod shim;
 pub(super) mod unit;
