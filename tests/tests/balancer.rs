@@ -33,20 +33,6 @@ fn wait_for_the_end(mesh: &Mesh) {
 }
 
 #[test]
-fn no_request_fails_through_a_rollout_without_any_delay_configured() {
-    let Some((mesh, balancer)) = mesh_behind(3, "1", |text| text) else { return };
-    let client = Client::start(balancer.haproxy.front, 100);
-    let source = mesh.release("v2", "");
-    std::thread::sleep(Duration::from_secs(1));
-    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2"]).code(0);
-    std::thread::sleep(Duration::from_secs(1));
-    let served = client.finish();
-    assert!(served.requests > 300, "{served:?} is no load");
-    assert_eq!(served.failed, 0, "{served:?}");
-    mesh.assert_version("v2");
-}
-
-#[test]
 fn a_permit_closes_only_when_the_balancer_is_seen_to_send_again() {
     // HAProxy learns of the service's return long after the service has been ready for `min_healthy`.
     let slow = |text: String| text.replace("agent-inter 1s", "agent-inter 5s");

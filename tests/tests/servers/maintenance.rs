@@ -31,13 +31,7 @@ fn set_up(lab: &Lab) {
     lab["lb1"].put_file("/etc/baton/node.toml", "[balancer]\ngroups = [\"web\"]\n");
     lab["lb1"].put_file("/tmp/web.cfg", FRONTEND);
     lab["lb1"].shell("systemctl enable --now haproxy").code(0);
-    lab["web1"].shell("baton init acme").code(0);
-    let token = wait("a token", || {
-        let ended = lab["web1"].shell("baton token --uses 2");
-        (ended.code == 0).then(|| ended.stdout.trim().to_owned())
-    });
-    lab["web2"].shell(&format!("echo {token} | baton join")).code(0);
-    lab["lb1"].shell(&format!("echo {token} | baton join --witness")).code(0);
+    lab.form_mesh();
     lab["web1"].put_file("/root/build/shop.py", SHOP);
     lab["web1"].put_file("/root/build/baton.toml", RELEASE);
     lab["web1"].shell("baton group set web --min-healthy 2s").code(0);
