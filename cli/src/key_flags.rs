@@ -9,21 +9,13 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 const SHARED: [&str; 2] = ["data_dir", "api_socket"];
 
 /// Value of each key that was given as a flag. Commas separate the items of a list.
-///
-/// No `Debug` output of the values, because a token may be among them.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct KeyFlags(BTreeMap<&'static str, String>);
 
 impl KeyFlags {
     /// Returns the value for a key of the config.
     pub fn get(&self, key: &str) -> Option<String> {
         self.0.get(key).cloned()
-    }
-}
-
-impl std::fmt::Debug for KeyFlags {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_set().entries(self.0.keys()).finish()
     }
 }
 

@@ -126,8 +126,13 @@ pub fn or_dash<T: ToString>(value: Option<&T>) -> String {
 }
 
 /// Returns the values in one line, or a dash.
-pub fn dash_or(values: &[String]) -> String {
+pub fn joined_or_dash(values: &[String]) -> String {
     if values.is_empty() { "-".to_owned() } else { values.join(" ") }
+}
+
+/// Returns the first digits of an id, which are enough to tell it from the others in a table.
+pub fn short_id(id: &str) -> String {
+    id.chars().take(10).collect()
 }
 
 /// Returns the first line of a text.

@@ -4,7 +4,6 @@
 
 use std::time::{Duration, Instant};
 
-use baton_tests::client::Client;
 use baton_tests::haproxy;
 use baton_tests::mesh::{Balancer, Mesh, Plan, wait};
 use baton_tests::prober::{Prober, probe};

@@ -3,9 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use baton_node::store::SERVICE_FILE;
+
 use crate::archive::{Archive, Format};
 use crate::checksum::Checksum;
-use crate::commands::definition::SERVICE_FILE;
 use crate::commands::deploy::tell;
 use crate::commands::source::CHECKOUTS;
 use crate::context::Shared;

@@ -15,11 +15,8 @@ use serde_json::json;
 use crate::commands::{daemon, join, token};
 use crate::context::{Shared, person};
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{done, listed, local_time, show, table, yes};
+use crate::output::{done, listed, local_time, short_id, show, table, yes};
 use crate::value::{parse_duration, since_1970};
-
-/// Length of a key's id in tables.
-const SHORT_ID: usize = 10;
 
 /// Commands about signing keys.
 #[derive(Debug, clap::Subcommand)]
@@ -135,7 +132,7 @@ async fn list(shared: &Shared) -> Outcome {
         let row = |it: &CredentialView| {
             vec![
                 it.name.clone(),
-                it.key.chars().take(SHORT_ID).collect(),
+                short_id(&it.key),
                 listed(it.services.as_ref()),
                 listed(Some(&it.deployments)),
                 listed(it.groups.as_ref()),
@@ -163,7 +160,7 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
             return Err(Failed::refused(text));
         }
         several => {
-            let ids = several.iter().map(|it| it.key.chars().take(SHORT_ID).collect());
+            let ids = several.iter().map(|it| short_id(&it.key));
             let ids = ids.collect::<Vec<String>>().join(", ");
             return Err(Failed::refused(format!(
                 "several keys are called {which}: name one by its id ({ids})"

@@ -3,13 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use baton_node::api::view::{ReleaseView, Status};
+use baton_node::store::SERVICE_FILE;
 use baton_protocol::id::GroupName;
 
 use crate::context::Shared;
 use crate::exit::Failed;
-
-/// File that each release needs.
-pub const SERVICE_FILE: &str = "baton.toml";
 
 /// Returns the directory with the files of a release that is staged on this node.
 pub fn files_of(data_dir: &Path, release: &ReleaseView) -> PathBuf {
@@ -29,7 +27,7 @@ pub async fn complete(
         return Ok(None);
     }
     let status: Status = shared.client().get("/v1/status").await?;
-    let present = status.groups.iter().find(|it| it.name == group.as_str());
+    let present = status.group(&group);
     let Some((service, version)) =
         present.and_then(|it| Some((it.service.as_ref()?, it.version.as_ref()?)))
     else {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use baton_node::api::request::{Accepted, PlanRequest, SeedRequest};
 use baton_node::api::view::{Plan, SeedView, SeededView};
+use baton_node::store::SERVICE_FILE;
 use baton_protocol::artifact::service;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::{GateName, GroupName, ServiceName, Version};
@@ -140,8 +141,7 @@ pub async fn plan(shared: &Shared, arguments: PlanArguments) -> Outcome {
         true => (None, Some(check_directory(what)?)),
         false => (Some(what.to_owned()), None),
     };
-    let lacks_definition =
-        directory.as_ref().is_some_and(|it| !it.join(definition::SERVICE_FILE).exists());
+    let lacks_definition = directory.as_ref().is_some_and(|it| !it.join(SERVICE_FILE).exists());
     let inherited = if lacks_definition {
         planned(&shared.client(), group, None).await?.previous
     } else {

@@ -12,7 +12,7 @@ use crate::commands::deploy::tell;
 use crate::commands::show::short_commit;
 use crate::context::{Shared, person};
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{dash_or, or_dash, show, table};
+use crate::output::{joined_or_dash, or_dash, show, table};
 use crate::value::{named, parse_duration};
 
 /// Subcommands of `baton group`.
@@ -206,7 +206,7 @@ pub fn groups_table(groups: &[GroupView]) -> String {
             format!("{}/{}", or_unknown(group.serving), group.members),
             group.max_unavailable.clone(),
             limit,
-            dash_or(&group.quarantined),
+            joined_or_dash(&group.quarantined),
             group.permits.to_string(),
             or_dash(group.rollout.as_ref()),
             or_dash(Some(group.watchers.join(",")).filter(|it| !it.is_empty()).as_ref()),

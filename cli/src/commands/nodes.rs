@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::commands::token;
 use crate::context::{Shared, person};
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{dash_or, done, or_dash, show, table, yes};
+use crate::output::{done, joined_or_dash, or_dash, short_id, show, table, yes};
 
 /// Arguments of `baton nodes`.
 #[derive(Debug, clap::Args)]
@@ -191,13 +191,13 @@ fn in_rows(nodes: &[NodeView]) -> String {
         vec![
             node.name.clone(),
             node.role.to_string(),
-            dash_or(&node.groups),
+            joined_or_dash(&node.groups),
             or_dash(node.zone.as_ref()),
             yes(node.votes),
             yes(node.connected),
-            dash_or(&node.quarantined_in),
+            joined_or_dash(&node.quarantined_in),
             node.addresses.join(" "),
-            node.id.chars().take(10).collect(),
+            short_id(&node.id),
         ]
     };
     let rows: Vec<_> = nodes.iter().map(row).collect();

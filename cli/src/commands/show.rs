@@ -11,7 +11,7 @@ use crate::commands::group::groups_table;
 use crate::commands::maintenance;
 use crate::context::Shared;
 use crate::exit::{Exit, Outcome};
-use crate::output::{bytes, local_time, or_dash, show, table, yes};
+use crate::output::{bytes, local_time, or_dash, short_id, show, table, yes};
 
 /// Maximum number of nodes that a table lists by name; more are counted.
 const NAMED_MAX: usize = 4;
@@ -176,7 +176,7 @@ pub async fn releases(shared: &Shared) -> Outcome {
                 held(it),
                 yes(it.registered),
                 or_dash(it.origin.as_ref().and_then(short_commit).as_ref()),
-                it.id.chars().take(10).collect(),
+                short_id(&it.id),
             ]
         };
         let rows: Vec<_> = releases.iter().map(row).collect();

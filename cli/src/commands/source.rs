@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use baton_node::container::image::archive_in;
-use baton_node::store::read_service_file;
+use baton_node::store::{SERVICE_FILE, read_service_file};
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GroupName, Version};
 use tempfile::TempDir;
@@ -68,7 +68,7 @@ impl Source {
         let directory = temporary_directory()?;
         let path = directory.path().to_owned();
         if let Some(text) = read_service_file(&self.path).map_err(Failed::refused)? {
-            std::fs::write(path.join(definition::SERVICE_FILE), text).map_err(Failed::error)?;
+            std::fs::write(path.join(SERVICE_FILE), text).map_err(Failed::error)?;
         } else if let Some(group) = group
             && let Some(from) = definition::complete(shared, group, &path).await?
         {

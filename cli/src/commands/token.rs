@@ -17,11 +17,8 @@ use serde_json::json;
 
 use crate::context::{Shared, person};
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{done, listed, local_time, show, table};
+use crate::output::{done, listed, local_time, short_id, show, table};
 use crate::value::{parse_duration, since_1970};
-
-/// Length of a token's id in tables.
-const SHORT_ID: usize = 10;
 
 /// Make a token with which other machines join, or list or withdraw tokens.
 ///
@@ -140,7 +137,7 @@ fn in_rows(tokens: &[TokenView]) -> String {
             _ => "valid",
         };
         vec![
-            it.token.chars().take(SHORT_ID).collect(),
+            short_id(&it.token),
             state.to_owned(),
             format!("{} of {}", it.admitted, it.uses),
             local_time(it.expires),
@@ -170,7 +167,7 @@ async fn withdraw(shared: &Shared, start: &str) -> Result<(), Failed> {
     };
     let request = ByPerson { person: person() };
     let _: Accepted = client.delete(&format!("/v1/tokens/{}", token.token), &request).await?;
-    let id: String = token.token.chars().take(SHORT_ID).collect();
+    let id: String = short_id(&token.token);
     let words = format!("token {id} admits nobody any more; it has admitted {}", token.admitted);
     done(shared.output, json!({"withdrawn": token.token}), &words);
     Ok(())

@@ -7,6 +7,7 @@ use baton_node::api::request::{Accepted, GroupRequest};
 use baton_node::api::view::Status;
 use baton_node::config::{GroupConfig, UnitConfig, edit};
 use baton_node::runtime::systemd::{Systemd, drop_in, unit_file};
+use baton_node::store::current_link;
 use baton_node::store::release_of_tree;
 use baton_protocol::fleet::policy::PolicyChange;
 use baton_protocol::id::GroupName;
@@ -56,7 +57,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         )));
     }
     let state = config.run_dir.join(group.as_str());
-    let current = config.data_dir.join("current").join(group.as_str());
+    let current = current_link(&config.data_dir, &group);
     // Before the first deployment, the service runs from its own files.
     if unit.is_adopted() && current.exists() {
         check_last(shared, group, *last).await?;
@@ -96,7 +97,7 @@ async fn check_last(shared: &Shared, group: &GroupName, last: bool) -> Result<()
         return allow_downtime(shared, group, true).await;
     }
     let status: Status = shared.client().get("/v1/status").await?;
-    let known = status.groups.iter().find(|it| it.name == group.as_str());
+    let known = status.group(&group);
     if known.is_some_and(|group| group.counted > 1) {
         return Ok(());
     }

@@ -7,11 +7,10 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use crate::store::SERVICE_FILE;
+
 /// Directories that are the same for nobody: Python writes the time of its sources into them.
 const UNEQUAL: &str = "__pycache__";
-
-/// File that says how baton runs a release. Its absence changes nothing for the service.
-const SERVICE_FILE: &str = "baton.toml";
 
 /// Bytes that are compared at a time.
 const BLOCK_BYTES: usize = 64 * 1024;

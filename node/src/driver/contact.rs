@@ -29,7 +29,7 @@ struct Dial {
 }
 
 impl Contact {
-    pub(super) fn dialled(&self, address: &str) {
+    pub(super) fn dialed(&self, address: &str) {
         let dials = &mut self.known().dials;
         if dials.len() >= ADDRESSES_MAX {
             // Some addresses are of removed nodes. The others are dialed again within seconds.

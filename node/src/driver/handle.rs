@@ -237,9 +237,4 @@ impl NodeHandle {
     pub fn unit(&self, group: &GroupName) -> Option<&UnitConfig> {
         self.units.get(group).map(|group| &group.unit)
     }
-
-    /// Returns the directory of a service's shim.
-    pub fn service_dir(&self, group: &GroupName) -> PathBuf {
-        self.run_dir.join(group.as_str())
-    }
 }

@@ -411,7 +411,7 @@ impl Driver {
     fn carry_out(&mut self, output: Output) {
         match output {
             Output::Connection(ConnectionCommand::Dial { address, expect }) => {
-                self.means.contact.dialled(address.as_str());
+                self.means.contact.dialed(address.as_str());
                 self.means.net.dial(address.to_string(), expect);
             }
             Output::Connection(ConnectionCommand::HangUp { node, reason }) => {

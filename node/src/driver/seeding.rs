@@ -188,6 +188,10 @@ impl SeedContext {
             known: self.known.clone(),
         };
         let packed = self.store.pack(&request, note)?;
+        if let Some(first) = packed.dropped_bits.first() {
+            let (count, first) = (packed.dropped_bits.len(), first.as_str());
+            tracing::warn!(count, first, "files lose their set-id or sticky bits in a release");
+        }
         if release::verify(&packed.signed, self.mesh, &self.credentials).is_ok() {
             return Ok(Seeded { header: packed.signed, known: packed.was_staged });
         }

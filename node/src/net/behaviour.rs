@@ -67,7 +67,7 @@ pub(super) struct Behaviour {
     limits: connection_limits::Behaviour,
     /// Connections from outside whose peers have not proved their membership.
     unproven: Quota<ConnectionId, PeerId>,
-    dialled: BTreeMap<ConnectionId, Purpose>,
+    dialed: BTreeMap<ConnectionId, Purpose>,
     /// Control connections that this node has dialed.
     controls: BTreeMap<ConnectionId, PeerId>,
     opened: VecDeque<Opened>,
@@ -83,7 +83,7 @@ impl Default for Behaviour {
         Self {
             limits: connection_limits::Behaviour::new(limits),
             unproven: Quota::new(UNPROVEN_MAX),
-            dialled: BTreeMap::new(),
+            dialed: BTreeMap::new(),
             controls: BTreeMap::new(),
             opened: VecDeque::new(),
             refused: VecDeque::new(),
@@ -95,7 +95,7 @@ impl Default for Behaviour {
 impl Behaviour {
     /// Records the purpose of a dial.
     pub(super) fn expect(&mut self, connection: ConnectionId, purpose: Purpose) {
-        self.dialled.insert(connection, purpose);
+        self.dialed.insert(connection, purpose);
     }
 
     /// Records that the peer of a connection has proved its membership.
@@ -115,7 +115,7 @@ impl Behaviour {
 
     /// Forgets a failed dial.
     pub(super) fn forget(&mut self, connection: ConnectionId) {
-        self.dialled.remove(&connection);
+        self.dialed.remove(&connection);
     }
 }
 
@@ -156,7 +156,7 @@ impl NetworkBehaviour for Behaviour {
         port: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
         self.limits.handle_established_outbound_connection(connection, peer, there, role, port)?;
-        let ask_for = self.dialled.remove(&connection);
+        let ask_for = self.dialed.remove(&connection);
         if ask_for == Some(Purpose::Control) {
             // This is another address of a node that is already connected. The other end would take a second
             // pair of connections as a replacement for the first, and close the first.

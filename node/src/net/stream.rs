@@ -45,7 +45,7 @@ pub(crate) struct Outlet {
     /// Bytes that may still be queued.
     room: Arc<Semaphore>,
     bulk: mpsc::Sender<(u64, BulkFrame)>,
-    cancelled: Arc<Mutex<BTreeSet<u64>>>,
+    canceled: Arc<Mutex<BTreeSet<u64>>>,
     admitted: watch::Sender<bool>,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Outlet {
 pub(super) struct Inlet {
     control: mpsc::Receiver<Queued>,
     bulk: mpsc::Receiver<(u64, BulkFrame)>,
-    cancelled: Arc<Mutex<BTreeSet<u64>>>,
+    canceled: Arc<Mutex<BTreeSet<u64>>>,
     admitted: watch::Receiver<bool>,
 }
 
@@ -62,15 +62,15 @@ impl Outlet {
         let (control, control_out) = mpsc::channel(CONTROL_QUEUE_MAX);
         let (bulk, bulk_out) = mpsc::channel(BULK_QUEUE_MAX);
         let (admitted, is_admitted) = watch::channel(false);
-        let cancelled = Arc::<Mutex<BTreeSet<u64>>>::default();
+        let canceled = Arc::<Mutex<BTreeSet<u64>>>::default();
         let inlet = Inlet {
             control: control_out,
             bulk: bulk_out,
-            cancelled: Arc::clone(&cancelled),
+            canceled: Arc::clone(&canceled),
             admitted: is_admitted,
         };
         let room = Arc::new(Semaphore::new(CONTROL_QUEUE_BYTES_MAX));
-        (Self { control, room, bulk, cancelled, admitted }, inlet)
+        (Self { control, room, bulk, canceled, admitted }, inlet)
     }
 
     /// Returns false if the queue is full.
@@ -86,10 +86,10 @@ impl Outlet {
     }
 
     pub(crate) fn cancel_bulk(&self, ticket: u64) {
-        let mut cancelled = self.cancelled.lock().unwrap_or_else(PoisonError::into_inner);
-        cancelled.insert(ticket);
-        while cancelled.len() > 4 * BULK_QUEUE_MAX {
-            cancelled.pop_first();
+        let mut canceled = self.canceled.lock().unwrap_or_else(PoisonError::into_inner);
+        canceled.insert(ticket);
+        while canceled.len() > 4 * BULK_QUEUE_MAX {
+            canceled.pop_first();
         }
     }
 
@@ -109,13 +109,13 @@ pub(super) async fn run(
 ) -> String {
     let (control_in, control_out) = control.split();
     let (bulk_in, bulk_out) = bulk.split();
-    let Inlet { control, bulk, cancelled, admitted } = inlet;
+    let Inlet { control, bulk, canceled, admitted } = inlet;
     let admitted = Admission { admitted, until: Instant::now() + within };
     // Each direction of each stream has a task, because libp2p's multiplexer must be read while it is written.
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(read_control(node, control_in, told.clone(), admitted.clone()));
     tasks.spawn(write_control(control_out, control));
-    tasks.spawn(write_bulk(node, bulk_out, bulk, cancelled, told.events.clone()));
+    tasks.spawn(write_bulk(node, bulk_out, bulk, canceled, told.events.clone()));
     tasks.spawn(read_bulk(node, bulk_in, told, admitted));
     let ended = tasks.join_next().await;
     tasks.abort_all();
@@ -254,11 +254,11 @@ async fn write_bulk(
     to: NodeId,
     mut stream: WriteHalf<Stream>,
     mut queue: mpsc::Receiver<(u64, BulkFrame)>,
-    cancelled: Arc<Mutex<BTreeSet<u64>>>,
+    canceled: Arc<Mutex<BTreeSet<u64>>>,
     events: mpsc::Sender<NetEvent>,
 ) -> io::Result<()> {
     while let Some((ticket, frame)) = queue.recv().await {
-        let dropped = cancelled.lock().unwrap_or_else(PoisonError::into_inner).remove(&ticket);
+        let dropped = canceled.lock().unwrap_or_else(PoisonError::into_inner).remove(&ticket);
         if dropped {
             let _ = events.send(NetEvent::BulkDropped { to, ticket }).await;
             continue;

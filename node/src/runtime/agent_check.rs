@@ -114,16 +114,6 @@ impl AgentCheck {
     pub fn set(&self, instance: InstanceName, state: AgentState) {
         locked(&self.states).insert(instance, state);
     }
-
-    /// Stops reporting `instance`. HAProxy keeps the last state that it was told.
-    pub fn remove(&self, instance: &InstanceName) {
-        locked(&self.states).remove(instance);
-    }
-
-    /// Returns the reported state.
-    pub fn get(&self, instance: &InstanceName) -> Option<AgentState> {
-        locked(&self.states).get(instance).cloned()
-    }
 }
 
 impl Drop for AgentCheck {
@@ -263,7 +253,7 @@ mod tests {
         assert_eq!(ask(&agent, "web\n").await, "up 100%\n");
         assert_eq!(ask(&agent, "api\r\n").await, "up 50%\n");
         assert_eq!(ask(&agent, "").await, "up 0%\n");
-        agent.remove(&"db".parse().unwrap());
+        agent.set("db".parse().unwrap(), up(100));
         assert_eq!(ask(&agent, "").await, "up 50%\n");
         agent.set("db".parse().unwrap(), down("gone"));
         assert_eq!(ask(&agent, "\n").await, "down #gone\n");

@@ -16,12 +16,17 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::{ReleaseId, ServiceName};
+use baton_protocol::id::{GroupName, ReleaseId, ServiceName};
 
 pub(super) const HEADER: &str = "header";
 pub(super) const MANIFEST: &str = "manifest";
 pub(super) const MANIFEST_PART: &str = "manifest.part";
 pub(super) const TREE: &str = "tree";
+
+/// Returns the link to the files that a group runs. It exists from the group's first release on.
+pub fn current_link(data_dir: &Path, group: &GroupName) -> PathBuf {
+    Layout { root: data_dir.to_owned() }.current(group.as_str())
+}
 
 /// Data directory.
 #[derive(Debug)]

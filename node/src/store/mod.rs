@@ -45,10 +45,11 @@ use rustix::fs::{FlockOperation, flock};
 pub use current::release_of_tree;
 pub(crate) use disk::write_atomically;
 pub use error::{SourceError, StoreError};
+pub use layout::current_link;
 pub use pack::{PackProgress, PackRequest, Packed};
 pub use partial::{Begun, Prepared};
 pub use release_file::ReleaseFile;
-pub use runnable::{check_runnable, inspect, read_service_file};
+pub use runnable::{SERVICE_FILE, check_runnable, inspect, read_service_file};
 
 use crate::private;
 use error::At;

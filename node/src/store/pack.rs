@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use baton_protocol::artifact::chunker::Params;
-use baton_protocol::artifact::dedup;
 use baton_protocol::artifact::header::{ChunkRef, Header, ReleaseSignature, SignedHeader};
 use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
 use baton_protocol::artifact::origin::Origin;
@@ -70,8 +69,6 @@ pub struct Packed {
     pub header: Header,
     /// Manifest of the release.
     pub manifest: Arc<Manifest>,
-    /// Bytes of chunks that no earlier release of the service on this host has.
-    pub new_bytes: u64,
     /// Files and directories with mode bits that a release does not carry, such as set-user-id.
     pub dropped_bits: Vec<SafePath>,
     /// Whether the same version with the same contents was already staged, so that nothing was made.
@@ -177,11 +174,10 @@ impl Store {
             Some(known) => known.clone(),
             None => SignedHeader { bytes: codec::encode(&header), signatures: Vec::new() },
         };
-        let mut packed = self.described(signed, manifest, found.dropped_bits.clone())?;
+        let packed = self.described(signed, manifest, found.dropped_bits.clone())?;
         if let Some(staged) = self.same_version(source, &packed.header)? {
             return Ok(Packed { was_staged: true, ..self.described_staged(staged, packed)? });
         }
-        packed.new_bytes = self.new_bytes(&packed);
         self.state().unheard.insert(packed.id);
         disk::write_atomically(&dir.join(MANIFEST), &frame)?;
         disk::write_atomically(&dir.join(HEADER), &codec::encode(&packed.signed))?;
@@ -197,7 +193,7 @@ impl Store {
     ) -> Result<Packed, StoreError> {
         let (id, manifest) = (signed.id(), Arc::new(manifest));
         let header = super::header_of(id, &signed)?;
-        Ok(Packed { id, signed, header, manifest, new_bytes: 0, dropped_bits, was_staged: false })
+        Ok(Packed { id, signed, header, manifest, dropped_bits, was_staged: false })
     }
 
     fn described_staged(&self, id: ReleaseId, packed: Packed) -> Result<Packed, StoreError> {
@@ -224,12 +220,6 @@ impl Store {
     fn params(&self, service: &ServiceName, bytes: u64) -> Params {
         let last = self.older_trees(service).first().map(|old| old.manifest.params());
         last.map_or_else(|| Params::for_size(bytes), |last| Params::for_successor(last, bytes))
-    }
-
-    fn new_bytes(&self, packed: &Packed) -> u64 {
-        let older = self.older_trees(&packed.header.service);
-        let releases: Vec<_> = older.iter().map(|old| (old.release, &*old.manifest)).collect();
-        dedup::plan(&packed.manifest, &releases).missing_bytes
     }
 }
 

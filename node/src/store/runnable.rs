@@ -16,7 +16,7 @@ use super::{SourceError, StoreError};
 use crate::container::image;
 
 /// Name of the service definition at the root of a release.
-const SERVICE_FILE: &str = "baton.toml";
+pub const SERVICE_FILE: &str = "baton.toml";
 
 /// Mode bits that let somebody run a file.
 const MAY_RUN: u32 = 0o111;

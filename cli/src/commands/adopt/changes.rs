@@ -5,6 +5,7 @@ use std::path::Path;
 use baton_node::adoption::OwnFiles;
 use baton_node::adoption::files::Difference;
 use baton_node::config::Config;
+use baton_node::store::current_link;
 use baton_protocol::id::GroupName;
 
 use super::{in_words, load};
@@ -28,7 +29,7 @@ fn config_here(shared: &Shared) -> Option<Config> {
 
 /// Whether the service on this server runs from a release, and no longer from its own directory.
 fn is_deployed(config: &Config, group: &GroupName) -> bool {
-    config.data_dir.join("current").join(group.as_str()).exists()
+    current_link(&config.data_dir, &group).exists()
 }
 
 /// Returns why the first deployment after an adoption must not begin: its rollback would bring back older files than those in use.

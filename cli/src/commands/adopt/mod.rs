@@ -21,6 +21,7 @@ use baton_node::api::view::{ReleaseView, RolloutView, SeededView, Status};
 use baton_node::config::{Config, GroupConfig};
 use baton_node::container::Engine;
 use baton_node::runtime::systemd::unit_file;
+use baton_node::store::current_link;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::fleet::group::Standing;
 use baton_protocol::id::{GroupName, ReleaseId};
@@ -158,7 +159,7 @@ fn is_adopted(arguments: &Arguments) -> Result<bool, Failed> {
     let name = container.as_ref().and_then(|it| it.name.as_ref()).unwrap_or(&unit.name);
     let is_done =
         name == arguments.name() && OwnFiles::load(&config.run_dir.join(group.as_str())).is_some();
-    let has_release = config.data_dir.join("current").join(group.as_str()).exists();
+    let has_release = current_link(&config.data_dir, &group).exists();
     if !is_done && !unit.is_adopted() && has_release && unit_file::path(unit).exists() {
         let text = format!("{group} is the group of {}, which runs here already", unit.name);
         return Err(Failed::refused(text));
@@ -177,7 +178,7 @@ async fn adopt(shared: &Shared, arguments: &Arguments) -> Outcome {
     let Arguments { group, config: config_file, .. } = arguments;
     let subject = Subject::inspect(arguments).await?;
     let status: Status = shared.client().get("/v1/status").await?;
-    let known = status.groups.iter().find(|it| it.name == group.as_str());
+    let known = status.group(&group);
     let version = known.and_then(|group| group.version.clone());
     let before = std::fs::read_to_string(config_file).map_err(|error| {
         Failed::refused(format!("{}: {error}; name it with --config", config_file.display()))
@@ -317,7 +318,7 @@ impl Adoption<'_> {
         let until = Instant::now() + FETCHED_WITHIN;
         loop {
             let status: Status = self.shared.client().get("/v1/status").await?;
-            let group = status.groups.iter().find(|it| it.name == self.group.as_str());
+            let group = status.group(&self.group);
             let service = group.and_then(|group| group.service.clone());
             let releases: Vec<ReleaseView> = self.shared.client().get("/v1/releases").await?;
             let staged = releases.iter().find(|it| {
@@ -362,7 +363,7 @@ impl Adoption<'_> {
     /// Takes this server out of the group again. The service was not touched.
     async fn undo(&self) -> Result<(), Failed> {
         leave(self.shared, self.group, self.config_file, &self.before).await?;
-        let current = self.data_dir.join("current").join(self.group.as_str());
+        let current = current_link(&self.data_dir, &self.group);
         clean_up(&self.settings, &current, &self.state).await
     }
 }

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use baton_node::adoption::files;
 use baton_node::config::edit;
 use baton_node::runtime::systemd::drop_in;
+use baton_node::store::SERVICE_FILE;
 use baton_protocol::id::GroupName;
 
 use super::container::RunningContainer;
 use super::service::Service;
 use super::{Arguments, in_words};
-use crate::commands::definition::SERVICE_FILE;
 use crate::exit::Failed;
 use crate::image;
 

@@ -11,13 +11,14 @@ use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use baton_node::api::view::ReleaseView;
+use baton_node::store::SERVICE_FILE;
 use baton_node::store::read_service_file;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::artifact::path::SafePath;
 use baton_protocol::artifact::service::{self, ServiceFile};
 use baton_protocol::id::{ServiceName, Version};
 
-use crate::commands::definition::{SERVICE_FILE, files_of};
+use crate::commands::definition::files_of;
 use crate::commands::deploy::{Arguments, tell};
 use crate::commands::source::Source;
 use crate::context::Shared;

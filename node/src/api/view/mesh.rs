@@ -64,6 +64,13 @@ pub struct Status {
     pub groups: Vec<GroupView>,
 }
 
+impl Status {
+    /// Returns the group with this name.
+    pub fn group(&self, name: &GroupName) -> Option<&GroupView> {
+        self.groups.iter().find(|group| group.name == name.as_str())
+    }
+}
+
 /// Address at which no node is reached.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct UnreachableView {
