@@ -145,6 +145,6 @@ impl Judge {
             && (spare.answer == AgentAnswer::Up
                 || machine.shares_socket()
                 || self.drains.is_sent_to(self.now, (host, slot)))
-            && known.is_none_or(|fleet| fleet.describe_maintenance(machine.config.node).is_none())
+            && known.is_none_or(|fleet| !fleet.is_in_maintenance(machine.config.node))
     }
 }

@@ -174,7 +174,7 @@ impl Director {
     fn raise_cap(&self, world: &mut World) {
         let fleet = world.judge.newest();
         let group_now = fleet.groups().get(&group());
-        let limit = group_now.map(|group| fleet.planned_limit(group));
+        let limit = group_now.map(|group| group.planned_limit());
         if let Some(Err(_)) = limit {
             let cap = Cap { count: Some(1), allow_half: true, ..Cap::default() };
             let max_unavailable = Some(cap);

@@ -251,7 +251,7 @@ impl<'a> Run<'a> {
         ask(&mut self.world, SEED, deploy_of(self.release));
         let took = self.until("the rollout is done", Self::is_done)?.as_secs_f64();
         let fleet = self.daemon().map(|daemon| daemon.fleet().clone()).unwrap_or_default();
-        let limit = fleet.groups().get(&group()).map(|group| fleet.limit(group));
+        let limit = fleet.groups().get(&group()).map(|group| group.limit());
         let cap = limit.and_then(Result::ok).unwrap_or_default().max(1);
         let Talk { sent, heard } = self.world.meter.of_host(self.leader);
         let all = self.world.meter.sent_by_all() + self.world.meter.heard_by_all();

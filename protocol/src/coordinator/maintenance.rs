@@ -77,7 +77,7 @@ pub fn judge(
         grant.unavailable.insert(name.clone(), unavailable);
     }
     let is_away = |node: &NodeId| {
-        fleet.describe_maintenance(*node).is_some() || evidence.fresh(now, fleet, *node).is_none()
+        fleet.is_in_maintenance(*node) || evidence.fresh(now, fleet, *node).is_none()
     };
     if let Some(other) = fleet.other_watchers(node).into_iter().find(is_away) {
         let (name, other) = (fleet.called(node), fleet.called(other));

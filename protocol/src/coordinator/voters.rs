@@ -111,7 +111,7 @@ impl VoterManager {
     /// Returns the next change, if one is due. The consensus refuses two at a time.
     pub fn look(&mut self, now: Instant, fleet: &Fleet, evidence: &Evidence) -> Option<VoterStep> {
         let voters = fleet.voters();
-        if !voters.outgoing.is_empty() || self.progress.is_empty() {
+        if voters.is_joint() || self.progress.is_empty() {
             return None;
         }
         self.leaving.retain(|_, asked| now.since(*asked) <= REMOVAL_FOR);

@@ -33,6 +33,28 @@ impl Group {
         Cap { allow_downtime: cap.allow_downtime || is_seamless, ..cap }
     }
 
+    /// Returns k(S): the number of members that may be out of service at once.
+    ///
+    /// # Errors
+    /// With the present members, the cap allows nobody to go.
+    pub fn limit(&self) -> Result<u32, CapError> {
+        self.cap().limit(self.counted().count())
+    }
+
+    /// Returns k(S) as it will be once every new member counts. People plan with this number.
+    ///
+    /// # Errors
+    /// The cap would allow nobody to go. A group whose only member is new is no error, because the first
+    /// installation takes nothing down.
+    pub fn planned_limit(&self) -> Result<u32, CapError> {
+        let cap = self.cap();
+        let in_service = self.counted().count();
+        match cap.limit(self.present().count()) {
+            Err(CapError::Alone) if in_service == 0 => Ok(1),
+            limit => limit,
+        }
+    }
+
     /// Returns k(S) for maintenance, which takes both instances of a server out of use.
     ///
     /// # Errors
@@ -43,28 +65,6 @@ impl Group {
 }
 
 impl Fleet {
-    /// Returns k(S): the number of members of `group` that may be out of service at once.
-    ///
-    /// # Errors
-    /// With the present members, the cap allows nobody to go.
-    pub fn limit(&self, group: &Group) -> Result<u32, CapError> {
-        group.cap().limit(group.counted().count())
-    }
-
-    /// Returns k(S) as it will be once every new member counts. People plan with this number.
-    ///
-    /// # Errors
-    /// The cap would allow nobody to go. A group whose only member is new is no error, because the first
-    /// installation takes nothing down.
-    pub fn planned_limit(&self, group: &Group) -> Result<u32, CapError> {
-        let cap = group.cap();
-        let in_service = group.counted().count();
-        match cap.limit(group.present().count()) {
-            Err(CapError::Alone) if in_service == 0 => Ok(1),
-            limit => limit,
-        }
-    }
-
     /// Returns D(S): the holders of open permits that are in `group`, or were in it when they were removed.
     pub fn disrupted(&self, name: &GroupName, group: &Group) -> BTreeSet<NodeId> {
         let here =
@@ -110,7 +110,7 @@ impl Fleet {
 
     /// Checks whether another reader of the same balancers is in maintenance.
     pub(super) fn admit_among_watchers(&self, node: NodeId) -> Result<(), Refusal> {
-        let works_on = |node: &NodeId| self.describe_maintenance(*node).is_some();
+        let works_on = |node: &NodeId| self.is_in_maintenance(*node);
         match self.other_watchers(node).into_iter().find(works_on) {
             Some(other) => Err(Refusal::ReaderAway(self.called(other))),
             None => Ok(()),
@@ -139,7 +139,7 @@ impl Fleet {
     ) -> Result<(), Refusal> {
         let holding = self.groups.iter().filter(|(_, group)| group.counts(node));
         for (name, group) in holding {
-            let limit = self.limit(group)?;
+            let limit = group.limit()?;
             let mut out = self.disrupted(name, group);
             if kind == PermitKind::Restart {
                 let unavailable = unavailable.get(name).ok_or(Refusal::NoEvidence)?;

@@ -232,7 +232,7 @@ impl Fleet {
         check_policy(&policy)?;
         let group = self.groups.get(name).cloned().unwrap_or_else(Group::new);
         let group = Group { policy, generation: group.generation.next(), ..group };
-        self.planned_limit(&group)?;
+        group.planned_limit()?;
         self.groups.get(name).map_or(Ok(()), |before| before.check_share_kept(&group))?;
         *self.group_or_new(name)? = group;
         Ok(vec![Event::GroupChanged(name.clone())])

@@ -85,6 +85,11 @@ impl Fleet {
         &self.waiting
     }
 
+    /// Returns whether `node` holds a permit for maintenance.
+    pub fn is_in_maintenance(&self, node: NodeId) -> bool {
+        self.permit_of(node).is_some_and(|permit| permit.maintenance().is_some())
+    }
+
     /// Describes the permitted maintenance of `node`, with the command that ends it.
     pub fn describe_maintenance(&self, node: NodeId) -> Option<String> {
         let maintenance = self.permit_of(node)?.maintenance()?;

@@ -192,7 +192,7 @@ impl Fleet {
             let text = format!("{} runs another service than {}", new.group, header.service);
             return Err(Refusal::NotForward(text));
         }
-        self.planned_limit(group)?;
+        group.planned_limit()?;
         // What a group runs can restart, and be repaired, also after its publisher was revoked.
         if group.stable != Some(new.release) {
             let checked = self.check_publisher(release);
@@ -565,11 +565,6 @@ impl Fleet {
 
     pub(super) fn active_mut(&mut self, name: &GroupName) -> Result<&mut Rollout, Refusal> {
         self.group_mut(name)?.active_mut().ok_or_else(|| nothing_under_way(name))
-    }
-
-    /// Returns the members that failed on the rollout's release, with their errors.
-    pub fn failures(rollout: &Rollout) -> impl Iterator<Item = (NodeId, &str)> {
-        rollout.failed.iter().map(|(node, reason)| (*node, reason.as_str()))
     }
 }
 

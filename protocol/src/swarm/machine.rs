@@ -10,11 +10,12 @@ use super::neighbor::{SwarmNeighbor, SwarmNeighbors};
 use super::object::Object;
 use super::peer_penalty::PeerPenalty;
 use super::uploads::Uploads;
-use super::{CHUNKS_MAX, FULL_MESH_MAX, OBJECTS_MAX, ObjectId, SwarmMessage};
+use super::{CHUNKS_MAX, OBJECTS_MAX, ObjectId, SwarmMessage};
 use crate::assertion;
 use crate::backoff::Backoff;
 use crate::id::{NodeId, ZoneName};
 use crate::machine::Machine;
+use crate::membership::FULL_MESH_MAX;
 use crate::rng::Rng;
 use crate::time::{Instant, earliest};
 

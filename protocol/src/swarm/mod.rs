@@ -57,5 +57,3 @@ pub use message::{ObjectId, Part, SwarmMessage};
 pub const CHUNKS_MAX: u32 = 1 << 20;
 /// Maximum number of objects that a node wants or serves: two for each release that its services keep.
 pub const OBJECTS_MAX: usize = 512;
-/// Maximum size of a mesh in which all nodes are neighbors of each other and zones do not matter.
-pub const FULL_MESH_MAX: usize = 64;

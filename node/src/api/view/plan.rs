@@ -149,7 +149,7 @@ pub fn plan(
             Vec::new()
         },
         max_unavailable: group.policy.max_unavailable.to_string(),
-        limit: fleet.planned_limit(group).ok(),
+        limit: group.planned_limit().ok(),
         took_seconds: took_seconds(group),
         unavailable: None,
         blocked: None,
@@ -310,7 +310,7 @@ fn obstacles(
             obstacles.extend(refusal.map(|it| it.to_string()));
         }
         _ => {
-            obstacles.extend(fleet.planned_limit(group).err().map(|it| it.to_string()));
+            obstacles.extend(group.planned_limit().err().map(|it| it.to_string()));
             obstacles.extend(fleet.blue_green_obstacle(name, group));
         }
     }
@@ -360,7 +360,7 @@ fn unmeasurable_gate(this: &Node, now: Instant, name: &GroupName, group: &Group)
 /// permit.
 fn silent(this: &Node, now: Instant, group: &Group) -> Option<String> {
     let (fleet, evidence) = (this.fleet(), this.coordinator()?.evidence());
-    let limit = fleet.planned_limit(group).ok()? as usize;
+    let limit = group.planned_limit().ok()? as usize;
     let silent = group.counted().filter(|node| evidence.fresh(now, fleet, *node).is_none());
     let silent: Vec<_> = silent.map(|node| name(fleet, node)).collect();
     (silent.len() >= limit).then(|| {

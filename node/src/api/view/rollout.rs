@@ -380,9 +380,7 @@ pub fn rollout(
             version: member.running.map(|release| version(fleet, release)),
             condition: match (evidence, service) {
                 (None, _) => None,
-                _ if fleet.describe_maintenance(*node).is_some() => {
-                    fleet.describe_maintenance(*node)
-                }
+                _ if fleet.is_in_maintenance(*node) => fleet.describe_maintenance(*node),
                 (Some(_), Some(service)) => Some(condition(&service.condition)),
                 (Some(_), None) => Some("silent".to_owned()),
             },
@@ -414,7 +412,7 @@ pub fn rollout(
         switch: rollout.switch,
         total,
         arrived: total.saturating_sub(behind),
-        limit: fleet.limit(group).ok(),
+        limit: group.limit().ok(),
         permits: fleet.permits().values().filter(|permit| permit.is_of(rollout.id)).count(),
         tasks: rollout.tasks.iter().map(|task| task_view(fleet, rollout, task)).collect(),
         gates: gate_views(this, now, group_name, group),

@@ -19,7 +19,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// makes progress.
     pub(super) fn blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Option<String> {
         // The cap holds up no installation.
-        if let Err(error) = self.fleet.limit(self.group)
+        if let Err(error) = self.group.limit()
             && !behind.is_empty()
         {
             return Some(error.to_string());

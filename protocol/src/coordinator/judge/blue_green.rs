@@ -93,7 +93,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns whether a server is silent, in maintenance, or beyond the reach of a balancer.
     fn is_away(self, node: NodeId) -> bool {
         (self.is_silent(node) && self.evidence.has_listened(self.now))
-            || self.fleet.describe_maintenance(node).is_some()
+            || self.fleet.is_in_maintenance(node)
             || self.evidence.balancer_obstacle(self.now, self.fleet, self.name, node).is_some()
     }
 
@@ -114,7 +114,7 @@ impl<'a> RolloutEvaluation<'a> {
                 text::shorten(&state, WORDS_BYTES_MAX)
             ));
         }
-        if fleet.describe_maintenance(node).is_some() || evidence.is_double(now, node) {
+        if fleet.is_in_maintenance(node) || evidence.is_double(now, node) {
             return Some(format!(
                 "{} is {}",
                 self.called(node),
@@ -156,8 +156,8 @@ impl<'a> RolloutEvaluation<'a> {
         };
         let mut switched = self.rollout.has_switched().then(|| self.prepared())?;
         // A server in maintenance follows the switch when it returns.
-        let node = switched
-            .find(|node| !has_arrived(*node) && self.fleet.describe_maintenance(*node).is_none())?;
+        let node =
+            switched.find(|node| !has_arrived(*node) && !self.fleet.is_in_maintenance(*node))?;
         let why = match self.service(node).and_then(|it| it.spare_on(target)) {
             Some(next) => {
                 format!("its next instance is {}", text::shorten(&next.in_words(), WORDS_BYTES_MAX))

@@ -93,7 +93,7 @@ impl<'a> Out<'a> {
         name: &GroupName,
         group: &'a Group,
     ) -> Self {
-        let limit = fleet.limit(group).unwrap_or(0);
+        let limit = group.limit().unwrap_or(0);
         let unavailable = evidence.unavailable(now, fleet, name, group);
         let disrupted = fleet.disrupted(name, group);
         let all = unavailable.union(&disrupted).copied().collect();

@@ -2,7 +2,6 @@
 
 use super::{RolloutEvaluation, RolloutProgress, WORDS_BYTES_MAX};
 use crate::agent::report::Condition;
-use crate::fleet::Fleet;
 use crate::fleet::command::Verdict;
 use crate::fleet::group::Standing;
 use crate::fleet::policy::OnFailure;
@@ -12,9 +11,9 @@ use crate::text;
 impl RolloutEvaluation<'_> {
     /// Returns the verdict on a release that has failed on a server: the rollout turns back, or pauses.
     pub(super) fn failure(self, progress: &mut RolloutProgress) -> Option<Verdict> {
-        let (node, reason) = Fleet::failures(self.rollout)
-            .next()
-            .map(|(node, reason)| (node, reason.to_owned()))
+        let reported = self.rollout.failed.first_key_value();
+        let (node, reason) = reported
+            .map(|(node, reason)| (*node, reason.clone()))
             .or_else(|| self.death(progress))
             .or_else(|| self.dead_spare(progress, self.rollout.release))?;
         let name = self.called(node);

@@ -395,7 +395,7 @@ pub fn evidence_allows(now: Instant, fleet: &Fleet, evidence: &Evidence, permit:
     }
     let mut groups = fleet.groups().iter().filter(|(_, group)| group.counts(permit.node));
     groups.all(|(name, group)| {
-        let Ok(limit) = fleet.limit(group) else { return false };
+        let Ok(limit) = group.limit() else { return false };
         let mut out = &fleet.disrupted(name, group) - &later;
         out.extend(evidence.unavailable(now, fleet, name, group));
         has_room(limit, &out, permit.node)

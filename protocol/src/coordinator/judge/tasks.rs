@@ -35,7 +35,7 @@ impl RolloutEvaluation<'_> {
     fn has_place(self, node: NodeId) -> bool {
         let mut groups = self.fleet.groups().iter().filter(|(_, group)| group.counts(node));
         groups.all(|(name, group)| {
-            let limit = self.fleet.limit(group).unwrap_or(0);
+            let limit = group.limit().unwrap_or(0);
             has_room(limit, &self.fleet.disrupted(name, group), node)
         })
     }

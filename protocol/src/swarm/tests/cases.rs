@@ -1,5 +1,6 @@
 //! Unit tests of the swarm: hostile messages, limits, and the cost of an event.
 
+use crate::membership::FULL_MESH_MAX;
 use std::collections::BTreeSet;
 
 use super::super::*;
