@@ -115,7 +115,7 @@ impl World {
             }
             Fault::FullDisk { host, wait } => {
                 self.hosts[host].full = true;
-                self.worse_for(host, TimedEffect::Room, wait)
+                self.worse_for(host, TimedEffect::FullDisk, wait)
             }
             Fault::Rot { host, count } => self.rot(host, count).into(),
             Fault::ServiceDies { host } => self.service_dies(host).into(),
@@ -236,7 +236,7 @@ impl World {
         }
         match effect {
             TimedEffect::Down => self.start(host),
-            TimedEffect::Still => self.go_on(host),
+            TimedEffect::Suspended => self.go_on(host),
             TimedEffect::Loss => {
                 self.net.set_loss(host, 0);
                 self.bulk.set_loss(host, 0);
@@ -248,7 +248,7 @@ impl World {
             }
             TimedEffect::Garbles => self.hosts[host].garbled_permille = 0,
             TimedEffect::Syncs => self.hosts[host].sync_millis = SYNC_MILLIS,
-            TimedEffect::Room => self.hosts[host].full = false,
+            TimedEffect::FullDisk => self.hosts[host].full = false,
             TimedEffect::Ill => {
                 if let Some(process) = self.hosts[host].ill.take() {
                     self.service_step(host, process, Step::Ready);

@@ -11,7 +11,8 @@ pub(crate) enum TimedEffect {
     /// The daemon is not started.
     Down,
     /// The daemon is suspended.
-    Still,
+    Suspended,
+    /// The link loses packets.
     Loss,
     /// The link is slow.
     Link,
@@ -20,7 +21,7 @@ pub(crate) enum TimedEffect {
     /// Syncs are slow.
     Syncs,
     /// The disk is full.
-    Room,
+    FullDisk,
     /// The service is not ready.
     Ill,
     /// The member misbehaves.

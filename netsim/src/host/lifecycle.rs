@@ -91,7 +91,7 @@ impl World {
         machine.store.crash(&mut self.rng);
         machine.synced_until = Instant::ZERO;
         machine.stopped = None;
-        machine.effects.end(TimedEffect::Still);
+        machine.effects.end(TimedEffect::Suspended);
         let requests = core::mem::take(&mut machine.requests);
         for asked in requests.into_values() {
             self.again(asked.operation, asked.tries);
@@ -233,7 +233,7 @@ impl World {
         }
         self.judge.silent(self.now, host);
         self.hosts[host].stopped.get_or_insert_default();
-        self.start_effect(host, TimedEffect::Still, wait);
+        self.start_effect(host, TimedEffect::Suspended, wait);
         true
     }
 

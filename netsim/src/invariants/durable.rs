@@ -25,7 +25,7 @@ pub(super) struct Promises {
     /// Last log index that each voter has acknowledged, with its term.
     held: BTreeMap<VoterId, (Term, LogIndex)>,
     /// Highest incarnation that each host has announced, and the run of its daemon that did so.
-    lives: BTreeMap<Host, (Incarnation, u64)>,
+    incarnations: BTreeMap<Host, (Incarnation, u64)>,
 }
 
 impl Promises {
@@ -38,9 +38,13 @@ impl Promises {
     ) -> Result<(), String> {
         match message {
             Message::Voter(message) => self.voter(host, machine, message),
-            Message::Apply(candidate) => self.daemon_run(host, machine, candidate.incarnation),
+            Message::Apply(candidate) => {
+                self.check_incarnation(host, machine, candidate.incarnation)
+            }
             Message::Propose(signed) => match signed.statement().map(|it| it.command) {
-                Ok(Command::Live { incarnation }) => self.daemon_run(host, machine, incarnation),
+                Ok(Command::Live { incarnation }) => {
+                    self.check_incarnation(host, machine, incarnation)
+                }
                 _ => Ok(()),
             },
             _ => Ok(()),
@@ -49,7 +53,7 @@ impl Promises {
 
     /// Forgets the incarnation of `host`, which is a new node from now on.
     pub(super) fn reborn(&mut self, host: Host) {
-        self.lives.remove(&host);
+        self.incarnations.remove(&host);
     }
 
     fn voter(
@@ -92,29 +96,31 @@ impl Promises {
         }
     }
 
-    fn daemon_run(
+    fn check_incarnation(
         &mut self,
         host: Host,
         machine: &SimulatedHost,
         incarnation: Incarnation,
     ) -> Result<(), String> {
-        let (answer, in_daemon_run) =
-            *self.lives.entry(host).or_insert((incarnation, machine.daemon_run));
+        let (highest, announced_in) =
+            *self.incarnations.entry(host).or_insert((incarnation, machine.daemon_run));
         let again =
-            answer > incarnation || (answer == incarnation && in_daemon_run != machine.daemon_run);
+            highest > incarnation || (highest == incarnation && announced_in != machine.daemon_run);
         if again && !machine.restored {
             return Err(format!(
-                "durable: host {host} says that it is in life {incarnation}, and an earlier life \
-                 of it was {answer}"
+                "durable: host {host} says that it is incarnation {incarnation}, and an earlier run \
+                 of it was {highest}"
             ));
         }
-        self.lives.insert(host, (incarnation, machine.daemon_run));
+        self.incarnations.insert(host, (incarnation, machine.daemon_run));
         let kept = machine.disk.contents().get(&Key::Incarnation);
         let kept: Option<Incarnation> = kept.and_then(|bytes| codec::decode(bytes).ok());
         if kept >= Some(incarnation) {
             return Ok(());
         }
-        Err(format!("durable: host {host} says that it is in life {incarnation}, and has {kept:?}"))
+        Err(format!(
+            "durable: host {host} says that it is incarnation {incarnation}, and has {kept:?}"
+        ))
     }
 
     /// Checks that the disk of a starting `host` has everything that its voter promised.

@@ -206,14 +206,14 @@ impl Judge {
         let voter = machine.daemon.as_ref().and_then(|daemon| daemon.voter()).map(Voter::id);
         let result = self.promises.found(host, voter, machine.disk.kept());
         self.check(result);
-        let daemon_run = machine
+        let incarnation = machine
             .daemon
             .as_ref()
             .map(|daemon| daemon.agent().report(machine.local(now)).incarnation);
         let known = self.newest.members().get(&machine.config.node).map(|it| it.incarnation);
-        if daemon_run.is_some() && daemon_run <= known && !machine.restored {
+        if incarnation.is_some() && incarnation <= known && !machine.restored {
             self.fail(&format!(
-                "durable: host {host} starts as incarnation {daemon_run:?}, and the log knows of {known:?}"
+                "durable: host {host} starts as incarnation {incarnation:?}, and the log knows of {known:?}"
             ));
         }
     }

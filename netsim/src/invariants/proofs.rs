@@ -100,20 +100,20 @@ impl Proofs {
         &mut self,
         by: NodeId,
         permit: PermitId,
-        daemon_run: Incarnation,
+        incarnation: Incarnation,
         proof: &CloseProof,
     ) {
-        self.0.insert((by, permit, daemon_run, proof.clone()));
+        self.0.insert((by, permit, incarnation, proof.clone()));
     }
 
     pub(super) fn was_said(
         &self,
         by: NodeId,
         permit: PermitId,
-        daemon_run: Incarnation,
+        incarnation: Incarnation,
         proof: &CloseProof,
     ) -> bool {
-        self.0.contains(&(by, permit, daemon_run, proof.clone()))
+        self.0.contains(&(by, permit, incarnation, proof.clone()))
     }
 }
 

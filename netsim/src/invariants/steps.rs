@@ -54,9 +54,9 @@ fn echoed(
     permit: PermitId,
 ) -> Option<Instant> {
     let open = judge.newest.permits().contains_key(&permit) || judge.overridden.contains(&permit);
-    let daemon_run = machine.daemon.as_ref()?.agent().report(machine.local(now)).incarnation;
+    let incarnation = machine.daemon.as_ref()?.agent().report(machine.local(now)).incarnation;
     let begun = judge.begun.get(&permit).filter(|_| open)?;
-    let own = begun.iter().filter(|it| it.0 == machine.config.node && it.1 == daemon_run);
+    let own = begun.iter().filter(|it| it.0 == machine.config.node && it.1 == incarnation);
     let asked =
         |it: &(NodeId, Incarnation, Nonce)| judge.steps.asked.get(&(it.0, it.1, permit, it.2));
     own.filter_map(asked).max().copied()
@@ -125,7 +125,7 @@ pub(super) fn check(
 
 fn unasked(host: Host, action: &ServiceAction) -> Result<(), String> {
     Err(format!(
-        "rule Two steps: host {host} does {action:?}, and no Begin that this life has asked for \
+        "rule Two steps: host {host} does {action:?}, and no Begin that this incarnation has asked for \
          in time is committed for a permit that is open"
     ))
 }

@@ -60,40 +60,40 @@ impl Grants {
             granted_at: LogIndex(self.founded.applied().0 + 1 + u64::from(place)),
             ordinal: 0,
         };
-        let daemon_run = |daemon_run: u8| Incarnation(u64::from(daemon_run));
+        let incarnation_of = |number: u8| Incarnation(u64::from(number));
         let (by, command) = match said {
             Said::Nothing => return,
             Said::Grant { to } => {
                 let grants = [(node(to), PermitKind::Restart)].into();
                 (0, Command::Decide(Decision { grants, ..self.setting.decision(fleet) }))
             }
-            Said::Begin { by, permit, daemon_run: at, nonce } => {
-                let (permit, incarnation) = (id(permit), daemon_run(at));
+            Said::Begin { by, permit, incarnation: at, nonce } => {
+                let (permit, incarnation) = (id(permit), incarnation_of(at));
                 (by, Command::Begin { permit, incarnation, nonce: Nonce(u64::from(nonce)) })
             }
-            Said::Ready { by, permit, daemon_run: at } => {
-                let (permit, incarnation) = (id(permit), daemon_run(at));
+            Said::Ready { by, permit, incarnation: at } => {
+                let (permit, incarnation) = (id(permit), incarnation_of(at));
                 let Setting { release, rollout, .. } = self.setting;
                 let proof = CloseProof::Ready { release, rollout };
                 (by, Command::Close { permit, incarnation, proof })
             }
-            Said::NeverBegan { by, permit, daemon_run: at } => {
-                let (permit, incarnation) = (id(permit), daemon_run(at));
+            Said::NeverBegan { by, permit, incarnation: at } => {
+                let (permit, incarnation) = (id(permit), incarnation_of(at));
                 (by, Command::Close { permit, incarnation, proof: CloseProof::NeverBegan })
             }
-            Said::Serves { by, permit, daemon_run: at, begun } => {
-                let (permit, incarnation) = (id(permit), daemon_run(at));
+            Said::Serves { by, permit, incarnation: at, begun } => {
+                let (permit, incarnation) = (id(permit), incarnation_of(at));
                 let release = self.setting.release;
                 let proof = CloseProof::Serves { release, begun: Nonce(u64::from(begun)) };
                 (by, Command::Close { permit, incarnation, proof })
             }
-            Said::Live { by, daemon_run: at } => {
-                (by, Command::Live { incarnation: daemon_run(at) })
+            Said::Live { by, incarnation: at } => {
+                (by, Command::Live { incarnation: incarnation_of(at) })
             }
             Said::Override { permit, begun } => {
                 let (reason, person) = (String::new(), String::new());
                 let begun = begun.map(|(at, nonce)| PermitPhase::Begun {
-                    incarnation: daemon_run(at),
+                    incarnation: incarnation_of(at),
                     nonce: Nonce(u64::from(nonce)),
                 });
                 let (permit, phase) = (id(permit), begun.unwrap_or(PermitPhase::Granted));

@@ -60,11 +60,11 @@ impl Grants {
         let Some((permit, begun)) = sees(&holder.seen) else { return };
         let handed_back = holder.handed_back == Some(permit);
         let echo = holder.asks.is_some_and(|(asked, nonce)| {
-            asked == permit && begun == Some((holder.daemon_run, nonce))
+            asked == permit && begun == Some((holder.incarnation, nonce))
         });
         if holder.renewed && !holder.down {
             // The holder may report ready only in the incarnation that began. A later one must begin again first.
-            if begun.is_some_and(|(daemon_run, _)| daemon_run == holder.daemon_run) {
+            if begun.is_some_and(|(incarnation, _)| incarnation == holder.incarnation) {
                 actions.push(Action::SayReady(at, permit));
             } else if holder.asks.is_none() && holder.nonces < self.bounds.nonces {
                 actions.push(Action::Ask(at, permit));
@@ -119,7 +119,7 @@ impl Model for Grants {
 
     fn init_states(&self) -> Vec<State> {
         let voter = Voter { term: 0, leads: false, log: Vec::new() };
-        let holder = Holder { daemon_run: 1, ..Holder::default() };
+        let holder = Holder { incarnation: 1, ..Holder::default() };
         vec![State {
             voters: vec![voter; VOTERS],
             agreed: Vec::new(),
@@ -167,21 +167,25 @@ impl Model for Grants {
             Action::Ask(by, permit) => {
                 let holder = &mut state.holders[by];
                 holder.nonces += 1;
-                let (daemon_run, nonce) = (holder.daemon_run, holder.nonces);
+                let (incarnation, nonce) = (holder.incarnation, holder.nonces);
                 holder.asks = Some((permit, nonce));
-                state.words.insert(Said::Begin { by, permit, daemon_run, nonce });
+                state.words.insert(Said::Begin { by, permit, incarnation, nonce });
             }
             Action::GiveUp(at) => state.holders[at].asks = None,
             Action::HandBack(by, permit) => {
                 let holder = &mut state.holders[by];
                 holder.handed_back = Some(permit);
-                state.words.insert(Said::NeverBegan { by, permit, daemon_run: holder.daemon_run });
+                state.words.insert(Said::NeverBegan {
+                    by,
+                    permit,
+                    incarnation: holder.incarnation,
+                });
             }
             Action::GiveBack(by, permit) => {
-                let Holder { daemon_run, seen, .. } = state.holders[by];
+                let Holder { incarnation, seen, .. } = state.holders[by];
                 let held = self.held(&state.agreed[..seen])[by];
                 let (_, begun) = held.and_then(|(_, begun)| begun)?;
-                state.words.insert(Said::Serves { by, permit, daemon_run, begun });
+                state.words.insert(Said::Serves { by, permit, incarnation, begun });
             }
             Action::Record(at, permit) => {
                 let holder = &mut state.holders[at];
@@ -196,16 +200,16 @@ impl Model for Grants {
                 (holder.down, holder.renewed) = (false, true);
             }
             Action::SayReady(by, permit) => {
-                let daemon_run = state.holders[by].daemon_run;
-                state.words.insert(Said::Ready { by, permit, daemon_run });
+                let incarnation = state.holders[by].incarnation;
+                state.words.insert(Said::Ready { by, permit, incarnation });
             }
             Action::Crash(by) => {
                 state.crashes += 1;
                 let holder = &mut state.holders[by];
-                holder.daemon_run += 1;
+                holder.incarnation += 1;
                 (holder.asks, holder.acts, holder.handed_back, holder.seen) =
                     (None, false, None, 0);
-                state.words.insert(Said::Live { by, daemon_run: holder.daemon_run });
+                state.words.insert(Said::Live { by, incarnation: holder.incarnation });
             }
         }
         for at in 0..VOTERS {

@@ -41,29 +41,29 @@ pub(crate) enum Said {
     Begin {
         by: usize,
         permit: Place,
-        daemon_run: u8,
+        incarnation: u8,
         nonce: u8,
     },
     Ready {
         by: usize,
         permit: Place,
-        daemon_run: u8,
+        incarnation: u8,
     },
     NeverBegan {
         by: usize,
         permit: Place,
-        daemon_run: u8,
+        incarnation: u8,
     },
     /// The service serves, whatever an earlier incarnation began under this number.
     Serves {
         by: usize,
         permit: Place,
-        daemon_run: u8,
+        incarnation: u8,
         begun: u8,
     },
     Live {
         by: usize,
-        daemon_run: u8,
+        incarnation: u8,
     },
     /// An operator overrides a permit in this phase, without stating that its holder is fenced.
     Override {
@@ -83,7 +83,7 @@ pub(crate) struct Voter {
 pub(crate) struct Holder {
     /// Number of entries that the holder has applied.
     pub(crate) seen: usize,
-    pub(crate) daemon_run: u8,
+    pub(crate) incarnation: u8,
     pub(crate) nonces: u8,
     /// Permit and number of its request in this incarnation.
     pub(crate) asks: Option<(Place, u8)>,

@@ -396,7 +396,7 @@ impl Agent {
             return; // the log has not said yet what is needed
         }
         let mut keep = self.needed();
-        keep.extend(self.spare());
+        keep.extend(self.optional_releases());
         self.library.retain(&keep);
     }
 
@@ -409,14 +409,14 @@ impl Agent {
     }
 
     /// Returns releases that are kept while there is room. The last is deleted first.
-    fn spare(&self) -> Vec<ReleaseId> {
+    fn optional_releases(&self) -> Vec<ReleaseId> {
         let here = self.library.headers().map(|(signed, header)| (signed.id(), header));
-        let mut spare = retention::spare(&self.desired.histories, here);
+        let mut optional = retention::optional_releases(&self.desired.histories, here);
         if let Some(seeded) = self.last_seeded {
-            spare.retain(|release| *release != seeded);
-            spare.insert(0, seeded);
+            optional.retain(|release| *release != seeded);
+            optional.insert(0, seeded);
         }
-        spare
+        optional
     }
 
     /// Frees `missing` bytes for `release` (`None`: one that is being seeded) by deleting releases that rank below it.
@@ -426,7 +426,9 @@ impl Agent {
         let sizes = self.library.headers().map(|(signed, it)| (signed.id(), it.size_bytes.max(1)));
         let sizes: BTreeMap<_, _> = sizes.filter(|(id, _)| !needed.contains(id)).collect();
         let (mut going, mut freed) = (BTreeSet::new(), 0u64);
-        for least in self.spare().into_iter().rev().take_while(|it| Some(*it) != release) {
+        for least in
+            self.optional_releases().into_iter().rev().take_while(|it| Some(*it) != release)
+        {
             if freed >= missing {
                 break;
             }

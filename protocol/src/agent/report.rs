@@ -125,7 +125,7 @@ pub enum Condition {
         /// Name of the step.
         step: String,
     },
-    /// The process is gone and its restart policy frozen: only a permit or an operator brings it back. A repair may be
+    /// The process is gone and no longer restarted: only a permit or an operator brings it back. A repair may be
     /// granted on this evidence.
     Dead {
         /// Last observed problem.

@@ -53,7 +53,7 @@ pub fn is_ahead(histories: &BTreeMap<GroupName, History>, header: &Header) -> bo
 }
 
 /// Returns the releases among `here` that are kept while there is room. The last is deleted first.
-pub fn spare<'a>(
+pub fn optional_releases<'a>(
     histories: &BTreeMap<GroupName, History>,
     here: impl Iterator<Item = (ReleaseId, &'a Header)>,
 ) -> Vec<ReleaseId> {

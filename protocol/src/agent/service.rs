@@ -233,7 +233,7 @@ impl RestartPolicy {
     /// Records that the service ended by itself at `now`.
     pub fn ended(&mut self, now: Instant) {
         let pause = self.ends.fail();
-        self.due = (!self.is_frozen()).then(|| now.after(pause));
+        self.due = (!self.is_given_up()).then(|| now.after(pause));
     }
 
     /// Whether the service has ended by itself since it was last ready.
@@ -242,13 +242,13 @@ impl RestartPolicy {
     }
 
     /// Whether the service was given up.
-    pub fn is_frozen(&self) -> bool {
+    pub fn is_given_up(&self) -> bool {
         self.ends.failures() > RESTARTS_MAX
     }
 
     /// Gives the service up, because its supervisor has done so.
     pub fn give_up(&mut self) {
-        while !self.is_frozen() {
+        while !self.is_given_up() {
             self.ends.fail();
         }
         self.due = None;

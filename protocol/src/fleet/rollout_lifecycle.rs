@@ -81,7 +81,7 @@ impl Fleet {
             group.rollouts.remove(group.least_needed_rollout());
         }
         let mut events = vec![Event::RolloutChanged(id)];
-        events.extend(self.take_over(&new.group));
+        events.extend(self.reassign_permits(&new.group));
         Ok(events)
     }
 
@@ -151,7 +151,7 @@ impl Fleet {
     /// Moves permits that an aborted rollout left open to the new rollout, which ends their work. While tasks must run
     /// first or green starts, their holders return to the last complete release instead: a server with a failed release would otherwise
     /// keep the place under the cap that the task needs.
-    pub(super) fn take_over(&mut self, name: &GroupName) -> Vec<Event> {
+    pub(super) fn reassign_permits(&mut self, name: &GroupName) -> Vec<Event> {
         let Some(group) = self.groups.get(name) else { return Vec::new() };
         let Some(active) = group.active() else { return Vec::new() };
         let (id, waits) = (active.id, active.awaits_first_task() || active.prepares());
@@ -375,7 +375,7 @@ impl Fleet {
         });
         let mut events: Vec<_> = retargeted.collect();
         self.group_mut(name)?.switch_back(previous);
-        events.extend(self.take_over(name));
+        events.extend(self.reassign_permits(name));
         Ok(events)
     }
 

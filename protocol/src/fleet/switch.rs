@@ -165,6 +165,6 @@ impl Fleet {
                 member.running = Some(release);
             }
         }
-        Ok(self.take_over(name))
+        Ok(self.reassign_permits(name))
     }
 }

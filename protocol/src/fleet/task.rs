@@ -198,7 +198,7 @@ impl Fleet {
             }
         }
         group.generation = group.generation.next();
-        let mut events = self.take_over(&run.group);
+        let mut events = self.reassign_permits(&run.group);
         events.extend([Event::RolloutChanged(run.rollout), Event::GroupChanged(run.group.clone())]);
         events
     }
@@ -228,7 +228,7 @@ impl Fleet {
             active.pause_for_task(); // another one may be left
         }
         group.generation = group.generation.next();
-        let mut events = self.take_over(name);
+        let mut events = self.reassign_permits(name);
         events.extend([Event::RolloutChanged(rollout), Event::GroupChanged(name.clone())]);
         Ok(events)
     }

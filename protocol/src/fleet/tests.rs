@@ -388,7 +388,7 @@ fn grants_that_were_judged_before_a_permit_closed_without_a_proof_are_refused() 
 }
 
 #[test]
-fn a_permit_closes_by_its_holder_s_proof_in_the_life_that_began_it_and_not_otherwise() {
+fn a_permit_closes_by_its_holder_s_proof_in_the_incarnation_that_began_it_and_not_otherwise() {
     let mut mesh = Mesh::new(4, "1");
     mesh.grant(&[2], PermitKind::Restart, &[]).unwrap();
     let ready = CloseProof::Ready { release: mesh.new, rollout: mesh.rollout };
@@ -400,7 +400,7 @@ fn a_permit_closes_by_its_holder_s_proof_in_the_life_that_began_it_and_not_other
             .is_err()
     );
     mesh.ok(2, Command::Live { incarnation: Incarnation(2) });
-    assert!(mesh.close(2, 2, ready.clone()).is_err(), "an old life's");
+    assert!(mesh.close(2, 2, ready.clone()).is_err(), "an old incarnation's");
     let (permit, incarnation) = (mesh.permit(2), Incarnation(2));
     mesh.ok(2, Command::Begin { permit, incarnation, nonce: Nonce(6) });
     mesh.ok(2, Command::Close { permit, incarnation, proof: ready });
@@ -426,7 +426,7 @@ fn a_proof_for_one_rollout_closes_nothing_in_a_later_one_of_the_same_release() {
 }
 
 #[test]
-fn who_serves_in_a_later_life_gives_back_what_it_has_not_begun_anew() {
+fn who_serves_in_a_later_incarnation_gives_back_what_it_has_not_begun_anew() {
     let mut mesh = Mesh::new(4, "1");
     let old = mesh.fleet.groups()[&mesh.group].stable.unwrap();
     let serves = |begun| CloseProof::Serves { release: old, begun: Nonce(begun) };
@@ -740,7 +740,7 @@ fn who_reads_a_balancer_is_known_until_it_stops_or_is_removed() {
     assert!(matches!(mesh.say(2, watch("typo", true)).outcome, Err(Refusal::Unknown(_))));
     mesh.ok(2, Command::Live { incarnation: Incarnation(2) });
     let late = mesh.say(2, watch("web", false)).outcome;
-    assert_eq!(late, Err(Refusal::Incarnation), "an earlier life's");
+    assert_eq!(late, Err(Refusal::Incarnation), "an earlier incarnation's");
     let (group, incarnation) = (mesh.group.clone(), Incarnation(2));
     mesh.ok(2, Command::WatchBalancer { group, on: false, incarnation });
     mesh.ok(1, Command::Remove { node: node(3), person: String::new() });

@@ -66,7 +66,7 @@ impl Swarm {
         for index in have.iter() {
             self.has(now, id, from, index);
         }
-        self.end_grace(now, id);
+        self.end_hold_offs(now, id);
     }
 
     /// Counts a neighbor's chunks as copies if it may be asked for them now.
@@ -78,7 +78,7 @@ impl Swarm {
     }
 
     /// Ends the hold-offs of an object's origins that are over, so that these can be asked.
-    pub(super) fn end_grace(&mut self, now: Instant, id: ObjectId) {
+    pub(super) fn end_hold_offs(&mut self, now: Instant, id: ObjectId) {
         let Some(object) = self.objects.get_mut(&id) else { return };
         let all_spoke = object.views.len() >= self.links.len();
         for node in object.origin_hold_off.end(now, all_spoke) {
@@ -87,7 +87,7 @@ impl Swarm {
     }
 
     /// Ends the penalties that are over, so that these peers are asked again.
-    pub(super) fn end_distrust(&mut self, now: Instant) {
+    pub(super) fn end_penalties(&mut self, now: Instant) {
         for (id, node) in self.peer_penalty.end(now) {
             self.recount(id, node);
         }

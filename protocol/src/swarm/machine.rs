@@ -187,9 +187,9 @@ impl Swarm {
             self.resume_links(now);
             self.refresh(now);
         }
-        self.end_distrust(now);
+        self.end_penalties(now);
         for id in self.order.clone() {
-            self.end_grace(now, id);
+            self.end_hold_offs(now, id);
         }
         self.handle_late(now);
         self.flush_due(now);

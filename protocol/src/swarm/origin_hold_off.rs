@@ -9,7 +9,7 @@ use crate::time::Instant;
 
 /// Maximum hold-off of an origin while neighbors have yet to answer; some do not know the object and never
 /// will. As long as scheduling and batched announcements take.
-const GRACE: Duration = Duration::from_millis(500);
+const HOLD_OFF_MAX: Duration = Duration::from_millis(500);
 
 /// Origins of one object that are held off. At most one for each neighbor.
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ pub(super) struct OriginHoldOff {
 impl OriginHoldOff {
     /// Starts the hold-off of an origin that has shown its chunks for the first time.
     pub fn begin(&mut self, now: Instant, origin: NodeId) {
-        self.until.insert(origin, now.after(GRACE));
+        self.until.insert(origin, now.after(HOLD_OFF_MAX));
     }
 
     /// Returns whether `node` is held off.

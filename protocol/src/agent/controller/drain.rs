@@ -11,7 +11,7 @@ use crate::time::Instant;
 use super::instance::Instance;
 use super::output::{Balance, TrafficHook};
 use super::state::ServiceState;
-use super::timing::last_probe;
+use super::timing::probe_time;
 use super::withdrawal::Usage;
 use super::{Context, ServiceController};
 
@@ -54,7 +54,7 @@ impl ServiceController {
         if settled && (quiet || idle) {
             return self.stop();
         }
-        let (timeout, look) = (drain_timeout(spec), last_probe(spec));
+        let (timeout, look) = (drain_timeout(spec), probe_time(spec));
         if self.is_over(at.now, waited.after(timeout), look) {
             let what = self.drain_obstacle(&self.active, settled);
             self.give_up(at, format!("not drained within {timeout:?}: {what}"));

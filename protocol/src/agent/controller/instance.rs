@@ -79,7 +79,7 @@ impl Instance {
     /// Records a start of `release` if no process runs and its restart is due, and returns whether it did.
     pub(super) fn starts(&mut self, now: Instant, release: ReleaseId) -> bool {
         let is_due = matches!(self.process, Process::Stopped { .. })
-            && !self.restart.is_frozen()
+            && !self.restart.is_given_up()
             && self.restart.due().is_none_or(|due| due <= now);
         if is_due {
             self.restart.started();
@@ -104,7 +104,7 @@ impl Instance {
             (Process::SwitchedOff { reason }, _) => {
                 Condition::SwitchedOff { reason: reason.clone() }
             }
-            (Process::Stopped { .. }, _) if self.restart.is_frozen() => {
+            (Process::Stopped { .. }, _) if self.restart.is_given_up() => {
                 Condition::Dead { reason: self.process.complaint() }
             }
             (_, Some(proven_at)) if now >= proven_at => Condition::Available,

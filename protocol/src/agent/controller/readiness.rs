@@ -14,7 +14,7 @@ use crate::time::Instant;
 use super::drain::balancer_delay;
 use super::output::{Balance, ServiceAction, TrafficHook};
 use super::state::ServiceState;
-use super::timing::{REPEAT, last_probe};
+use super::timing::{REPEAT, probe_time};
 use super::{Context, ServiceController};
 
 pub(super) fn start_deadline(spec: Option<&ServiceSpec>) -> Duration {
@@ -38,7 +38,7 @@ impl ServiceController {
             return self.give_up(at, obstacle);
         }
         let spec = self.spec(at.library);
-        let (deadline, look) = (since.after(start_deadline(spec)), last_probe(spec));
+        let (deadline, look) = (since.after(start_deadline(spec)), probe_time(spec));
         let ready = self.active.process.ready_since(target);
         if ready.is_some() {
             // Tell the balancers before judging their traffic: their earlier state proves nothing.
@@ -72,7 +72,7 @@ impl ServiceController {
     /// Withdraws readiness if no probe has run for the time of two. One may be late on a busy machine.
     pub(super) fn suspect(&mut self, at: Context<'_>) {
         for instance in [&mut self.active, &mut self.spare] {
-            let patience = last_probe(instance.spec(at.library)) * 2;
+            let patience = probe_time(instance.spec(at.library)) * 2;
             instance.process.suspect(at.now, patience);
         }
     }

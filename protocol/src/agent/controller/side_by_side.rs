@@ -15,7 +15,7 @@ use super::output::ServiceAction;
 use super::readiness::start_deadline;
 use super::spare::SpareState;
 use super::state::{AfterRecording, ServiceState};
-use super::timing::last_probe;
+use super::timing::probe_time;
 use super::withdrawal::Usage;
 use super::{Context, ServiceController};
 
@@ -82,7 +82,7 @@ impl ServiceController {
         if !cleared {
             let deadline = deadline.after(self.assignment.min_healthy + self.blind_wait(spec));
             let is_stuck = self.spare_state == SpareState::InUse
-                && self.is_over(at.now, deadline, last_probe(spec));
+                && self.is_over(at.now, deadline, probe_time(spec));
             let stuck = "its second instance cannot make room, because the balancer does not send to the first";
             return self.spare_obstacle(at).or_else(|| is_stuck.then(|| stuck.to_owned()));
         }
@@ -91,7 +91,7 @@ impl ServiceController {
             return None;
         }
         let has_failed =
-            self.spare.restart.has_ended() || self.is_over(at.now, deadline, last_probe(spec));
+            self.spare.restart.has_ended() || self.is_over(at.now, deadline, probe_time(spec));
         has_failed
             .then(|| self.spare.hook_error().unwrap_or_else(|| self.spare.process.complaint()))
     }

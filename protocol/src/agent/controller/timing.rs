@@ -12,14 +12,14 @@ use super::state::{AfterRecording, ServiceState};
 use super::{Context, ServiceController};
 
 /// Time for one probe of a service, unless its definition says otherwise.
-const LAST_PROBE: Duration = Duration::from_secs(3);
+const PROBE_TIME: Duration = Duration::from_secs(3);
 
 /// Pause before the same request or proof is sent again, until the log shows it.
 pub(in crate::agent) const REPEAT: Duration = Duration::from_secs(1);
 
 /// Returns how long one probe takes: its interval and its timeout.
-pub(super) fn last_probe(spec: Option<&ServiceSpec>) -> Duration {
-    spec.map_or(LAST_PROBE, |spec| spec.ready.interval + spec.ready.timeout)
+pub(super) fn probe_time(spec: Option<&ServiceSpec>) -> Duration {
+    spec.map_or(PROBE_TIME, |spec| spec.ready.interval + spec.ready.timeout)
 }
 
 impl ServiceController {
@@ -44,7 +44,7 @@ impl ServiceController {
             ServiceState::Draining { since, .. } => {
                 let settled = since.after(self.blind_wait(spec));
                 let stale = self.traffic_update.map(|(at, _)| at.after(EVIDENCE_AGE_MAX));
-                let over = self.over_at(settled.after(drain_timeout(spec)), last_probe(spec));
+                let over = self.over_at(settled.after(drain_timeout(spec)), probe_time(spec));
                 let look = at.now.after(CHECK_EVERY);
                 let look = if settled > at.now { settled.min(look) } else { look };
                 [Some(look), Some(over), stale]
@@ -53,7 +53,7 @@ impl ServiceController {
                 let ready = self.target.and_then(|target| self.active.process.ready_since(target));
                 let proven = ready.map(|ready| self.proven_at(ready, spec));
                 let again = ready.map(|_| self.repeat_at);
-                let over = self.over_at(since.after(start_deadline(spec)), last_probe(spec));
+                let over = self.over_at(since.after(start_deadline(spec)), probe_time(spec));
                 [proven, again, Some(over)]
             }
             ServiceState::Preparing { .. } => {

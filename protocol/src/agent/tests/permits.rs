@@ -146,7 +146,7 @@ fn a_disk_that_tells_of_the_last_question_and_of_no_move_hands_the_permit_back()
     assert!(handed_back_by_a_disk_that_has(asked(1), Holder::old()));
     assert!(
         !handed_back_by_a_disk_that_has(asked(0), Holder::old()),
-        "another life has begun since"
+        "another incarnation has begun since"
     );
     assert!(!handed_back_by_a_disk_that_has(asked(1), Holder::new_release()), "it was moved");
     let other = PermitId { granted_at: LogIndex(3), ordinal: 0 };
@@ -224,7 +224,7 @@ fn a_disk_that_takes_longer_than_an_echo_may_makes_the_holder_ask_again() {
 
 /// The replicated state on a daemon's disk may be seconds older than its last permit.
 #[test]
-fn nothing_is_forgotten_on_the_word_of_a_log_that_does_not_know_this_life() {
+fn nothing_is_forgotten_on_the_word_of_a_log_that_does_not_know_this_incarnation() {
     let mut holder = Holder::new(Some(PERMIT));
     holder.incarnation = Incarnation(1);
     holder.told();
@@ -237,7 +237,7 @@ fn nothing_is_forgotten_on_the_word_of_a_log_that_does_not_know_this_life() {
 }
 
 #[test]
-fn nothing_is_installed_on_the_word_of_a_log_that_does_not_know_this_life() {
+fn nothing_is_installed_on_the_word_of_a_log_that_does_not_know_this_incarnation() {
     let mut holder = Holder::new(None);
     holder.assignment.standing = Standing::New;
     holder.assignment.installable = Some(Holder::new_release());
@@ -290,7 +290,7 @@ fn a_holder_says_that_it_goes_on_only_where_its_service_is_out_of_action() {
 
 /// Another holder may be waiting for this one.
 #[test]
-fn who_serves_whatever_an_earlier_life_began_gives_its_permit_back_once_that_is_proven() {
+fn who_serves_whatever_an_earlier_incarnation_began_gives_its_permit_back_once_that_is_proven() {
     let text = "[run]\ncommand = ['x']\nstop_timeout = '15s'\n[ready]\ntcp = '127.0.0.1:80'";
     let service = parse(text).unwrap().spec;
     let mut holder = Holder::of(Some(PERMIT), service.as_ref());

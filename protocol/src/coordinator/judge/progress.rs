@@ -16,7 +16,7 @@ const TELL_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 /// How long to wait for the members' first answers. Before that, silence does not mean absence, and reports may be from
 /// an earlier attempt.
-const FIRST_WORD_WITHIN: Duration = Duration::from_secs(5);
+const FIRST_REPORT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Values that change with any progress of a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl RolloutProgress {
 
     /// Whether the members may not have answered yet in this attempt.
     pub(super) fn is_early(&mut self, now: Instant) -> bool {
-        let until = self.since.after(FIRST_WORD_WITHIN);
+        let until = self.since.after(FIRST_REPORT_WITHIN);
         if now < until {
             self.wake_at(until);
         }
