@@ -48,7 +48,7 @@ pub enum Failpoint {
     HalfLoaded,
     /// The last chunk that only the origin had has reached another node.
     SeededOnce,
-    /// The journal records that a task begins; nothing was started yet.
+    /// The log records that a task begins; nothing was started yet.
     TaskRecorded,
     /// The task has started.
     TaskStarted,

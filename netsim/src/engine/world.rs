@@ -226,7 +226,7 @@ impl World {
         }
     }
 
-    /// Passes an input to a daemon, and carries out its outputs. Only `together` also drives daemons, in large meshes
+    /// Passes an input to a daemon, and carries out its outputs. Only `parallel` also drives daemons, in large meshes
     /// without faults.
     pub(crate) fn feed(&mut self, host: Host, input: Input) {
         if self.waits(host, &input) {

@@ -2,7 +2,7 @@
 //!
 //! * `lifecycle`: starts, stops, crashes and losses; `disk`: data that survives a crash
 //! * `service`, `store`, `balancer`: models of the node's service, its releases, and the load balancer
-//! * `tasks`: tasks of releases that the host runs; `gates`: gates that it measures
+//! * `tasks`: tasks of releases that the host runs; `gates`: gates that it measures; `hooks`: hooks that it runs
 //! * `service_steps`: the time that a service takes to start, to get ready and to end
 
 pub mod balancer;

@@ -112,7 +112,7 @@ impl Judge {
         all.iter().find(|(written, _)| written == bytes).map(|(_, it)| it.clone())
     }
 
-    /// Applies the entries that only `peer` has, one by one.
+    /// Applies the entries that only `daemon` has, one by one.
     fn advance(&mut self, now: Instant, hosts: &[SimulatedHost], daemon: &Node) {
         let next = self.newest.applied().next();
         let mut entries = daemon.replica().entries_after(self.newest.applied()).peekable();

@@ -3,7 +3,7 @@
 //!
 //! All nodes have joined at the start, see `founding`, and run the complete protocol. To save time, they share the
 //! states of the log, chunks have 4 MiB, and a message announces several of them. While they spread, events happen only
-//! at ticks. Events of one moment are handled together (see `together`), and properties are checked at intervals.
+//! at ticks. Events of one moment are handled together (see `parallel`), and properties are checked at intervals.
 
 use core::time::Duration;
 

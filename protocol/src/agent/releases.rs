@@ -1,7 +1,7 @@
 //! Transfer of releases to this node's disk: header, manifest, chunks, seal.
 //!
 //! ```text
-//! Fetching manifest → Opening → Preparing → Fetching content → Sealing → Staged
+//! Fetching manifest → Preparing → Fetching content → Sealing → Staged
 //! ```
 //! A failed transfer starts again after a pause. Chunks on disk are found again by hashing, so little is fetched twice.
 

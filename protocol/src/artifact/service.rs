@@ -54,7 +54,7 @@ impl ServiceSpec {
     }
 }
 
-/// Settings for starting and stopping a service (runtime `exec`).
+/// Settings for starting and stopping a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
     /// Program and its arguments. A relative program is a file of the release. Empty if a unit or an image names it.

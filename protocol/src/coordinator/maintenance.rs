@@ -46,7 +46,7 @@ pub fn judge(
     node: NodeId,
     request: &Maintenance,
 ) -> Result<MaintenanceGrant, String> {
-    // A holder that asks to begin is judged like a request: see the leader's view of what it waits for.
+    // The API also calls this for a holder that waits to begin, so its own permit is no obstacle.
     if let Some(permit) = fleet.permit_of(node).filter(|permit| permit.maintenance().is_none()) {
         return Err(format!("{} holds permit {} for a rollout", fleet.called(node), permit.id));
     }

@@ -100,8 +100,8 @@ pub struct Applied {
 impl Fleet {
     /// Applies the entry at `index`, which must be the one after [`Fleet::applied`].
     ///
-    /// # Panics The index is another one. After a lost or repeated entry, this node would disagree with the mesh
-    /// forever.
+    /// # Panics
+    /// `index` is not the next one. After a lost or repeated entry, this node would disagree with the mesh forever.
     pub fn apply(&mut self, index: LogIndex, entry: &CommittedEntry) -> Applied {
         assert_eq!(index, self.applied.next(), "entries are applied once and in order");
         self.applied = index;

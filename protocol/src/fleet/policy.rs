@@ -10,7 +10,7 @@ use crate::fleet::freeze::{FreezeWindow, TimeZone};
 use crate::id::GateName;
 use crate::readable;
 
-/// Rules for activating releases on a group. The policy is in the log, and a release may only tighten it.
+/// Rules for activating releases on a group. The policy is in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     /// Number of members that may be out of service at once.

@@ -30,7 +30,7 @@ use crate::trust::takeover::SignedTakeover;
 pub enum Input {
     /// The time of `poll_timeout` has come.
     Timeout,
-    /// Wall-clock time, reported about once a second. Used only for expiry dates and the audit log.
+    /// Wall-clock time, reported about once a second. Used only for expiry dates, freeze windows and the audit log.
     WallClock(UnixTime),
     /// A connection was opened or closed.
     Connection(ConnectionEvent),

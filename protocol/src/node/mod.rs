@@ -17,6 +17,7 @@
 //! * `connections` and [`sessions`]: open connections, and how far each is trusted; `messages`: what comes over them
 //! * `operations`: requests of people; [`requests`]: their repetition; `proposals`: commands on their way into the log;
 //!   `updates`: changes of the replicated state that the machines of this node must still be told
+//! * `outside_orders`: orders that were signed outside the mesh
 //! * `removals`: servers that are cut off at once; `takeover`: return after the majority of the voters was lost
 //! * `leadership`: the leader of the log; `own_voter`: the voter of this node; `voters`: which nodes are believed about
 //!   the log
