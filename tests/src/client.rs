@@ -33,6 +33,8 @@ pub struct Served {
     pub requests: u64,
     /// Number of requests without a complete and correct answer.
     pub failed: u64,
+    /// Number of requests that were sent again, because the server had closed their kept connection.
+    pub repeated: u64,
     /// Messages of the first failures, each with its time since the client's start.
     pub failures: Vec<String>,
     /// Longest delay between the scheduled and the actual start of a request.
@@ -52,6 +54,7 @@ struct Shared {
     stop: AtomicBool,
     under_way: AtomicUsize,
     requests: AtomicU64,
+    repeated: AtomicU64,
     failures: Mutex<(u64, Vec<String>)>,
     kept: Mutex<Vec<Connection>>,
 }
@@ -78,6 +81,7 @@ impl Client {
             stop: AtomicBool::new(false),
             under_way: AtomicUsize::new(0),
             requests: AtomicU64::new(0),
+            repeated: AtomicU64::new(0),
             failures: Mutex::default(),
             kept: Mutex::default(),
         });
@@ -99,7 +103,9 @@ impl Client {
             std::thread::sleep(Duration::from_millis(10));
         }
         let (failed, failures) = self.shared.failures.lock().unwrap().clone();
-        Served { requests: self.shared.requests.load(Relaxed), failed, failures, latest }
+        let (requests, repeated) =
+            (self.shared.requests.load(Relaxed), self.shared.repeated.load(Relaxed));
+        Served { requests, repeated, failed, failures, latest }
     }
 }
 
@@ -250,6 +256,7 @@ impl Shared {
         // A server may close an idle connection at the moment at which a request is sent, and HAProxy does so at each reload
         // (configuration manual, "idle-close-on-response"). Browsers then use a new connection.
         if is_kept && request.is_of_a_browser() && answer.as_ref().is_err_and(is_closed) {
+            self.repeated.fetch_add(1, Relaxed);
             connection = self.connect()?;
             answer = exchange(&mut connection, request);
         }

@@ -99,6 +99,34 @@ fn two_ports_allow_rolling_and_blue_green_without_a_failed_request() {
 }
 
 #[test]
+fn a_template_unit_is_adopted_with_two_slots_and_a_lack_of_memory_is_named() {
+    let Some(lab) = Lab::start(["web1"]) else { return };
+    let web = &lab["web1"];
+    lab.install_baton();
+    lab.form_mesh();
+    web.put_file("/srv/shop/shop.py", SHOP);
+    web.put_file("/srv/shop/VERSION", "v1");
+    let unit = "[Service]\nWorkingDirectory=/srv/shop\nExecStart=gunicorn --bind :%i shop\n";
+    web.put_file("/etc/systemd/system/shop@.service", unit);
+    web.output("systemctl start shop@8000");
+    web.wait_for("curl -sf localhost:8000");
+    web.output("baton adopt shop@8000.service -g web && cp -r /srv/shop build");
+    web.output(r#"printf '[drain]\nbalancer_delay = "1s"\n' >>build/baton.toml"#);
+    web.output("echo 'MemAvailable: 1 kB' >meminfo && mount --bind meminfo /proc/meminfo");
+    web.output("echo 'second_port = 8001' >>/etc/baton/node.toml && systemctl restart baton");
+    web.wait_for("baton plan ./build -g web | grep 'web1 may lack memory for a second instance'");
+    web.output("baton group set web --min-healthy 1s");
+    for (version, new, old) in [("v2", 8001, 8000), ("v3", 8000, 8001)] {
+        web.put_file("/root/build/VERSION", version);
+        web.output(&format!("baton deploy ./build -g web --version {version}"));
+        assert_eq!(get(web, &format!("http://web1:{new}/")), version);
+        web.wait_for(&format!(
+            "systemctl is-active shop@{new} && ! systemctl is-active shop@{old}"
+        ));
+    }
+}
+
+#[test]
 fn a_socket_lets_one_server_deploy_without_a_failed_request() {
     let Some(lab) = start(&["web1"]) else { return };
     let web = &lab["web1"];

@@ -12,8 +12,18 @@ use baton_tests::processes::kill_all;
 use baton_tests::trial::Trial;
 
 /// Steps of one server, from its permit until blue has stopped.
-const STEPS: [&str; 7] =
-    ["BegunRecorded", "Started", "Prepared", "Shifted", "Draining", "Drained", "Stopped"];
+const STEPS: [&str; 10] = [
+    "Granted",
+    "Begun",
+    "BegunRecorded",
+    "Started",
+    "Prepared",
+    "Closed",
+    "Shifted",
+    "Draining",
+    "Drained",
+    "Stopped",
+];
 
 /// Node that stands still at the step.
 const NODE: usize = 2;
@@ -68,10 +78,22 @@ fn kill_daemon(trial: &mut Trial, at: usize) {
     trial.mesh.up(at);
 }
 
-fn kill_instance(trial: &Trial, is_chosen: impl Fn(String) -> bool) {
-    std::thread::sleep(std::time::Duration::from_millis(500)); // an instance that has just started does not listen yet
-    let ports = trial.mesh.nodes[NODE].ports().filter(|port| probe(*port).is_some_and(&is_chosen));
-    kill_all(&ports.filter_map(pid).collect::<Vec<_>>());
+/// Kills the instance of the node whose version `is_chosen` accepts. At the steps in `absent_at`, there is none.
+fn kill_instance(
+    trial: &Trial,
+    step: &str,
+    absent_at: &[&str],
+    is_chosen: impl Fn(String) -> bool,
+) {
+    if absent_at.contains(&step) {
+        return;
+    }
+    // An instance that has just started does not listen yet.
+    let victim = wait("the instance answers", || {
+        let mut ports = trial.mesh.nodes[NODE].ports();
+        pid(ports.find(|port| probe(*port).is_some_and(&is_chosen))?)
+    });
+    kill_all(&[victim]);
 }
 
 #[test]
@@ -102,10 +124,14 @@ fn haproxy_is_killed() {
 
 #[test]
 fn green_is_killed() {
-    kill_at("Shifted", |trial, green| kill_instance(trial, |version| version == green));
+    kill_at("Shifted", |trial, green| {
+        kill_instance(trial, green, &STEPS[..3], |version| version == green)
+    });
 }
 
 #[test]
 fn blue_is_killed() {
-    kill_at("Prepared", |trial, green| kill_instance(trial, |version| version != green));
+    kill_at("Prepared", |trial, green| {
+        kill_instance(trial, green, &["Stopped"], |version| version != green)
+    });
 }

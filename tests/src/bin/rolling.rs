@@ -1,14 +1,18 @@
 //! `cargo run --release --bin rolling`: rollouts of a mesh behind HAProxy, under load. Exits with 0 only if no
-//! request failed and the cap held.
+//! request failed, the cap held, and each switch of blue-green was in time.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use baton_tests::haproxy;
 use baton_tests::mesh::Plan;
 use baton_tests::trial::Trial;
 use clap::Parser;
+
+/// Time limit for a switch of blue-green, in either direction.
+const SWITCH_WITHIN: Duration = Duration::from_secs(5);
 
 /// Run rollouts behind HAProxy, under load.
 #[derive(Debug, Parser)]
@@ -67,14 +71,18 @@ fn main() -> ExitCode {
     let mut broken = 0;
     for time in 1..=arguments.times {
         let version = format!("v{}", time + 1);
+        let mut switches = Vec::new();
         let judged = trial.under_load(arguments.rate, arguments.requests, |mesh| {
             match arguments.blue_green {
-                true => println!("switch and back: {:.1?}", mesh.switch_and_back(front, &version)),
+                true => switches.extend(mesh.switch_and_back(front, &version)),
                 false => mesh.deploy(&version),
             }
         });
         println!("{time}: {judged}");
-        let found = judged.broken(arguments.cap);
+        switches.iter().for_each(|took| println!("   a switch took {took:.1?}"));
+        let mut found = judged.broken(arguments.cap);
+        let slow = switches.iter().filter(|took| **took > SWITCH_WITHIN);
+        found.extend(slow.map(|_| format!("a switch took more than {SWITCH_WITHIN:?}")));
         found.iter().for_each(|found| println!("NOT HELD: {found}"));
         broken += usize::from(!found.is_empty());
     }

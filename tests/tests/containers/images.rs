@@ -79,6 +79,37 @@ fn podman_updates_200_mib_on_five_servers_without_a_failed_request() {
     deploy_update_and_roll_back("podman");
 }
 
+fn switch_and_back(engine: &str) {
+    let config = config(engine).replace("}\n", "}\nsecond_port = 8001\n");
+    let Some(lab) = start(&["web1", "lb1"], &config) else { return };
+    let web = &lab["web1"];
+    web.start_engine(engine, false);
+    web.put_file("/root/baton.toml", RELEASE);
+    ["v1", "v2"].iter().for_each(|version| web.build_image(engine, version));
+    web.output("baton deploy --image shop:v1 -g web");
+    lab.start_balancer();
+    web.output("baton group set web --strategy blue-green --gates approval");
+    let client = Client::browse((lab["lb1"].address, 80).into(), 10);
+    web.shell("baton deploy --image shop:v2 -g web").code(4);
+    assert_eq!(web.output("curl -sf -m 30 lb1 lb1 localhost:8001"), "v1v1v2");
+    for (order, versions) in [("promote", "v2v2"), ("rollback", "v1v1")] {
+        web.output(&format!("baton rollout {order} -g web && baton rollout status -g web --wait"));
+        assert_eq!(web.output("curl -sf -m 30 lb1 lb1"), versions);
+    }
+    let served = client.finish();
+    assert_eq!(served.failed, 0, "{served:?}");
+}
+
+#[test]
+fn docker_switches_to_green_and_back() {
+    switch_and_back("docker");
+}
+
+#[test]
+fn podman_switches_to_green_and_back() {
+    switch_and_back("podman");
+}
+
 #[test]
 fn the_guide_works_and_a_request_through_a_published_port_is_waited_for() {
     let Some(lab) = start(&["web1", "web2", "lb1"], "") else { return };
