@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use axum::Json;
 use axum::extract::{FromRequest, FromRequestParts, Path, State};
+use baton_protocol::fleet::group::Group;
 use baton_protocol::id::{GateName, GroupName, KeyId, NodeName, PermitId, RolloutId};
 use baton_protocol::node::{self, Answer, Failure, Operation};
 use baton_protocol::time::Instant;
@@ -23,6 +24,9 @@ use crate::store;
 
 /// Lines of output that one request may ask for.
 const LINES_MAX: u32 = 10_000;
+
+/// Times that a rollout is ordered while its group keeps changing.
+const ORDERS_MAX: usize = 4;
 
 pub(super) fn all() -> Calls {
     Calls::new()
@@ -193,7 +197,30 @@ async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -> Reply<Acc
             "{group} has no release {text}; to list those that it has: baton releases"
         ))
     })?;
-    operate(&node, Operation::Deploy { group, release, direction, person }).await
+    let deploy = Operation::Deploy { group: group.clone(), release, direction, person };
+    start_rollout(&node, &group, deploy).await
+}
+
+/// Orders a rollout. The order names the group's generation, so it fails if a new server gets ready at the same moment. Nobody
+/// has to know of that: the order is repeated, unless another rollout has come first.
+async fn start_rollout(node: &NodeHandle, group: &GroupName, order: Operation) -> Reply<Accepted> {
+    let state = async || {
+        let name = group.clone();
+        let of = |group: &Group| {
+            group.active().is_none().then(|| (group.generation, group.last_rollout()))
+        };
+        node.look(move |this, _| of(this.fleet().groups().get(&name)?)).await.flatten()
+    };
+    for _ in 1..ORDERS_MAX {
+        let before = state().await;
+        let answer = operate(node, order.clone()).await;
+        let is_conflict = answer.as_ref().is_err_and(|it| it.kind == ProblemKind::Conflict);
+        let is_overtaken = |(old, new): ((_, _), (_, _))| old.0 != new.0 && old.1 == new.1;
+        if !is_conflict || !before.zip(state().await).is_some_and(is_overtaken) {
+            return answer;
+        }
+    }
+    operate(node, order).await
 }
 
 async fn restart(
@@ -202,7 +229,9 @@ async fn restart(
     Body(body): Body<RestartRequest>,
 ) -> Reply<Accepted> {
     let RestartRequest { node: only, person } = body;
-    operate(&node, Operation::Restart { group: parsed(&group)?, node: only, person }).await
+    let group: GroupName = parsed(&group)?;
+    start_rollout(&node, &group, Operation::Restart { group: group.clone(), node: only, person })
+        .await
 }
 
 async fn leave(
