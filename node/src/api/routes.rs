@@ -1,6 +1,7 @@
 //! The paths of the API.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{FromRequest, FromRequestParts, Path, State};
@@ -27,6 +28,12 @@ const LINES_MAX: u32 = 10_000;
 
 /// Times that a rollout is ordered while its group keeps changing.
 const ORDERS_MAX: usize = 4;
+
+/// Time for an election and the first reports of the servers.
+const SETTLES_WITHIN: Duration = Duration::from_secs(5);
+
+/// Pause before a provisional plan is made again.
+const PLAN_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 pub(super) fn all() -> Calls {
     Calls::new()
@@ -283,8 +290,28 @@ async fn plan(State(node): Node, Body(body): Body<PlanRequest>) -> Reply<view::P
     Ok(Json(plan))
 }
 
-/// Returns the plan of the leader, or that of this node if no other node leads.
+/// Returns the plan for a release. Right after a restart of daemons or an election, it would name obstacles that are about to
+/// vanish, so the mesh gets time to settle.
 pub(crate) async fn plan_of(
+    node: &NodeHandle,
+    group: GroupName,
+    planned: view::Planned,
+) -> Result<view::Plan, Problem> {
+    let until = tokio::time::Instant::now() + SETTLES_WITHIN;
+    loop {
+        let name = group.clone();
+        let is_joining = look(node, move |this, _| view::is_joining(this, &name)).await?.0;
+        let plan = present_plan(node, group.clone(), planned.clone()).await;
+        let is_provisional = is_joining || plan.as_ref().is_ok_and(|plan| plan.is_provisional);
+        if !is_provisional || tokio::time::Instant::now() >= until {
+            return plan;
+        }
+        tokio::time::sleep(PLAN_AGAIN_AFTER).await;
+    }
+}
+
+/// Returns the plan of the leader, or that of this node if no other node leads.
+async fn present_plan(
     node: &NodeHandle,
     group: GroupName,
     planned: view::Planned,

@@ -63,6 +63,9 @@ pub struct Plan {
     pub unavailable: Option<Vec<String>>,
     /// Reasons against the rollout.
     pub blocked: Option<String>,
+    /// Whether the plan was made without the leader, or is blocked while a server is silent.
+    #[serde(default)]
+    pub is_provisional: bool,
     /// Another rollout that is under way, as the reason to refuse this one.
     #[serde(default)]
     pub conflict: Option<String>,
@@ -153,6 +156,7 @@ pub fn plan(
         took_seconds: took_seconds(group),
         unavailable: None,
         blocked: None,
+        is_provisional: false,
         conflict: group.active().map(|active| active.conflict().to_string()),
         share_obstacle: None,
         frozen: window
@@ -189,7 +193,19 @@ pub fn plan(
     let mut obstacles = obstacles(this, now, group_name, group, planned, release);
     obstacles.extend(plan.share_obstacle.clone());
     plan.blocked = (!obstacles.is_empty()).then(|| obstacles.join("; "));
+    plan.is_provisional = this.coordinator().is_none_or(|leader| {
+        let is_silent = |node| leader.evidence().fresh(now, fleet, node).is_none();
+        plan.blocked.is_some()
+            && group.counted().chain(group.watchers.iter().copied()).any(is_silent)
+    });
     Ok(plan)
+}
+
+/// Returns whether the configuration of this node names a group in which the log does not have the node yet.
+pub fn is_joining(this: &Node, name: &GroupName) -> bool {
+    let group = this.fleet().groups().get(name);
+    let member = group.and_then(|group| group.members.get(&this.id()));
+    this.config().groups.get(name).is_some_and(|ports| member.is_none_or(|it| it.ports != *ports))
 }
 
 /// Returns how long the last finished rollouts of new releases took.
