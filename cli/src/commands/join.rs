@@ -15,8 +15,11 @@ use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::show;
 
-/// Time limit for the admission, enough to dial each address several times. The daemon keeps trying afterwards.
-const ADMITTED_WITHIN: Duration = Duration::from_secs(8);
+/// Time after which an address that cannot be reached is reported, enough to dial it several times.
+const REACHED_WITHIN: Duration = Duration::from_secs(8);
+
+/// Time limit for the admission, on busy servers and with an election. The daemon keeps trying afterwards.
+const ADMITTED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Interval at which the daemon's status is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -92,14 +95,17 @@ fn read_token(arguments: &Arguments) -> Result<JoinToken, Failed> {
 
 /// Waits until the daemon is a member, and returns its name in the mesh.
 pub async fn admitted(shared: &Shared) -> Result<String, Failed> {
-    let until = Instant::now() + ADMITTED_WITHIN;
+    let begun = Instant::now();
     loop {
         let status = shared.client().get::<Status>("/v1/status").await;
         if let Ok(Status { node: Some(name), .. }) = status {
             return Ok(name);
         }
         let refused = status.as_ref().is_ok_and(|it| it.refused.is_some());
-        if refused || Instant::now() >= until {
+        let is_on_its_way =
+            status.as_ref().is_ok_and(|it| it.connected > 1 || it.unreachable.is_empty());
+        let limit = if is_on_its_way { ADMITTED_WITHIN } else { REACHED_WITHIN };
+        if refused || begun.elapsed() >= limit {
             return Err(match status {
                 Ok(status) => Failed::error(format!(
                     "{}\nThe daemon goes on trying: baton status",
