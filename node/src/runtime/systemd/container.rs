@@ -16,11 +16,14 @@ use crate::container::{Container, Engine};
 /// stays, or if the engine does not list its containers within `$2` seconds.
 ///
 /// A Docker that dies while it starts a container believes afterward that the container never ran. The processes would keep their
-/// port forever, so the script kills all that remain in the container's control group.
+/// port forever, so the script kills all that remain in the container's control group. A podman that dies while it creates a
+/// container does not list it, but keeps its name taken until `rm`. A name of hex digits is left out there: the engine would
+/// take it for the beginning of another container's id.
 const REMOVE: &str = "name=$1 within=$2; \
     exists() { all=$(timeout $within $0 ps --all --no-trunc --format={{.Names}}={{.ID}}) || exit; \
-    for one in $all; do id=${one#$name=}; [ $id = $one ] || return 0; done; return 1; }; \
-    exists || exit 0; $0 stop $name >/dev/null; \
+    for one in $all; do id=${one##*=}; case ,${one%=*}, in *,$name,*) return 0;; esac; done; return 1; }; \
+    exists || { case $name in *[!0-9a-f]*) timeout $within $0 rm --force $name >/dev/null 2>&1;; esac; exit 0; }; \
+    $0 stop $name >/dev/null; \
     for process in $(grep -lsF $id /proc/[0-9]*/cgroup | cut -d/ -f3); do kill -9 $process 2>/dev/null; done; \
     exists || exit 0; $0 rm --force $name >/dev/null || ! exists";
 
