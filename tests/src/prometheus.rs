@@ -7,6 +7,7 @@ use crate::haproxy::Haproxy;
 use crate::mesh::wait;
 use crate::ports::free_port;
 use crate::programs::installed;
+use crate::programs::run;
 
 /// Prometheus process that ends when this value is dropped.
 pub struct Prometheus {
@@ -54,8 +55,11 @@ impl Prometheus {
             .spawn()
             .unwrap();
         let this = Self { port, process };
-        wait("Prometheus answers", || {
-            std::net::TcpStream::connect(("127.0.0.1", port)).ok().map(drop)
+        // Prometheus listens before it has opened its database.
+        let ready =
+            ["--silent", "--fail", "--noproxy", "*", &format!("{}/-/ready", this.address())];
+        wait("Prometheus is ready", || {
+            (run(Command::new("curl").args(ready)).code == 0).then_some(())
         });
         this
     }

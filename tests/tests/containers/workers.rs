@@ -21,7 +21,7 @@ fn update_and_fail(web: &Server, source: impl Fn(&str) -> String) {
     web.wait_for("grep 'start v1' /srv/log");
     deploy("v2").code(0);
     web.wait_for("grep 'start v2' /srv/log");
-    web.output("baton group set web --min-healthy 6s"); // longer than the bad worker lives
+    web.output("baton group set web --min-healthy 10s"); // longer than the bad worker needs to start and fail
     let failed = deploy("xx").code(3).stdout;
     web.output("baton group set web --min-healthy 1s");
     assert!(failed.contains("mail.service has ended") && failed.contains("no queue"), "{failed}");

@@ -188,7 +188,7 @@ fn follow_the_guide(shop: &Shop) {
         }
     }
     served.push(client.take().unwrap().finish());
-    let log = "journalctl --output=cat --unit='baton-task-*' --grep='task of'";
+    let log = "journalctl --output=cat --grep='^blue task of'";
     let said: String = web.iter().map(|server| server.shell(log).stdout).collect();
     assert_eq!(said, "blue task of shop\n");
     without_baton(&lab);

@@ -79,7 +79,7 @@ fn a_service_gets_a_user_and_secrets_and_a_changed_secret_fails_no_request() {
     lab["web1"].shell("baton deploy /root/build -g web --version v1").code(0);
     balancer.shell("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg").code(0);
     assert_eq!(web.map(page), [(); 2].map(|()| "baton-web a b c ['current']".to_owned()));
-    let log = "journalctl --output=cat --unit='baton-task-*' --grep=^sees";
+    let log = "journalctl --output=cat --grep=^sees";
     let said: String = web.iter().map(|server| server.shell(log).stdout).collect();
     assert_eq!(said, "sees baton-web a b c ['current']\n", "one server has run the task");
     step("the service runs, and before it the task");
