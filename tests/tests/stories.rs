@@ -100,7 +100,7 @@ fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
     web.output("cd shop && git init -b main && git add . && git -c user.name=test -c user.email=test@example.org commit -m v1");
     let follow = "baton follow git+file:///root/shop#main --every 2s";
     web.output(&format!("baton group set api --min-healthy 1s && {follow} -g api --after web"));
-    web.wait_for("journalctl -u baton-follow@api | grep 'waits until web runs it'");
+    web.wait_for("baton status | grep 'api: this server follows main .* waits until web runs it'");
     web.output(&format!("! curl -s web1:9000 && {follow} -g web"));
     web.wait_for("baton rollout list -g api | grep -w done");
 
@@ -112,5 +112,6 @@ fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
     balancer.output("baton lb haproxy -g api --apply /etc/haproxy/haproxy.cfg");
     web.wait_for("[ $(curl -sf lb1:80 lb1:81 web3:8000) = v1v1v1 ]");
     web.output("mv shop gone");
-    web.wait_for("baton doctor | grep 'cannot deploy what it follows'");
+    balancer.wait_for("baton doctor | grep 'web1: cannot deploy what it follows for web'");
+    assert!(web.output("baton logs -g web --on web3").contains("Started"));
 }

@@ -150,6 +150,9 @@ fn time_zone(name: &str) -> Result<TimeZone, String> {
 fn policy_lines(group: &GroupView) -> String {
     let (name, Some(policy)) = (&group.name, &group.policy) else { return String::new() };
     let mut lines = String::new();
+    if let Some(obstacle) = &group.obstacle {
+        lines += &format!("\n{name}: {}", obstacle.replace("GROUP", name));
+    }
     if policy.stages.len() > 1 {
         let stages: Vec<_> = policy.stages.iter().map(|stage| format!("{stage} %")).collect();
         let whom = if policy.strategy == Strategy::Canary { "users" } else { "servers" };
@@ -198,7 +201,7 @@ pub fn groups_table(groups: &[GroupView]) -> String {
     let row = |group: &GroupView| {
         let limit = match &group.limit {
             Some(limit) => format!("{limit} of {}", group.members),
-            None => or_dash(group.obstacle.as_ref()),
+            None => "none".to_owned(),
         };
         vec![
             group.name.clone(),

@@ -4,6 +4,7 @@ use baton_node::api::view::{
     AuditView, GroupView, MaintenanceView, PermitView, PurposeView, ReleaseView, Status,
     UnreachableView,
 };
+use baton_node::health::FollowerState;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::GroupName;
 
@@ -11,7 +12,8 @@ use crate::commands::group::groups_table;
 use crate::commands::maintenance;
 use crate::context::Shared;
 use crate::exit::{Exit, Outcome};
-use crate::output::{bytes, local_time, or_dash, short_id, show, table, yes};
+use crate::output::{Format, bytes, first_line, local_time, or_dash, short_id, show, table, yes};
+use crate::ssh::{Remote, destination};
 
 /// Maximum number of nodes that a table lists by name; more are counted.
 const NAMED_MAX: usize = 4;
@@ -25,6 +27,9 @@ pub struct LogArguments {
     /// Number of lines to show.
     #[arg(short = 'n', long, default_value_t = 50)]
     lines: u32,
+    /// Show the lines of this server instead, over ssh with your own keys.
+    #[arg(long, value_name = "[USER@]HOST", value_parser = destination)]
+    on: Option<String>,
 }
 
 /// `baton status`.
@@ -79,11 +84,54 @@ fn in_words(it: &Status) -> String {
             .map(|line| line + "\n")
             .collect::<String>(),
         groups_table(&it.groups)
+            + &out_of_service(it)
             + &in_maintenance(&it.maintenance)
+            + &followed(&it.followers)
             + &outdated(&it.groups)
             + &untrusted(&it.groups)
             + &stopped(&it.groups)
     )
+}
+
+/// Explains why not all servers of a group are in service, unless another line of the status does.
+fn out_of_service(status: &Status) -> String {
+    if status.leader.is_some() && status.groups.iter().any(|group| group.serving.is_none()) {
+        return "\nthe leader does not answer, so this state may be old: baton doctor".to_owned();
+    }
+    let mut lines = String::new();
+    for group in &status.groups {
+        let is_explained = |node: &String| {
+            status.maintenance.iter().any(|it| it.node == *node && it.permit.is_some())
+                || group.switched_off.iter().any(|it| it.split(' ').next() == Some(node))
+        };
+        let out: Vec<_> =
+            group.unavailable.iter().filter(|(node, _)| !is_explained(node)).collect();
+        for (node, why) in out.iter().take(NAMED_MAX) {
+            lines += &format!("\n{}: {node} is out of service: {}", group.name, first_line(why));
+        }
+        if out.len() > NAMED_MAX {
+            let (name, more) = (&group.name, out.len() - NAMED_MAX);
+            lines += &format!("\n{name}: and {more} more: baton rollout status -g {name}");
+        }
+        let new = group.members.saturating_sub(group.counted + group.quarantined.len());
+        if new > 0 && group.version.is_some() {
+            lines += &format!(
+                "\n{}: new servers that are not ready yet: {new}. If that lasts: baton doctor",
+                group.name
+            );
+        }
+    }
+    lines
+}
+
+/// Names the sources that this server follows, and why the latest push is not deployed.
+fn followed(all: &[FollowerState]) -> String {
+    let line = |FollowerState { group, source, waits, obstacle }: &FollowerState| {
+        let obstacle = obstacle.as_ref().map(|why| format!("; cannot deploy: {why}"));
+        let state = obstacle.or_else(|| waits.as_ref().map(|why| format!("; {why}")));
+        format!("\n{group}: this server follows {source}{}", state.unwrap_or_default())
+    };
+    all.iter().map(line).collect()
 }
 
 /// Names the servers in maintenance, and those that wait for it.
@@ -240,7 +288,13 @@ pub async fn permits(shared: &Shared) -> Outcome {
 
 /// `baton logs`.
 pub async fn logs(shared: &Shared, arguments: LogArguments) -> Outcome {
-    let path = format!("/v1/logs/{}?lines={}", arguments.group, arguments.lines);
+    let LogArguments { group, lines, on } = &arguments;
+    if let Some(host) = on {
+        let output = if shared.output == Format::Json { "json" } else { "text" };
+        let script = format!("exec baton logs -g {group} -n {lines} -o {output}");
+        return Err(Remote::connect(host.as_str())?.hand_over(&script, false));
+    }
+    let path = format!("/v1/logs/{group}?lines={lines}");
     let lines: Vec<String> = shared.client().get(&path).await?;
     show(shared.output, &lines, |lines| match lines.is_empty() {
         true => format!("the service of {} has written nothing on this server", arguments.group),
@@ -292,6 +346,26 @@ mod tests {
             "{said}"
         );
         assert!(said.contains("QUARANTINED") && said.contains("web2"), "{said}");
+    }
+
+    #[test]
+    fn servers_out_of_service_and_a_push_that_waits_are_named() {
+        let status = serde_json::json!({
+            "mesh": "acme", "id": "x", "node": "web1", "members": 3, "connected": 3, "leader": "web1",
+            "voters": ["web1"], "voters_to_spare": 0, "applied": 9,
+            "followers": [{"group": "api", "source": "main of shop", "waits": "commit 1 waits until web runs it"}],
+            "groups": [{
+                "name": "api", "version": "v1", "counted": 2, "serving": 1, "members": 3, "max_unavailable": "1",
+                "limit": 1, "permits": 0, "watchers": [], "unavailable": {"web2": "connection refused"},
+            }],
+        });
+        let mut status: Status = serde_json::from_value(status).unwrap();
+        let lines = "\napi: web2 is out of service: connection refused\n\
+                     api: new servers that are not ready yet: 1. If that lasts: baton doctor\n\
+                     api: this server follows main of shop; commit 1 waits until web runs it";
+        assert!(in_words(&status).ends_with(lines), "{}", in_words(&status));
+        status.groups[0].serving = None;
+        assert!(in_words(&status).contains("the leader does not answer"));
     }
 
     #[test]

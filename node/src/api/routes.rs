@@ -20,6 +20,7 @@ use super::request::{
 };
 use super::{Question, view};
 use crate::driver::{NodeHandle, Seed, SeedError, ServiceEnvironment};
+use crate::health::FollowerState;
 use crate::runtime::systemd;
 use crate::store;
 
@@ -131,6 +132,8 @@ async fn status(State(node): Node) -> Reply<view::Status> {
         (status.groups, status.there_twice) = (leader.groups, leader.there_twice);
         status.maintenance = leader.maintenance;
     }
+    let groups: Vec<_> = status.groups.iter().filter_map(|group| group.name.parse().ok()).collect();
+    status.followers = FollowerState::load(&node.data_dir, &groups);
     Ok(Json(status))
 }
 

@@ -100,6 +100,7 @@ pub enum SeedError {
 pub struct NodeHandle {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) run_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     /// Groups whose service systemd runs.
     pub(super) units: BTreeMap<GroupName, GroupConfig>,
     pub(super) packing: Packing,

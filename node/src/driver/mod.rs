@@ -157,6 +157,7 @@ pub async fn start(
     let handle = NodeHandle {
         requests,
         run_dir: config.run_dir.clone(),
+        data_dir: config.data_dir.clone(),
         units: units.collect(),
         packing: Packing::clone(&packing),
         contact: Contact::clone(&contact),

@@ -1,12 +1,13 @@
 //! Self-check of a node, for `baton doctor`: what the replicated state does not tell.
 
 mod balancer;
+mod follower;
 mod reach;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use baton_protocol::agent::report::Condition;
+use baton_protocol::agent::report::{Condition, ServiceReport};
 use baton_protocol::fleet::group::{Group, Standing};
 use baton_protocol::id::{GroupName, NodeId};
 use baton_protocol::membership::FULL_MESH_MAX;
@@ -17,11 +18,13 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 pub use balancer::{BalancerFault, BalancerProblem};
+pub use follower::FollowerState;
 pub use reach::{DialFailure, Unreachable};
 
 use crate::balancer::HaProxy;
 use crate::clock::wall_ms;
 use crate::config::Config;
+use crate::runtime::systemd;
 use reach::Target;
 
 /// Query by which a node asks another one for its self-check. All other queries are JSON for the leader.
@@ -51,6 +54,9 @@ pub struct NodeHealth {
     pub services: Vec<ServiceProblem>,
     /// Problems of the load balancer beside this node.
     pub balancer: Vec<BalancerProblem>,
+    /// Sources that this node follows.
+    #[serde(default)]
+    pub followers: Vec<FollowerState>,
 }
 
 /// Service that is not ready.
@@ -62,6 +68,9 @@ pub struct ServiceProblem {
     pub reason: String,
     /// Whether the service was ready before on this node.
     pub was_ready: bool,
+    /// Unit that systemd has given up. Nothing starts it again before the next release.
+    #[serde(default)]
+    pub failed_unit: Option<String>,
 }
 
 /// Result of a self-check on its way to the node that asked.
@@ -93,6 +102,8 @@ pub(crate) struct SelfCheck {
     data_dir: PathBuf,
     targets: Vec<Target>,
     services: Vec<ServiceProblem>,
+    /// All groups of the mesh. A node can follow a source for any of them.
+    all_groups: Vec<GroupName>,
     haproxy: HaProxy,
     /// Members of the groups whose balancer the node reads.
     groups: BTreeMap<GroupName, BTreeSet<ServerName>>,
@@ -121,7 +132,8 @@ impl SelfCheck {
             node: fleet.members().get(&own).map_or_else(|| own.short(), |it| it.name.to_string()),
             data_dir: config.data_dir.clone(),
             targets: targets.map(|(_, member)| Target::from(member)).collect(),
-            services: services(node, now),
+            services: services(node, now, config),
+            all_groups: fleet.groups().keys().cloned().collect(),
             haproxy: HaProxy {
                 socket: config.balancer.haproxy.clone(),
                 backends: backends.clone(),
@@ -143,26 +155,35 @@ impl SelfCheck {
             unreachable: reached.into_iter().flatten().collect(),
             services: self.services,
             balancer,
+            followers: FollowerState::load(&self.data_dir, &self.all_groups),
         };
         serde_json::to_vec(&Sent { at_ms: wall_ms(), health }).unwrap_or_default()
     }
 }
 
 /// Returns the services of this node that are not ready.
-fn services(node: &Node, now: Instant) -> Vec<ServiceProblem> {
+fn services(node: &Node, now: Instant, config: &Config) -> Vec<ServiceProblem> {
     let fleet = node.fleet();
     let was_ready = |group: &GroupName| {
         let member = fleet.groups().get(group).and_then(|group| group.members.get(&node.id()));
         member.is_some_and(|member| member.standing != Standing::New)
     };
-    let problem = |(group, condition): (GroupName, Condition)| match condition {
-        Condition::Unready { reason } | Condition::Dead { reason } => {
-            Some(ServiceProblem { was_ready: was_ready(&group), group: group.to_string(), reason })
-        }
-        _ => None,
+    let problem = |(group, service): (GroupName, ServiceReport)| {
+        let is_dead = matches!(service.condition, Condition::Dead { .. });
+        let (Condition::Unready { reason } | Condition::Dead { reason }) = service.condition else {
+            return None;
+        };
+        let settings =
+            config.groups.get(&group).filter(|_| is_dead && systemd::runs_this_process());
+        let failed_unit = settings.map(|settings| settings.unit_of(service.slot).name);
+        Some(ServiceProblem {
+            was_ready: was_ready(&group),
+            group: group.to_string(),
+            reason,
+            failed_unit,
+        })
     };
-    let services = node.agent().report(now).services.into_iter();
-    services.filter_map(|(group, service)| problem((group, service.condition))).collect()
+    node.agent().report(now).services.into_iter().filter_map(problem).collect()
 }
 
 #[cfg(test)]

@@ -21,6 +21,12 @@ pub fn quorum(seen: &Observations) -> Vec<Finding> {
     if status.leader.is_some() && silent.len() <= status.voters_to_spare {
         return Vec::new();
     }
+    let is_alone = seen.health.nodes.len() == 1;
+    let first = if is_alone {
+        "no other server answers, so first run baton doctor on another one. Otherwise, "
+    } else {
+        ""
+    };
     let (problem, fix) = match silent.as_slice() {
         [] => (
             "no quorum: the voters elect no leader".to_owned(),
@@ -33,7 +39,7 @@ pub fn quorum(seen: &Observations) -> Vec<Finding> {
                 status.voters.len()
             ),
             format!(
-                "on {}: systemctl start baton; if they are lost for good, here: baton recover",
+                "{first}on {}: systemctl start baton; if they are lost for good, here: baton recover",
                 names.join(" and ")
             ),
         ),

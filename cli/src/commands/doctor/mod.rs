@@ -11,7 +11,6 @@ use baton_node::health::MeshHealth;
 use serde::Serialize;
 
 use crate::client::Client;
-use crate::commands::follow::obstacle;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::show;
@@ -75,20 +74,11 @@ pub async fn run(shared: &Shared) -> Outcome {
         None => {
             let seen = Observations::collect(&shared.client()).await?;
             findings.extend(judge(&seen));
-            findings.extend(
-                seen.status.groups.iter().filter_map(|group| follower(shared, &group.name)),
-            );
         }
     }
     let report = Report { well: findings.is_empty(), findings };
     show(shared.output, &report, in_words);
     Ok(if report.well { Exit::Done } else { Exit::Paused })
-}
-
-fn follower(shared: &Shared, group: &str) -> Option<Finding> {
-    let problem =
-        format!("this server cannot deploy what it follows: {}", obstacle::read(shared, group)?);
-    Some(Finding::of("follow", group, problem, format!("journalctl -u baton-follow@{group} -n 50")))
 }
 
 fn judge(seen: &Observations) -> Vec<Finding> {
@@ -104,6 +94,7 @@ fn judge(seen: &Observations) -> Vec<Finding> {
         servers::disks,
         servers::services,
         servers::workers,
+        servers::followers,
         mesh::rollouts,
         balancer::check,
     ];

@@ -1,6 +1,6 @@
 //! Checks of single servers, by what each says of itself.
 
-use baton_node::health::{NodeHealth, ServiceProblem};
+use baton_node::health::{FollowerState, NodeHealth, ServiceProblem};
 
 use super::{Finding, Observations};
 use crate::output::bytes;
@@ -58,13 +58,28 @@ pub fn workers(seen: &Observations) -> Vec<Finding> {
         .collect()
 }
 
+/// Names servers that cannot deploy the latest push or release.
+pub fn followers(seen: &Observations) -> Vec<Finding> {
+    let finding = |node: &str, FollowerState { group, obstacle, .. }: &FollowerState| {
+        let problem = format!("cannot deploy what it follows for {group}: {}", obstacle.as_ref()?);
+        let fix = format!("on {node}: journalctl -u baton-follow@{group} -n 50");
+        Some(Finding::of("follow", node, problem, fix))
+    };
+    let nodes = seen.health.nodes.iter();
+    nodes.flat_map(|node| node.followers.iter().filter_map(|it| finding(&node.node, it))).collect()
+}
+
 /// Names services that are not ready.
 pub fn services(seen: &Observations) -> Vec<Finding> {
     let finding = |node: &str, service: &ServiceProblem| {
-        let ServiceProblem { group, reason, was_ready } = service;
+        let ServiceProblem { group, reason, was_ready, failed_unit } = service;
         let state = if *was_ready { "is not ready" } else { "never got ready" };
         let problem = format!("the service of group {group} {state}: {reason}");
-        Finding::of("services", node, problem, format!("on {node}: baton logs -g {group}"))
+        let restart = failed_unit
+            .as_ref()
+            .map(|unit| format!(". When the cause is mended: systemctl restart {unit}"));
+        let fix = format!("on {node}: baton logs -g {group}{}", restart.unwrap_or_default());
+        Finding::of("services", node, problem, fix)
     };
     let nodes = seen.health.nodes.iter();
     nodes.flat_map(|node| node.services.iter().map(|it| finding(&node.node, it))).collect()
@@ -101,10 +116,15 @@ mod tests {
     fn a_service_that_never_got_ready_says_why() {
         let mut seen = three_servers();
         let (group, reason) = ("web".to_owned(), "connection refused".to_owned());
-        seen.health.nodes[2].services = vec![ServiceProblem { group, reason, was_ready: false }];
+        seen.health.nodes[2].services = vec![ServiceProblem {
+            group,
+            reason,
+            was_ready: false,
+            failed_unit: Some("shop.service".to_owned()),
+        }];
         let found = services(&seen)[0].to_text();
         let expected = "web2: the service of group web never got ready: connection refused\n    \
-                        on web2: baton logs -g web";
+                        on web2: baton logs -g web. When the cause is mended: systemctl restart shop.service";
         assert_eq!(found, expected);
     }
 }

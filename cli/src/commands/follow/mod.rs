@@ -1,6 +1,5 @@
 //! `baton follow`: deploys each push to a branch, or each release on GitHub, without a CI system.
 
-pub mod obstacle;
 mod report;
 mod source;
 mod unit;
@@ -14,6 +13,7 @@ use std::time::{Duration, Instant};
 use baton_node::api::request::Accepted;
 use baton_node::api::view::{PastRollout, ReleaseView, RolloutState, Status};
 use baton_node::driver::SeedError;
+use baton_node::health::FollowerState;
 use baton_node::keys::{self, KeyFile, MeshFile};
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::{GroupName, NodeId};
@@ -25,7 +25,7 @@ use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::git::Repository;
 use crate::github::{self, Github, read_token};
-use crate::output::print_line;
+use crate::output::{first_line, print_line};
 use crate::signals::Signals;
 use crate::value::parse_duration;
 use report::{Report, Reporter, State};
@@ -117,7 +117,7 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
         () = follower.follow(arguments.every, &trigger) => {}
         _ = signals.next() => {}
     }
-    obstacle::record(shared, &arguments.group, None);
+    let _ = FollowerState::remove(&shared.data_dir, &arguments.group); // none before the first check
     Ok(Exit::Done)
 }
 
@@ -153,8 +153,8 @@ struct Follower<'a> {
     settled: Option<Target>,
     /// Target that could not be deployed yet.
     refused: Option<Attempts>,
-    /// Reason to wait that was printed last.
-    waits_for: String,
+    /// Reason to wait that the last check has found.
+    waits_for: Option<String>,
 }
 
 /// Target whose result is still to be reported.
@@ -176,7 +176,7 @@ impl<'a> Follower<'a> {
         let Arguments { source, group, api, .. } = arguments;
         let repository = Repository::parse(source).ok_or_else(|| {
             let text = format!(
-                "{source} is no branch: write github:OWNER/REPOSITORY#BRANCH or git+URL#BRANCH"
+                "{source} names no repository: write github:OWNER/REPOSITORY#BRANCH, or put git+ before an address of git: git+URL#BRANCH"
             );
             Failed::refused(text)
         })?;
@@ -205,7 +205,7 @@ impl<'a> Follower<'a> {
             under_way,
             settled,
             refused,
-            waits_for: String::new(),
+            waits_for: None,
         })
     }
 
@@ -214,13 +214,12 @@ impl<'a> Follower<'a> {
         print_line(&format!("following {} for {}", self.source, self.group));
         let mut last_obstacle = String::new();
         loop {
+            let waited = self.waits_for.take();
             let checked = self.check().await;
-            let failure =
-                checked.as_ref().err().filter(|it| it.exit != Exit::Frozen).map(|it| &it.message);
-            let refused = self.refused.as_ref().filter(|it| {
-                Some(&it.target) == self.latest.as_ref() && self.settled != self.latest
-            });
-            obstacle::record(self.shared, self.group, failure.or(refused.map(|it| &it.reason)));
+            if let Some(reason) = self.waits_for.as_ref().filter(|_| self.waits_for != waited) {
+                print_line(reason);
+            }
+            self.record(checked.as_ref().err());
             let waits = match checked {
                 Ok(waits) => {
                     last_obstacle.clear();
@@ -248,13 +247,33 @@ impl<'a> Follower<'a> {
         }
     }
 
+    /// Records the state after a check. Errors are ignored, as the journal has the same facts.
+    fn record(&self, failed: Option<&Failed>) {
+        let (frozen, failure) = match failed {
+            Some(Failed { message, exit: Exit::Frozen }) => (Some(message), None),
+            other => (None, other.map(|failed| failed.message.clone())),
+        };
+        let is_open = |it: &&Attempts| {
+            Some(&it.target) == self.latest.as_ref() && self.settled != self.latest
+        };
+        let refusal =
+            self.refused.as_ref().filter(is_open).map(|it| format!("{}: {}", it.target, it.reason));
+        let state = FollowerState {
+            group: self.group.clone(),
+            source: self.source.to_string(),
+            waits: frozen.or(self.waits_for.as_ref()).map(|it| first_line(it).to_owned()),
+            obstacle: failure.or(refusal).map(|it| first_line(&it).to_owned()),
+        };
+        let _ = state.store(&self.shared.data_dir);
+    }
+
     /// Reports the result of the last deployment, and begins the next one. Returns whether a rollout is under way: then only the mesh
     /// has news.
     async fn check(&mut self) -> Result<bool, Failed> {
         let past = self.past().await?;
         if let Some(open) = past.iter().find(|rollout| !rollout.over) {
             if let (Some(RolloutState::Paused), Some(reason)) = (open.phase, &open.reason) {
-                self.say_once(format!(
+                self.waits_for = Some(format!(
                     "later pushes wait, because the rollout of {} is paused: {reason}",
                     open.version
                 ));
@@ -313,16 +332,9 @@ impl<'a> Follower<'a> {
         };
         let is_due = self.past_of(first).await?.first().is_some_and(runs);
         if !is_due {
-            self.say_once(format!("{target} waits until {first} runs it"));
+            self.waits_for = Some(format!("{target} waits until {first} runs it"));
         }
         Ok(is_due)
-    }
-
-    fn say_once(&mut self, reason: String) {
-        if self.waits_for != reason {
-            print_line(&reason);
-            self.waits_for = reason;
-        }
     }
 
     /// Starts the rollout of a target. Returns whether it is under way.

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::maintenance::{MaintenanceView, maintenance};
 use super::rollout::{RolloutState, phase_and_reason};
 use super::{name, version};
+use crate::health::FollowerState;
 
 /// The mesh, as one node sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -60,6 +61,9 @@ pub struct Status {
     /// Servers in maintenance, or waiting for it.
     #[serde(default)]
     pub maintenance: Vec<MaintenanceView>,
+    /// Sources that this node follows.
+    #[serde(default)]
+    pub followers: Vec<FollowerState>,
     /// The groups.
     pub groups: Vec<GroupView>,
 }
@@ -243,6 +247,7 @@ pub fn status(this: &Node, now: Instant) -> Status {
         applied: fleet.applied().0,
         log_floor: this.log_floor().0,
         maintenance: maintenance(this, now),
+        followers: Vec::new(),
         groups: groups(this, now),
     }
 }
