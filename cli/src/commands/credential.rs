@@ -184,12 +184,21 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// Stores the key from standard input, so that it appears in no list of processes and no shell history.
-async fn store(shared: &Shared) -> Outcome {
+fn mesh_here(shared: &Shared) -> Result<MeshFile, Failed> {
     let dir = &shared.data_dir;
     let node = keys::load_or_create(dir, KeyFile::Node).map_err(Failed::error)?;
     let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(Failed::error)?;
-    let mesh = mesh.ok_or_else(|| Failed::refused("this server is in no mesh yet: baton join"))?;
+    mesh.ok_or_else(|| Failed::refused("this server is in no mesh yet: baton join"))
+}
+
+/// Returns the key with which this server signs releases and orders, if it has one.
+pub fn signer_here(shared: &Shared) -> Result<Option<Signer>, Failed> {
+    keys::load_signer(&shared.data_dir, mesh_here(shared)?.mesh).map_err(Failed::refused)
+}
+
+/// Stores the key from standard input, so that it appears in no list of processes and no shell history.
+async fn store(shared: &Shared) -> Outcome {
+    let (dir, mesh) = (&shared.data_dir, mesh_here(shared)?);
     if std::io::stdin().is_terminal() {
         eprintln!(
             "Paste the key that baton credential new has printed, then press Enter and Ctrl-D:"

@@ -214,14 +214,19 @@ impl Fleet {
             let has_failed = group.rollouts.iter().any(|it| {
                 it.release == new.release && matches!(it.phase, RolloutPhase::RolledBack { .. })
             });
+            let (name, version) = (&new.group, &header.version);
+            // A group can only return to a release that it has had on all servers.
+            let advice = match group.completed.contains(&new.release) {
+                true => {
+                    format!("to go back to it: baton rollout rollback -g {name} --to {version}")
+                }
+                false => "to deploy its files, make a new release of them with another version"
+                    .to_owned(),
+            };
+            let past = if has_failed { ", and was rolled back before" } else { "" };
             let text = format!(
-                "{} {} is not newer than what {} had{}; to go back to it: baton rollout rollback -g {} --to {}",
-                header.service,
-                header.version,
-                new.group,
-                if has_failed { ", and was rolled back before" } else { "" },
-                new.group,
-                header.version
+                "{} {version} is not newer than what {name} had{past}; {advice}",
+                header.service
             );
             return Err(Refusal::NotForward(text));
         }

@@ -27,6 +27,7 @@ use baton_protocol::fleet::group::Standing;
 use baton_protocol::id::{GroupName, ReleaseId};
 use tempfile::TempDir;
 
+use crate::commands::credential::signer_here;
 use crate::commands::definition::files_of;
 use crate::commands::node::DEFAULT_CONFIG;
 use crate::commands::rollout::{follow, start};
@@ -195,6 +196,11 @@ async fn adopt(shared: &Shared, arguments: &Arguments) -> Outcome {
         }
         print_line(&subject.preview());
         return Ok(Exit::Done);
+    }
+    if version.is_none() && signer_here(shared)?.is_none() {
+        return Err(Failed::refused(format!(
+            "{group} has no release yet, and this server has no key to make one. Adopt the service on the server that founded the mesh first, and then repeat this command"
+        )));
     }
     if !is_confirmed("Adopt it like this? To change something: baton adopt --help") {
         return Err(Failed::refused("nothing was changed"));

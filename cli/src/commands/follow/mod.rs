@@ -14,12 +14,12 @@ use baton_node::api::request::Accepted;
 use baton_node::api::view::{PastRollout, ReleaseView, RolloutState, Status};
 use baton_node::driver::SeedError;
 use baton_node::health::FollowerState;
-use baton_node::keys::{self, KeyFile, MeshFile};
 use baton_protocol::fleet::command::Direction;
-use baton_protocol::id::{GroupName, NodeId};
+use baton_protocol::id::GroupName;
 use tokio::sync::Notify;
 
 use crate::commands::asset::AssetArguments;
+use crate::commands::credential::signer_here;
 use crate::commands::deploy;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
@@ -124,11 +124,7 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
 /// Checks that this server may make releases and deploy them. Otherwise it would report each push as a failure, although another
 /// server may deploy it.
 fn check_key(shared: &Shared, group: &GroupName) -> Result<(), Failed> {
-    let dir = &shared.data_dir;
-    let node = keys::load_or_create(dir, KeyFile::Node).map_err(Failed::error)?;
-    let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(Failed::error)?;
-    let mesh = mesh.ok_or_else(|| Failed::refused("this server is in no mesh yet: baton join"))?;
-    let signer = keys::load_signer(dir, mesh.mesh).map_err(Failed::refused)?;
+    let signer = signer_here(shared)?;
     let rights = signer.as_ref().map(|signer| &signer.credential().rights);
     let may_deploy = rights.is_some_and(|rights| {
         let may_order = rights.groups.contains(group) || rights.deployments.contains(group);

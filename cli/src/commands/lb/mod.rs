@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use baton_node::api::view::{BalancerView, Status};
 use baton_protocol::id::GroupName;
 
+use crate::commands::daemon;
 use crate::commands::deploy::tell;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
@@ -201,6 +202,11 @@ fn report(
         words += &format!(
             "\nwarning: server {server} has no agent-check. If it is a node of the group, its requests fail during restarts"
         );
+    }
+    if daemon::systemctl(&["is-active", "haproxy"]).is_ok()
+        && daemon::systemctl(&["is-enabled", "haproxy"]).is_err()
+    {
+        words += "\nwarning: HAProxy does not start at boot: systemctl enable haproxy";
     }
     let is_used = existing::is_used(after, name);
     if !is_used {

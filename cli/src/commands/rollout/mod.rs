@@ -15,6 +15,7 @@ use serde_json::json;
 
 pub use wait::wait;
 
+use crate::commands::deploy::tell;
 use crate::commands::gate;
 use crate::context::{Shared, person};
 use crate::exit::{Exit, Failed, Outcome};
@@ -108,7 +109,8 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
                 Some(version) => version,
                 None => before(&last, &past(shared, &on.group).await?)?,
             };
-            let started = start(shared, on.group.clone(), version, Direction::Back).await?;
+            let started = start(shared, on.group.clone(), version.clone(), Direction::Back).await?;
+            tell(shared, || format!("{} goes back to {version}", on.group));
             follow(shared, &on.group, started, no_wait, timeout).await
         }
         Command::Override { permit, fenced, reason } => {
@@ -198,6 +200,11 @@ async fn steer(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
     order(shared, group, wanted).await?;
     let effect = match wanted {
         Order::Pause => "pauses when the servers that have begun are done".to_owned(),
+        Order::Resume if latest(shared, group).await.is_ok_and(|view| view.back) => {
+            format!(
+                "goes on with its rollback. To wait for its end: baton rollout status -g {group} --wait"
+            )
+        }
         Order::Resume => {
             format!("goes on. If it awaits an approval: baton rollout promote -g {group}")
         }

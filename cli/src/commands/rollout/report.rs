@@ -161,7 +161,7 @@ fn events(view: &RolloutView) -> Vec<String> {
         events.push(format!("rollout {} {phase}{stage}{}", view.id, reason.unwrap_or_default()));
     }
     if view.leader.is_none() && !view.over {
-        events.push("this node knows of no leader".to_owned());
+        events.push("this node knows of no leader. If that lasts: baton doctor".to_owned());
     }
     let target = if view.back || view.phase == RolloutState::RollingBack {
         view.previous.as_ref()

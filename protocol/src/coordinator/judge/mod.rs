@@ -131,7 +131,7 @@ impl<'a> RolloutEvaluation<'a> {
         if let Some((node, failure)) = failed.or_else(|| self.dead_spare(progress, target)) {
             let failure = text::shorten(&failure, WORDS_BYTES_MAX);
             let reason = format!(
-                "rollback incomplete: {} is not ready on the release before either: {failure}\nMend it, then continue with: \
+                "rollback incomplete: {} is not ready on the release before either: {failure}\nMend it, then continue the rollback with: \
                  baton rollout resume -g {}",
                 self.called(node),
                 self.name
