@@ -40,7 +40,14 @@ class Baton:
     def run(self, *arguments):
         """Runs a command, and returns its answer whatever the exit code is."""
         command = [self.program, "-o", "json"] + list(arguments)
-        return Answer(*self.module.run_command(command))
+        answer = Answer(*self.module.run_command(command))
+        self.warn(answer.stderr)
+        return answer
+
+    def warn(self, stderr):
+        """Shows the warnings of baton. Ansible hides the output of a task that succeeds."""
+        for warning in re.findall(r"(?m)^warning: (.*(?:\n  .*)*)", stderr):
+            self.module.warn(warning)
 
     def ask(self, *arguments):
         """Runs a command, and returns the data that it prints. The module fails if the command does."""

@@ -123,6 +123,7 @@ def main():
     command = params["argv"] or shlex.split(params["command"])
     # The standard output belongs to the command, so baton is not asked for JSON.
     code, stdout, stderr = module.run_command(arguments + ["--"] + command, cwd=params["chdir"], expand_user_and_vars=False)
+    baton.warn(stderr)
     result = dict(rc=code, stdout=stdout, stderr=stderr)
     if code != 0:
         module.fail_json(msg=message_of(stderr), **result)
