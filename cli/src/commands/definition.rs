@@ -27,7 +27,7 @@ pub async fn complete(
         return Ok(None);
     }
     let status: Status = shared.client().get("/v1/status").await?;
-    let present = status.group(&group);
+    let present = status.group(group);
     let Some((service, version)) =
         present.and_then(|it| Some((it.service.as_ref()?, it.version.as_ref()?)))
     else {

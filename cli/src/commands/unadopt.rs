@@ -57,7 +57,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         )));
     }
     let state = config.run_dir.join(group.as_str());
-    let current = current_link(&config.data_dir, &group);
+    let current = current_link(&config.data_dir, group);
     // Before the first deployment, the service runs from its own files.
     if unit.is_adopted() && current.exists() {
         check_last(shared, group, *last).await?;
@@ -97,7 +97,7 @@ async fn check_last(shared: &Shared, group: &GroupName, last: bool) -> Result<()
         return allow_downtime(shared, group, true).await;
     }
     let status: Status = shared.client().get("/v1/status").await?;
-    let known = status.group(&group);
+    let known = status.group(group);
     if known.is_some_and(|group| group.counted > 1) {
         return Ok(());
     }

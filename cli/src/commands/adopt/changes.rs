@@ -29,7 +29,7 @@ fn config_here(shared: &Shared) -> Option<Config> {
 
 /// Whether the service on this server runs from a release, and no longer from its own directory.
 fn is_deployed(config: &Config, group: &GroupName) -> bool {
-    current_link(&config.data_dir, &group).exists()
+    current_link(&config.data_dir, group).exists()
 }
 
 /// Returns why the first deployment after an adoption must not begin: its rollback would bring back older files than those in use.

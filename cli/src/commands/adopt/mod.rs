@@ -160,7 +160,7 @@ fn is_adopted(arguments: &Arguments) -> Result<bool, Failed> {
     let name = container.as_ref().and_then(|it| it.name.as_ref()).unwrap_or(&unit.name);
     let is_done =
         name == arguments.name() && OwnFiles::load(&config.run_dir.join(group.as_str())).is_some();
-    let has_release = current_link(&config.data_dir, &group).exists();
+    let has_release = current_link(&config.data_dir, group).exists();
     if !is_done && !unit.is_adopted() && has_release && unit_file::path(unit).exists() {
         let text = format!("{group} is the group of {}, which runs here already", unit.name);
         return Err(Failed::refused(text));
@@ -179,7 +179,7 @@ async fn adopt(shared: &Shared, arguments: &Arguments) -> Outcome {
     let Arguments { group, config: config_file, .. } = arguments;
     let subject = Subject::inspect(arguments).await?;
     let status: Status = shared.client().get("/v1/status").await?;
-    let known = status.group(&group);
+    let known = status.group(group);
     let version = known.and_then(|group| group.version.clone());
     let before = std::fs::read_to_string(config_file).map_err(|error| {
         Failed::refused(format!("{}: {error}; name it with --config", config_file.display()))
@@ -324,7 +324,7 @@ impl Adoption<'_> {
         let until = Instant::now() + FETCHED_WITHIN;
         loop {
             let status: Status = self.shared.client().get("/v1/status").await?;
-            let group = status.group(&self.group);
+            let group = status.group(self.group);
             let service = group.and_then(|group| group.service.clone());
             let releases: Vec<ReleaseView> = self.shared.client().get("/v1/releases").await?;
             let staged = releases.iter().find(|it| {
@@ -369,7 +369,7 @@ impl Adoption<'_> {
     /// Takes this server out of the group again. The service was not touched.
     async fn undo(&self) -> Result<(), Failed> {
         leave(self.shared, self.group, self.config_file, &self.before).await?;
-        let current = current_link(&self.data_dir, &self.group);
+        let current = current_link(&self.data_dir, self.group);
         clean_up(&self.settings, &current, &self.state).await
     }
 }

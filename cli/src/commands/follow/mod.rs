@@ -389,7 +389,7 @@ impl<'a> Follower<'a> {
     /// Returns the id of the group's release of a target, if the mesh has one.
     async fn release_of(&self, target: &Target) -> Result<Option<String>, Failed> {
         let status: Status = self.shared.client().get("/v1/status").await?;
-        let service_of = |name: &GroupName| status.group(&name)?.service.clone();
+        let service_of = |name: &GroupName| status.group(name)?.service.clone();
         // Before its first deployment, a group has no service. Without an asset of its own, it gets that of the first group.
         let first = self.after.filter(|_| self.source.asset().asset.is_none());
         let Some(service) = service_of(self.group).or_else(|| service_of(first?)) else {

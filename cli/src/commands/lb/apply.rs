@@ -125,7 +125,7 @@ pub async fn wait_until_reported(client: &Client, group: &GroupName) -> Result<(
     let until = Instant::now() + REPORTED_WITHIN;
     loop {
         let status: Status = client.get("/v1/status").await?;
-        let group = status.group(&group);
+        let group = status.group(group);
         if group.is_some_and(|it| it.serving == Some(it.counted)) || Instant::now() >= until {
             return Ok(());
         }
