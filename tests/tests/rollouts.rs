@@ -55,6 +55,8 @@ fn a_way_back_to_a_release_that_no_server_has_is_refused_at_once_until_it_is_see
     let refused = back("v1").code(2);
     let held = "no server has v1 any more; web can go back to v6, v5, v4, v3, v2.";
     assert!(refused.stderr.contains(held), "{}", refused.stderr);
+    let refused = mesh.cli(0, &["deploy", "v1", "-g", "web"]).code(2).stderr;
+    assert!(refused.contains("no server has v1 any more: build it again"), "{refused}");
     let source = mesh.release("v1", "");
     mesh.cli(0, &["seed", &source, "--version", "v1"]).code(0);
     back("v1").code(0);

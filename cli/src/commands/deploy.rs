@@ -281,7 +281,7 @@ pub fn check_plan(plan: &Plan) -> Result<(), Failed> {
 /// Prints the plan for a release that is about to be rolled out, or refuses the release.
 pub fn announce(shared: &Shared, plan: &Plan) -> Result<(), Failed> {
     check_freeze(plan)?;
-    if let Some(obstacle) = &plan.share_obstacle {
+    if let Some(obstacle) = plan.deleted.as_ref().or(plan.share_obstacle.as_ref()) {
         return Err(Failed::refused(obstacle));
     }
     tell(shared, || plan_in_words(plan));

@@ -63,7 +63,7 @@ pub struct Plan {
     pub unavailable: Option<Vec<String>>,
     /// Reasons against the rollout.
     pub blocked: Option<String>,
-    /// Whether the plan was made without the leader, or is blocked while a server is silent.
+    /// Whether the plan was made without the leader, or has an obstacle that the next report of a server may remove.
     #[serde(default)]
     pub is_provisional: bool,
     /// Another rollout that is under way, as the reason to refuse this one.
@@ -71,6 +71,9 @@ pub struct Plan {
     pub conflict: Option<String>,
     /// Reason why the release cannot get its shares of the users, and is refused.
     pub share_obstacle: Option<String>,
+    /// Reason why the release cannot be deployed again: every server has deleted it.
+    #[serde(default)]
+    pub deleted: Option<String>,
     /// Freeze window that the group is in, as the reason to refuse the release.
     pub frozen: Option<String>,
     /// Problems at the balancer, each with a remedy.
@@ -159,6 +162,7 @@ pub fn plan(
         is_provisional: false,
         conflict: group.active().map(|active| active.conflict().to_string()),
         share_obstacle: None,
+        deleted: release.and_then(|release| deleted(this, now, group, release)),
         frozen: window
             .map(|window| Refusal::Frozen { group: group_name.clone(), window }.to_string()),
         warnings: balancer_warnings(this, now, group_name, group),
@@ -191,13 +195,14 @@ pub fn plan(
         plan.warnings.extend(foreign_cookie(this, now, group_name, group));
     }
     let mut obstacles = obstacles(this, now, group_name, group, planned, release);
-    obstacles.extend(plan.share_obstacle.clone());
+    obstacles.extend(plan.share_obstacle.iter().chain(&plan.deleted).cloned());
     plan.blocked = (!obstacles.is_empty()).then(|| obstacles.join("; "));
-    plan.is_provisional = this.coordinator().is_none_or(|leader| {
-        let is_silent = |node| leader.evidence().fresh(now, fleet, node).is_none();
-        plan.blocked.is_some()
-            && group.counted().chain(group.watchers.iter().copied()).any(is_silent)
-    });
+    plan.is_provisional = plan.deleted.is_some()
+        || this.coordinator().is_none_or(|leader| {
+            let is_silent = |node| leader.evidence().fresh(now, fleet, node).is_none();
+            plan.blocked.is_some()
+                && group.counted().chain(group.watchers.iter().copied()).any(is_silent)
+        });
     Ok(plan)
 }
 
@@ -206,6 +211,20 @@ pub fn is_joining(this: &Node, name: &GroupName) -> bool {
     let group = this.fleet().groups().get(name);
     let member = group.and_then(|group| group.members.get(&this.id()));
     this.config().groups.get(name).is_some_and(|ports| member.is_none_or(|it| it.ports != *ports))
+}
+
+/// Names a release of an earlier rollout that no server has any more. Another rollout would wait for it forever.
+fn deleted(this: &Node, now: Instant, group: &Group, release: ReleaseId) -> Option<String> {
+    let evidence = this.coordinator()?.evidence();
+    let is_earlier =
+        group.stable != Some(release) && group.rollouts.iter().any(|it| it.release == release);
+    let is_deleted = evidence.has_listened(now) && evidence.holders(release).next().is_none();
+    (is_earlier && is_deleted).then(|| {
+        format!(
+            "no server has {} any more: build it again, and deploy its files with another --version",
+            version(this.fleet(), release)
+        )
+    })
 }
 
 /// Returns how long the last finished rollouts of new releases took.
