@@ -67,7 +67,10 @@ async fn http(address: &str) -> Result<(), String> {
         .header("connection", "close")
         .body(Empty::<Bytes>::new())
         .map_err(|error| format!("{address}: {error}"))?;
-    let response = sender.send_request(request).await.map_err(|error| in_full(&error))?;
+    let response = sender.send_request(request).await.map_err(|error| {
+        // An engine accepts connections to a published port, even if nothing in the container listens there.
+        format!("{address} closes the connection without an answer; does the service listen on another port? ({})", in_full(&error))
+    })?;
     let verdict = judge(response).await;
     drop(driver);
     verdict

@@ -147,7 +147,7 @@ pub enum SourceError {
     /// No `baton.toml` says how the service is run.
     #[error(
         "has no baton.toml that says how to run the service. A minimal one:\n\n{LEAST_FILE}\n\
-         `baton seed --example-config` explains every key. For an adopted service, copy the baton.toml from its directory instead"
+         `baton seed --example-config` explains every key. For an adopted service, copy the baton.toml from its directory instead. For an image, replace [run] by [container] with its port"
     )]
     NotRunnable,
     /// The release is to run in a container, and has no image.
