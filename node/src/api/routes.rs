@@ -211,8 +211,8 @@ async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -> Reply<Acc
     start_rollout(&node, &group, deploy).await
 }
 
-/// Orders a rollout. The order names the group's generation, so it fails if a new server gets ready at the same moment. Nobody
-/// has to know of that: the order is repeated, unless another rollout has come first.
+/// Orders a rollout. The order names the group's generation, so it fails if a new server gets ready at the same moment. The
+/// order is then repeated, unless another rollout has come first.
 async fn start_rollout(node: &NodeHandle, group: &GroupName, order: Operation) -> Reply<Accepted> {
     let state = async || {
         let name = group.clone();

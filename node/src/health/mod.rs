@@ -68,7 +68,7 @@ pub struct ServiceProblem {
     pub reason: String,
     /// Whether the service was ready before on this node.
     pub was_ready: bool,
-    /// Unit that systemd has given up. Nothing starts it again before the next release.
+    /// Unit that systemd has given up.
     #[serde(default)]
     pub failed_unit: Option<String>,
 }

@@ -41,7 +41,7 @@ pub fn obstacle(shared: &Shared, group: &GroupName, source: &str) -> Option<Stri
     }
     let changed = describe(&config, group, "A rollback would return to the files of that time")?;
     Some(format!(
-        "{changed}\nTo keep the present files as a release first: baton deploy {} -g {group} --version NAME. A release that was seeded before that then needs a new version\nTo give them up: baton restart -g {group}",
+        "{changed}\nTo keep the present files as a release first: baton deploy {} -g {group} --version NAME. Releases that were seeded earlier then need a new version\nTo give them up: baton restart -g {group}",
         directory.display()
     ))
 }

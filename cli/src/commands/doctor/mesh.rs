@@ -23,7 +23,7 @@ pub fn quorum(seen: &Observations) -> Vec<Finding> {
     }
     let is_alone = seen.health.nodes.len() == 1;
     let first = if is_alone {
-        "no other server answers, so first run baton doctor on another one. Otherwise, "
+        "no other server answers, so first run baton doctor on another server. If that server has no quorum either, "
     } else {
         ""
     };
