@@ -85,9 +85,13 @@ impl Repository {
 
     /// Returns whether the address contains a password or a token.
     pub fn has_password(&self) -> bool {
-        let host = self.url.split_once("://").map(|(_, rest)| rest.split('/').next());
-        let user = host.flatten().and_then(|host| host.rsplit_once('@'));
-        user.is_some_and(|(user, _)| user.contains(':'))
+        self.user().is_some_and(|user| user.contains(':'))
+    }
+
+    /// Returns the part of the address before the host, which can be a token.
+    fn user(&self) -> Option<&str> {
+        let host = self.url.split_once("://")?.1.split('/').next()?;
+        host.rsplit_once('@').map(|(user, _)| user)
     }
 
     /// Returns the owner and the name of a repository on this host, such as `github.com`.
@@ -112,6 +116,10 @@ impl Repository {
         let commit = text.split_whitespace().next().filter(|_| listed.status.success());
         commit.map(str::to_owned).ok_or_else(|| {
             let why = if why.is_empty() { "there is no such branch" } else { &why };
+            // git repeats the address, and `baton doctor` shows this error on every server.
+            let why = self
+                .user()
+                .map_or_else(|| why.to_owned(), |user| why.replace(&format!("{user}@"), ""));
             Failed::error(format!("git cannot read {self}: {why}"))
         })
     }
