@@ -25,6 +25,7 @@ fn update_and_fail(web: &Server, source: impl Fn(&str) -> String) {
     let failed = deploy("xx").code(3).stdout;
     web.output("baton group set web --min-healthy 1s");
     assert!(failed.contains("mail.service has ended") && failed.contains("no queue"), "{failed}");
+    assert!(!failed.contains("(image="), "podman's events are no output of the worker: {failed}");
     web.wait_for("tail -n 1 /srv/log | grep 'start v2'");
     assert_eq!(web.output("cat /srv/log"), "start v1\nquit v1\nstart v2\nquit v2\nstart v2");
 }

@@ -47,6 +47,9 @@ pub const JOB_LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Pause that the journal gets to take a service's last lines.
 const JOURNAL_LAG: Duration = Duration::from_millis(200);
 
+/// Lines about its own events that podman may write after the last line of a container.
+const PODMAN_EVENTS_MAX: usize = 16;
+
 /// Reason why systemd did not do what was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum SystemdError {
@@ -357,11 +360,22 @@ pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
     tokio::time::sleep(JOURNAL_LAG).await;
     let of_processes = format!("_SYSTEMD_INVOCATION_ID={invocation}");
     let of_systemd = format!("INVOCATION_ID={invocation}");
-    let read = tokio::task::spawn_blocking(move || match journal(&[&of_processes], lines) {
-        said if said.is_empty() => journal(&[&of_systemd, "_PID=1"], lines),
-        said => said,
+    let read = tokio::task::spawn_blocking(move || {
+        let mut said = journal(&[&of_processes], lines + PODMAN_EVENTS_MAX);
+        said.retain(|line| !is_event_of_podman(line));
+        match said.split_off(said.len().saturating_sub(lines)) {
+            said if said.is_empty() => journal(&[&of_systemd, "_PID=1"], lines),
+            said => said,
+        }
     });
     read.await.unwrap_or_default()
+}
+
+/// Recognizes lines such as `2026-12-25 20:12:11.56 +0000 UTC m=+1.27 container died f7e2… (image=…)`. podman writes them
+/// from inside the unit, and they are so long that they would push the service's own error out of a report.
+fn is_event_of_podman(line: &str) -> bool {
+    let subject = line.split_once(" m=+").and_then(|(_, event)| event.split(' ').nth(1));
+    matches!(subject, Some("container" | "image" | "volume"))
 }
 
 /// Returns the last lines in the journal about some units, the oldest first. Blocks.
