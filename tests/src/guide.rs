@@ -1,6 +1,12 @@
 //! Instructions in the README and the guide, which tests follow word for word.
+//!
+//! Each command that runs is appended to the file that `BATON_FOLLOWED` names. `./check` compares that file with the guide.
+
+use std::io::Write as _;
 
 use crate::lab::Lab;
+use crate::mesh::Mesh;
+use crate::programs::{Ended, run_with_input};
 
 /// Instruction of a page to its reader.
 #[derive(Debug, PartialEq)]
@@ -20,9 +26,27 @@ pub fn steps<'a>(readme: &'a str, section: &str) -> Vec<Step<'a>> {
 
 /// Returns the instructions before the next heading.
 pub fn first_steps(text: &str) -> Vec<Step<'_>> {
-    let section = text.split("\n## ").next().unwrap();
+    all_steps(text.split("\n## ").next().unwrap())
+}
+
+/// Returns the instructions of a section, which must have exactly `N` of them.
+#[track_caller]
+pub fn exact_steps<'a, const N: usize>(page: &'a str, section: &str) -> [Step<'a>; N] {
+    steps(page, section).try_into().expect("the test knows each instruction of the section")
+}
+
+/// Returns the first command of a page that begins with these words.
+#[track_caller]
+pub fn command<'a>(page: &'a str, words: &str) -> Step<'a> {
+    let is_meant =
+        |step: &Step<'_>| matches!(step, Step::Run { command, .. } if command.starts_with(words));
+    all_steps(page).into_iter().find(is_meant).expect("the page has the command")
+}
+
+/// Returns the instructions in all code blocks.
+pub fn all_steps(text: &str) -> Vec<Step<'_>> {
     // Every second part lies between two fences. Its first line names the language.
-    let blocks = section.split("```").skip(1).step_by(2);
+    let blocks = text.split("```").skip(1).step_by(2);
     blocks
         .filter_map(|block| block.split_once('\n'))
         .flat_map(|(_, block)| steps_of(block))
@@ -36,11 +60,12 @@ fn steps_of(block: &str) -> Vec<Step<'_>> {
         return vec![Step::Write {
             path,
             servers,
-            append: place.ends_with(": add at the end"),
+            append: place.contains(": add at the end"),
             text: block,
         }];
     }
-    let run = |line| str::split_once(line, "$ ").map(|(server, command)| (server, command.trim()));
+    let run =
+        |line| str::split_once(line, "$ ").map(|(server, command)| (server.trim(), command.trim()));
     block.lines().filter_map(run).map(|(server, command)| Step::Run { server, command }).collect()
 }
 
@@ -48,9 +73,7 @@ impl Step<'_> {
     /// Follows the instruction. A command must end with this exit code.
     pub fn follow(&self, lab: &Lab, code: i32) {
         match self {
-            Step::Run { server, command } => {
-                eprintln!("{server}$ {command}\n{}", lab[server].shell(command).code(code).stdout)
-            }
+            Step::Run { .. } => _ = self.run(lab).code(code),
             Step::Write { path, servers, append, text } => {
                 let redirect = if *append { ">>" } else { ">" };
                 for server in servers {
@@ -61,6 +84,45 @@ impl Step<'_> {
                 }
             }
         }
+    }
+
+    /// Runs the command on its server.
+    pub fn run(&self, lab: &Lab) -> Ended {
+        self.answer(lab, "")
+    }
+
+    /// Runs the command on its server, and types `input` when the command asks.
+    pub fn answer(&self, lab: &Lab, input: &str) -> Ended {
+        self.record(|server, line| {
+            let shell = lab[server].command(&["bash", "--login", "-c", line]);
+            run_with_input(&mut shell.expect("the server is on"), input)
+        })
+    }
+
+    /// Runs the command in a mesh on this machine. The first node stands for `web1`, the second for `web2`, and so on.
+    pub fn run_in(&self, mesh: &Mesh) -> Ended {
+        self.answer_in(mesh, "")
+    }
+
+    /// Like [`Step::run_in`], and types `input` when the command asks.
+    pub fn answer_in(&self, mesh: &Mesh, input: &str) -> Ended {
+        self.record(|server, line| {
+            let number = server.strip_prefix("web").and_then(|it| it.parse::<usize>().ok());
+            run_with_input(&mut mesh.shell(number.expect("a web server") - 1, line), input)
+        })
+    }
+
+    /// Calls `run` with the server and the command line, and records that a test has followed the command.
+    fn record(&self, run: impl FnOnce(&str, &str) -> Ended) -> Ended {
+        let Step::Run { server, command } = self else { panic!("{self:?} is not a command") };
+        let (ended, line) = (run(server, command), format!("{server}$ {command}\n"));
+        eprintln!("{line}{}{}", ended.stdout, ended.stderr);
+        if let Some(path) = std::env::var_os("BATON_FOLLOWED") {
+            // A single write keeps the lines of tests that run at the same time apart.
+            let file = std::fs::File::options().create(true).append(true).open(path);
+            file.unwrap().write_all(line.as_bytes()).unwrap();
+        }
+        ended
     }
 }
 

@@ -1,7 +1,7 @@
 //! Mesh of real node processes on this machine, in a directory of its own.
 
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -399,6 +399,25 @@ impl Mesh {
         let mut command = Command::new(&self.program);
         command.args(arguments).arg("--data-dir").arg(&self.nodes[at].dir);
         command
+    }
+
+    /// Returns a shell that runs a command line as if on a node's server. [`Mesh::dir`] is its home and its working directory.
+    pub fn shell(&self, at: usize, line: &str) -> Command {
+        let system = std::env::var_os("PATH").unwrap_or_default();
+        let own = [self.dir().join("bin"), baton().parent().unwrap().to_owned()];
+        let path = std::env::join_paths(own.into_iter().chain(std::env::split_paths(&system)));
+        let mut shell = Command::new("sh");
+        shell.args(["-c", line]).current_dir(self.dir()).env("PATH", path.unwrap());
+        shell.env("HOME", self.dir()).env("BATON_DATA_DIR", self.data_dir(at));
+        shell
+    }
+
+    /// Adds a script that [`Mesh::shell`] finds before the system's program of that name.
+    pub fn put_program(&self, name: &str, script: &str) {
+        let path = self.dir().join("bin").join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, script).unwrap();
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
     }
 
     /// Runs a command for a node.

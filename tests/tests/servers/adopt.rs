@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use baton_tests::client::{Client, Served};
+use baton_tests::guide::{Step, all_steps};
 use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
 use baton_tests::package::debian_package;
@@ -73,12 +74,6 @@ fn answer(version: &str) -> String {
 const HAPROXY: &str = "\nfrontend web\n    bind :80\n    default_backend shop\n\
     backend shop\n    server web1 web1:8080 check\n    server web2 web2:8080 check\n";
 
-/// Returns the commands in the guide, each with its server.
-fn commands() -> Vec<(&'static str, &'static str)> {
-    let lines = GUIDE.lines().filter_map(|line| line.split_once("$ "));
-    lines.filter(|(server, _)| ["web1", "web2", "lb1"].contains(server)).collect()
-}
-
 /// Prepares servers as they were before baton came, and forms a mesh from one shell on `web1`.
 fn set_up(lab: &Lab, shop: &Shop, package: &Path) {
     for server in ["web1", "web2"].map(|name| &lab[name]) {
@@ -144,7 +139,8 @@ fn follow_the_guide(shop: &Shop) {
     let mut client = Some(visitors());
     let mut served = Vec::new();
 
-    for (server, command) in commands() {
+    for step in all_steps(GUIDE) {
+        let Step::Run { server, command } = step else { panic!("{step:?}") };
         if let Some(version) = command.strip_prefix("baton deploy ./build -g web --version ") {
             let version = version.trim();
             let source =
@@ -173,9 +169,8 @@ fn follow_the_guide(shop: &Shop) {
             client = Some(visitors());
             eprintln!("{:.1} s: both servers were off", begun.elapsed().as_secs_f32());
         }
-        let ended = lab[server].shell(command);
-        eprintln!("{:.1} s: {server}$ {command}", begun.elapsed().as_secs_f32());
-        eprintln!("{}{}", ended.stdout, ended.stderr);
+        let ended = step.run(&lab);
+        eprintln!("{:.1} s: the command has ended", begun.elapsed().as_secs_f32());
         let is_warned = command.ends_with("--version v2") || command.starts_with("baton unadopt");
         assert_eq!(ended.stdout.contains("since the adoption"), is_warned, "{command}");
         assert_eq!(ended.code(0).stdout.contains("pulled.txt"), is_warned, "{command}");

@@ -59,9 +59,9 @@ fn try_a_canary(lab: &Lab) {
     lab["web1"].put_file("/root/build/VERSION", "v3");
     let mut counts = Vec::new();
     for step in first_steps(CANARY_GUIDE) {
-        let Step::Run { server, command } = step else { panic!("{step:?}") };
+        let Step::Run { command, .. } = step else { panic!("{step:?}") };
         let waits = command.starts_with("baton deploy");
-        eprintln!("{}", lab[server].shell(command).code(if waits { 4 } else { 0 }).stdout);
+        step.follow(lab, if waits { 4 } else { 0 });
         if waits || command.ends_with("--wait") {
             let pages = lab["lb1"].shell("curl --silent --fail 'http://lb1/?[1-200]'").code(0);
             counts.push(pages.stdout.matches("v3").count());
