@@ -1,13 +1,14 @@
-//! Stand-in for GitHub Enterprise: its API, and the host from which it lets files be downloaded.
+//! Stand-in for GitHub and GitHub Enterprise: its API, and the host from which it lets files be downloaded.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 
+use crate::lab::Server;
 use crate::mesh::wait;
 use crate::programs::run;
 
@@ -16,6 +17,9 @@ pub const TOKEN: &str = "secret-token";
 
 /// Path of the repository `acme/shop` in the API.
 const REPOSITORY: &str = "/api/v3/repos/acme/shop/";
+
+/// Path of the same repository in the API of github.com. There it is public, and needs no token.
+const PUBLIC_REPOSITORY: &str = "/repos/acme/shop/";
 
 /// Running stand-in. It remembers the states that are reported to it, and fails each second report.
 pub struct Github {
@@ -55,11 +59,36 @@ type Answer = (String, Vec<u8>);
 impl Github {
     /// Starts both hosts.
     pub fn start() -> Self {
+        Self::start_on([127, 0, 0, 1].into(), [127, 0, 0, 2].into())
+    }
+
+    /// Starts both hosts as github.com for a server of a lab.
+    pub fn start_for(server: &Server) -> Self {
+        // Connecting sends nothing. It selects the address of this machine in the network of the lab.
+        let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+        socket.connect((server.address, 1)).unwrap();
+        let address = socket.local_addr().unwrap().ip();
+        let this = Self::start_on(address, address);
+        server.put_file("/usr/local/bin/curl", this.curl_script());
+        server.output("chmod +x /usr/local/bin/curl");
+        this
+    }
+
+    fn start_on(api: IpAddr, downloads: IpAddr) -> Self {
         let state = Arc::new(Mutex::new(State::default()));
-        let downloads = serve("127.0.0.2:0", &state, State::download);
+        let downloads = serve(downloads, &state, State::download);
         state.lock().unwrap().downloads = downloads;
-        let address = serve("127.0.0.1:0", &state, State::answer);
+        let address = serve(api, &state, State::answer);
         Self { address, state }
+    }
+
+    /// Returns a script in place of `curl` that sends baton's requests for api.github.com to this stand-in. baton passes the
+    /// address on standard input.
+    pub fn curl_script(&self) -> String {
+        format!(
+            "#!/bin/sh\nsed 's|https://api.github.com/|http://{}/|' | /usr/bin/curl \"$@\"\n",
+            self.address
+        )
     }
 
     /// Waits until the last state of a commit is reported, and returns it with its description.
@@ -114,11 +143,11 @@ impl Github {
 
 /// Answers all requests to an address, and returns the address with its port.
 fn serve(
-    address: &str,
+    address: IpAddr,
     state: &Arc<Mutex<State>>,
     answer: fn(&mut State, &Request) -> Answer,
 ) -> String {
-    let listener = TcpListener::bind(address).unwrap();
+    let listener = TcpListener::bind((address, 0)).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let state = Arc::clone(state);
     std::thread::spawn(move || {
@@ -157,11 +186,13 @@ impl Request {
 impl State {
     /// Answers a request to the API.
     fn answer(&mut self, request: &Request) -> Answer {
-        assert!(request.head.contains(&format!("Bearer {TOKEN}")), "{}", request.head);
+        let public = request.path.strip_prefix(PUBLIC_REPOSITORY);
+        let has_token = request.head.contains(&format!("Bearer {TOKEN}"));
+        assert!(has_token || public.is_some(), "{}", request.head);
         if request.head.starts_with("POST ") {
             return self.receive(request);
         }
-        let path = request.path.strip_prefix(REPOSITORY).unwrap_or_default();
+        let path = public.or(request.path.strip_prefix(REPOSITORY)).unwrap_or_default();
         if let Some(id) = path.strip_prefix("releases/assets/") {
             assert!(request.head.contains("application/octet-stream"), "{}", request.head);
             let downloads = &self.downloads;

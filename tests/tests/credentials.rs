@@ -4,8 +4,11 @@
 
 use std::process::Command;
 
+use baton_tests::guide::{command, exact_steps};
 use baton_tests::mesh::{Mesh, wait};
 use baton_tests::programs::{Ended, baton, run, run_with_input};
+
+const GUIDE: &str = include_str!("../../docs/guide/releases.md");
 
 /// Signs a version of the service `web`, as a machine does that is in no mesh. Returns the release file with the result.
 fn sign(mesh: &Mesh, version: &str, key: &str) -> (String, Ended) {
@@ -91,13 +94,33 @@ fn a_ci_system_releases_its_own_service_until_its_key_is_revoked() {
     mesh.cli(2, &["restart", "-g", "web"]).code(0);
 
     // Another server gets a key of its own, and signs the same files again.
-    let key =
-        mesh.cli(0, &["credential", "new", "n2", "--all-services", "--all-groups"]).code(0).stdout;
+    let [make_key, store_key] = exact_steps(GUIDE, "Deploy from more than one server");
+    store_key.answer_in(&mesh, &make_key.run_in(&mesh).code(0).stdout).code(0);
     let mut mesh = mesh;
-    use_key(&mut mesh, 1, &key);
+    restart(&mut mesh, 1);
     let source = mesh.release("v4", "");
     mesh.cli(1, &["deploy", &source, "-g", "web", "--version", "v4"]).code(0);
     mesh.assert_version("v4");
+}
+
+#[test]
+fn a_release_file_is_signed_deployed_and_revoked_as_the_guide_says() {
+    let mesh = Mesh::start(1, "1");
+    mesh.cli(0, &["group", "set", "web", "--allow-downtime"]).code(0);
+    let key = command(GUIDE, "baton credential new github").run_in(&mesh).code(0).stdout;
+    std::fs::rename(mesh.release("v42", ""), mesh.dir().join("build")).unwrap();
+    run(&mut mesh.shell(0, r#"sed -i 's/^service = .*/service = "shop"/' build/baton.toml"#))
+        .code(0);
+    let sign = GUIDE.lines().find(|line| line.starts_with("baton sign ")).unwrap();
+    run(mesh.shell(0, sign).env("BATON_KEY", key.trim()).env_remove("BATON_DATA_DIR")).code(0);
+    let [deploy] = exact_steps(GUIDE, "Without a connection to the servers");
+    deploy.run_in(&mesh).code(0);
+    mesh.assert_version("v42");
+
+    let [revoke] = exact_steps(GUIDE, "If the key was stolen");
+    revoke.run_in(&mesh).code(0);
+    assert!(deploy.run_in(&mesh).code(2).stderr.contains("the key github"));
+    mesh.assert_version("v42");
 }
 
 #[test]

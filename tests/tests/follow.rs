@@ -9,11 +9,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use baton_tests::github::{Github, TOKEN};
+use baton_tests::guide::exact_steps;
 use baton_tests::mesh::{Mesh, wait};
 use baton_tests::ports::free_port;
 use baton_tests::prober::probe;
 use baton_tests::programs::{Ended, run, run_with_input};
 use serde_json::json;
+
+const GUIDE: &str = include_str!("../../docs/guide/releases.md");
 
 /// Sources of a service, and the bare repository to which they are pushed.
 struct Sources {
@@ -251,6 +254,20 @@ fn an_asset_of_a_release_is_deployed_and_only_the_api_gets_the_token() {
     assert!(missing.contains("no release v9 on GitHub; the latest are v2, v1"), "{missing}");
     let missing = deploy_asset(&mesh, &api, "#v2", &["--asset", "shop.zip"]).code(2).stderr;
     assert!(missing.contains("no asset shop.zip, only shop-2.tar.gz"), "{missing}");
+
+    // A public repository on github.com needs no options.
+    mesh.put_program("curl", &api.curl_script());
+    let archive = mesh.dir().join("shop.tar.gz");
+    std::fs::rename(pack(&mesh, "42", ""), &archive).unwrap();
+    api.publish("v42", COMMIT);
+    api.attach(&archive);
+    api.publish("v43", COMMIT);
+    api.attach(&pack(&mesh, "43", ""));
+    let [deploy_tag, deploy_latest] = exact_steps(GUIDE, "From a GitHub release");
+    deploy_tag.run_in(&mesh).code(0);
+    mesh.assert_version("42");
+    deploy_latest.run_in(&mesh).code(0);
+    mesh.assert_version("43");
 }
 
 #[test]

@@ -2,12 +2,17 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use std::process::Command;
+
 use baton_tests::client::Client;
-use baton_tests::guide::steps;
+use baton_tests::github::Github;
+use baton_tests::guide::{exact_steps, steps};
 use baton_tests::lab::{Lab, Server};
 use baton_tests::package::debian_package;
+use baton_tests::programs::run;
 
 const OPERATION: &str = include_str!("../../docs/guide/operation.md");
+const RELEASES: &str = include_str!("../../docs/guide/releases.md");
 
 const SHOP: &str = "const version = require('fs').readFileSync('VERSION');
 require('http').createServer((_, response) => response.end(version)).listen(process.argv[2]);";
@@ -98,11 +103,18 @@ fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
     let release = "service = 'shop'\n[run]\ncommand = ['node', 'shop.js', '${port}']\n[ready]\nhttp = 'http://127.0.0.1:${port}/'\n";
     web.put_file("/root/shop/baton.toml", release);
     web.output("cd shop && git init -b main && git add . && git -c user.name=test -c user.email=test@example.org commit -m v1");
-    let follow = "baton follow git+file:///root/shop#main --every 2s";
+    web.output(
+        "git config --global url.file:///root/shop.insteadOf https://github.com/acme/shop.git",
+    );
+    let follow = "baton follow github:acme/shop#main --every 2s";
     web.output(&format!("baton group set api --min-healthy 1s && {follow} -g api --after web"));
     web.wait_for("baton status | grep 'api: this server follows main .* waits until web runs it'");
-    web.output(&format!("! curl -s web1:9000 && {follow} -g web"));
+    web.output("! curl -s web1:9000");
+    let [follow_pushes] = exact_steps(RELEASES, "Each push to a branch");
+    follow_pushes.follow(&lab, 0);
     web.wait_for("baton rollout list -g api | grep -w done");
+    // The guide's command looks only once a minute.
+    web.output(&format!("{follow} -g web"));
 
     add_to_haproxy(
         &lab,
@@ -114,4 +126,25 @@ fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
     web.output("mv shop gone");
     balancer.wait_for("baton doctor | grep 'web1: cannot deploy what it follows for web'");
     assert!(web.output("baton logs -g web --on web3").contains("Started"));
+
+    let github = Github::start_for(web);
+    publish(&github, "v2", release);
+    let [follow_releases] = exact_steps(RELEASES, "Each GitHub release");
+    follow_releases.follow(&lab, 0);
+    balancer.wait_for("[ $(curl -sf 'web[1-3]:8000' lb1:81) = v2v2v2v1 ]");
+}
+
+/// Publishes a version of the shop as a release with an archive. `definition` is its `baton.toml`.
+fn publish(github: &Github, version: &str, definition: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    let files = [("shop.js", SHOP), ("VERSION", version), ("baton.toml", definition)];
+    for (name, text) in files {
+        std::fs::write(directory.path().join(name), text).unwrap();
+    }
+    let archive = directory.path().join(format!("shop-{version}.tar.gz"));
+    let mut tar = Command::new("tar");
+    tar.current_dir(&directory).arg("-czf").arg(&archive).args(files.map(|(name, _)| name));
+    run(&mut tar).code(0);
+    github.publish(version, &"a".repeat(40));
+    github.attach(&archive);
 }
