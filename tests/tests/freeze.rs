@@ -2,14 +2,19 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use baton_tests::guide::exact_steps;
 use baton_tests::mesh::Mesh;
+
+const GATES: &str = include_str!("../../docs/guide/gates.md");
+const OPERATION: &str = include_str!("../../docs/guide/operation.md");
 
 /// Two windows that cover the whole week.
 const ALWAYS: &str = "Fri 15:00..Mon 08:00,Mon 08:00..Fri 15:00";
 
 #[test]
 fn a_freeze_window_holds_back_new_releases_and_stages_but_not_the_way_back() {
-    let mesh = Mesh::start(2, "1");
+    let mut mesh = Mesh::start(2, "1");
+    mesh.add_config(1, "[gates.errors]\ncommand = ['true']\n");
     let set = |options: &[&str]| mesh.cli(0, &[&["group", "set", "web"], options].concat());
     let rollout = |words: &[&str]| mesh.cli(0, &[&["rollout"], words, &["-g", "web"]].concat());
     let deploy = |version: &str, options: &[&str]| {
@@ -20,8 +25,15 @@ fn a_freeze_window_holds_back_new_releases_and_stages_but_not_the_way_back() {
     assert!(set(&["--freeze", "weekend"]).code(2).stderr.contains("Fri 15:00..Mon 08:00"));
     assert!(set(&["--time-zone", "Berlin"]).code(2).stderr.contains("list-timezones"));
 
-    set(&["--stages", "10,100", "--gates", "approval"]).code(0);
-    deploy("v2", &[]).code(4);
+    let [ask_a_person] = exact_steps(GATES, "By a person");
+    ask_a_person.run_in(&mesh).code(0);
+    assert!(deploy("v2", &[]).code(4).stdout.contains("baton rollout promote -g web"));
+    let [freeze] = exact_steps(OPERATION, "Freeze windows");
+    freeze.run_in(&mesh).code(0);
+    let status = mesh.cli(0, &["status"]).stdout;
+    for window in ["Fri 15:00..Mon 08:00", "2030-12-24 00:00..2031-01-02 08:00"] {
+        assert!(status.contains(&format!("{window} (Europe/Berlin)")), "{status}");
+    }
     set(&["--gates", "none", "--freeze", ALWAYS, "--time-zone", "Europe/Berlin"]).code(0);
     rollout(&["resume"]).code(0);
     let paused = rollout(&["status", "--wait"]).code(4).stdout;

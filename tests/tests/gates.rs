@@ -6,11 +6,14 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use baton_tests::guide::command;
 use baton_tests::haproxy;
 use baton_tests::mesh::{Mesh, Plan};
 use baton_tests::programs::Ended;
 use baton_tests::prometheus::{self, Prometheus};
 use baton_tests::trial::Trial;
+
+const GUIDE: &str = include_str!("../../docs/guide/gates.md");
 
 /// Requests of the load, at most.
 const REQUESTS_MAX: u32 = 20_000;
@@ -94,7 +97,8 @@ fn a_release_that_is_ready_and_answers_with_errors_reaches_only_its_share() {
     );
     let requests = count("sessions", "server=~'${servers}'");
     mesh.add_config(2, &gate("errors", &prometheus.address(), &query, &requests));
-    mesh.cli(0, &["group", "set", "web", "--gates", "errors"]).code(0);
+    command(GUIDE, "baton group set").run_in(mesh).code(0);
+    mesh.cli(0, &["group", "set", "web", "--soak", "3s"]).code(0);
 
     let deploy = |version: &str, mode: &str| {
         let source = mesh.release(version, mode);

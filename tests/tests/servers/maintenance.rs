@@ -1,8 +1,15 @@
-//! Maintenance of booted servers behind HAProxy, and of the witness, under load.
+//! Maintenance of booted servers behind HAProxy, and of the witness, under load. A gate measures that load.
+
+use std::path::Path;
 
 use baton_tests::client::Client;
+use baton_tests::guide::{command, exact_steps};
 use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
+use baton_tests::prometheus;
+
+const GUIDE: &str = include_str!("../../../docs/guide/maintenance.md");
+const GATES: &str = include_str!("../../../docs/guide/gates.md");
 
 const SHOP: &str = r#"
 def application(environ, start_response):
@@ -19,6 +26,21 @@ const FRONTEND: &str = "\nfrontend web\n    bind :80\n    default_backend web\n"
 /// Unit that the package's timer starts.
 const REBOOT: &str = include_str!("../../../debian/baton-reboot.service");
 
+/// Installs version 1 of a package `nginx`, and offers version 2 to apt. Each version records the answer of the server's health
+/// check during its installation.
+const OFFER_UPGRADE: &str = r#"set -e
+mkdir -p /srv/packages/nginx/DEBIAN && cd /srv/packages
+printf '#!/bin/sh\ncurl -s -o /dev/null -w "%%{http_code}" localhost:7401/web >/root/health\n' >nginx/DEBIAN/postinst
+chmod 755 nginx/DEBIAN nginx/DEBIAN/postinst
+for version in 1 2; do
+  printf 'Package: nginx\nVersion: %s\nArchitecture: all\nMaintainer: Ann\nDescription: stand-in\n' $version >nginx/DEBIAN/control
+  dpkg-deb --build nginx $version.deb
+done
+dpkg --install 1.deb
+{ cat nginx/DEBIAN/control; echo "Filename: ./2.deb"; echo "Size: $(wc -c <2.deb)"; echo "SHA256: $(sha256sum <2.deb | cut -c -64)"; } >Packages
+echo 'deb [trusted=yes] file:/srv/packages ./' >/etc/apt/sources.list
+apt-get update"#;
+
 /// Time at which a command under guard began and ended, in seconds.
 type Span = (f64, f64);
 
@@ -26,8 +48,8 @@ fn set_up(lab: &Lab) {
     lab.install_baton();
     for server in ["web1", "web2"].map(|name| &lab[name]) {
         server.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = \"8000\" }\n");
-        server.put_file("/etc/systemd/system/baton-reboot.service", REBOOT);
     }
+    lab["web2"].put_file("/etc/systemd/system/baton-reboot.service", REBOOT);
     lab["lb1"].put_file("/etc/baton/node.toml", "[balancer]\ngroups = [\"web\"]\n");
     lab["lb1"].put_file("/tmp/web.cfg", FRONTEND);
     lab["lb1"].shell("systemctl enable --now haproxy").code(0);
@@ -55,10 +77,51 @@ fn guarded(lab: &Lab, server: &str, script: &str) -> Span {
 
 #[test]
 fn servers_and_their_witness_are_out_one_at_a_time_and_no_request_fails() {
+    let Some(prometheus) = prometheus::find() else { return };
     let Some(lab) = Lab::shared() else { return };
     set_up(&lab);
+    add_gate(&lab, &prometheus);
     commands_at_once(&lab);
+    commands_of_the_guide(&lab);
     reboots_during_a_rollout(&lab);
+}
+
+/// Installs Prometheus on the balancer, and describes the gate `errors` as the guide does.
+fn add_gate(lab: &Lab, prometheus: &Path) {
+    let (balancer, config) = (&lab["lb1"], "/etc/prometheus/prometheus.yml");
+    balancer.copy_file(prometheus, "/usr/bin/prometheus");
+    // Debian's own file also ends with the list of jobs, in this indentation.
+    balancer.put_file(config, "scrape_configs:\n  - job_name: other\n");
+    let unit = format!("[Service]\nExecStart=prometheus --config.file={config}\n");
+    balancer.put_file("/etc/systemd/system/prometheus.service", unit);
+    let [steps @ .., _measure] = exact_steps::<5>(GATES, "By the errors that HAProxy sees");
+    steps.iter().for_each(|step| step.follow(lab, 0));
+    balancer.wait_for("baton status | grep '3 connected' && baton plan v1 -g web");
+}
+
+/// Upgrades a package, takes a server out by hand, and returns one whose command has failed.
+fn commands_of_the_guide(lab: &Lab) {
+    let (web1, web2) = (&lab["web1"], &lab["web2"]);
+    let health = || web2.output("curl -s -o /dev/null -w '%{http_code}' localhost:7401/web");
+    web1.output(OFFER_UPGRADE);
+    let client = Client::browse((lab["lb1"].address, 80).into(), 20);
+    let [upgrade] = exact_steps(GUIDE, "Run a command");
+    upgrade.follow(lab, 0);
+    assert_eq!(web1.output("dpkg-query --show nginx && cat /root/health"), "nginx\t2\n503");
+
+    let [drain, bring_back] = exact_steps(GUIDE, "Work by hand");
+    drain.follow(lab, 0);
+    assert_eq!(health(), "503");
+    bring_back.follow(lab, 0);
+    assert_eq!(health(), "200");
+
+    web2.shell("baton guard -- false").code(1);
+    assert_eq!(health(), "503");
+    let [bring_back] = exact_steps(GUIDE, "If the command fails");
+    bring_back.follow(lab, 0);
+    assert_eq!(health(), "200");
+    let served = client.finish();
+    assert_eq!(served.failed, 0, "{served:?}");
 }
 
 fn commands_at_once(lab: &Lab) {
@@ -80,7 +143,7 @@ fn commands_at_once(lab: &Lab) {
     assert_eq!(served.failed, 0, "{served:?}");
 }
 
-/// Both servers need a reboot while a rollout restarts their services.
+/// Both servers need a reboot while a rollout restarts their services. A person orders one, and the timer the other.
 fn reboots_during_a_rollout(lab: &Lab) {
     let servers = ["web1", "web2"].map(|name| &lab[name]);
     let boots = || servers.map(Server::boot);
@@ -89,10 +152,9 @@ fn reboots_during_a_rollout(lab: &Lab) {
     let client = Client::browse((lab["lb1"].address, 80).into(), 50);
     std::thread::scope(|scope| {
         let deployed = scope.spawn(|| lab["lb1"].shell("baton deploy v2 -g web"));
-        for server in servers {
-            let order = "systemctl daemon-reload && systemctl start --no-block baton-reboot";
-            server.shell(&format!("touch /run/reboot-required && {order}")).code(0);
-        }
+        let ordered = scope.spawn(|| command(GUIDE, "baton guard --reboot").run(lab));
+        let order = "systemctl daemon-reload && systemctl start --no-block baton-reboot";
+        lab["web2"].shell(&format!("touch /run/reboot-required && {order}")).code(0);
         let permits = || {
             let permits = lab["lb1"].shell("baton permits -o json").code(0).stdout;
             let permits: Vec<serde_json::Value> = serde_json::from_str(&permits).unwrap();
@@ -108,7 +170,13 @@ fn reboots_during_a_rollout(lab: &Lab) {
         }
         wait("all servers are in service", || (permits() == 0).then_some(()));
         deployed.join().unwrap().code(0);
+        ordered.join().unwrap().code(0);
     });
+    let measure = command(GATES, "baton gate");
+    let passed = wait("the gate has seen enough requests", || {
+        Some(measure.run(lab)).filter(|ended| ended.code != 4)
+    });
+    assert!(passed.code(0).stdout.starts_with("gate errors on lb1: passed: "));
     let served = client.finish();
     assert!(served.requests > 100, "{served:?} is no load");
     assert_eq!(served.failed, 0, "{served:?}");
