@@ -4,8 +4,11 @@
 
 use std::path::PathBuf;
 
+use baton_tests::guide::exact_steps;
 use baton_tests::mesh::Mesh;
 use baton_tests::prober::probe;
+
+const GUIDE: &str = include_str!("../../docs/guide/tasks.md");
 
 /// Writes a release with tasks. Each has a name, its time, and a shell script.
 fn release(mesh: &Mesh, version: &str, tasks: &[(&str, &str, String)]) -> String {
@@ -63,9 +66,11 @@ fn a_failed_task_pauses_the_rollout_until_a_person_decides() {
     let cause = mesh.dir().join("cause");
     std::fs::write(&cause, "").unwrap();
     let script = format!("{}; ! test -e {}", writes("migrate"), cause.display());
-    let source = release(&mesh, "v2", &[("migrate", "before", script)]);
-    let failed = mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2"]).code(4);
-    let said = failed.stdout;
+    let fail = |version| {
+        let source = release(&mesh, version, &[("migrate", "before", script.clone())]);
+        mesh.cli(0, &["deploy", &source, "-g", "web", "--version", version]).code(4)
+    };
+    let said = fail("v2").stdout;
     assert!(said.contains("the task migrate has failed: exit code 1"), "{said}");
     assert!(said.contains("baton task again migrate -g web"), "{said}");
     let refused = mesh.cli(0, &["rollout", "resume", "-g", "web"]).code(2).stderr;
@@ -73,11 +78,25 @@ fn a_failed_task_pauses_the_rollout_until_a_person_decides() {
     mesh.assert_version("v1");
     assert_eq!(lines(&path), ["migrate"]);
 
-    std::fs::remove_file(cause).unwrap();
-    mesh.cli(1, &["task", "again", "migrate", "-g", "web"]).code(0);
-    mesh.cli(1, &["rollout", "status", "-g", "web", "--wait"]).code(0);
+    let [again, done, abort] = exact_steps(GUIDE, "If a task fails");
+    let end = ["rollout", "status", "-g", "web", "--wait"];
+    std::fs::remove_file(&cause).unwrap();
+    again.run_in(&mesh).code(0);
+    mesh.cli(0, &end).code(0);
     mesh.assert_version("v2");
     assert_eq!(lines(&path), ["migrate", "migrate"]);
+
+    std::fs::write(&cause, "").unwrap();
+    fail("v3");
+    abort.run_in(&mesh).code(0);
+    mesh.cli(0, &end).code(1);
+    mesh.assert_version("v2");
+
+    fail("v4");
+    done.run_in(&mesh).code(0);
+    mesh.cli(0, &end).code(0);
+    mesh.assert_version("v4");
+    assert_eq!(lines(&path), ["migrate"; 4], "only `task again` repeats a task");
 }
 
 #[test]
