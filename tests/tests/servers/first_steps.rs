@@ -1,16 +1,21 @@
-//! First steps on new servers: a mesh of two, a closed port, and a shutdown.
+//! First steps on new servers: a mesh without ssh, a closed port, and a shutdown.
 
 use std::time::Duration;
 
+use baton_tests::guide::exact_steps;
 use baton_tests::lab::Lab;
 use baton_tests::mesh::wait;
+
+use crate::TROUBLESHOOTING;
 
 #[test]
 fn each_server_takes_one_command_and_a_closed_port_is_named() {
     let Some(lab) = Lab::shared() else { return };
     lab.install_baton();
     let (web1, web2) = (&lab["web1"], &lab["web2"]);
-    web1.shell("baton init acme").code(0);
+    let [init, make_token, join, join_as_witness] =
+        exact_steps(TROUBLESHOOTING, "Setup without ssh");
+    init.follow(&lab, 0);
     let token = |options: &str| {
         wait("a token", || {
             let ended = web1.shell(&format!("baton token {options}"));
@@ -19,7 +24,8 @@ fn each_server_takes_one_command_and_a_closed_port_is_named() {
     };
     let closed = web2.shell(&format!("echo {} | baton join", token("--address web1:7"))).code(1);
     assert!(closed.stderr.contains("cannot reach web1:7: connection refused"), "{closed:?}");
-    let joined = web2.shell(&format!("echo {} | baton join", token(""))).code(0);
+    let token = make_token.run(&lab).code(0).stdout;
+    let joined = join.answer(&lab, &token).code(0);
     assert!(joined.stdout.contains("web2 is a member of mesh acme"), "{joined:?}");
     let slow = "[Service]\nExecStart=\nExecStart=sh -c 'sleep 1; exec baton node'\n";
     web2.put_file("/run/systemd/system/baton.service.d/slow.conf", slow);
@@ -28,6 +34,8 @@ fn each_server_takes_one_command_and_a_closed_port_is_named() {
     wait("the daemon starts at boot", || {
         web2.shell("baton status").stdout.contains("2 connected").then_some(())
     });
+    join_as_witness.answer(&lab, &token).code(0);
+    web1.wait_for("baton nodes | grep '^lb1 .*witness'");
 }
 
 /// systemd waits 90 s for processes that ignore the shutdown.

@@ -3,8 +3,13 @@
 use std::time::Instant;
 
 use baton_tests::client::Client;
+use baton_tests::guide::exact_steps;
 use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
+
+const BALANCERS: &str = include_str!("../../../docs/guide/balancers.md");
+const OPERATION: &str = include_str!("../../../docs/guide/operation.md");
+const SETTINGS_GUIDE: &str = include_str!("../../../docs/guide/settings.md");
 
 /// Web service that answers with its user, the last letter of each secret, and whether it can see the daemon's files.
 const SHOP: &str = r#"
@@ -15,6 +20,9 @@ def application(environ, start_response):
     start_response("200 OK", [("Content-Type", "text/plain")])
     return [" ".join(SEES).encode()]
 "#;
+
+/// Script of the release that prints its server, its arguments and what the service sees.
+const MANAGE: &str = "#!/usr/bin/python3\nimport shop, socket, sys\nprint(socket.gethostname(), *sys.argv[1:], *shop.SEES)\n";
 
 const RELEASE: &str = "service = \"shop\"\n\
     [run]\ncommand = [\"gunicorn\", \"--workers\", \"2\", \"--bind\", \"0.0.0.0:${port}\", \"shop\"]\n\
@@ -76,8 +84,10 @@ fn a_service_gets_a_user_and_secrets_and_a_changed_secret_fails_no_request() {
 
     lab["web1"].put_file("/root/build/baton.toml", RELEASE);
     lab["web1"].put_file("/root/build/shop.py", SHOP);
+    lab["web1"].put_file("/root/build/manage.py", MANAGE);
+    lab["web1"].output("chmod +x /root/build/manage.py");
     lab["web1"].shell("baton deploy /root/build -g web --version v1").code(0);
-    balancer.shell("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg").code(0);
+    add_backend(&lab);
     assert_eq!(web.map(page), [(); 2].map(|()| "baton-web a b c ['current']".to_owned()));
     let log = "journalctl --output=cat --grep=^sees";
     let said: String = web.iter().map(|server| server.shell(log).stdout).collect();
@@ -88,6 +98,10 @@ fn a_service_gets_a_user_and_secrets_and_a_changed_secret_fails_no_request() {
     let ended = lab["web2"].shell(run).code(0);
     assert_eq!(ended.stdout, "${HOME} $HOME baton-web a b c ['current']\n");
     lab["web2"].shell("echo input | baton run -g web -- sh -c 'read word && exit 7'").code(7);
+    lab.allow_ssh("web1");
+    let [here, there] = exact_steps(OPERATION, "Commands in the environment of a service");
+    assert_eq!(here.run(&lab).code(0).stdout, "web1 shell baton-web a b c ['current']\n");
+    assert_eq!(there.run(&lab).code(0).stdout, "web2 check baton-web a b c ['current']\n");
     step("a command has run in its environment");
 
     let client = Client::browse((balancer.address, 80).into(), 50);
@@ -98,7 +112,12 @@ fn a_service_gets_a_user_and_secrets_and_a_changed_secret_fails_no_request() {
         let status = lab["lb1"].shell("baton status").stdout;
         status.contains("web1 (STRIPE_KEY), web2 (STRIPE_KEY)").then_some(())
     });
-    lab["web1"].shell("baton restart -g web").code(0);
+    let [status, restart] = exact_steps(SETTINGS_GUIDE, "Change a value");
+    let shown = SETTINGS_GUIDE.lines().find(|line| line.starts_with("web: ")).unwrap();
+    wait("the status has the line that the guide shows", || {
+        status.run(&lab).stdout.contains(shown).then_some(())
+    });
+    restart.follow(&lab, 0);
     assert_eq!(web.map(page), [(); 2].map(|()| "baton-web d b c ['current']".to_owned()));
     let served = client.finish();
     assert!(served.requests > 200 && served.failed == 0, "{served:?}");
@@ -124,6 +143,19 @@ fn a_service_gets_a_user_and_secrets_and_a_changed_secret_fails_no_request() {
         (page(server) == "baton-web d b c ['current']").then_some(())
     });
     step("the service starts at boot");
+}
+
+/// Follows the guide to HAProxy. Only its last command changes the configuration.
+fn add_backend(lab: &Lab) {
+    let [print, compare, apply] = exact_steps(BALANCERS, "HAProxy");
+    let config = || lab["lb1"].output("cat /etc/haproxy/haproxy.cfg");
+    let before = config();
+    let backend = print.run(lab).code(0).stdout;
+    assert!(["backend web", "server web1 ", "server web2 "].iter().all(|it| backend.contains(it)));
+    assert!(compare.run(lab).code(0).stdout.contains("+backend web\n"));
+    assert_eq!(config(), before);
+    apply.follow(lab, 0);
+    assert!(lab["lb1"].output("curl --silent --fail http://lb1/").starts_with("baton-web "));
 }
 
 /// Deploys a commit that must be built, and then one whose build fails.

@@ -9,3 +9,5 @@ mod maintenance;
 mod readme;
 mod setup;
 mod systems;
+
+const TROUBLESHOOTING: &str = include_str!("../../../docs/guide/troubleshooting.md");

@@ -1,9 +1,12 @@
 //! Setup of several servers from one shell, and the mistakes that `baton doctor` finds on them.
 
+use baton_tests::guide::command;
 use baton_tests::lab::Lab;
 use baton_tests::mesh::wait;
 use baton_tests::package::debian_package;
 use serde_json::Value;
+
+use crate::TROUBLESHOOTING;
 
 /// Logins of the servers: root on the first, and a user with `sudo` on the second.
 const INIT: &str = "baton init acme --with admin@web2 --witness lb1";
@@ -87,7 +90,8 @@ fn one_command_sets_up_three_servers_and_doctor_names_what_breaks_later() {
     let again: Value = serde_json::from_str(&again).unwrap();
     assert_eq!((&again["changed"], &again["members"]), (&serde_json::json!([]), &3.into()));
 
-    let well = web1.shell("baton doctor").code(0).stdout;
+    let doctor = command(TROUBLESHOOTING, "baton doctor");
+    let well = doctor.run(&lab).code(0).stdout;
     assert_eq!(well, "all is well\n");
 
     web2.shell(CLOSE_PORT).code(0);
@@ -104,7 +108,7 @@ fn one_command_sets_up_three_servers_and_doctor_names_what_breaks_later() {
         "{here}"
     );
     wait("the others notice", || {
-        let found = web1.shell("baton doctor").code(4).stdout;
+        let found = doctor.run(&lab).code(4).stdout;
         found.contains("lb1: the daemon does not run\n    on lb1: systemctl restart").then_some(())
     });
     lb1.shell("systemctl start baton").code(0);
