@@ -6,7 +6,7 @@ use baton_tests::client::Client;
 use baton_tests::guide::steps;
 use baton_tests::lab::Server;
 
-use crate::{CONTAINERS, assert_version, start, webs};
+use crate::{CONTAINERS, assert_version, gitlab, start, webs};
 
 const LAYER_BYTES: u64 = 200 * 1024 * 1024;
 
@@ -111,8 +111,8 @@ fn podman_switches_to_green_and_back() {
 }
 
 #[test]
-fn the_guide_works_and_a_request_through_a_published_port_is_waited_for() {
-    let Some(lab) = start(&["web1", "web2", "lb1"], "") else { return };
+fn the_guide_works_a_request_through_a_published_port_is_waited_for_and_gitlab_deploys() {
+    let Some(mut lab) = start(&["web1", "web2", "lb1"], "") else { return };
     webs(&lab).for_each(|server| server.start_engine("docker", true));
     let web = &lab["web1"];
     web.put_image_sources("v1");
@@ -129,6 +129,7 @@ fn the_guide_works_and_a_request_through_a_published_port_is_waited_for() {
         web.output("baton restart -g web");
         assert_eq!(slow.join().unwrap(), "v1v1");
     });
+    gitlab::deploy_commits_and_go_back(&mut lab);
 }
 
 #[test]

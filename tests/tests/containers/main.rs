@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod adoption;
+mod gitlab;
 mod images;
 mod workers;
 
@@ -22,7 +23,7 @@ fn start(names: &[&str], config: &str) -> Option<Lab> {
 }
 
 fn webs(lab: &Lab) -> impl Iterator<Item = &Server> {
-    lab.servers().iter().filter(|server| server.name != "lb1")
+    lab.servers().iter().filter(|server| server.name.starts_with("web"))
 }
 
 #[track_caller]
