@@ -8,8 +8,8 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 use crate::commands::maintenance::{drain, guard};
 use crate::commands::{
-    self, adopt, credential, deploy, doctor, follow, gate, group, init, join, lb, node, recover,
-    restart, rollout, run, sign, task, token, unadopt,
+    self, adopt, credential, deploy, doctor, events, follow, gate, group, init, join, lb, node,
+    notify, recover, restart, rollout, run, sign, status, task, token, top, unadopt, upgrade, web,
 };
 use crate::context::Shared;
 use crate::demo;
@@ -72,8 +72,13 @@ enum Command {
     Return(drain::ReturnArguments),
     Adopt(adopt::Arguments),
     Unadopt(unadopt::Arguments),
-    /// Show the state of the mesh and its groups.
+    Upgrade(upgrade::Arguments),
+    /// Show whether all is well, what runs where, what is happening, and what to do.
     Status,
+    Top(top::Arguments),
+    Web(web::Arguments),
+    Events(events::Arguments),
+    Notify(notify::Arguments),
     /// Find common mistakes, each with the command that corrects it.
     ///
     /// Checks ports, clocks, disks, services, the load balancer and the quorum. Ends with exit code 0 if all is well,
@@ -201,7 +206,12 @@ async fn act(shared: Shared, command: Command) -> Outcome {
         Command::Return(arguments) => drain::bring_back(&shared, arguments).await,
         Command::Adopt(arguments) => adopt::run(&shared, arguments).await,
         Command::Unadopt(arguments) => unadopt::run(&shared, arguments).await,
-        Command::Status => commands::show::status(&shared).await,
+        Command::Upgrade(arguments) => upgrade::run(&shared, arguments).await,
+        Command::Status => status::run(&shared).await,
+        Command::Top(_) => top::run(&shared).await,
+        Command::Web(_) => web::run(&shared).await,
+        Command::Events(arguments) => events::run(&shared, arguments).await,
+        Command::Notify(_) => notify::run(&shared).await,
         Command::Doctor => doctor::run(&shared).await,
         Command::Nodes(arguments) => commands::nodes::run(&shared, arguments).await,
         Command::Releases => commands::show::releases(&shared).await,

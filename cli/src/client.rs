@@ -76,22 +76,40 @@ impl Client {
         path: &str,
         body: &impl Serialize,
     ) -> Result<T, Failed> {
-        let body = Full::new(Bytes::from(serde_json::to_vec(body).map_err(Failed::error)?));
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header("host", "baton")
-            .header("content-type", "application/json")
-            .body(body.map_err(|never| match never {}).boxed())
-            .map_err(Failed::error)?;
+        let request = request(method, path, body)?;
         match self {
-            Self::Local(socket) => {
-                let mut sender = begin(connect(socket).await?).await?;
-                read(sender.send_request(request).await.map_err(lost)?).await?.decode()
-            }
+            Self::Local(socket) => read(send(socket, request).await?).await?.decode(),
             Self::Remote(server) => server.ask(request).await?.decode(),
         }
     }
+
+    /// Sends a GET request whose answer does not end.
+    pub async fn stream(&self, path: &str) -> Result<Incoming, Failed> {
+        let Self::Local(socket) = self else {
+            return Err(Failed::refused("run this command on a server"));
+        };
+        let response = send(socket, request(Method::GET, path, &())?).await?;
+        let status = response.status();
+        status
+            .is_success()
+            .then(|| response.into_body())
+            .ok_or_else(|| Failed::error(format!("{path}: {status}")))
+    }
+}
+
+fn request(method: Method, path: &str, body: &impl Serialize) -> Result<Request<Body>, Failed> {
+    let body = Full::new(Bytes::from(serde_json::to_vec(body).map_err(Failed::error)?));
+    Request::builder()
+        .method(method)
+        .uri(path)
+        .header("host", "baton")
+        .header("content-type", "application/json")
+        .body(body.map_err(|never| match never {}).boxed())
+        .map_err(Failed::error)
+}
+
+async fn send(socket: &Path, request: Request<Body>) -> Result<Response<Incoming>, Failed> {
+    begin(connect(socket).await?).await?.send_request(request).await.map_err(lost)
 }
 
 /// Connects to the daemon. `systemctl restart baton` returns before the daemon listens, so a daemon that is starting gets time.

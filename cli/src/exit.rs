@@ -67,7 +67,7 @@ impl Failed {
 impl From<Problem> for Failed {
     fn from(problem: Problem) -> Self {
         let exit = match problem.kind {
-            ProblemKind::Refused | ProblemKind::Unknown => Exit::Refused,
+            ProblemKind::Refused | ProblemKind::Unknown | ProblemKind::Forbidden => Exit::Refused,
             ProblemKind::Conflict => Exit::Conflict,
             ProblemKind::Frozen => Exit::Frozen,
             ProblemKind::NoQuorum => Exit::NoQuorum,

@@ -15,6 +15,7 @@ mod github;
 mod haproxy;
 mod image;
 mod key_flags;
+mod logging;
 mod login;
 mod output;
 mod progress;

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, ExitStatus, Output, Stdio};
 
 use crate::exit::Failed;
 use crate::login::Login;
@@ -18,7 +18,7 @@ const OPTIONS: [&str; 5] = [
 ];
 
 /// Exit code of `ssh` if the connection has failed. All others are those of the remote command.
-const NO_CONNECTION: i32 = 255;
+pub const NO_CONNECTION: i32 = 255;
 
 /// Tells whether the login is root, or may become root. Ends with an error if neither is true.
 const BECOME_ROOT: &str =
@@ -88,6 +88,11 @@ impl Remote {
         run(&self.login, &self.as_root(script), input)
     }
 
+    /// Runs a shell script as root. All its output goes to the standard error of this process at once.
+    pub fn run_aloud(&self, script: &str, input: File) -> Result<ExitStatus, Failed> {
+        aloud(ssh_to(&self.login, &self.as_root(script)), input)
+    }
+
     /// Replaces this process by `ssh`, which runs a shell script as root. Returns only if that is impossible.
     pub fn hand_over(&self, script: &str, has_terminal: bool) -> Failed {
         let terminal = if has_terminal { "-t" } else { "-T" };
@@ -104,9 +109,26 @@ impl Remote {
     }
 }
 
-fn run(login: &Login, command: &str, input: Input<'_>) -> Result<Ended, Failed> {
+fn ssh_to(login: &Login, command: &str) -> Command {
     let mut ssh = ssh();
     ssh.args(OPTIONS).args(login.options()).args(["-T", "--", &login.destination, command]);
+    ssh
+}
+
+/// Runs a shell script on this server, like [`Remote::run_aloud`] on another one.
+pub fn run_here_aloud(script: &str, input: File) -> Result<ExitStatus, Failed> {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script]);
+    aloud(shell, input)
+}
+
+fn aloud(mut command: Command, input: File) -> Result<ExitStatus, Failed> {
+    tokio::task::block_in_place(|| command.stdin(input).stdout(io::stderr()).status())
+        .map_err(Failed::error)
+}
+
+fn run(login: &Login, command: &str, input: Input<'_>) -> Result<Ended, Failed> {
+    let mut ssh = ssh_to(login, command);
     // Other tasks go on meanwhile, such as the setup of other servers.
     let output = tokio::task::block_in_place(|| output(&mut ssh, input))
         .map_err(|error| Failed::error(format!("{}: ssh cannot be run: {error}", login.host)))?;

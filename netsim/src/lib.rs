@@ -22,7 +22,7 @@ pub use report::restarts::Restart;
 pub use report::tally::Tally;
 pub use run::seed::{Failure, Options, Summary, run};
 pub use run::story::{Story, StoryError};
-pub use scale::measurement::{Large, Measures, scale};
+pub use scale::measurement::{Large, Measures, Watcher, scale, watch};
 
 use baton_protocol::mutant::Mutant;
 

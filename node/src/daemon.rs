@@ -1,13 +1,21 @@
 //! Daemon: a node with its API, until a signal ends it.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::routing::get;
+use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::api::{self, ApiError, Question};
-use crate::config::Config;
-use crate::driver::{self, NodeError};
+use crate::config::{Config, MonitoringConfig};
+use crate::driver::{self, NodeError, NodeHandle};
 use crate::keys::{self, KeyError, KeyFile};
 use crate::remote::{self, RemoteError};
 use crate::runtime::exec::ShimProgram;
+use crate::web::Site;
+use crate::{events, http, metrics};
 
 /// Reason why the daemon has ended.
 #[derive(Debug, thiserror::Error)]
@@ -21,6 +29,9 @@ pub enum DaemonError {
     /// Deployments from outside the mesh cannot be accepted.
     #[error(transparent)]
     Remote(#[from] RemoteError),
+    /// The port for Prometheus cannot be used.
+    #[error("cannot offer metrics on {0}: {1}; set metrics_listen")]
+    Metrics(SocketAddr, std::io::Error),
     /// The key of the node cannot be read.
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -37,7 +48,9 @@ pub enum DaemonError {
 pub async fn run(config: Config) -> Result<(), DaemonError> {
     let socket = config.api_socket.clone();
     let (remote_listen, data_dir) = (config.remote_listen, config.data_dir.clone());
+    let monitoring = config.monitoring.clone();
     let (handle, node) = driver::start(config, ShimProgram::default(), Question::answer).await?;
+    monitor(&handle, monitoring).await?;
     let api = api::serve(socket, handle.clone())?;
     if let Some(address) = remote_listen {
         let key = keys::load_or_create(&data_dir, KeyFile::Node)?;
@@ -58,4 +71,23 @@ pub async fn run(config: Config) -> Result<(), DaemonError> {
         result = api => result.map_err(DaemonError::from),
         () = asked_to_end => Ok(()),
     }
+}
+
+/// Starts everything that informs people: events, notifications, the web page and metrics.
+async fn monitor(node: &NodeHandle, config: MonitoringConfig) -> Result<(), DaemonError> {
+    tokio::spawn(events::watch(node.clone(), config.lost_after));
+    tokio::spawn(node.notifier.clone().run(node.clone()));
+    let metrics = Router::new().route("/metrics", get(metrics::scrape)).with_state(node.clone());
+    if let Some(address) = config.metrics_listen {
+        let bound = TcpListener::bind(address).await;
+        let listener = bound.map_err(|error| DaemonError::Metrics(address, error))?;
+        tokio::spawn(http::serve(listener, metrics.clone()));
+    }
+    let Some(address) = config.web_listen else { return Ok(()) };
+    // The page is on by default, so another program on its port must not keep the daemon from starting.
+    if let Some(listener) = node.web.bind(address).await {
+        let site = Site::new(Arc::new(node.clone()), node.web.clone(), config.web_names);
+        tokio::spawn(site.serve(listener, metrics));
+    }
+    Ok(())
 }

@@ -9,15 +9,23 @@ pub mod container;
 pub mod curl;
 pub mod daemon;
 pub mod driver;
+pub mod events;
 mod gates;
 pub mod health;
+mod http;
 pub mod joining;
 pub mod keys;
+mod metrics;
 pub mod net;
+pub mod notifications;
 mod private;
 mod quota;
 pub mod remote;
 pub mod runtime;
 pub mod store;
+pub mod web;
 
 pub use driver::STATE_FILE;
+
+/// Version of baton.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -19,6 +19,12 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
+/// Creates a directory that only its owner can enter, unless it is there.
+pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
+    fs::create_dir_all(path)?;
+    restrict(path, 0o700)
+}
+
 /// Keeps other users from listing or changing the data directory.
 pub(crate) fn restrict_data_dir(path: &Path) -> io::Result<()> {
     restrict(path, DATA_DIR_BITS)

@@ -23,6 +23,7 @@ pub mod id;
 pub mod limits;
 pub mod machine;
 pub mod membership;
+pub mod monitor;
 pub mod mutant;
 pub mod node;
 mod readable;

@@ -3,6 +3,7 @@
 use core::fmt;
 use core::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{GroupName, NodeName};
@@ -11,7 +12,9 @@ use crate::id::{GroupName, NodeName};
 const SECOND: &str = ":2";
 
 /// Place of an instance on its server. The slots take turns from one release to the next.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum Slot {
     /// Slot that every server has.

@@ -3,6 +3,7 @@
 use core::fmt;
 use core::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Point in time on one machine's monotonic clock, in microseconds since an arbitrary start.
@@ -47,7 +48,18 @@ impl fmt::Debug for Instant {
 /// Wall-clock time, in seconds since 1970. Used only for expiry dates, freeze windows and the audit log; no
 /// duration is ever measured with it.
 #[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    Serialize,
+    Deserialize,
+    JsonSchema,
 )]
 pub struct UnixTime(pub u64);
 

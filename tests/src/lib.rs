@@ -8,7 +8,7 @@
 //! * [`prober`]: knows only ports, and records which were down and when
 //! * [`second_opinion`]: counts the same with a separate program, from the prober's log
 //! * [`haproxy`], [`client`]: a real load balancer, and an open-loop client
-//! * [`github`]: a stand-in for GitHub Enterprise
+//! * [`github`]: a stand-in for GitHub Enterprise; [`receiver`]: one for a chat
 //! * [`watched`]: a real load balancer, and a witness that reads it
 //! * [`trial`]: a mesh behind the balancer, under load, with the results of all of these
 //! * [`users`], [`canary`]: clients with cookies, and the share of them that a canary gets
@@ -42,6 +42,7 @@ pub mod prober;
 pub mod processes;
 pub mod programs;
 pub mod prometheus;
+pub mod receiver;
 pub mod second_opinion;
 pub mod skip;
 pub mod soak;

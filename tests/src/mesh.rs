@@ -17,6 +17,9 @@ use crate::programs::{Ended, baton, run, service};
 /// Time limit for everything that a test waits for.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Line of each configuration. All nodes would want the same port for their web page.
+const NO_PAGE: &str = "web_listen = \"off\"\n";
+
 /// Lock that allows one mesh at a time: two cores carry no more.
 static TURN: Mutex<()> = Mutex::new(());
 
@@ -248,7 +251,7 @@ impl Mesh {
         }
         let text = format!(
             "data_dir = \"{}\"\nname = \"{name}\"\nlisten = \"{listen}\"\nagent_check = \"{agent}\"\n\
-             token_file = {token_file:?}\n[groups.web]\nvars = {{ port = \"{service_port}\" }}\n",
+             {NO_PAGE}token_file = {token_file:?}\n[groups.web]\nvars = {{ port = \"{service_port}\" }}\n",
             dir.display()
         );
         let second_port = self.side_by_side.then(free_port);
@@ -319,7 +322,17 @@ impl Mesh {
     pub fn add_config(&mut self, at: usize, tables: &str) {
         let path = self.data_dir(at).join("baton.toml");
         let text = std::fs::read_to_string(&path).unwrap();
-        std::fs::write(path, format!("{text}\n{tables}")).unwrap();
+        self.reconfigure(at, &format!("{text}\n{tables}"));
+    }
+
+    /// Adds keys at the top of the configuration of a node, and restarts its daemon.
+    pub fn add_keys(&mut self, at: usize, keys: &str) {
+        let text = std::fs::read_to_string(self.data_dir(at).join("baton.toml")).unwrap();
+        self.reconfigure(at, &format!("{keys}\n{}", text.replace(NO_PAGE, "")));
+    }
+
+    fn reconfigure(&mut self, at: usize, text: &str) {
+        std::fs::write(self.data_dir(at).join("baton.toml"), text).unwrap();
         self.kill(at);
         self.up(at);
         self.settle();

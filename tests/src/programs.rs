@@ -103,3 +103,15 @@ impl From<Output> for Ended {
         }
     }
 }
+
+/// Returns the library that changes a program's clock. Skips the calling test if it is not installed.
+pub fn libfaketime() -> Option<PathBuf> {
+    let places = std::fs::read_dir("/usr/lib").unwrap().flatten();
+    let found = places
+        .map(|place| place.path().join("faketime/libfaketime.so.1"))
+        .find(|library| library.is_file());
+    if found.is_none() {
+        crate::skip::skip("no libfaketime is installed");
+    }
+    found
+}

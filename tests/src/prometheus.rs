@@ -1,4 +1,4 @@
-//! Real Prometheus that reads a real HAProxy.
+//! Real Prometheus that reads a real HAProxy, or baton.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -35,14 +35,25 @@ pub fn expose(haproxy: &mut Haproxy, program: &Path) -> u16 {
 impl Prometheus {
     /// Starts Prometheus, which reads the metrics on these ports once a second.
     pub fn start(program: &Path, dir: &Path, targets: &[u16]) -> Self {
-        let targets: Vec<_> = targets.iter().map(|port| format!("\"127.0.0.1:{port}\"")).collect();
+        let targets: Vec<_> = targets.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        Self::with_rules(program, dir, ("haproxy", &targets), "groups: []")
+    }
+
+    /// Starts Prometheus, which reads the addresses of a job and evaluates the rules once a second.
+    pub fn with_rules(
+        program: &Path,
+        dir: &Path,
+        (job, targets): (&str, &[String]),
+        rules: &str,
+    ) -> Self {
         let config = format!(
-            "global:\n  scrape_interval: 1s\nscrape_configs:\n- job_name: haproxy\n  static_configs:\n  - targets: [{}]\n",
-            targets.join(", ")
+            "global: {{ scrape_interval: 1s, evaluation_interval: 1s }}\nrule_files: [rules.yml]\n\
+             scrape_configs:\n- job_name: {job}\n  static_configs:\n  - targets: {targets:?}\n"
         );
         let (dir, port) = (dir.join("prometheus"), free_port());
         std::fs::create_dir(&dir).unwrap();
         std::fs::write(dir.join("prometheus.yml"), config).unwrap();
+        std::fs::write(dir.join("rules.yml"), rules).unwrap();
         let log = std::fs::File::create(dir.join("log")).unwrap();
         let process = Command::new(program)
             .arg("--config.file=prometheus.yml")
@@ -62,6 +73,16 @@ impl Prometheus {
             (run(Command::new("curl").args(ready)).code == 0).then_some(())
         });
         this
+    }
+
+    /// Returns the series that a query finds now.
+    #[track_caller]
+    pub fn query(&self, query: &str) -> Vec<serde_json::Value> {
+        let mut curl = Command::new("curl");
+        curl.args(["--silent", "--noproxy", "*", "--data-urlencode", &format!("query={query}")]);
+        let answer = run(curl.arg(format!("{}/api/v1/query", self.address()))).code(0).stdout;
+        let result = &serde_json::from_str::<serde_json::Value>(&answer).unwrap()["data"]["result"];
+        result.as_array().unwrap_or_else(|| panic!("{answer}")).clone()
     }
 
     /// Returns the address of the API.

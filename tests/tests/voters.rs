@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -10,8 +9,7 @@ use baton_tests::mesh::{Mesh, Plan, wait};
 use baton_tests::namespace::Namespace;
 use baton_tests::ports::free_port;
 use baton_tests::prober::Prober;
-use baton_tests::programs::baton;
-use baton_tests::skip::skip;
+use baton_tests::programs::{baton, libfaketime};
 
 /// Returns a voter that does not lead.
 fn follower(mesh: &Mesh) -> usize {
@@ -93,18 +91,6 @@ fn a_voter_that_hears_and_cannot_speak_holds_nothing_up_and_is_a_voter_again_whe
     mesh.kill(1);
     let set = ["group", "set", "web", "--min-healthy", "2s"];
     wait("the witness votes again", || (mesh.cli(0, &set).code == 0).then_some(()));
-}
-
-/// Returns the library that changes a program's clock. Skips the calling test if it is not installed.
-fn libfaketime() -> Option<PathBuf> {
-    let places = std::fs::read_dir("/usr/lib").unwrap().flatten();
-    let found = places
-        .map(|place| place.path().join("faketime/libfaketime.so.1"))
-        .find(|library| library.is_file());
-    if found.is_none() {
-        skip("no libfaketime is installed");
-    }
-    found
 }
 
 /// The clocks jump while the daemons run, in the middle of a rollout.

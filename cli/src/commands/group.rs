@@ -112,6 +112,14 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let groups: Vec<GroupView> = client.get("/v1/groups").await?;
     let set: Vec<_> = groups.into_iter().filter(|it| it.name == arguments.group.as_str()).collect();
     show(shared.output, &set, |groups| groups_table(groups));
+    if let Some(time) = arguments.min_healthy {
+        tell(shared, || {
+            format!(
+                "{}: a service counts as available after {time:?} of readiness",
+                arguments.group
+            )
+        });
+    }
     if arguments.strategy == Some(Strategy::Canary) {
         let apply =
             format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", arguments.group);

@@ -10,7 +10,7 @@ use baton_protocol::trust::certificate::MemberRole;
 use baton_protocol::trust::token::JoinToken;
 use serde::Serialize;
 
-use crate::commands::{daemon, show};
+use crate::commands::{daemon, status};
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::show;
@@ -109,7 +109,7 @@ pub async fn admitted(shared: &Shared) -> Result<String, Failed> {
             return Err(match status {
                 Ok(status) => Failed::error(format!(
                     "{}\nThe daemon goes on trying: baton status",
-                    show::not_a_member(&status)
+                    status::not_a_member(&status)
                 )),
                 Err(_) => Failed::error("the daemon does not answer: journalctl -u baton -n 20"),
             });

@@ -1,12 +1,10 @@
 //! `baton node`: runs the daemon.
 
-use std::io::{IsTerminal as _, stderr};
 use std::path::{Path, PathBuf};
 
 use baton_node::config::Config;
 use baton_node::daemon::DaemonError;
 use baton_node::driver::NodeError;
-use tracing_subscriber::EnvFilter;
 
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
@@ -41,13 +39,6 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         crate::output::print_line(&Config::example());
         return Ok(Exit::Done);
     }
-    let filter = EnvFilter::try_from_default_env();
-    let quiet = || EnvFilter::new("info,libp2p_swarm=warn,libp2p_tcp=warn,yamux=error");
-    tracing_subscriber::fmt()
-        .with_env_filter(filter.unwrap_or_else(|_| quiet()))
-        .with_writer(stderr)
-        .with_ansi(stderr().is_terminal())
-        .init();
     let default = Path::new(DEFAULT_CONFIG);
     let file = arguments.config.or_else(|| default.exists().then(|| default.to_owned()));
     // The default data directory must not override that of the config file.
@@ -60,6 +51,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let env = |key: &str| std::env::var(key).ok();
     let config = Config::load(file.as_deref(), env, flag);
     let config = config.map_err(Failed::refused)?;
+    crate::logging::start(config.monitoring.log_format);
     baton_node::daemon::run(config).await.map_err(|error| Failed {
         message: error.to_string(),
         exit: match error {

@@ -181,7 +181,8 @@ fn next_steps(it: &Replaced) -> String {
         )
     });
     format!(
-        "the old {name} is out of the mesh\non the new machine, with name = \"{name}\" in its config: {join}{}",
+        "the old {name} is out of the mesh\non the new machine, with name = \"{name}\" in its config: {join}{}\n\
+         To let it give orders, such as a rollback, run afterwards: baton init MESH --with {name}",
         permit.unwrap_or_default()
     )
 }

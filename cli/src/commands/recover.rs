@@ -98,7 +98,8 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
         }
         facts.push(format!(
             "{} goes on without {}. With one or two voters, the next loss stops the mesh again, so add new servers: \
-             baton init {0} --with HOST",
+             baton init {0} --with HOST\nIf baton has configured HAProxy, take the lost servers out on its machine: baton lb haproxy -g \
+             GROUP --apply /etc/haproxy/haproxy.cfg",
             mesh.name,
             names(&arguments.lost)
         ));

@@ -24,7 +24,7 @@ use crate::commands::source::Source;
 use crate::commands::{build, rollout};
 use crate::context::{Shared, person};
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::bytes;
+use crate::output::{Format, bytes, tell_line};
 use crate::progress::bar;
 use crate::remote::RemoteServer;
 use crate::value::since_1970;
@@ -166,7 +166,12 @@ async fn upload(
                     ", from another build of this commit; to deploy these files, choose another --version"
                 }
             };
-            tell(shared, || format!("release {named} is in the mesh already{files}"));
+            let text = format!("release {named} is in the mesh already{files}");
+            match shared.output {
+                // A CI job must also learn that its own files are not deployed.
+                Format::Json if !is_identical => tell_line(&format!("warning: {text}")),
+                _ => tell(shared, || text),
+            }
             return Ok(Chosen::of(release.header(), id.to_string()));
         }
         Offered::Missing(chunks) => chunks,

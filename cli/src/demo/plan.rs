@@ -54,7 +54,7 @@ impl Node {
         format!(
             "data_dir = {}\nname = \"{}\"\n{token}listen = \"127.0.0.1:{mesh}\"\n\
              advertise = [\"127.0.0.1:{mesh}\"]\nagent_check = \"127.0.0.1:{}\"\n\
-             api_socket = {}\nrun_dir = {}\n\n[groups.web]\nvars = {{ port = \"{}\" }}\n",
+             web_listen = \"off\"\napi_socket = {}\nrun_dir = {}\n\n[groups.web]\nvars = {{ port = \"{}\" }}\n",
             text(&self.data()),
             self.name,
             self.agent,

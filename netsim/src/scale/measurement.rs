@@ -108,6 +108,27 @@ struct Run<'a> {
     leader: Host,
     full: bool,
     tell: &'a dyn Fn(&str),
+    /// Number of chunks of the release.
+    chunks: usize,
+    watcher: Option<Watcher<'a>>,
+}
+
+/// Function that sees the leader ten times in each virtual second, until it returns `false`.
+pub type Watcher<'a> = &'a (dyn Fn(&Node, Instant) -> bool + Sync);
+
+/// Shows the leader of a large mesh to `watcher`, while a release spreads and is rolled out. To save time, the release and the
+/// links have a sixteenth of their size in [`scale`].
+///
+/// # Errors
+/// Those of [`scale`], or `watcher` has ended the run.
+pub fn watch(nodes: usize, watcher: Watcher<'_>) -> Result<Measures, String> {
+    let pool = rayon::ThreadPoolBuilder::new().num_threads(1).build();
+    pool.map_err(|error| error.to_string())?.install(|| {
+        let mut run = Run::begin(Large { nodes, seed: 1, full: false, threads: 1 }, &|_| {})?;
+        (run.chunks, run.world.bulk.link, run.watcher) =
+            (CHUNKS / 16, LINK_BYTES_PER_MS / 16, Some(watcher));
+        run.complete()
+    })
 }
 
 /// Runs a large mesh, and reports the progress to `tell`, in virtual time.
@@ -117,15 +138,7 @@ struct Run<'a> {
 pub fn scale(mesh: Large, tell: &(dyn Fn(&str) + Sync)) -> Result<Measures, String> {
     let pool = rayon::ThreadPoolBuilder::new().num_threads(mesh.threads).build();
     // Start on a thread of the pool, so that this thread need not be woken at each moment.
-    pool.map_err(|error| error.to_string())?.install(|| run(mesh, tell))
-}
-
-fn run(mesh: Large, tell: &dyn Fn(&str)) -> Result<Measures, String> {
-    let mut run = Run::begin(mesh, tell)?;
-    run.until("all are ready, by the leader's evidence", Run::is_ready)?;
-    run.world.state = None; // it holds all that follow
-    let spread = run.spread()?;
-    run.roll_out(spread)
+    pool.map_err(|error| error.to_string())?.install(|| Run::begin(mesh, tell)?.complete())
 }
 
 impl<'a> Run<'a> {
@@ -155,7 +168,14 @@ impl<'a> Run<'a> {
         world.hosts[0].disk.extend(founder);
         world.catalog.insert(release, first);
         world.state = Some(state);
-        Ok(Self { world, release, leader: 0, full, tell })
+        Ok(Self { world, release, leader: 0, full, tell, chunks: CHUNKS, watcher: None })
+    }
+
+    fn complete(mut self) -> Result<Measures, String> {
+        self.until("all are ready, by the leader's evidence", Self::is_ready)?;
+        self.world.state = None; // it holds all that follow
+        let spread = self.spread()?;
+        self.roll_out(spread)
     }
 
     /// Runs the simulation until `is_so` holds. Returns how long that took.
@@ -176,6 +196,14 @@ impl<'a> Run<'a> {
             judge.sample(hosts, hosts[self.leader].daemon.as_ref());
             if let Some(reason) = self.world.judge.broken() {
                 return Err(reason.to_owned());
+            }
+            let now = self.world.hosts[self.leader].local(self.world.now);
+            if self
+                .watcher
+                .zip(self.daemon())
+                .is_some_and(|(watcher, leader)| !watcher(leader, now))
+            {
+                return Err(format!("{what}: ended early"));
             }
             let took = self.world.now.since(begun);
             if is_so(self) {
@@ -222,7 +250,7 @@ impl<'a> Run<'a> {
     /// Seeds the release, and waits until every node has it.
     fn spread(&mut self) -> Result<Measures, String> {
         let nodes = self.world.hosts.len();
-        let made = self.world.mesh.plain_release(2, CHUNKS, CHUNK_BYTES);
+        let made = self.world.mesh.plain_release(2, self.chunks, CHUNK_BYTES);
         self.release = made.signed.id();
         let header = made.signed.clone();
         self.world.meter = Meter::of(nodes);
@@ -232,8 +260,8 @@ impl<'a> Run<'a> {
         self.world.queue.tick = (!self.full).then_some(TICK);
         let took = self.until("the release is everywhere", Self::is_everywhere)?.as_secs_f64();
         self.world.queue.tick = None;
-        let bytes = CHUNKS as f64 * f64::from(CHUNK_BYTES);
-        let link = LINK_BYTES_PER_MS as f64 * 1_000.0;
+        let bytes = self.chunks as f64 * f64::from(CHUNK_BYTES);
+        let link = self.world.bulk.link as f64 * 1_000.0;
         // All links are alike, so the bound is the time to send the release over one of them.
         let bound = bytes / link;
         Ok(Measures {

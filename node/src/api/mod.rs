@@ -3,6 +3,9 @@
 //! Anyone who can open the socket can operate the mesh, so only its owner may (mode 0600).
 
 pub(crate) mod calls;
+mod events;
+mod openapi;
+pub(crate) mod overview;
 pub mod problem;
 mod question;
 pub mod request;
@@ -53,13 +56,13 @@ pub fn serve(
         _ => {}
     }
     let listener = bind_for_owner(&socket).map_err(refused)?;
-    let routes = routes::all().serve(node, "there is no such path");
+    let routes = routes::all().calls.serve(node, "there is no such path");
     Ok(async move { axum::serve(listener, routes).await.map_err(ApiError::Ended) })
 }
 
 /// Returns all calls of this API.
 pub fn calls() -> Vec<Call> {
-    routes::all().list()
+    routes::all().calls.list()
 }
 
 /// Creates the socket with its final mode, because others could connect before a later change of mode. Files

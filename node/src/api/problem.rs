@@ -5,10 +5,11 @@ use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use baton_protocol::node::Failure;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Error body of a request that failed.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
     /// Description, with the solution.
     pub error: String,
@@ -17,7 +18,7 @@ pub struct Problem {
 }
 
 /// Kind of an error. Decides the HTTP status and the exit code of the command line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProblemKind {
     /// The request is malformed, or the mesh refuses it.
@@ -32,6 +33,8 @@ pub enum ProblemKind {
     Busy,
     /// The path or its subject does not exist.
     Unknown,
+    /// The browser is not signed in.
+    Forbidden,
 }
 
 impl Problem {
@@ -62,6 +65,7 @@ impl IntoResponse for Problem {
             ProblemKind::Refused => StatusCode::UNPROCESSABLE_ENTITY,
             ProblemKind::Conflict | ProblemKind::Frozen => StatusCode::CONFLICT,
             ProblemKind::NoQuorum | ProblemKind::Busy => StatusCode::SERVICE_UNAVAILABLE,
+            ProblemKind::Forbidden => StatusCode::FORBIDDEN,
             ProblemKind::Unknown => StatusCode::NOT_FOUND,
         };
         (status, Json(self)).into_response()

@@ -1,6 +1,7 @@
 //! Questions of people that a node forwards to the leader, which alone knows all services.
 
 use baton_protocol::id::{GroupName, RolloutId};
+use baton_protocol::monitor::observer::Silence;
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,10 @@ pub enum Question {
     Plan(GroupName, view::Planned),
     /// See [`view::MaintenanceView`].
     Maintenance,
+    /// Status, together with each [`view::ServerView`].
+    Servers,
+    /// Members that do not answer, each as a [`Silence`].
+    Silent,
 }
 
 impl Question {
@@ -28,10 +33,19 @@ impl Question {
             Self::Status => serde_json::to_vec(&view::status(this, now)),
             Self::Rollout(group, id) => serde_json::to_vec(&view::rollout(this, now, &group, id)),
             Self::Maintenance => serde_json::to_vec(&view::maintenance(this, now)),
+            Self::Servers => {
+                serde_json::to_vec(&(view::status(this, now), view::servers(this, now)))
+            }
+            Self::Silent => serde_json::to_vec(&Self::silent(this, now)?),
             Self::Plan(group, planned) => {
                 serde_json::to_vec(&view::plan(this, now, &group, &planned).ok()?)
             }
         };
         answer.ok()
+    }
+
+    /// Answers [`Question::Silent`] if this node leads.
+    pub(crate) fn silent(this: &Node, now: Instant) -> Option<Vec<Silence>> {
+        Some(this.coordinator()?.evidence().silent(now, this.fleet()))
     }
 }

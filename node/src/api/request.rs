@@ -10,17 +10,18 @@ use baton_protocol::id::{GroupName, MaintenanceId, NodeName, ServiceName, Versio
 use baton_protocol::trust::certificate::{ServerRights, SignedGrant};
 use baton_protocol::trust::credential::SignedCredential;
 use baton_protocol::trust::takeover::SignedTakeover;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Request without parameters of its own.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ByPerson {
     /// Person who acts.
     pub person: String,
 }
 
 /// Request to restart the services of a group.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RestartRequest {
     /// Only node to restart; without it, the whole group is.
     #[serde(default)]
@@ -30,7 +31,7 @@ pub struct RestartRequest {
 }
 
 /// Request to roll out a release.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct DeployRequest {
     /// Group to update.
     pub group: GroupName,
@@ -45,7 +46,7 @@ pub struct DeployRequest {
 }
 
 /// Request to preview a rollout. Changes nothing.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PlanRequest {
     /// Group to update.
     pub group: GroupName,
@@ -58,7 +59,7 @@ pub struct PlanRequest {
 }
 
 /// Request to make a release of a directory, or to read a release file.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SeedRequest {
     /// Path on this machine.
     pub source: PathBuf,
@@ -74,7 +75,7 @@ pub struct SeedRequest {
 }
 
 /// Request to announce the credential of a key.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct CredentialRequest {
     /// Credential that the root key has signed.
     pub credential: SignedCredential,
@@ -83,7 +84,7 @@ pub struct CredentialRequest {
 }
 
 /// Request to announce a join token.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TokenRequest {
     /// Grant that the root key has signed.
     pub grant: SignedGrant,
@@ -92,7 +93,7 @@ pub struct TokenRequest {
 }
 
 /// Request to let a server take part in more groups.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RightsRequest {
     /// Additional rights.
     pub rights: ServerRights,
@@ -101,7 +102,7 @@ pub struct RightsRequest {
 }
 
 /// Request to go on as the only voter, after the majority of the voters was lost.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TakeoverRequest {
     /// Takeover that the root key has signed.
     pub takeover: SignedTakeover,
@@ -113,7 +114,7 @@ pub struct TakeoverRequest {
 }
 
 /// Request to steer the rollout of a group.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct OrderRequest {
     /// Order to carry out.
     pub order: Order,
@@ -121,8 +122,20 @@ pub struct OrderRequest {
     pub person: String,
 }
 
+/// Request to give one of the orders that the view of a rollout offers.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ActionRequest {
+    /// Order to carry out.
+    pub order: Order,
+    /// State of the rollout, as the offer names it.
+    pub state: String,
+    /// Person who acts.
+    #[serde(default)]
+    pub person: String,
+}
+
 /// Request to settle a task that has failed or was interrupted.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TaskRequest {
     /// `true` if the work of the task is done, `false` if the task is to run again.
     pub is_done: bool,
@@ -131,7 +144,7 @@ pub struct TaskRequest {
 }
 
 /// Request to close a permit whose holder cannot close it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct OverrideRequest {
     /// Statement that the holder is powered off, or removed from the balancer.
     pub fenced: bool,
@@ -142,7 +155,7 @@ pub struct OverrideRequest {
 }
 
 /// Request to take a server out of service for maintenance.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct MaintenanceRequest {
     /// Server to take out of service; without it, the one that is asked.
     #[serde(default)]
@@ -157,7 +170,7 @@ pub struct MaintenanceRequest {
 }
 
 /// Report about the work on a server.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WorkReport {
     /// Server of the maintenance; without it, the one that is asked.
     #[serde(default)]
@@ -172,7 +185,7 @@ pub struct WorkReport {
 }
 
 /// Request to exclude a node from a group's count, or to include it again.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct QuarantineRequest {
     /// Group of the node.
     pub group: GroupName,
@@ -183,7 +196,7 @@ pub struct QuarantineRequest {
 }
 
 /// Request to change the policy of a group.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GroupRequest {
     /// Settings to change. Those that are left out stay as they are.
@@ -194,7 +207,7 @@ pub struct GroupRequest {
 }
 
 /// Answer to a request that was carried out.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Accepted {
     /// Id of the rollout that the request has started or steered, if any.
     pub rollout: Option<String>,

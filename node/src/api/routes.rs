@@ -9,20 +9,23 @@ use baton_protocol::fleet::group::Group;
 use baton_protocol::id::{GateName, GroupName, KeyId, NodeName, PermitId, RolloutId};
 use baton_protocol::node::{self, Answer, Failure, Operation};
 use baton_protocol::time::Instant;
-use serde::{Deserialize, Serialize};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
-use super::calls::Calls;
+use super::openapi::Api;
 use super::problem::{Problem, ProblemKind};
 use super::request::{
-    Accepted, ByPerson, CredentialRequest, DeployRequest, GroupRequest, MaintenanceRequest,
-    OrderRequest, OverrideRequest, PlanRequest, QuarantineRequest, RestartRequest, RightsRequest,
-    SeedRequest, TakeoverRequest, TaskRequest, TokenRequest, WorkReport,
+    Accepted, ActionRequest, ByPerson, CredentialRequest, DeployRequest, GroupRequest,
+    MaintenanceRequest, OrderRequest, OverrideRequest, PlanRequest, QuarantineRequest,
+    RestartRequest, RightsRequest, SeedRequest, TakeoverRequest, TaskRequest, TokenRequest,
+    WorkReport,
 };
-use super::{Question, view};
+use super::{Question, events, overview, view};
 use crate::driver::{NodeHandle, Seed, SeedError, ServiceEnvironment};
-use crate::health::FollowerState;
+use crate::notifications::Trial;
 use crate::runtime::systemd;
 use crate::store;
+use crate::web::Link;
 
 /// Lines of output that one request may ask for.
 const LINES_MAX: u32 = 10_000;
@@ -36,55 +39,78 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(5);
 /// Pause before a provisional plan is made again.
 const PLAN_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
-pub(super) fn all() -> Calls {
-    Calls::new()
-        .get("/v1/status", status)
-        .get("/v1/nodes", async |State(node): Node| look(&node, |it, _| view::nodes(it)).await)
-        .get("/v1/groups", async |State(node): Node| {
-            Ok::<_, Problem>(Json(status(State(node)).await?.0.groups))
+pub(super) fn all() -> Api {
+    Api::new()
+        .get("/v1/openapi.json", "Describe this API", async || Json(all().document()))
+        .get("/v1/status", "Show the mesh and its groups", async |State(node): Node| {
+            overview::status(&node).await.map(Json)
         })
-        .get("/v1/releases", async |State(node): Node| {
+        .get(
+            "/v1/overview",
+            "Show the mesh with all servers and its recent past",
+            async |State(node): Node| overview::overview(&node).await.map(Json),
+        )
+        .get("/v1/events", "List the latest events", events::list)
+        .get("/v1/events/stream", "Follow the events", events::stream)
+        .get("/v1/nodes", "List the members", async |State(node): Node| {
+            look(&node, |it, _| view::nodes(it)).await
+        })
+        .get("/v1/groups", "List the groups", async |State(node): Node| {
+            overview::status(&node).await.map(|it| Json(it.groups))
+        })
+        .get("/v1/releases", "List the releases", async |State(node): Node| {
             look(&node, |it, _| view::releases(it)).await
         })
-        .get("/v1/permits", async |State(node): Node| look(&node, |it, _| view::permits(it)).await)
-        .get("/v1/transfers", async |State(node): Node| {
+        .get("/v1/permits", "List the open permits", async |State(node): Node| {
+            look(&node, |it, _| view::permits(it)).await
+        })
+        .get("/v1/transfers", "Show how much of each release is here", async |State(node): Node| {
             look(&node, |it, _| view::transfers(it)).await
         })
-        .get("/v1/audit", async |State(node): Node| look(&node, |it, _| view::audit(it)).await)
-        .get("/v1/health", async |State(node): Node| Json(node.check_health().await))
-        .get("/v1/balancers/{group}", balancer)
-        .get("/v1/rollouts/{group}", rollout)
-        .post("/v1/rollouts/{group}/orders", order)
-        .post("/v1/rollouts/{group}/tasks/{task}", settle_task)
-        .post("/v1/rollouts", deploy)
-        .post("/v1/plan", plan)
-        .post("/v1/seed", seed)
-        .get("/v1/seeds", async |State(node): Node| Json(view::seeds(node.packing())))
-        .post("/v1/groups/{group}", set_group)
-        .get("/v1/groups/{group}/rollouts", past_rollouts)
-        .post("/v1/groups/{group}/restart", restart)
-        .post("/v1/groups/{group}/leave", leave)
-        .post("/v1/groups/{group}/gates/{gate}", measure_gate)
-        .get("/v1/credentials", async |State(node): Node| {
+        .get("/v1/audit", "Show the audit log", async |State(node): Node| {
+            look(&node, |it, _| view::audit(it)).await
+        })
+        .get("/v1/health", "Ask all servers for a self-check", async |State(node): Node| {
+            Json(node.check_health().await)
+        })
+        .get("/v1/balancers/{group}", "Show a group as its balancer needs it", balancer)
+        .get("/v1/rollouts/{group}", "Show a rollout", rollout)
+        .post("/v1/rollouts/{group}/orders", "Steer the rollout under way", order)
+        .post("/v1/rollouts/{group}/actions", "Give an order that a rollout offers", act)
+        .post("/v1/rollouts/{group}/tasks/{task}", "Settle a task", settle_task)
+        .post("/v1/rollouts", "Start a rollout", deploy)
+        .post("/v1/plan", "Preview a rollout", plan)
+        .post("/v1/seed", "Make a release", seed)
+        .get("/v1/seeds", "Show the releases in the making", async |State(node): Node| {
+            Json(view::seeds(node.packing()))
+        })
+        .post("/v1/groups/{group}", "Change a policy", set_group)
+        .get("/v1/groups/{group}/rollouts", "List past rollouts", past_rollouts)
+        .post("/v1/groups/{group}/restart", "Restart the services", restart)
+        .post("/v1/groups/{group}/leave", "Take this server out of a group", leave)
+        .post("/v1/groups/{group}/gates/{gate}", "Measure a gate once", measure_gate)
+        .get("/v1/credentials", "List the signing keys", async |State(node): Node| {
             look(&node, |it, _| view::credentials(it)).await
         })
-        .post("/v1/credentials", set_credential)
-        .get("/v1/tokens", async |State(node): Node| {
+        .post("/v1/credentials", "Add or revoke a signing key", set_credential)
+        .get("/v1/tokens", "List the join tokens", async |State(node): Node| {
             look(&node, |it, _| view::join_tokens(it)).await
         })
-        .post("/v1/tokens", announce_token)
-        .delete("/v1/tokens/{token}", withdraw_token)
-        .post("/v1/takeover", take_over)
-        .post("/v1/permits/{permit}/override", override_permit)
-        .get("/v1/maintenance", maintenance)
-        .post("/v1/maintenance", maintain)
-        .post("/v1/maintenance/report", report_work)
-        .post("/v1/nodes/{name}/quarantine", quarantine)
-        .delete("/v1/nodes/{name}", remove)
-        .post("/v1/nodes/{name}/rights", extend_rights)
-        .get("/v1/logs/{group}", logs)
-        .get("/v1/environments/{group}", environment)
-        .get("/v1/build-directories/{group}", build_directory)
+        .post("/v1/tokens", "Announce a join token", announce_token)
+        .delete("/v1/tokens/{token}", "Withdraw a join token", withdraw_token)
+        .post("/v1/takeover", "Go on as the only voter", take_over)
+        .post("/v1/permits/{permit}/override", "Close a permit by hand", override_permit)
+        .get("/v1/maintenance", "List all maintenance", maintenance)
+        .post("/v1/maintenance", "Request maintenance", maintain)
+        .post("/v1/maintenance/report", "Report about maintenance", report_work)
+        .post("/v1/nodes/{name}/quarantine", "Begin or end a quarantine", quarantine)
+        .delete("/v1/nodes/{name}", "Remove a server", remove)
+        .post("/v1/nodes/{name}/rights", "Allow a server more groups", extend_rights)
+        .get("/v1/logs/{group}", "Show the last lines of a service", logs)
+        .get("/v1/environments/{group}", "Show the environment of a service", environment)
+        .get("/v1/build-directories/{group}", "Show where releases are built", build_directory)
+        .post("/v1/web/links", "Make a link that signs in to the web page", make_link)
+        .post("/v1/notifications/trials", "Send a test to each destination", try_notifications)
 }
 
 pub(crate) type Node = State<NodeHandle>;
@@ -100,7 +126,7 @@ pub(crate) struct Body<T>(pub(crate) T);
 #[from_request(via(axum::extract::Query), rejection(Problem))]
 pub(crate) struct Query<T>(pub(crate) T);
 
-pub(crate) async fn look<T: Send + 'static + Serialize>(
+pub(crate) async fn look<T: Send + 'static>(
     node: &NodeHandle,
     view: impl FnOnce(&node::Node, Instant) -> T + Send + 'static,
 ) -> Reply<T> {
@@ -122,22 +148,7 @@ pub(crate) async fn operate(node: &NodeHandle, operation: Operation) -> Reply<Ac
     Ok(Json(accepted))
 }
 
-/// Returns the mesh as this node sees it, with the groups as the leader sees them.
-async fn status(State(node): Node) -> Reply<view::Status> {
-    let failed = node.contact().unreachable();
-    let both = look(&node, |this, now| (view::status(this, now), view::unreachable(this, failed)));
-    let Json((mut status, unreachable)) = both.await?;
-    (status.unreachable, status.refused) = (unreachable, node.contact().refusal());
-    if let Some(leader) = node.ask_leader::<view::Status>(&Question::Status).await {
-        (status.groups, status.there_twice) = (leader.groups, leader.there_twice);
-        status.maintenance = leader.maintenance;
-    }
-    let groups: Vec<_> = status.groups.iter().filter_map(|group| group.name.parse().ok()).collect();
-    status.followers = FollowerState::load(&node.data_dir, &groups);
-    Ok(Json(status))
-}
-
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 pub(crate) struct Which {
     /// Id of the rollout. Without it the latest one is meant.
     id: Option<String>,
@@ -188,6 +199,22 @@ async fn order(
     operate(&node, Operation::Steer { group: parsed(&group)?, order, person }).await
 }
 
+async fn act(
+    State(node): Node,
+    Path(group): Path<String>,
+    Body(body): Body<ActionRequest>,
+) -> Reply<Accepted> {
+    overview::act(&node, parsed(&group)?, body).await.map(Json)
+}
+
+async fn make_link(State(node): Node, Body(body): Body<ByPerson>) -> Reply<Link> {
+    node.web.link(body.person).map(Json)
+}
+
+async fn try_notifications(State(node): Node, Body(body): Body<ByPerson>) -> Json<Vec<Trial>> {
+    Json(node.notifier.try_all(&node, &body.person).await)
+}
+
 async fn settle_task(
     State(node): Node,
     Path((group, task)): Path<(String, String)>,
@@ -213,7 +240,11 @@ async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -> Reply<Acc
 
 /// Orders a rollout. The order names the group's generation, so it fails if a new server gets ready at the same moment. The
 /// order is then repeated, unless another rollout has come first.
-async fn start_rollout(node: &NodeHandle, group: &GroupName, order: Operation) -> Reply<Accepted> {
+pub(super) async fn start_rollout(
+    node: &NodeHandle,
+    group: &GroupName,
+    order: Operation,
+) -> Reply<Accepted> {
     let state = async || {
         let name = group.clone();
         let of = |group: &Group| {
@@ -446,8 +477,9 @@ async fn remove(
     operate(&handle, Operation::Remove { node, person: body.person }).await
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 struct Lines {
+    /// Number of lines; by default 50.
     lines: Option<u32>,
 }
 

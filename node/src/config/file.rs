@@ -16,6 +16,7 @@ use crate::config::gate::{self, GateConfig, GateSettings};
 use crate::config::group::{self, GroupSettings};
 use crate::config::hooks::{self, Hook, HooksConfig};
 use crate::config::layers::{Layers, Value};
+use crate::config::notification::{self, NotificationConfig, NotificationSettings, WebhookFormat};
 use crate::config::table::{self, KEYS, Shape};
 use crate::config::unit;
 
@@ -23,6 +24,7 @@ use crate::config::unit;
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 type Groups = BTreeMap<GroupName, GroupSettings>;
+type Notifications = BTreeMap<String, NotificationConfig>;
 type Gates = BTreeMap<GateName, GateConfig>;
 
 /// Tables of the file whose names the administrator chooses.
@@ -30,6 +32,7 @@ type Gates = BTreeMap<GateName, GateConfig>;
 pub(super) struct Tables {
     pub(super) groups: Groups,
     pub(super) gates: Gates,
+    pub(super) notifications: Notifications,
 }
 
 /// Reads a text file. Refuses one that is too large, because a truncated file could have another meaning.
@@ -52,14 +55,18 @@ pub(super) fn lay(path: &Path, layers: &mut Layers) -> Result<Tables, ConfigErro
         match (name.get_ref().as_ref(), table::find(name.get_ref())) {
             ("groups", _) => tables.groups = source.groups(value)?,
             ("gates", _) => tables.gates = source.gates(value)?,
+            ("notifications", _) => tables.notifications = source.notifications(value)?,
             (_, Some(key)) => {
                 let read = source.value(key.name, key.shape, value)?;
                 layers.set(key, read, source.at(value));
             }
             (word, None) if table::is_table(word) => source.lay_table(word, value, layers)?,
             (word, None) => {
-                let known: Vec<_> =
-                    KEYS.iter().map(|key| key.name).chain(["groups", "gates"]).collect();
+                let known: Vec<_> = KEYS
+                    .iter()
+                    .map(|key| key.name)
+                    .chain(["groups", "gates", "notifications"])
+                    .collect();
                 return Err(source.unknown(name, word.to_owned(), nearest(word, &known)));
             }
         }
@@ -318,6 +325,53 @@ impl Text<'_> {
         let at = self.at(value);
         let wrong = |why: &str| ConfigError::Value { at, key: key.to_owned(), why: why.to_owned() };
         gate.resolve().map_err(wrong)
+    }
+
+    fn notifications(&self, value: &Spanned<DeValue<'_>>) -> Result<Notifications, ConfigError> {
+        let tables = self.table("notifications", value, "tables such as [notifications.chat]")?;
+        let mut all = Notifications::new();
+        for (name, value) in tables {
+            let key = format!("notifications.{}", name.get_ref());
+            all.insert(name.get_ref().to_string(), self.notification(&key, value)?);
+        }
+        Ok(all)
+    }
+
+    fn notification(
+        &self,
+        key: &str,
+        value: &Spanned<DeValue<'_>>,
+    ) -> Result<NotificationConfig, ConfigError> {
+        let mut it = NotificationSettings::default();
+        let text = |text: &str| Ok(text.to_owned());
+        for (name, value) in self.table(key, value, "a table such as [notifications.chat]")? {
+            let word = name.get_ref().as_ref();
+            let key = format!("{key}.{word}");
+            let address = || self.parsed(&key, value, notification::webhook);
+            match word {
+                "webhook" => it.webhooks.push((WebhookFormat::Event, address()?)),
+                "slack" => it.webhooks.push((WebhookFormat::Slack, address()?)),
+                "teams" => it.webhooks.push((WebhookFormat::Teams, address()?)),
+                "headers" => it.headers = self.parsed_list(&key, value, notification::header)?,
+                "email" if value.get_ref().is_str() => {
+                    it.email.push(self.parsed(&key, value, notification::mailbox)?)
+                }
+                "email" => it.email = self.parsed_list(&key, value, notification::mailbox)?,
+                "from" => it.from = Some(self.parsed(&key, value, notification::mailbox)?),
+                "smtp" => it.smtp = Some(self.parsed(&key, value, notification::mail_server)?),
+                "user" => it.user = Some(self.parsed(&key, value, text)?),
+                "password_file" => it.password_file = Some(self.parsed(&key, value, unit::file)?),
+                "command" => it.command = self.parsed_list(&key, value, text)?,
+                "events" => it.events = Some(self.parsed_list(&key, value, notification::kinds)?),
+                _ => return Err(self.unknown(name, key, nearest(word, &notification::KEYS))),
+            }
+        }
+        let at = self.at(value);
+        it.resolve().map_err(|why| ConfigError::Value {
+            at,
+            key: key.to_owned(),
+            why: why.to_owned(),
+        })
     }
 
     /// Reads a number of at least 1.

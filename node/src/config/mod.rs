@@ -12,6 +12,7 @@ mod gate;
 mod group;
 mod hooks;
 mod layers;
+mod notification;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use baton_protocol::id::{GateName, GroupName, NodeName, ZoneName};
 use baton_protocol::trust::token::{JoinToken, TOKEN_ADDRESS_BYTES_MAX};
@@ -32,6 +34,7 @@ pub use container::{ContainerConfig, PORT_VARIABLE};
 pub use gate::{Condition, GateCheck, GateConfig, PrometheusCheck};
 pub use group::{GroupConfig, SecondSlot};
 pub use hooks::{Hook, HooksConfig};
+pub use notification::{Channel, EmailConfig, NotificationConfig, WebhookFormat};
 pub use unit::{Environment, UnitConfig, UnitOrigin};
 
 use file::Tables;
@@ -73,7 +76,40 @@ pub struct Config {
     pub groups: BTreeMap<GroupName, GroupConfig>,
     /// Gates that this node measures.
     pub gates: BTreeMap<GateName, GateConfig>,
+    /// Web page, metrics and log.
+    pub monitoring: MonitoringConfig,
+    /// Destinations of notifications, by their names.
+    pub notifications: BTreeMap<String, NotificationConfig>,
 }
+
+/// Ways in which a node informs people and their tools.
+#[derive(Clone, Debug)]
+pub struct MonitoringConfig {
+    /// Address of the web page; `None` if it is off.
+    pub web_listen: Option<SocketAddr>,
+    /// Host names under which browsers may ask for the page.
+    pub web_names: Vec<String>,
+    /// Address that offers only the metrics; `None` if it is off.
+    pub metrics_listen: Option<SocketAddr>,
+    /// Silence after which a server, or the leader, is reported as lost.
+    pub lost_after: Duration,
+    /// Format of the daemon's log.
+    pub log_format: LogFormat,
+}
+
+/// Format of the daemon's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    /// Entries with fields if the standard error leads to journald, and text otherwise.
+    Auto,
+    /// Lines of text.
+    Text,
+    /// Lines of JSON.
+    Json,
+}
+
+/// Least value of `lost_after`. An election must fit into it.
+const LOST_AFTER_MIN: Duration = Duration::from_secs(5);
 
 /// Load balancer beside a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,6 +184,14 @@ impl Config {
             },
             groups,
             gates: tables.gates,
+            monitoring: MonitoringConfig {
+                web_listen: layers.need("web_listen", address_or_off)?,
+                web_names: layers.list("web_names", |text| Ok(text.to_ascii_lowercase()))?,
+                metrics_listen: layers.need("metrics_listen", address_or_off)?,
+                lost_after: layers.need("lost_after", lost_after)?,
+                log_format: layers.need("log_format", log_format)?,
+            },
+            notifications: tables.notifications,
             data_dir,
         })
     }
@@ -180,6 +224,22 @@ fn address_or_off(text: &str) -> Result<Option<SocketAddr>, String> {
     match text {
         "off" => Ok(None),
         text => socket_address(text).map(Some).map_err(|why| format!("{why}, or off")),
+    }
+}
+
+fn lost_after(text: &str) -> Result<Duration, String> {
+    let time = gate::time(text)?;
+    (time >= LOST_AFTER_MIN)
+        .then_some(time)
+        .ok_or_else(|| format!("write {LOST_AFTER_MIN:?} or more"))
+}
+
+fn log_format(text: &str) -> Result<LogFormat, String> {
+    match text {
+        "auto" => Ok(LogFormat::Auto),
+        "text" => Ok(LogFormat::Text),
+        "json" => Ok(LogFormat::Json),
+        _ => Err(format!("\"{text}\" is not a format: write auto, text or json")),
     }
 }
 

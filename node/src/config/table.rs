@@ -149,6 +149,49 @@ pub const KEYS: &[Key] = &[
         ],
     },
     Key {
+        name: "web_listen",
+        shape: Shape::Text,
+        default: Some("127.0.0.1:7403"),
+        sample: "off",
+        doc: &[
+            "Address of the web page: ip:port, or \"off\". Whoever reaches it can read the state of the mesh and the audit log.",
+        ],
+    },
+    Key {
+        name: "web_names",
+        shape: Shape::List,
+        default: Some(""),
+        sample: "baton.example.org",
+        doc: &[
+            "Host names under which browsers ask for the web page, besides localhost and IP addresses.",
+        ],
+    },
+    Key {
+        name: "metrics_listen",
+        shape: Shape::Text,
+        default: Some("off"),
+        sample: "0.0.0.0:7404",
+        doc: &["Address on which Prometheus gets /metrics, and nothing else: ip:port, or \"off\"."],
+    },
+    Key {
+        name: "lost_after",
+        shape: Shape::Text,
+        default: Some("60s"),
+        sample: "5m",
+        doc: &[
+            "Silence after which this node reports another server as lost, or that it reaches no leader.",
+        ],
+    },
+    Key {
+        name: "log_format",
+        shape: Shape::Text,
+        default: Some("auto"),
+        sample: "json",
+        doc: &[
+            "Format of the log: text, json, or auto, which gives journald entries with fields, and others text.",
+        ],
+    },
+    Key {
         name: "api_socket",
         shape: Shape::Text,
         default: None,
@@ -247,6 +290,11 @@ const GROUPS: &str = "
 # can have http, or prometheus with query, pass, fail, requests and min_requests.
 #[gates.smoke]
 #command = [\"/usr/local/bin/smoke-test\"]
+# Destination of notifications. Instead of slack, it can have teams, webhook with headers, command, or email with from, smtp, user
+# and password_file. Without events, it gets the beginning and end of rollouts, and all trouble. To try it: baton notify
+#[notifications.chat]
+#slack = \"https://hooks.slack.com/services/T000/B000/XXXX\"
+#events = [\"trouble\", \"rollout-done\"]
 ";
 
 /// Returns the commented example. Keys without a fixed default are commented out.

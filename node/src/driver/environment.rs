@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use baton_protocol::id::GroupName;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -16,7 +17,7 @@ use super::tasks::TaskRunner;
 const RUN_VARIABLES: &str = "run-variables";
 
 /// Environment of the service that this server runs for a group.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "supervisor", rename_all = "kebab-case")]
 pub enum ServiceEnvironment {
     /// systemd gives it to a command in a unit of its own.

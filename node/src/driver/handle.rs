@@ -9,6 +9,7 @@ use baton_protocol::agent::gates::GateResult;
 use baton_protocol::artifact::header::SignedHeader;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GateName, GroupName, NodeId, ServiceName, Version};
+use baton_protocol::monitor::claims::{Claim, Turn};
 use baton_protocol::node::{Answer, Failure, Node, Operation};
 use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
@@ -22,9 +23,12 @@ use super::launch::state_dir;
 use super::packing::Packing;
 use super::shutdown::{self, Shutdown};
 use crate::config::{GateConfig, GroupConfig, UnitConfig};
+use crate::events::EventLog;
 use crate::gates::{self, Subject};
+use crate::notifications::Notifier;
 use crate::runtime::{logs, systemd};
 use crate::store::{PackProgress, Store};
+use crate::web::Access;
 
 /// Timeout for an answer of the leader that a person waits for: some round trips on a long link.
 const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
@@ -40,6 +44,7 @@ pub(super) enum Request {
     Operate(Operation, oneshot::Sender<Result<Answer, Failure>>),
     Look(View),
     Query(Vec<u8>, oneshot::Sender<Vec<u8>>),
+    Claim(Claim, oneshot::Sender<Vec<u8>>),
     CheckHealth(NodeId, oneshot::Sender<Vec<u8>>),
     Seed(Seed, oneshot::Sender<Result<Seeded, SeedError>>),
     Environment(GroupName, oneshot::Sender<Result<ServiceEnvironment, String>>),
@@ -111,6 +116,9 @@ pub struct NodeHandle {
     pub(super) gates: Arc<BTreeMap<GateName, GateConfig>>,
     /// Stats socket of the HAProxy beside this node.
     pub(crate) haproxy_socket: PathBuf,
+    pub(crate) events: EventLog,
+    pub(crate) notifier: Notifier,
+    pub(crate) web: Access,
 }
 
 impl NodeHandle {
@@ -148,9 +156,21 @@ impl NodeHandle {
 
     /// Asks the leader. Returns `None` if no other node leads or the leader does not answer in time.
     pub async fn ask_leader<T: DeserializeOwned>(&self, question: &impl Serialize) -> Option<T> {
-        let (tell, told) = oneshot::channel();
         let question = serde_json::to_vec(question).ok()?;
-        self.requests.send(Request::Query(question, tell)).await.ok()?;
+        self.query(|tell| Request::Query(question, tell)).await
+    }
+
+    /// Tells the leader, which may be this node, about a notification. Returns `None` if no leader answers in time.
+    pub(crate) async fn claim(&self, claim: Claim) -> Option<Turn> {
+        self.query(|tell| Request::Claim(claim, tell)).await
+    }
+
+    async fn query<T: DeserializeOwned>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<Vec<u8>>) -> Request,
+    ) -> Option<T> {
+        let (tell, told) = oneshot::channel();
+        self.requests.send(request(tell)).await.ok()?;
         let answer = tokio::time::timeout(LEADER_ANSWERS_WITHIN, told).await.ok()?.ok()?;
         serde_json::from_slice(&answer).ok()
     }

@@ -71,7 +71,8 @@ impl Driver {
 
     fn check_itself(&self, deliver: impl FnOnce(Vec<u8>) + Send + 'static) {
         let Ok(place) = Arc::clone(&self.self_checks).try_acquire_owned() else { return };
-        let check = SelfCheck::new(&self.node, clock::now(), &self.config);
+        let check =
+            SelfCheck::new(&self.node, clock::now(), &self.config, self.notifier.failures());
         tokio::spawn(async move {
             deliver(check.run().await);
             drop(place);

@@ -60,6 +60,7 @@ use baton_protocol::fleet::task::TaskOutcome;
 use baton_protocol::id::{GroupName, PermitId};
 use baton_protocol::machine::Machine as _;
 use baton_protocol::membership::{Address, ConnectionCommand, Roster};
+use baton_protocol::monitor::claims::Claims;
 use baton_protocol::node::{Input, Node, Output};
 use baton_protocol::slot::{InstanceName, Slot};
 use baton_protocol::swarm::{TransferCommand, TransferEvent};
@@ -71,11 +72,14 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::balancer::HaProxy;
 use crate::config::{BalancerConfig, Config};
 use crate::container::Engines;
+use crate::events::EventLog;
 use crate::net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
+use crate::notifications::Notifier;
 use crate::runtime::agent_check::AgentCheck;
 use crate::runtime::exec::ShimProgram;
 use crate::runtime::systemd;
 use crate::store::Store;
+use crate::web::Access;
 use crate::{clock, keys};
 
 use beginning::Begun;
@@ -94,6 +98,9 @@ use uploads::{Upload, Uploads};
 
 /// File in the data directory with the small durable state: the log, and what must survive a crash.
 pub const STATE_FILE: &str = "state.redb";
+
+/// Directory in the data directory with the latest events.
+const EVENTS_DIRECTORY: &str = "events";
 
 /// Purpose of the key that hides settings, for its derivation from the node's key.
 const SETTINGS_KEY_CONTEXT: &str = "baton 2026-12 hashes of a service's settings";
@@ -166,6 +173,9 @@ pub async fn start(
         store: Arc::clone(&store),
         gates: Arc::new(config.gates.clone()),
         haproxy_socket: config.balancer.haproxy.clone(),
+        events: EventLog::open(&config.data_dir.join(EVENTS_DIRECTORY)),
+        notifier: Notifier::new(&config),
+        web: Access::default(),
     };
     let Net { handle: net, events, bulk } = net;
     let (store_commands, stored) = storage::start(Arc::clone(&store), Engines::of(&config), bulk)?;
@@ -200,6 +210,8 @@ pub async fn start(
         uploads,
         reserved: Arc::default(),
         queries: Queries::default(),
+        claims: Claims::default(),
+        notifier: handle.notifier.clone(),
         self_checks: Arc::new(Semaphore::new(health::SELF_CHECKS_MAX)),
         warn_at: clock::now().after(notes::ALONE_FOR),
     };
@@ -299,6 +311,9 @@ struct Driver {
     /// Roster for whose addresses connection slots are reserved.
     reserved: Arc<Roster>,
     queries: Queries,
+    /// Notifications about which other nodes have told this one as their leader.
+    claims: Claims,
+    notifier: Notifier,
     self_checks: Arc<Semaphore>,
     /// Time of the next warning that this node reaches no other node.
     warn_at: Instant,

@@ -76,7 +76,7 @@ fn write(note: &Note) {
             tracing::warn!(node = node.short(), reason, "a peer misbehaves");
         }
         Note::Rollout { group, rollout, phase } => {
-            tracing::info!(%group, %rollout, phase, "rollout");
+            tracing::debug!(%group, %rollout, phase, "rollout"); // people get events instead
         }
         Note::Outlived { by } => tracing::error!(
             incarnation = by.0,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use baton_protocol::codec;
 use baton_protocol::id::{NodeId, RequestId};
 use baton_protocol::limits::CONTROL_FRAME_BYTES_MAX;
+use baton_protocol::monitor::claims::Claim;
 use baton_protocol::node::{Answer, Failure, Input, Node};
 use baton_protocol::time::Instant;
 use baton_protocol::wire::Message;
@@ -52,6 +53,12 @@ impl Driver {
             }
             Request::Look(view) => view(&self.node, clock::now()),
             Request::Query(question, answer) => self.ask_leader(question, answer),
+            Request::Claim(claim, answer) if self.node.leads() => {
+                drop(answer.send(self.answer_claim(claim)))
+            }
+            Request::Claim(claim, answer) => {
+                self.ask_leader(serde_json::to_vec(&claim).unwrap_or_default(), answer)
+            }
             Request::CheckHealth(node, answer) => self.ask_for_health(node, answer),
             Request::Seed(seed, answer) => self.seed(seed, answer),
             Request::Environment(group, answer) => self.find_environment(group, answer),
@@ -67,14 +74,21 @@ impl Driver {
         }
     }
 
-    pub(super) fn answer_query(&self, from: NodeId, number: u64, question: &[u8]) {
+    pub(super) fn answer_query(&mut self, from: NodeId, number: u64, question: &[u8]) {
         if question == health::QUESTION {
             return self.answer_about_health(from, number);
         }
-        let answer = (self.means.answer_query)(question, &self.node, clock::now());
+        let answer = match serde_json::from_slice(question) {
+            Ok(claim) if self.node.leads() => Some(self.answer_claim(claim)),
+            _ => (self.means.answer_query)(question, &self.node, clock::now()),
+        };
         // An answer too long for a frame is left out. The other node then uses its own view.
         let answer = answer.filter(|it| it.len() <= QUERY_ANSWER_BYTES_MAX);
         self.say(from, &Message::QueryAnswer(number, answer.unwrap_or_default()));
+    }
+
+    fn answer_claim(&mut self, claim: Claim) -> Vec<u8> {
+        serde_json::to_vec(&self.claims.answer(clock::now(), claim)).unwrap_or_default()
     }
 
     pub(super) fn say(&self, to: NodeId, message: &Message) {

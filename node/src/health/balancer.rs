@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_protocol::agent::balancer::{AgentLink, BalancerStatus};
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::{ServerName, Slot};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::balancer::HaProxy;
@@ -13,7 +14,7 @@ use crate::balancer::HaProxy;
 const WEIGHT: u32 = 100;
 
 /// Problem of a load balancer with a group.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BalancerProblem {
     /// Name of the group.
     pub group: String,
@@ -22,7 +23,7 @@ pub struct BalancerProblem {
 }
 
 /// Mistake in the configuration of a load balancer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum BalancerFault {
     /// The backend cannot be read.

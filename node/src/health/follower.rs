@@ -4,12 +4,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::id::GroupName;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::store::write_atomically;
 
 /// State of `baton follow` for one group on one server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FollowerState {
     /// Group that gets the deployments.
     pub group: GroupName,

@@ -15,6 +15,7 @@ use baton_protocol::node::Node;
 use baton_protocol::slot::ServerName;
 use baton_protocol::time::Instant;
 use futures::future::join_all;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use balancer::{BalancerFault, BalancerProblem};
@@ -31,7 +32,7 @@ use reach::Target;
 pub(crate) const QUESTION: &[u8] = b"health";
 
 /// Self-checks of all nodes that were asked.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct MeshHealth {
     /// Results.
     pub nodes: Vec<NodeHealth>,
@@ -40,7 +41,7 @@ pub struct MeshHealth {
 }
 
 /// Self-check of one node.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NodeHealth {
     /// Name of the node.
     pub node: String,
@@ -57,10 +58,16 @@ pub struct NodeHealth {
     /// Sources that this node follows.
     #[serde(default)]
     pub followers: Vec<FollowerState>,
+    /// Version of baton.
+    #[serde(default)]
+    pub version: String,
+    /// Destinations to which this node fails to send notifications, each with the error.
+    #[serde(default)]
+    pub undelivered: Vec<String>,
 }
 
 /// Service that is not ready.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceProblem {
     /// Group of the service.
     pub group: String,
@@ -104,13 +111,19 @@ pub(crate) struct SelfCheck {
     services: Vec<ServiceProblem>,
     /// All groups of the mesh. A node can follow a source for any of them.
     all_groups: Vec<GroupName>,
+    undelivered: Vec<String>,
     haproxy: HaProxy,
     /// Members of the groups whose balancer the node reads.
     groups: BTreeMap<GroupName, BTreeSet<ServerName>>,
 }
 
 impl SelfCheck {
-    pub(crate) fn new(node: &Node, now: Instant, config: &Config) -> Self {
+    pub(crate) fn new(
+        node: &Node,
+        now: Instant,
+        config: &Config,
+        undelivered: Vec<String>,
+    ) -> Self {
         let (fleet, own) = (node.fleet(), node.id());
         // In a large mesh, each node needs the voters, and few others.
         let needed = |id: &NodeId| {
@@ -134,6 +147,7 @@ impl SelfCheck {
             targets: targets.map(|(_, member)| Target::from(member)).collect(),
             services: services(node, now, config),
             all_groups: fleet.groups().keys().cloned().collect(),
+            undelivered,
             haproxy: HaProxy {
                 socket: config.balancer.haproxy.clone(),
                 backends: backends.clone(),
@@ -156,6 +170,8 @@ impl SelfCheck {
             services: self.services,
             balancer,
             followers: FollowerState::load(&self.data_dir, &self.all_groups),
+            version: crate::VERSION.to_owned(),
+            undelivered: self.undelivered,
         };
         serde_json::to_vec(&Sent { at_ms: wall_ms(), health }).unwrap_or_default()
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use baton_protocol::fleet::roster::Member;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -15,7 +16,7 @@ use tokio::time::timeout;
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Member that accepts no new connection.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Unreachable {
     /// Name of the member.
     pub node: String,
@@ -26,7 +27,7 @@ pub struct Unreachable {
 }
 
 /// Reason why a connection was not accepted. The first ones say more about the other machine.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum DialFailure {
     /// The machine answers that nothing listens on the port.

@@ -40,8 +40,15 @@ impl DesiredState {
     pub fn of(fleet: &Fleet, node: NodeId) -> Self {
         let incarnation = fleet.members().get(&node).map(|it| it.incarnation);
         let maintenance = fleet.permit_of(node).and_then(|permit| {
+            let is_upgrade = permit.maintenance()?.is_upgrade();
             let Maintenance { state, ill_in, .. } = permit.maintenance()?.clone();
-            Some(HeldMaintenance { permit: permit.id, phase: permit.phase, state, ill_in })
+            Some(HeldMaintenance {
+                permit: permit.id,
+                phase: permit.phase,
+                state,
+                ill_in,
+                is_upgrade,
+            })
         });
         let task = fleet.permit_of(node).and_then(|permit| {
             Some(HeldTask { permit: permit.id, phase: permit.phase, run: permit.task()?.clone() })

@@ -35,6 +35,8 @@ pub struct HeldMaintenance {
     pub state: WorkState,
     /// Groups in which the server was out of service already before the work.
     pub ill_in: BTreeSet<GroupName>,
+    /// Whether the work only replaces the daemon, so that the services stay in use.
+    pub is_upgrade: bool,
 }
 
 /// Holder of permits for maintenance of this node.
@@ -63,6 +65,9 @@ impl MaintenanceHolder {
 
     /// Returns the use of this node's services that the maintenance allows.
     pub(super) fn usage(&self) -> Usage {
+        if self.held.as_ref().is_some_and(|held| held.is_upgrade) {
+            return Usage::InUse;
+        }
         if self.beginning.has_begun() {
             return Usage::Withdrawn;
         }
@@ -128,7 +133,8 @@ impl MaintenanceHolder {
         self.repeat_at = now.after(REPEAT);
         let waited = now.since(since);
         let is_late = waited >= READY_WITHIN;
-        let has_settled = held.state != WorkState::Succeeded || waited >= EFFECT_WITHIN;
+        let has_settled =
+            held.is_upgrade || held.state != WorkState::Succeeded || waited >= EFFECT_WITHIN;
         let is_accepted = held.state == WorkState::Returned || unready.is_subset(&held.ill_in);
         let proof = if (unready.is_empty() && has_settled) || mutant::active(Mutant::CloseUnproven)
         {

@@ -1,5 +1,6 @@
 //! Header of a release: small, signed, and the only part of a release that gossip carries.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::origin::Origin;
@@ -137,8 +138,12 @@ pub struct ReleaseSignature {
 }
 
 /// Ed25519 signature.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Signature(#[serde(with = "serde_bytes")] pub Vec<u8>);
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Signature(
+    #[serde(with = "serde_bytes")]
+    #[schemars(with = "Vec<u8>")]
+    pub Vec<u8>,
+);
 
 impl core::fmt::Debug for Signature {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {

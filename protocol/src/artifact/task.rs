@@ -3,6 +3,7 @@
 use core::fmt;
 use core::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::TaskName;
@@ -19,7 +20,7 @@ pub struct TaskSpec {
 }
 
 /// Part of a task that servers without the release need, too.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskTitle {
     /// Name of the task, unique in its release.
     pub name: TaskName,
@@ -28,7 +29,7 @@ pub struct TaskTitle {
 }
 
 /// Time of a task in the rollout of its release.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum TaskTime {
     /// Before any server runs the release.

@@ -8,8 +8,10 @@ use crate::fleet::Fleet;
 use crate::fleet::group::Group;
 use crate::fleet::roster::Member;
 use crate::id::{GroupName, Incarnation, NodeId, ReleaseId, Round, Term};
-use crate::limits::EVIDENCE_AGE_MAX;
+use crate::limits::{EVIDENCE_AGE_MAX, REASON_BYTES_MAX};
+use crate::monitor::observer::Silence;
 use crate::mutant::{self, Mutant};
+use crate::text;
 use crate::time::Instant;
 
 /// Number of rounds whose time is remembered: more than there can be while evidence is fresh.
@@ -122,6 +124,18 @@ impl Evidence {
         self.reports.iter().filter(has).map(|(node, _)| *node)
     }
 
+    /// Returns the members without a fresh report. A silence counts from the last answer, or from the election of this leader.
+    pub fn silent(&self, now: Instant, fleet: &Fleet) -> Vec<Silence> {
+        let reports = self.fresh_of(now, fleet, fleet.members().keys().copied());
+        let silence = |(node, _)| {
+            let answered = self.reports.get(&node).map(|(at, _)| *at);
+            let known = self.incarnations.get(&node).map(|(_, since)| *since);
+            let since = answered.or(known).unwrap_or(now);
+            Silence { node, occasion: since.as_micros(), length: now.since(since) }
+        };
+        reports.filter(|(_, report)| report.is_none()).map(silence).collect()
+    }
+
     /// Returns the last report of `node`, however old.
     pub fn last_report(&self, node: NodeId) -> Option<&Report> {
         self.reports.get(&node).map(|(_, report)| report)
@@ -226,6 +240,26 @@ impl Evidence {
         }
         let maintenance = fleet.describe_maintenance(node);
         maintenance.unwrap_or_else(|| self.service_complaint(now, fleet, group, node))
+    }
+
+    /// Like [`Self::complaint`], but names the balancer if that does not send to a service that is ready.
+    pub fn reason_for_absence(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        group: &GroupName,
+        node: NodeId,
+    ) -> String {
+        let service = self.service(now, fleet, group, node);
+        let is_ready =
+            service.is_some_and(|it| it.condition.is_available()) && !fleet.is_in_maintenance(node);
+        let refusal = is_ready.then(|| {
+            let unread = || self.blindness(now, fleet, group, fleet.groups().get(group)?);
+            self.refusal(now, fleet, group, node).or_else(unread)
+        });
+        let refusal = refusal.flatten();
+        let reason = refusal.unwrap_or_else(|| self.complaint(now, fleet, group, node));
+        text::shorten(&reason, REASON_BYTES_MAX)
     }
 
     /// Describes why the service of `node` in `group` is not available, regardless of any maintenance.

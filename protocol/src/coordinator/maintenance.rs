@@ -9,6 +9,7 @@ use crate::coordinator::evidence::Evidence;
 use crate::fleet::Fleet;
 use crate::fleet::cap::has_room;
 use crate::fleet::command::{Command, MaintenanceGrant};
+use crate::fleet::group::Group;
 use crate::fleet::maintenance::Maintenance;
 use crate::fleet::permit::Permit;
 use crate::id::{GroupName, NodeId};
@@ -49,6 +50,11 @@ pub fn judge(
     // The API also calls this for a holder that waits to begin, so its own permit is no obstacle.
     if let Some(permit) = fleet.permit_of(node).filter(|permit| permit.maintenance().is_none()) {
         return Err(format!("{} holds permit {} for a rollout", fleet.called(node), permit.id));
+    }
+    if let Some(rollout) = fleet.groups().values().find_map(Group::active)
+        && request.is_upgrade()
+    {
+        return Err(rollout.conflict().to_string());
     }
     if evidence.is_double(now, node) {
         return Err(format!("{} is there twice, from a cloned disk", fleet.called(node)));

@@ -244,6 +244,19 @@ impl Coordinator {
         &self.evidence
     }
 
+    /// Returns the rollout that is under way on a group, with its progress.
+    pub fn evaluation<'a>(
+        &'a self,
+        now: Instant,
+        fleet: &'a Fleet,
+        name: &'a GroupName,
+    ) -> Option<(RolloutEvaluation<'a>, &'a RolloutProgress)> {
+        let (group, evidence) = (fleet.groups().get(name)?, &self.evidence);
+        let rollout = group.active()?;
+        let evaluation = RolloutEvaluation { now, fleet, evidence, name, group, rollout };
+        Some((evaluation, self.progress.get(name)?))
+    }
+
     fn ask(&mut self, now: Instant, fleet: &Fleet) {
         let decides = fleet.groups().values().any(|group| group.active().is_some());
         let decides = decides || !fleet.permits().is_empty() || !fleet.waiting().is_empty();

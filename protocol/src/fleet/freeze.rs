@@ -5,6 +5,7 @@ use core::str::FromStr;
 
 use jiff::Timestamp;
 use jiff::civil::{DateTime, Time};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::group::Group;
@@ -18,7 +19,7 @@ const DATE_FORMAT: &str = "%Y-%m-%d %H:%M";
 const TIME_FORMAT: &str = "%H:%M";
 
 /// Span of local time, from its start to just before its end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
 pub enum FreezeWindow {
     /// Every day: `18:00..08:00`.
@@ -128,7 +129,7 @@ impl From<FreezeWindow> for String {
 
 /// Time zone of the freeze windows. The log holds its rule, because servers may have different databases of time zones, and
 /// all of them must come to the same result.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TimeZone {
     /// Name for people, such as `Europe/Berlin`.
     pub name: String,

@@ -6,16 +6,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::Fleet;
 use crate::fleet::command::MaintenanceGrant;
 use crate::fleet::event::{Event, Refusal};
+use crate::fleet::group::Group;
 use crate::fleet::permit::{Permit, PermitKind, PermitPhase, Purpose};
 use crate::fleet::signed_command::VerifiedCommand;
 use crate::id::{BootId, GroupName, LogIndex, MaintenanceId, NodeId, PermitId};
 use crate::limits::REASON_BYTES_MAX;
 use crate::text;
+
+/// First words of the work of an upgrade. The request has no field for this, because the version that is replaced must
+/// understand it.
+pub const UPGRADE: &str = "upgrade of baton to ";
 
 /// Maintenance of one server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +42,7 @@ pub struct Maintenance {
 }
 
 /// State of the work on a server, as people and their commands report it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum WorkState {
     /// Work that has not begun, or goes on.
     Open,
@@ -60,6 +66,11 @@ impl WorkState {
 }
 
 impl Maintenance {
+    /// Returns whether the work replaces baton itself. The services stay in use, and no rollout moves meanwhile.
+    pub fn is_upgrade(&self) -> bool {
+        self.work.starts_with(UPGRADE)
+    }
+
     /// Describes the state of the server, with the command that ends the maintenance.
     fn describe(&self, end: &str) -> String {
         let Self { work, person, .. } = self;
@@ -88,6 +99,16 @@ impl Fleet {
     /// Returns whether `node` holds a permit for maintenance.
     pub fn is_in_maintenance(&self, node: NodeId) -> bool {
         self.permit_of(node).is_some_and(|permit| permit.maintenance().is_some())
+    }
+
+    /// Returns a server whose upgrade holds up the rollouts of `group`. Any server can claim an upgrade, so only those count
+    /// on which these rollouts depend.
+    pub fn upgrading(&self, group: &Group) -> Option<NodeId> {
+        let goes_on = |it: &Maintenance| it.is_upgrade() && it.state == WorkState::Open;
+        let permits = self.permits.values().filter(|it| it.maintenance().is_some_and(goes_on));
+        permits
+            .map(|permit| permit.node)
+            .find(|node| self.votes(*node) || group.counts(*node) || group.watchers.contains(node))
     }
 
     /// Describes the permitted maintenance of `node`, with the command that ends it.

@@ -4,6 +4,7 @@ use core::fmt;
 use core::str::FromStr;
 use core::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::freeze::{FreezeWindow, TimeZone};
@@ -39,7 +40,7 @@ pub struct Policy {
 }
 
 /// Way in which a new release reaches the users.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Strategy {
     /// Each updated server gets as many users as every other server.
@@ -52,7 +53,7 @@ pub enum Strategy {
 }
 
 /// Reaction to a node that does not get ready on a new release.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnFailure {
     /// Return the group to its previous release.
@@ -80,11 +81,12 @@ impl Default for Policy {
 }
 
 /// Changes to a policy, as a person orders them. `None` leaves a setting as it is.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct PolicyChange {
     /// See [`Policy`].
     #[serde(with = "readable::text")]
+    #[schemars(with = "Option<String>")]
     pub max_unavailable: Option<Cap>,
     /// See [`Cap`]. A new `max_unavailable` alone does not reset this flag.
     pub allow_half: Option<bool>,
@@ -92,6 +94,7 @@ pub struct PolicyChange {
     pub allow_downtime: Option<bool>,
     /// See [`Policy`].
     #[serde(with = "readable::milliseconds", rename = "min_healthy_ms")]
+    #[schemars(with = "Option<u64>")]
     pub min_healthy: Option<Duration>,
     /// See [`Policy`].
     pub allow_unproven: Option<bool>,
@@ -101,9 +104,11 @@ pub struct PolicyChange {
     pub stages: Option<Vec<u8>>,
     /// See [`Policy`].
     #[serde(with = "readable::milliseconds", rename = "soak_ms")]
+    #[schemars(with = "Option<u64>")]
     pub soak: Option<Duration>,
     /// See [`Policy`].
     #[serde(with = "readable::milliseconds", rename = "keep_ms")]
+    #[schemars(with = "Option<u64>")]
     pub keep: Option<Duration>,
     /// See [`Policy`].
     pub gates: Option<Vec<GateName>>,

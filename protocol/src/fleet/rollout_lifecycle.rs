@@ -67,7 +67,7 @@ impl Fleet {
             urgent: new.direction == Direction::Urgent,
             tasks,
         };
-        rollout.pause_for_task();
+        rollout.pause_for_task(None);
         let service = header.map(|header| header.service.clone());
         let group = self.group_mut(&new.group)?;
         if new.direction == Direction::Once {

@@ -8,7 +8,9 @@ use crate::consensus::VoterSet;
 use crate::fleet::Fleet;
 use crate::fleet::command::Candidate;
 use crate::fleet::event::{Event, Refusal};
-use crate::id::{Incarnation, LogIndex, MeshId, MeshName, NodeId, NodeName, VoterId, ZoneName};
+use crate::id::{
+    Incarnation, LogIndex, MeshId, MeshName, NodeId, NodeName, ReleaseId, VoterId, ZoneName,
+};
 use crate::limits::NODES_MAX;
 use crate::membership::Address;
 use crate::mutant::{self, Mutant};
@@ -217,6 +219,12 @@ impl Fleet {
     pub fn called(&self, node: NodeId) -> String {
         let member = self.members.get(&node).or_else(|| self.removed.get(&node));
         member.map_or_else(|| node.short(), |member| member.name.to_string())
+    }
+
+    /// Returns the version of a release, or the beginning of its id if the log has forgotten the release.
+    pub fn version_of(&self, release: ReleaseId) -> String {
+        let known = self.releases.get(&release);
+        known.map_or_else(|| release.short(), |it| it.header.version.to_string())
     }
 
     /// Returns whether `node` is a voter or is becoming one.

@@ -6,6 +6,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::Fleet;
@@ -19,7 +20,7 @@ use crate::slot::Slot;
 use crate::time::UnixTime;
 
 /// Step of a blue-green rollout. A rollback repeats the last two, with the colors exchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum SwitchStep {
     /// Green starts and is tested, while blue serves everybody.

@@ -90,8 +90,8 @@ impl Rollout {
         !self.is_back() && self.next_task(TaskTime::Before).is_some()
     }
 
-    /// Pauses the rollout if a person must decide about one of its tasks.
-    pub(super) fn pause_for_task(&mut self) {
+    /// Pauses the rollout if a person must decide about one of its tasks. `server` has just run the task.
+    pub(super) fn pause_for_task(&mut self, server: Option<&str>) {
         let Some(task) = self.tasks.iter().find(|task| task.is_unsettled()) else { return };
         let (name, group) = (&task.title.name, &self.group);
         let problem = match &task.outcome {
@@ -101,8 +101,9 @@ impl Rollout {
             }
             _ => return,
         };
+        let place = server.map(|server| format!("\nThe task ran on {server}.")).unwrap_or_default();
         let reason = format!(
-            "the task {name} {problem}\nTo run it again: baton task again {name} -g {group}\nIf its work is done: \
+            "the task {name} {problem}{place}\nTo run it again: baton task again {name} -g {group}\nIf its work is done: \
              baton task done {name} -g {group}\nTo deploy a corrected release instead: baton rollout abort -g {group}"
         );
         self.pause(&reason, false);
@@ -181,6 +182,7 @@ impl Fleet {
     /// release may have begun meanwhile.
     pub(super) fn end_task(&mut self, permit: &Permit, outcome: &TaskOutcome) -> Vec<Event> {
         let Some(run) = permit.task() else { return Vec::new() };
+        let server = self.called(permit.node);
         let Some(group) = self.groups.get_mut(&run.group) else { return Vec::new() };
         let shorten = |reason: &String| text::shorten(reason, REASON_BYTES_MAX / 2);
         let outcome = match outcome {
@@ -194,7 +196,7 @@ impl Fleet {
                 (task.outcome, task.permit) = (Some(outcome.clone()), Some(permit.id));
             }
             if !rollout.phase.is_over() && !rollout.is_back() {
-                rollout.pause_for_task();
+                rollout.pause_for_task(Some(&server));
             }
         }
         group.generation = group.generation.next();
@@ -225,7 +227,7 @@ impl Fleet {
         settled.outcome = is_done.then_some(TaskOutcome::Succeeded);
         if matches!(active.phase, RolloutPhase::Paused { back: None, .. }) {
             active.phase = RolloutPhase::Forward;
-            active.pause_for_task(); // another one may be left
+            active.pause_for_task(None); // another one may be left
         }
         group.generation = group.generation.next();
         let mut events = self.reassign_permits(name);

@@ -2,6 +2,7 @@
 
 use core::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::artifact::header::Signature;
@@ -27,7 +28,7 @@ pub struct Grant {
 }
 
 /// Groups in which a server may take part.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServerRights {
     /// Groups whose service the server may run. It gets only the releases of these.
     pub groups: Scope<GroupName>,
@@ -63,17 +64,20 @@ impl fmt::Display for ServerRights {
 }
 
 /// Grant of a token as the root key has signed it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SignedGrant {
     /// Encoded [`Grant`].
     #[serde(with = "serde_bytes")]
+    #[schemars(with = "Vec<u8>")]
     pub bytes: Vec<u8>,
     /// Signature of `bytes` by the root key.
     pub by_root: Signature,
 }
 
 /// Role of a node in the mesh.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum MemberRole {
     /// Node that runs services.

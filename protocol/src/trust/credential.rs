@@ -8,6 +8,7 @@ use core::fmt;
 use core::str::FromStr;
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::artifact::header::Signature;
@@ -85,7 +86,7 @@ impl Rights {
 }
 
 /// Services or groups that a right is for.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Scope<T: Ord> {
     /// All, also those that are still to come.
     All,
@@ -149,10 +150,11 @@ impl Credential {
 }
 
 /// Credential as the root key has signed it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SignedCredential {
     /// Frame of a [`Credential`].
     #[serde(with = "serde_bytes")]
+    #[schemars(with = "Vec<u8>")]
     pub bytes: Vec<u8>,
     /// Signature of `bytes` by the root key.
     pub by_root: Signature,

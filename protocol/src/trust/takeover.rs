@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::artifact::header::Signature;
@@ -30,10 +31,11 @@ pub struct Takeover {
 }
 
 /// Takeover as the root key has signed it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SignedTakeover {
     /// Encoded [`Takeover`].
     #[serde(with = "serde_bytes")]
+    #[schemars(with = "Vec<u8>")]
     pub bytes: Vec<u8>,
     /// Signature of `bytes` by the root key.
     pub by_root: Signature,

@@ -1,10 +1,12 @@
 //! Service of the tests, run as `testd PORT` in the release's directory. It answers `/ready` with the release's
 //! `VERSION`, depending on its `MODE`, `/pid` with its process id, and `/` with an error in the mode `errors`, or not at all in the mode `mute`. On SIGTERM, it finishes open requests.
+//! After a request for `/flap`, it is not ready for ten of every twenty seconds.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, UNIX_EPOCH};
 
 use axum::Router;
 use axum::body::Bytes;
@@ -22,6 +24,13 @@ const STARTS_IN: Duration = Duration::from_millis(200);
 
 /// Duration of a slow start. Balancers notice that the service is down.
 const STARTS_SLOWLY_IN: Duration = Duration::from_secs(1);
+
+static FLAPS: AtomicBool = AtomicBool::new(false);
+
+/// Returns whether the service is not ready now. Its port spreads the services over time.
+fn is_in_flap(port: u16) -> bool {
+    FLAPS.load(Relaxed) && (UNIX_EPOCH.elapsed().unwrap().as_secs() + u64::from(port / 2)) % 20 < 10
+}
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
@@ -52,7 +61,17 @@ async fn main() {
                 page
             }),
         )
-        .route("/ready", get(async || ready))
+        .route(
+            "/ready",
+            get(async move || {
+                if is_in_flap(port) {
+                    (StatusCode::SERVICE_UNAVAILABLE, String::new())
+                } else {
+                    ready
+                }
+            }),
+        )
+        .route("/flap", get(async || FLAPS.store(true, Relaxed)))
         .route("/pid", get(async || std::process::id().to_string()))
         .route("/slow", get(slow))
         .route("/echo", post(async |body: Bytes| body));

@@ -118,6 +118,11 @@ impl Lab {
         self.servers.iter().find(|server| server.name == name)
     }
 
+    /// Returns the address of this machine, as the servers see it.
+    pub fn host_address(&self) -> std::net::Ipv4Addr {
+        self.slot.address(network::HOST)
+    }
+
     /// Returns all servers, in the order in which they were added.
     pub fn servers(&self) -> &[Server] {
         &self.servers

@@ -9,7 +9,7 @@ use super::slot::Slot;
 const ROUTER: u8 = 1;
 
 /// This host, as the servers see it.
-const HOST: u8 = 2;
+pub(super) const HOST: u8 = 2;
 
 /// Makes the switch in a namespace of its own, where the host's packet filter does not interfere.
 pub(super) fn create(slot: Slot) -> Result<(), String> {

@@ -101,8 +101,8 @@ pub struct Arguments {
     /// If the files differ from the group's release, replace them by a restart under a permit.
     #[arg(long)]
     replace: bool,
-    /// Server on which to adopt the same service over ssh; may be given more than once.
-    #[arg(long, value_name = "HOST", value_parser = destination)]
+    /// Server on which to adopt the same service over ssh; separate several by commas.
+    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = destination)]
     with: Vec<String>,
     /// Server with the HAProxy in front of the group, to be configured over ssh.
     #[arg(long, value_name = "HOST", value_parser = destination)]

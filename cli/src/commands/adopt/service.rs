@@ -18,6 +18,9 @@ use crate::exit::Failed;
 /// Paths at which services usually say whether they are ready.
 const READY_PATHS: [&str; 4] = ["/ready", "/health", "/healthz", "/"];
 
+/// Path that no service has.
+const UNKNOWN_PATH: &str = "/baton-adopt-asks-for-no-such-page";
+
 /// Time limit for the answer to a probe.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
@@ -230,9 +233,16 @@ fn listening(table: &str, sockets: &BTreeSet<String>) -> Vec<u16> {
 
 pub(super) async fn readiness(path: Option<&str>, port: u16) -> Result<Probe, Failed> {
     let paths = path.map_or_else(|| READY_PATHS.to_vec(), |path| vec![path]);
+    let at = |path| Probe::Http(format!("http://127.0.0.1:{port}{path}"));
+    // A service that answers at every path has no path of its own for this, and its next version may refuse a guessed one.
+    if path.is_none()
+        && probe(&at(UNKNOWN_PATH), Path::new("/"), None, ANSWERS_WITHIN).await.is_ok()
+    {
+        return Ok(at("/"));
+    }
     let mut seen = String::new();
     for path in paths {
-        let ready = Probe::Http(format!("http://127.0.0.1:{port}{path}"));
+        let ready = at(path);
         match probe(&ready, Path::new("/"), None, ANSWERS_WITHIN).await {
             Ok(()) => return Ok(ready),
             Err(error) => seen = error,

@@ -33,7 +33,12 @@ fn judge(seen: &Observations, name: &str) -> Finding {
             let why = format!(
                 "on {name}: systemctl restart baton; if it stops again: journalctl -u baton -n 20"
             );
-            Finding::of(CHECK, name, "the daemon does not run", why)
+            Finding::of(
+                CHECK,
+                name,
+                "the daemon does not run",
+                why + "; after the loss of its disk: baton nodes replace " + name,
+            )
         }
         (None, [(_, first), ..]) => {
             let problem = format!(

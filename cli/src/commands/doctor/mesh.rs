@@ -3,7 +3,8 @@
 use baton_node::api::view::{GroupView, RolloutState, Status};
 
 use super::{Finding, Observations};
-use crate::commands::show::not_a_member;
+use crate::commands::status::not_a_member;
+use crate::output::first_line;
 
 /// Explains why this server is not a member of a mesh.
 pub fn membership(status: &Status) -> Option<Finding> {
@@ -23,7 +24,8 @@ pub fn quorum(seen: &Observations) -> Vec<Finding> {
     }
     let is_alone = seen.health.nodes.len() == 1;
     let first = if is_alone {
-        "no other server answers, so first run baton doctor on another server. If that server has no quorum either, "
+        "no other server answers, so first run baton nodes on another server. If this one is not listed there, it was removed: \
+         systemctl stop baton && rm -r /var/lib/baton, and add it again. If that server has no quorum either, "
     } else {
         ""
     };
@@ -86,6 +88,9 @@ pub fn rollouts(seen: &Observations) -> Vec<Finding> {
             Some(RolloutState::Blocked) => "the rollout is blocked",
             _ => return None,
         };
+        let reason = group.last_rollout.as_ref().and_then(|it| it.reason.as_deref());
+        let problem = reason
+            .map_or_else(|| problem.to_owned(), |why| format!("{problem}: {}", first_line(why)));
         Some(Finding::of("rollouts", name, problem, format!("baton rollout status -g {name}")))
     };
     seen.status.groups.iter().filter_map(finding).collect()

@@ -95,6 +95,8 @@ fn judge(seen: &Observations) -> Vec<Finding> {
         servers::services,
         servers::workers,
         servers::followers,
+        servers::notifications,
+        servers::versions,
         mesh::rollouts,
         balancer::check,
     ];

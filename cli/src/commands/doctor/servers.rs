@@ -1,5 +1,7 @@
 //! Checks of single servers, by what each says of itself.
 
+use std::collections::BTreeMap;
+
 use baton_node::health::{FollowerState, NodeHealth, ServiceProblem};
 
 use super::{Finding, Observations};
@@ -67,6 +69,38 @@ pub fn followers(seen: &Observations) -> Vec<Finding> {
     };
     let nodes = seen.health.nodes.iter();
     nodes.flat_map(|node| node.followers.iter().filter_map(|it| finding(&node.node, it))).collect()
+}
+
+/// Names servers that fail to send notifications.
+pub fn notifications(seen: &Observations) -> Vec<Finding> {
+    let finding = |node: &str, text: &str| {
+        let problem = text.split(". To try again").next().unwrap_or_default();
+        Finding::of(
+            "notifications",
+            node,
+            problem,
+            format!("on {node}, to try again: baton notify"),
+        )
+    };
+    let nodes = seen.health.nodes.iter();
+    nodes.flat_map(|node| node.undelivered.iter().map(|it| finding(&node.node, it))).collect()
+}
+
+/// Names the versions of baton, if there are several.
+pub fn versions(seen: &Observations) -> Vec<Finding> {
+    let mut servers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for node in &seen.health.nodes {
+        let version = if node.version.is_empty() { "an older one" } else { &node.version };
+        servers.entry(version).or_default().push(&node.node);
+    }
+    let places: Vec<_> = servers
+        .iter()
+        .map(|(version, names)| format!("{version} on {}", names.join(", ")))
+        .collect();
+    let problem = format!("the servers run different versions of baton: {}", places.join("; "));
+    Vec::from_iter(
+        (places.len() > 1).then(|| Finding::general("versions", problem, "baton upgrade FILE.deb")),
+    )
 }
 
 /// Names services that are not ready.

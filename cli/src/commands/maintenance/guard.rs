@@ -91,28 +91,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
     changes::describe_hidden(shared, arguments.group.as_ref())
         .iter()
         .for_each(|warning| tell_line(warning));
-    let not_done = if arguments.reboot { "there is no reboot" } else { "the command was not run" };
-    let id = request(&shared.client(), None, arguments.work(), arguments.reboot).await?;
-    match wait(shared, &mut signals, id, Goal::Out, arguments.timeout).await {
-        Ok(End::Reached) => {}
-        Ok(End::Returned) => {
-            let text = format!("somebody has returned {server}; {not_done}");
-            return Err(Failed::error(text));
-        }
-        Ok(End::Interrupted(obstacle)) => {
-            report_surely(shared, id, WorkState::Returned, &server).await?;
-            let obstacle = obstacle.map(|it| format!(" ({it})")).unwrap_or_default();
-            let message = format!("{not_done}, and the request is withdrawn{obstacle}");
-            return Err(Failed { message, exit: Exit::TimedOut });
-        }
-        Err(failed) => {
-            let message = format!(
-                "{}; {not_done}, and the request stands; to withdraw it: baton return {server}",
-                failed.message
-            );
-            return Err(Failed { message, ..failed });
-        }
-    }
+    let work = (server.as_str(), arguments.work(), arguments.reboot);
+    let id = take_permit(shared, &mut signals, work, arguments.timeout).await?;
     if arguments.reboot {
         return reboot::run(shared, id, &server).await;
     }
@@ -132,6 +112,37 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
             let program = arguments.command.first().map(|it| it.to_string_lossy());
             let program = program.unwrap_or_default();
             Err(Failed::refused(format!("cannot run {program}: {error}; {server} returns")))
+        }
+    }
+}
+
+/// Requests maintenance of this server, and waits until the work may begin.
+pub async fn take_permit(
+    shared: &Shared,
+    signals: &mut Signals,
+    (server, work, reboots): (&str, String, bool),
+    timeout: Duration,
+) -> Result<MaintenanceId, Failed> {
+    let not_done = if reboots { "there is no reboot" } else { "the command was not run" };
+    let id = request(&shared.client(), None, work, reboots).await?;
+    match wait(shared, signals, id, Goal::Out, timeout).await {
+        Ok(End::Reached) => Ok(id),
+        Ok(End::Returned) => {
+            let text = format!("somebody has returned {server}; {not_done}");
+            Err(Failed::error(text))
+        }
+        Ok(End::Interrupted(obstacle)) => {
+            report_surely(shared, id, WorkState::Returned, server).await?;
+            let obstacle = obstacle.map(|it| format!(" ({it})")).unwrap_or_default();
+            let message = format!("{not_done}, and the request is withdrawn{obstacle}");
+            Err(Failed { message, exit: Exit::TimedOut })
+        }
+        Err(failed) => {
+            let message = format!(
+                "{}; {not_done}, and the request stands; to withdraw it: baton return {server}",
+                failed.message
+            );
+            Err(Failed { message, ..failed })
         }
     }
 }
@@ -184,7 +195,7 @@ fn pass_on(signal: Signal, child: &Child) {
 }
 
 /// Returns the services of the server after the command has succeeded.
-async fn finish(
+pub async fn finish(
     shared: &Shared,
     signals: &mut Signals,
     id: MaintenanceId,
@@ -209,7 +220,7 @@ async fn finish(
 }
 
 /// Reports the state of the work, and repeats this while the log cannot be reached.
-pub(super) async fn report_surely(
+pub async fn report_surely(
     shared: &Shared,
     id: MaintenanceId,
     state: WorkState,

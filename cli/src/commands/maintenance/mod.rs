@@ -10,39 +10,13 @@ mod reboot;
 mod wait;
 
 use baton_node::api::request::{Accepted, MaintenanceRequest, WorkReport};
-use baton_node::api::view::{MaintenanceState, MaintenanceView, PermitView, Status};
+use baton_node::api::view::{PermitView, Status};
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::{MaintenanceId, NodeName};
 
 use crate::client::Client;
 use crate::context::person;
 use crate::exit::{Exit, Failed};
-
-/// Describes a maintenance in one sentence, with the command that ends it.
-pub fn describe(it: &MaintenanceView) -> String {
-    let MaintenanceView { node, work, person, end, .. } = it;
-    let reason = it.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-    match it.state {
-        MaintenanceState::Waiting => format!(
-            "{node} waits for its maintenance by {person} ({work}){reason}; to withdraw it: {end}"
-        ),
-        MaintenanceState::Draining => {
-            format!("{node} is drained for its maintenance by {person} ({work}){reason}")
-        }
-        MaintenanceState::Out if it.reboots => {
-            format!("{node} reboots for {person}, and returns by itself; if it does not: {end}")
-        }
-        MaintenanceState::Out => format!(
-            "{node} is out of service for its maintenance by {person} ({work}); when the work is over: {end}"
-        ),
-        MaintenanceState::Failed => format!(
-            "{node} is out of service, as its maintenance by {person} failed ({work}){reason}; mend it, then: {end}"
-        ),
-        MaintenanceState::Returning => {
-            format!("{node} returns from its maintenance ({work}){reason}")
-        }
-    }
-}
 
 /// Requests maintenance of a server, by default of the one whose daemon is asked.
 async fn request(

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use baton_node::api::view::{MaintenanceState, MaintenanceView};
 use baton_protocol::id::MaintenanceId;
 
-use super::describe;
 use crate::context::Shared;
 use crate::exit::Failed;
 use crate::output::{Format, tell_line};
@@ -98,7 +97,7 @@ pub(super) async fn wait(
 
 fn tell(format: Format, view: &MaintenanceView) {
     let line = match format {
-        Format::Text => describe(view),
+        Format::Text => view.to_string(),
         Format::Json => serde_json::to_string(view).unwrap_or_default(),
     };
     tell_line(&line);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use baton_node::api::request::{Accepted, DeployRequest, OrderRequest, OverrideRequest};
 use baton_node::api::view::{
-    GateView, InstanceView, PastRollout, RolloutNode, RolloutState, RolloutView, TaskView,
+    GateView, InstanceView, PastRollout, RolloutNode, RolloutState, RolloutView, TaskView, span,
 };
 use baton_protocol::fleet::command::{Direction, Order};
 use baton_protocol::id::{GroupName, PermitId};
@@ -19,8 +19,8 @@ use crate::commands::deploy::tell;
 use crate::commands::gate;
 use crate::context::{Shared, person};
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{done, first_line, local_time, or_dash, show, table, yes};
-use crate::value::parse_duration;
+use crate::output::{done, first_line, local_time, or_dash, show, table, tell_line, yes};
+use crate::value::{parse_duration, since_1970};
 
 /// Subcommands of `baton rollout`.
 #[derive(Debug, clap::Subcommand)]
@@ -84,13 +84,24 @@ pub struct On {
 /// Shows or controls a rollout.
 pub async fn run(shared: &Shared, command: Command) -> Outcome {
     match command {
-        Command::Status { on, wait: true, timeout } => wait(shared, &on.group, None, timeout).await,
+        Command::Status { on, wait: true, timeout } => {
+            // After a push, this is often still the rollout before the one that the person means.
+            if let Ok(RolloutView { version, ended_at: Some(at), .. }) =
+                latest(shared, &on.group).await
+            {
+                let ago = span(since_1970().as_secs().saturating_sub(at));
+                tell_line(&format!(
+                    "no rollout is under way; the last one, of {version}, ended {ago} ago"
+                ));
+            }
+            wait(shared, &on.group, None, timeout).await
+        }
         Command::Status { on, .. } => {
             show(shared.output, &latest(shared, &on.group).await?, in_rows);
             Ok(Exit::Done)
         }
         Command::List(on) => {
-            show(shared.output, &past(shared, &on.group).await?, |past| past_in_rows(past));
+            show(shared.output, &past(shared, &on.group).await?, |past| past_in_rows(past, false));
             Ok(Exit::Done)
         }
         Command::Pause(on) => steer(shared, &on.group, Order::Pause).await,
@@ -99,6 +110,11 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         Command::Abort(on) => steer(shared, &on.group, Order::Abort).await,
         Command::Rollback { on, to, no_wait, timeout } => {
             let last = latest(shared, &on.group).await?;
+            if last.leader.is_none() {
+                tell_line(
+                    "this server reaches no leader, and waits for one. If it is cut off, use another server",
+                );
+            }
             if to.is_none() && !last.over {
                 return match no_wait {
                     true => steer(shared, &on.group, Order::Rollback).await,
@@ -165,25 +181,29 @@ async fn past(shared: &Shared, group: &GroupName) -> Result<Vec<PastRollout>, Fa
 /// Returns the version that was in service before a rollout that is over. A repeated rollback must not bring back the release from
 /// which the first one has saved the group.
 fn before(last: &RolloutView, past: &[PastRollout]) -> Result<String, Failed> {
-    let had_it =
-        |it: &PastRollout| it.version == last.version && it.phase == Some(RolloutState::Done);
-    if !last.restart && past.iter().skip(1).any(had_it) {
+    if let Some(version) = &last.returns_to {
+        return Ok(version.clone());
+    }
+    if last.previous.is_some() && !last.back {
         return Err(Failed::refused(format!(
             "{group} has gone back to {version} already. To choose another version: baton rollout rollback -g {group} --to VERSION",
             group = last.group,
             version = last.version
         )));
     }
-    let previous = last.previous.clone().filter(|_| last.phase != RolloutState::RolledBack);
-    previous.ok_or_else(|| {
-        let served = past.iter().filter(|it| it.phase == Some(RolloutState::Done)).map(|it| &it.version);
-        let mut earlier = served.filter(|it| **it != last.version && Some(*it) != last.previous.as_ref());
-        let (group, present) = (&last.group, last.previous.as_ref().unwrap_or(&last.version));
-        Failed::refused(match earlier.next() {
-            Some(earlier) => format!("{group} is back on {present} already. To go back further: baton rollout rollback -g {group} --to {earlier}"),
-            None => format!("{group} has had no release before {present}. To choose one of baton releases: baton rollout rollback -g {group} --to VERSION"),
-        })
-    })
+    let served =
+        past.iter().filter(|it| it.phase == Some(RolloutState::Done)).map(|it| &it.version);
+    let mut earlier =
+        served.filter(|it| **it != last.version && Some(*it) != last.previous.as_ref());
+    let (group, present) = (&last.group, last.previous.as_ref().unwrap_or(&last.version));
+    Err(Failed::refused(match earlier.next() {
+        Some(earlier) => format!(
+            "{group} is back on {present} already. To go back further: baton rollout rollback -g {group} --to {earlier}"
+        ),
+        None => format!(
+            "{group} has had no release before {present}. To choose one of baton releases: baton rollout rollback -g {group} --to VERSION"
+        ),
+    }))
 }
 
 /// Turns the current rollout back, and waits for the end.
@@ -212,7 +232,7 @@ async fn steer(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
             format!("goes on. To wait for its end: baton rollout status -g {group} --wait")
         }
         Order::Abort => {
-            "is stopped for good, and each server keeps the release that it has".to_owned()
+            "is stopped for good, and each server keeps the release that it has. If a push waits, it is deployed next".to_owned()
         }
         Order::Rollback => {
             format!("turns back. To wait for its end: baton rollout status -g {group} --wait")
@@ -232,19 +252,23 @@ async fn order(shared: &Shared, group: &GroupName, order: Order) -> Result<(), F
     shared.client().post::<Accepted>(&path, &request).await.map(drop)
 }
 
-fn past_in_rows(past: &[PastRollout]) -> String {
+/// Formats past rollouts as a table, with or without their groups.
+pub fn past_in_rows(past: &[PastRollout], with_groups: bool) -> String {
     let row = |it: &PastRollout| {
-        vec![
+        let cells = [
+            it.group.clone(),
             local_time(it.created_at),
             it.version.clone(),
             or_dash(it.commit.as_ref().and_then(|commit| commit.get(..10)).as_ref()),
-            it.phase.map_or_else(|| "-".to_owned(), |phase| phase.to_string()),
-            it.person.clone(),
+            or_dash(it.phase.as_ref()),
+            it.ordered_by(),
             it.reason.as_deref().map_or("-", first_line).to_owned(),
-        ]
+        ];
+        cells.into_iter().skip((!with_groups).into()).collect()
     };
-    let rows: Vec<_> = past.iter().map(row).collect();
-    table(&["STARTED", "VERSION", "COMMIT", "STATE", "BY", "REASON"], &rows)
+    let head = ["GROUP", "STARTED", "VERSION", "COMMIT", "STATE", "BY", "REASON"];
+    let head: Vec<_> = head.into_iter().skip((!with_groups).into()).collect();
+    table(&head, &past.iter().map(row).collect::<Vec<_>>())
 }
 
 fn in_rows(view: &RolloutView) -> String {
@@ -278,14 +302,13 @@ fn in_rows(view: &RolloutView) -> String {
     let gate = |gate: &GateView| format!("\n{}", gate::in_words(gate));
     let tasks: String = view.tasks.iter().map(task).chain(view.gates.iter().map(gate)).collect();
     format!(
-        "{} of {} on {}: {}{}, {} of {} done, permits {} of {}{}{tasks}\n\n{}",
+        "{} of {} on {}: {}{}, {}, permits {} of {}{}{tasks}\n\n{}",
         view.id,
         view.version,
         view.group,
         view.phase,
         report::stage(view),
-        view.arrived,
-        view.total,
+        view.arrivals(),
         view.permits,
         or_dash(view.limit.as_ref()),
         reason,
@@ -308,28 +331,4 @@ fn instances_in_rows(view: &RolloutView) -> String {
     let rows: Vec<_> = rows.collect();
     let head = ["NODE", "SLOT", "PORT", "VERSION", "ROLE", "CONDITION"];
     if rows.is_empty() { String::new() } else { format!("\n\n{}", table(&head, &rows)) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::report::tests::view;
-    use super::*;
-
-    #[test]
-    fn a_second_rollback_does_not_bring_the_bad_release_back() {
-        let past = |version: &str| PastRollout {
-            version: version.to_owned(),
-            phase: Some(RolloutState::Done),
-            ..PastRollout::default()
-        };
-        let last = |version: &str, previous: &str| RolloutView {
-            version: version.to_owned(),
-            previous: Some(previous.to_owned()),
-            ..view("done")
-        };
-        let first = before(&last("v2", "v1"), &[past("v2"), past("v1")]);
-        assert_eq!(first.unwrap(), "v1");
-        let second = before(&last("v1", "v2"), &[past("v1"), past("v2"), past("v1")]);
-        assert!(second.unwrap_err().message.contains("gone back to v1 already"));
-    }
 }

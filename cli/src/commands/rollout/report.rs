@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_node::api::view::{
-    GateState, GateView, RolloutNode, RolloutState, RolloutView, TaskState,
+    GateState, GateView, RolloutNode, RolloutState, RolloutView, TaskState, span,
 };
 use baton_protocol::fleet::switch::SwitchStep;
 use indicatif::ProgressBar;
@@ -103,39 +103,15 @@ fn headline(view: &RolloutView) -> String {
     let stage = stage(view);
     let gates: String =
         view.gates.iter().map(|gate| format!(", gate {} {}", gate.name, gate.state)).collect();
-    format!("{}{stage}{reason}{}{task}{gates} {}", view.phase, staging(view), moving.join(", "))
+    let spread = view.spread.map(|spread| format!(", {spread}")).unwrap_or_default();
+    let left =
+        view.seconds_left.map(|left| format!(", about {} left", span(left))).unwrap_or_default();
+    format!("{}{stage}{left}{reason}{spread}{task}{gates} {}", view.phase, moving.join(", "))
 }
 
 /// Names the current stage, if there are several, or the step of a blue-green rollout.
 pub(super) fn stage(view: &RolloutView) -> String {
-    match (view.stages, view.share_of_users) {
-        (0 | 1, _) => match view.switch {
-            Some(SwitchStep::Preparing) => ", before the switch",
-            Some(SwitchStep::Overlapping) => ", switching",
-            Some(SwitchStep::Switched) => ", switched",
-            None => "",
-        }
-        .to_owned(),
-        (stages, None) => format!(", stage {} of {stages}", view.stage),
-        (stages, Some(share)) => {
-            format!(", stage {} of {stages} ({share} % of the users)", view.stage)
-        }
-    }
-}
-
-/// Returns how far the release has spread, or nothing once all nodes known to the leader have it.
-fn staging(view: &RolloutView) -> String {
-    let known: Vec<_> = view.nodes.iter().filter_map(|node| Some((node.staged?, node))).collect();
-    let whole = known.iter().filter(|(staged, _)| *staged).count();
-    if whole == known.len() {
-        return String::new();
-    }
-    let share = |(staged, node): &(bool, &RolloutNode)| match staged {
-        true => 1000,
-        false => u64::from(node.fetched.unwrap_or_default()),
-    };
-    let percent = known.iter().map(share).sum::<u64>() / (10 * known.len() as u64);
-    format!(", {percent}% staged, all of it on {whole} of {}", known.len())
+    view.stage_in_words().map(|words| format!(", {words}")).unwrap_or_default()
 }
 
 fn node_in_words(node: &RolloutNode) -> String {
@@ -254,7 +230,6 @@ pub(super) mod tests {
             node("n3", None, None),
         ];
         let view = RolloutView { nodes, ..view("forward") };
-        assert_eq!(staging(&view), ", 75% staged, all of it on 1 of 2");
         let mut report = Report::new(Format::Json);
         assert_eq!(report.newly_staged(&view), ["n1 has the whole release v2"]);
         assert!(report.newly_staged(&view).is_empty());

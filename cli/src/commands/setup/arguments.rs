@@ -19,11 +19,11 @@ use crate::ssh::{Input, Remote, caller, destination, run_here};
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("hosts").args(["members", "witnesses", "inventory"]).multiple(true))]
 pub struct Servers {
-    /// Server to install baton on over ssh, and to let into the mesh; may be given more than once.
-    #[arg(long = "with", value_name = "HOST", value_parser = destination)]
+    /// Server to install baton on over ssh, and to let into the mesh; separate several by commas.
+    #[arg(long = "with", value_name = "HOST", value_delimiter = ',', value_parser = destination)]
     members: Vec<String>,
     /// Like --with, for a third machine that only votes, such as the load balancer's.
-    #[arg(long = "witness", value_name = "HOST", value_parser = destination)]
+    #[arg(long = "witness", value_name = "HOST", value_delimiter = ',', value_parser = destination)]
     witnesses: Vec<String>,
     /// Ansible inventory that has the servers, or the output of `ansible-inventory --list`. A dash stands for standard
     /// input.

@@ -6,7 +6,7 @@ mod arguments;
 mod config;
 mod host;
 mod inventory;
-mod package;
+pub mod package;
 mod server;
 
 use std::future::Future;
@@ -19,7 +19,6 @@ use futures::{StreamExt as _, stream};
 use serde::Serialize;
 
 use crate::commands::doctor::{Finding, Observations, connections};
-use crate::commands::show::to_spare;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{Format, print_line, show};
@@ -41,7 +40,7 @@ const GROUPS_WITHIN: Duration = Duration::from_secs(8);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Next step if no server says yet what it runs.
-const NEXT: &str = "next: baton adopt UNIT -g GROUP, if your service runs under systemd already. Otherwise name the groups of each \
+const NEXT: &str = "next: baton adopt UNIT -g GROUP, if your service runs under systemd already (for a container: --container NAME). Otherwise name the groups of each \
                     server in its /etc/baton/node.toml, and run: baton deploy DIRECTORY -g GROUP";
 
 /// Runs tasks, a few at a time. Returns the results and the failures, both in the order of the tasks.
@@ -112,7 +111,7 @@ impl Connected {
         };
         let changed = servers.into_iter().filter(|server| server.is_changed);
         let changed = changed.map(|server| server.host.login.host).collect();
-        let spare = to_spare(&status);
+        let spare = status.to_spare();
         let Status { mesh, members, voters, voters_to_spare, groups, id, .. } = status;
         let next = match groups.first() {
             Some(group) => next_step(group, &without_group(shared, &id).await?.join(", ")),

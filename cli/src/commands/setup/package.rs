@@ -11,17 +11,36 @@ use tempfile::TempDir;
 use tokio::sync::OnceCell;
 
 use crate::exit::Failed;
+use crate::ssh::Ended;
 
 const NAME: &str = "baton";
-
-/// Configuration of a new server, with its path. The file of this server may have been changed since.
-const CONFIG: (&str, &str) = ("/etc/baton/node.toml", include_str!("../../../../debian/node.toml"));
 
 /// Fields that `dpkg` adds to the description of an installed package.
 const ADDED_FIELDS: [&str; 3] = ["Status", "Conffiles", "Config-Version"];
 
 /// Member of a package's control archive that dpkg makes itself if it is missing.
 const CHECKSUMS: &str = "md5sums";
+
+/// Installs the package from standard input, with the packages that it needs. A configuration file that exists
+/// already is kept. Other package managers, which often run on new servers, get a minute to finish. The
+/// script's arguments are further options of apt.
+pub const INSTALL: &str = r#"set -e
+file=$(mktemp --suffix=.deb)
+trap 'rm -f "$file"' EXIT
+cat >"$file"
+chmod 644 "$file"
+export DEBIAN_FRONTEND=noninteractive
+apt-get install --quiet --yes "$@" -o DPkg::Lock::Timeout=60 -o Dpkg::Options::=--force-confold "$file" </dev/null >&2"#;
+
+/// Last lines of apt's output that explain a failure.
+const LINES_SHOWN: usize = 8;
+
+/// Checks the result of [`INSTALL`].
+pub fn check_installed(ended: &Ended) -> Result<(), String> {
+    let lines: Vec<_> = ended.stderr.trim().lines().collect();
+    let why = lines.get(lines.len().saturating_sub(LINES_SHOWN)..).unwrap_or_default().join("\n");
+    ended.succeeded.then_some(()).ok_or_else(|| format!("baton cannot be installed:\n{why}"))
+}
 
 /// Package to install on other servers.
 pub struct Package {
@@ -93,8 +112,8 @@ fn copy_files(from: &Path, list: &str, to: &Path) -> io::Result<()> {
     for path in list.lines() {
         let inside = path.trim_start_matches('/');
         let (source, copy) = (from.join(inside), to.join(inside));
-        if path == CONFIG.0 {
-            write(&copy, CONFIG.1.as_bytes(), 0o600)?;
+        // Earlier packages had the configuration, which now belongs to this server and may hold secrets.
+        if path.starts_with("/etc/baton") {
             continue;
         }
         let Ok(found) = fs::metadata(&source) else { continue };
@@ -120,8 +139,6 @@ fn copy_control(to: &Path) -> Result<(), String> {
     fs::set_permissions(to, Permissions::from_mode(0o755)).map_err(failed)?;
     let status = text_of(Command::new("dpkg-query").args(["--status", NAME]))?;
     write(&to.join("control"), description(&status).as_bytes(), 0o644).map_err(failed)?;
-    // dpkg keeps this list elsewhere.
-    write(&to.join("conffiles"), format!("{}\n", CONFIG.0).as_bytes(), 0o644).map_err(failed)?;
     let members = text_of(Command::new("dpkg-query").args(["--control-list", NAME]))?;
     for member in members.lines().filter(|member| *member != CHECKSUMS) {
         let text = text_of(Command::new("dpkg-query").args(["--control-show", NAME, member]))?;
@@ -181,7 +198,7 @@ mod tests {
         write(&from.join("usr/bin/baton"), b"program", 0o755).unwrap();
         let list = "/.\n/etc\n/etc/baton\n/etc/baton/node.toml\n/usr\n/usr/bin\n/usr/bin/baton\n/usr/share/man\n";
         copy_files(&from, list, &to).unwrap();
-        assert_eq!(fs::read_to_string(to.join("etc/baton/node.toml")).unwrap(), CONFIG.1);
+        assert!(!to.join("etc/baton").exists());
         let program = fs::metadata(to.join("usr/bin/baton")).unwrap();
         assert_eq!((program.len(), program.permissions().mode() & 0o777), (7, 0o755));
         assert!(!to.join("usr/share").exists());

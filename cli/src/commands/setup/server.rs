@@ -4,7 +4,7 @@ use baton_node::api::view::{NodeView, Status};
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::trust::credential::{Rights, Scope};
 
-use super::package::Package;
+use super::package::{self, Package};
 use crate::commands::{credential, token};
 use crate::context::Shared;
 use crate::exit::Failed;
@@ -13,19 +13,6 @@ use crate::ssh::{Input, Remote, last_line, without_user};
 /// Prints the state and the version of the installed package, or nothing.
 const INSTALLED: &str =
     "dpkg-query --show --showformat='${db:Status-Status} ${Version}' baton 2>/dev/null || true";
-
-/// Installs the package from standard input, with the packages that it needs. A configuration file that exists
-/// already is kept. Other package managers, which often run on new servers, get a minute to finish.
-const INSTALL: &str = r#"set -e
-file=$(mktemp --suffix=.deb)
-trap 'rm -f "$file"' EXIT
-cat >"$file"
-chmod 644 "$file"
-export DEBIAN_FRONTEND=noninteractive
-apt-get install --quiet --yes -o DPkg::Lock::Timeout=60 -o Dpkg::Options::=--force-confold "$file" </dev/null >&2"#;
-
-/// Last lines of apt's output that explain a failure.
-const LINES_SHOWN: usize = 8;
 
 /// Prints the status of the daemon, which may have to start first. Prints nothing on a server in no mesh.
 const STATUS: &str = r#"[ -e /var/lib/baton/mesh ] || exit 0
@@ -43,14 +30,10 @@ pub async fn install(server: &Remote, package: &Package) -> Result<bool, Failed>
     if installed.trim() == format!("installed {}", package.version) {
         return Ok(false);
     }
-    let ended = server.run(INSTALL, Input::File(package.open().await?))?;
-    if ended.succeeded {
-        return Ok(true);
-    }
-    let lines: Vec<_> = ended.stderr.trim().lines().collect();
-    let why = lines.get(lines.len().saturating_sub(LINES_SHOWN)..).unwrap_or_default().join("\n");
-    let host = &server.host;
-    Err(Failed::error(format!("{host}: baton cannot be installed:\n{why}")))
+    let ended = server.run(package::INSTALL, Input::File(package.open().await?))?;
+    package::check_installed(&ended)
+        .map_err(|why| Failed::error(format!("{}: {why}", server.host)))?;
+    Ok(true)
 }
 
 /// Returns whether the server is in the mesh of this node.
@@ -73,7 +56,7 @@ pub async fn is_member(shared: &Shared, server: &Remote) -> Result<bool, Failed>
         let (host, mesh) = (&server.host, status.mesh.unwrap_or_default());
         return Err(Failed::refused(format!(
             "{host}: the server has the state of another mesh, {mesh}, or was removed from this one. To start anew, \
-             run there: apt purge baton"
+             run there: systemctl stop baton && rm -r /var/lib/baton"
         )));
     }
     Ok(false)

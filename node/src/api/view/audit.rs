@@ -1,12 +1,11 @@
 //! Audit log.
 
 use baton_protocol::node::Node;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::name;
-
 /// Entry of the audit log.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AuditView {
     /// Index in the replicated log.
     pub index: u64,
@@ -30,7 +29,7 @@ pub fn audit(this: &Node) -> Vec<AuditView> {
     let entries = fleet.audit().tail().map(|entry| AuditView {
         index: entry.index.0,
         at: entry.at.0,
-        node: name(fleet, entry.by),
+        node: fleet.called(entry.by),
         person: entry.person.clone(),
         key: entry.key.as_ref().map(ToString::to_string),
         what: entry.what.clone(),

@@ -10,10 +10,11 @@ use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
 use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Group, as a load balancer in front of it needs to know it.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct BalancerView {
     /// Name of the group.
     pub group: String,
@@ -33,7 +34,7 @@ pub struct BalancerView {
 }
 
 /// Slot of a group member, as a server of a load balancer.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct BalancerServer {
     /// Name of the server: that of its node, with `:2` for the second slot.
     pub name: String,

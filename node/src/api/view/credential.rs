@@ -2,10 +2,11 @@
 
 use baton_protocol::node::Node;
 use baton_protocol::trust::credential::{Credential, Scope};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Credential of a key.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct CredentialView {
     /// Name of the key.
     pub name: String,

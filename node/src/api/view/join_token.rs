@@ -4,12 +4,13 @@ use baton_protocol::fleet::join_token::KnownToken;
 use baton_protocol::id::KeyId;
 use baton_protocol::node::Node;
 use baton_protocol::trust::certificate::MemberRole;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::credential::names;
 
 /// Join token, without the secret that admits servers.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TokenView {
     /// Public key of the token, which is its id.
     pub token: String,

@@ -6,16 +6,15 @@ use baton_protocol::agent::report::{Condition, ServiceReport};
 use baton_protocol::coordinator::Coordinator;
 use baton_protocol::coordinator::maintenance::judge;
 use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::maintenance::{Maintenance, WorkState};
+use baton_protocol::fleet::maintenance::{Maintenance, UPGRADE, WorkState};
 use baton_protocol::id::{MaintenanceId, NodeId};
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::name;
-
 /// Maintenance of one server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MaintenanceView {
     /// Id of the maintenance.
     pub id: MaintenanceId,
@@ -41,8 +40,57 @@ pub struct MaintenanceView {
     pub reason: Option<String>,
 }
 
+/// Describes a maintenance in one sentence, with the command that ends it.
+impl fmt::Display for MaintenanceView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { node, work, person, end, .. } = self;
+        let reason = self.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        match self.state {
+            MaintenanceState::Waiting if work.starts_with(UPGRADE) => {
+                write!(f, "{node} waits for its turn for the {work}{reason}")
+            }
+            MaintenanceState::Returning if work.starts_with(UPGRADE) => {
+                write!(
+                    f,
+                    "the new daemon of {node} checks the services, which have kept serving{reason}"
+                )
+            }
+            MaintenanceState::Out if work.starts_with(UPGRADE) => write!(
+                f,
+                "{node} has the permit for the {work}, by {person}; if that has stopped: {end}"
+            ),
+            MaintenanceState::Waiting => write!(
+                f,
+                "{node} waits for its maintenance by {person} ({work}){reason}; to withdraw it: {end}"
+            ),
+            MaintenanceState::Draining => {
+                write!(f, "{node} is drained for its maintenance by {person} ({work}){reason}")
+            }
+            MaintenanceState::Out if self.reboots => {
+                write!(
+                    f,
+                    "{node} reboots for {person}, and returns by itself; if it does not: {end}"
+                )
+            }
+            MaintenanceState::Out => write!(
+                f,
+                "{node} is out of service for its maintenance by {person} ({work}); when the work is over: {end}"
+            ),
+            MaintenanceState::Failed => write!(
+                f,
+                "{node} is out of service, as its maintenance by {person} failed ({work}){reason}; mend it, then: {end}"
+            ),
+            MaintenanceState::Returning => {
+                // The rest is the log of a service that the work has restarted.
+                let reason = reason.lines().next().unwrap_or_default();
+                write!(f, "{node} returns from its maintenance ({work}){reason}")
+            }
+        }
+    }
+}
+
 /// State of a maintenance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum MaintenanceState {
     /// The server is in service, until the caps have room for it.
@@ -84,7 +132,8 @@ fn view(
     let permit = fleet.permit_of(node).filter(|permit| permit.maintenance().is_some());
     let begun = permit.filter(|permit| permit.has_begun());
     let report = leader.and_then(|leader| leader.evidence().fresh(now, fleet, node));
-    let is_out = begun.is_some() && report.and_then(|it| it.out_under) == begun.map(|it| it.id);
+    let is_drained = report.and_then(|it| it.out_under) == begun.map(|it| it.id);
+    let is_out = begun.is_some() && (is_drained || maintenance.is_upgrade());
     let (state, reason) = match &maintenance.state {
         WorkState::Failed { reason } => (MaintenanceState::Failed, Some(reason.clone())),
         WorkState::Succeeded | WorkState::Returned => {
@@ -102,7 +151,7 @@ fn view(
     let is_undrained = |it: &ServiceReport| matches!(it.condition, Condition::Undrained { .. });
     MaintenanceView {
         id: maintenance.id,
-        node: name(fleet, node),
+        node: fleet.called(node),
         work: maintenance.work.clone(),
         person: maintenance.person.clone(),
         permit: permit.map(|permit| permit.id.to_string()),
@@ -119,7 +168,7 @@ fn view(
 fn unready(fleet: &Fleet, leader: &Coordinator, now: Instant, node: NodeId) -> Option<String> {
     let evidence = leader.evidence();
     if evidence.fresh(now, fleet, node).is_none() {
-        return Some(format!("{} is silent", name(fleet, node)));
+        return Some(format!("{} is silent", fleet.called(node)));
     }
     let groups = fleet.groups().iter().filter(|(_, group)| group.counts(node));
     let unready = groups.filter(|(group, _)| !evidence.is_available(now, fleet, group, node));

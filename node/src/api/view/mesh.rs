@@ -1,5 +1,6 @@
 //! The mesh, its members and its groups.
 
+use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -14,15 +15,18 @@ use baton_protocol::id::{GateName, GroupName, NodeId};
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::maintenance::{MaintenanceView, maintenance};
-use super::rollout::{RolloutState, phase_and_reason};
-use super::{name, version};
+use super::notice::Notice;
+use super::overview::{ServiceState, service_state};
+use super::rollout::{RolloutState, RolloutView, phase_and_reason, rollout_summary};
+use super::spread::{SpreadingRelease, spreading};
 use crate::health::FollowerState;
 
 /// The mesh, as one node sees it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
     /// Name of the mesh; `None` until the node has joined it.
     pub mesh: Option<String>,
@@ -64,6 +68,17 @@ pub struct Status {
     /// Sources that this node follows.
     #[serde(default)]
     pub followers: Vec<FollowerState>,
+    /// Members that do not answer the leader; `None` if no leader has told.
+    pub silent: Option<Vec<String>>,
+    /// Releases that servers are fetching.
+    #[serde(default)]
+    pub spreading: Vec<SpreadingRelease>,
+    /// Destinations to which this node fails to send notifications, each with the error.
+    #[serde(default)]
+    pub undelivered: Vec<String>,
+    /// Problems, activities and advice, in this order. All is well if there is no problem.
+    #[serde(default)]
+    pub notices: Vec<Notice>,
     /// The groups.
     pub groups: Vec<GroupView>,
 }
@@ -76,7 +91,7 @@ impl Status {
 }
 
 /// Address at which no node is reached.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct UnreachableView {
     /// `host:port`.
     pub address: String,
@@ -86,8 +101,18 @@ pub struct UnreachableView {
     pub reason: String,
 }
 
+impl fmt::Display for UnreachableView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { address, node, reason } = self;
+        match node {
+            Some(node) => write!(f, "cannot reach {node} at {address}: {reason}"),
+            None => write!(f, "cannot reach {address}: {reason}"),
+        }
+    }
+}
+
 /// A member.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct NodeView {
     /// Name of the node.
     pub name: String,
@@ -117,7 +142,7 @@ pub struct NodeView {
 }
 
 /// A group.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct GroupView {
     /// Name of the group.
     pub name: String,
@@ -142,6 +167,9 @@ pub struct GroupView {
     /// Members that count and are not proven to serve, each with the reason; known to the leader alone.
     #[serde(default)]
     pub unavailable: BTreeMap<String, String>,
+    /// State of each member that is not proven to serve; known to the leader alone.
+    #[serde(default)]
+    pub states: BTreeMap<String, ServiceState>,
     /// Number of all members.
     pub members: usize,
     /// Members that a person has quarantined.
@@ -160,6 +188,8 @@ pub struct GroupView {
     pub permits: usize,
     /// Phase of the last rollout.
     pub rollout: Option<RolloutState>,
+    /// Last rollout, without the state of each member.
+    pub last_rollout: Option<RolloutView>,
     /// Nodes that read a balancer in front of the group.
     pub watchers: Vec<String>,
     /// Members that have changed settings since their service was started, with the names of these.
@@ -171,10 +201,13 @@ pub struct GroupView {
     /// Members on which a worker does not run, each with the reason; known to the leader alone.
     #[serde(default)]
     pub failed_workers: Vec<String>,
+    /// Members that fail to fetch the release of the rollout under way, each with the error; known to the leader alone.
+    #[serde(default)]
+    pub failed_transfers: Vec<String>,
 }
 
 /// Rules for rollouts on a group, beside its cap. `baton group set` changes them.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PolicyView {
     /// Whether half of the members or more may be down at once.
     pub allow_half: bool,
@@ -228,16 +261,16 @@ pub fn status(this: &Node, now: Instant) -> Status {
     let fleet = this.fleet();
     let there_twice = this.coordinator().map(|coordinator| {
         let twice = |node: &&NodeId| coordinator.evidence().is_double(now, **node);
-        fleet.members().keys().filter(twice).map(|node| name(fleet, *node)).collect()
+        fleet.members().keys().filter(twice).map(|node| fleet.called(*node)).collect()
     });
-    let voters: Vec<_> = fleet.voters().voters.values().map(|node| name(fleet, *node)).collect();
+    let voters: Vec<_> = fleet.voters().voters.values().map(|node| fleet.called(*node)).collect();
     Status {
         mesh: fleet.mesh().map(|(_, name)| name.to_string()),
         id: this.id().to_string(),
         node: fleet.members().get(&this.id()).map(|member| member.name.to_string()),
         members: fleet.members().len(),
         connected: this.connected().count() + 1,
-        leader: this.leader().map(|node| name(fleet, node)),
+        leader: this.leader().map(|node| fleet.called(node)),
         voters_to_spare: voters.len().saturating_sub(1) / 2,
         voters,
         there_twice,
@@ -248,6 +281,13 @@ pub fn status(this: &Node, now: Instant) -> Status {
         log_floor: this.log_floor().0,
         maintenance: maintenance(this, now),
         followers: Vec::new(),
+        silent: this.coordinator().map(|leader| {
+            let silent = leader.evidence().silent(now, fleet).into_iter();
+            silent.map(|it| fleet.called(it.node)).collect::<BTreeSet<_>>().into_iter().collect()
+        }),
+        spreading: spreading(this, now),
+        undelivered: Vec::new(),
+        notices: Vec::new(),
         groups: groups(this, now),
     }
 }
@@ -266,7 +306,7 @@ pub fn unreachable(this: &Node, failed: Vec<(String, String)>) -> Vec<Unreachabl
             Some(node) => node != this.id() && !connected.contains(&node),
             None => connected.is_empty(),
         };
-        let node = owner.map(|node| name(fleet, node));
+        let node = owner.map(|node| fleet.called(node));
         needed.then_some(UnreachableView { address, node, reason })
     };
     failed.into_iter().filter_map(view).collect()
@@ -313,37 +353,56 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
         let quarantined = group.members.keys().filter(|node| is_quarantined(group, **node));
         let outdated = group.members.iter().filter_map(|(node, member)| {
             let changed = member.outdated.as_ref()?;
-            Some(format!("{} ({changed})", name(fleet, *node)))
+            Some(format!("{} ({changed})", fleet.called(*node)))
         });
         let outdated: BTreeSet<_> = outdated.collect(); // by name, as people expect
         let switched_off = group.members.keys().filter_map(|node| {
             let service = evidence?.service(now, fleet, group_name, *node)?;
             let Condition::SwitchedOff { reason } = &service.condition else { return None };
-            Some(format!("{} is {reason}", name(fleet, *node)))
+            Some(format!("{} is {reason}", fleet.called(*node)))
         });
         let failed_workers = group.members.keys().filter_map(|node| {
             let reason =
                 evidence?.service(now, fleet, group_name, *node)?.worker_failure.as_ref()?;
-            Some(format!("on {}, {}", name(fleet, *node), reason.lines().next()?))
+            Some(format!("on {}, {}", fleet.called(*node), reason.lines().next()?))
         });
         let unavailable = evidence.map(|it| {
             let out = it.unavailable(now, fleet, group_name, group).into_iter();
-            let reason = |node| it.complaint(now, fleet, group_name, node);
-            out.map(|node| (name(fleet, node), reason(node))).collect::<BTreeMap<_, _>>()
+            let reason = |node| it.reason_for_absence(now, fleet, group_name, node);
+            out.map(|node| (fleet.called(node), reason(node))).collect::<BTreeMap<_, _>>()
         });
         let mut other_versions = BTreeMap::new();
         for release in group.members.values().filter_map(|member| member.running) {
             if Some(release) != group.stable {
-                *other_versions.entry(version(fleet, release)).or_default() += 1;
+                *other_versions.entry(fleet.version_of(release)).or_default() += 1;
             }
         }
+        let failed_transfers = group.members.keys().filter_map(|node| {
+            let (report, release) =
+                (evidence?.fresh(now, fleet, *node)?, group.active()?.target()?);
+            let why =
+                report.troubles.get(&release).filter(|_| !report.staged.contains(&release))?;
+            Some(format!(
+                "{} cannot fetch {}: {why}",
+                fleet.called(*node),
+                fleet.version_of(release)
+            ))
+        });
+        let states = group.members.keys().filter_map(|node| {
+            let state = service_state(this, now, (group_name, group), *node);
+            (evidence.is_some() && state != ServiceState::Serving)
+                .then(|| (fleet.called(*node), state))
+        });
         GroupView {
+            states: states.collect(),
+            failed_transfers: failed_transfers.collect(),
+            last_rollout: rollout_summary(this, now, group_name, None),
             switched_off: switched_off.collect(),
             failed_workers: failed_workers.collect(),
             other_versions,
             name: group_name.to_string(),
             service: group.service.as_ref().map(ToString::to_string),
-            version: group.stable.map(|release| version(fleet, release)),
+            version: group.stable.map(|release| fleet.version_of(release)),
             origin: stable.and_then(|it| it.header.origin.clone()),
             untrusted: stable
                 .and_then(|it| fleet.check_publisher(it).err())
@@ -352,14 +411,14 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             serving: unavailable.as_ref().map(|out| counted - out.len()),
             unavailable: unavailable.unwrap_or_default(),
             members: group.members.len(),
-            quarantined: quarantined.map(|node| name(fleet, *node)).collect(),
+            quarantined: quarantined.map(|node| fleet.called(*node)).collect(),
             max_unavailable: group.policy.max_unavailable.to_string(),
             policy: Some(PolicyView::from(&group.policy)),
             limit: limit.as_ref().ok().copied(),
             obstacle: limit.err().map(|error| error.to_string()),
             permits: fleet.disrupted(group_name, group).len(),
             rollout: group.rollouts.last().map(|rollout| phase_and_reason(&rollout.phase).0),
-            watchers: group.watchers.iter().map(|node| name(fleet, *node)).collect(),
+            watchers: group.watchers.iter().map(|node| fleet.called(*node)).collect(),
             outdated: outdated.into_iter().collect(),
         }
     };

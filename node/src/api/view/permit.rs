@@ -3,12 +3,11 @@
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::fleet::permit::{Permit, PermitKind, Purpose};
 use baton_protocol::node::Node;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{name, version};
-
 /// Open permit.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PermitView {
     /// Id of the permit.
     pub id: String,
@@ -24,7 +23,7 @@ pub struct PermitView {
 }
 
 /// Purpose of a permit.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "purpose", rename_all = "kebab-case")]
 pub enum PurposeView {
     /// Step of a rollout.
@@ -62,12 +61,12 @@ pub fn permits(this: &Node) -> Vec<PermitView> {
     let view = |permit: &Permit| {
         let (purpose, failure) = match &permit.purpose {
             Purpose::Rollout(step) => {
-                let (group, version) = (step.group.to_string(), version(fleet, step.release));
+                let (group, version) = (step.group.to_string(), fleet.version_of(step.release));
                 let purpose = PurposeView::Rollout { group, version, kind: step.kind };
                 (purpose, step.failure.clone())
             }
             Purpose::Task(run) => {
-                let (group, version) = (run.group.to_string(), version(fleet, run.release));
+                let (group, version) = (run.group.to_string(), fleet.version_of(run.release));
                 (PurposeView::Task { group, version, task: run.name.to_string() }, None)
             }
             Purpose::Maintenance(it) => {
@@ -80,7 +79,7 @@ pub fn permits(this: &Node) -> Vec<PermitView> {
                 (PurposeView::Maintenance { work, person, state }, failure)
             }
         };
-        let (id, node) = (permit.id.to_string(), name(fleet, permit.node));
+        let (id, node) = (permit.id.to_string(), fleet.called(permit.node));
         PermitView { id, node, purpose, begun: permit.has_begun(), failure }
     };
     fleet.permits().values().map(view).collect()

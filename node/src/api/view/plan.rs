@@ -13,16 +13,17 @@ use baton_protocol::id::{GateName, GroupName, NodeId, ReleaseId, ServiceName};
 use baton_protocol::node::Node;
 use baton_protocol::slot::SideBySide;
 use baton_protocol::time::Instant;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{find_release, name, version};
+use super::find_release;
 use crate::clock;
 
 /// Number of earlier rollouts whose duration is shown.
 const TIMED_MAX: usize = 3;
 
 /// Preview of a rollout.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Plan {
     /// Group to roll out.
     pub group: String,
@@ -82,7 +83,7 @@ pub struct Plan {
 }
 
 /// Stage of a planned rollout.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedStage {
     /// Number of servers that run the release at the end of the stage.
     pub servers: usize,
@@ -91,7 +92,7 @@ pub struct PlannedStage {
 }
 
 /// Release to roll out.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub enum Planned {
     /// No release that is known yet.
     Nothing,
@@ -130,24 +131,20 @@ pub fn plan(
     // A group's first release goes everywhere, and so does one that the group returns to.
     let is_known = release.is_some_and(|release| group.completed.contains(&release));
     let in_stages = group.stable.is_some() && !is_known && group.policy.stages.len() > 1;
-    let stages = (0..group.policy.stages.len()).map(|stage| PlannedStage {
-        servers: group.quota(stage),
-        share_of_users: group.share_of_users(stage),
-    });
     let switches =
         release.map_or(group.is_blue_green(), |it| group.first_switch_step(it).is_some());
     let window = group.freeze_at(clock::wall()).filter(|_| !is_known);
     let mut plan = Plan {
         group: group_name.to_string(),
-        version: release.map(|release| version(fleet, release)),
-        previous: group.stable.map(|release| version(fleet, release)),
+        version: release.map(|release| fleet.version_of(release)),
+        previous: group.stable.map(|release| fleet.version_of(release)),
         installs: Vec::new(),
         restarts: Vec::new(),
         side_by_side: Vec::new(),
         keep_seconds: switches.then_some(group.policy.keep.as_secs()),
         current: Vec::new(),
         tasks: tasks(fleet, group, planned, release),
-        stages: if in_stages { stages.collect() } else { Vec::new() },
+        stages: if in_stages { stages(group) } else { Vec::new() },
         soak_seconds: group.policy.soak.as_secs(),
         gates: if in_stages || (switches && !is_known) {
             group.policy.gates.clone()
@@ -174,13 +171,13 @@ pub fn plan(
                 &mut plan.current
             }
             Standing::Counted => {
-                plan.side_by_side.extend(member.ports.side_by_side.map(|_| name(fleet, *node)));
+                plan.side_by_side.extend(member.ports.side_by_side.map(|_| fleet.called(*node)));
                 plan.warnings.extend(memory_warning(this, now, group_name, *node));
                 &mut plan.restarts
             }
             Standing::Quarantined => continue,
         };
-        list.push(name(fleet, *node));
+        list.push(fleet.called(*node));
     }
     for list in [&mut plan.installs, &mut plan.restarts, &mut plan.side_by_side, &mut plan.current]
     {
@@ -188,7 +185,7 @@ pub fn plan(
     }
     if let Some(coordinator) = this.coordinator() {
         let unavailable = coordinator.evidence().unavailable(now, fleet, group_name, group);
-        plan.unavailable = Some(unavailable.into_iter().map(|node| name(fleet, node)).collect());
+        plan.unavailable = Some(unavailable.into_iter().map(|node| fleet.called(node)).collect());
     }
     if let Some(coordinator) = this.coordinator().filter(|_| in_stages) {
         plan.share_obstacle = coordinator.evidence().share_obstacle(now, fleet, group_name, group);
@@ -204,6 +201,15 @@ pub fn plan(
                 && group.counted().chain(group.watchers.iter().copied()).any(is_silent)
         });
     Ok(plan)
+}
+
+/// Returns the stages of a group's policy.
+pub(super) fn stages(group: &Group) -> Vec<PlannedStage> {
+    let stage = |stage| PlannedStage {
+        servers: group.quota(stage),
+        share_of_users: group.share_of_users(stage),
+    };
+    (0..group.policy.stages.len()).map(stage).collect()
 }
 
 /// Returns whether the configuration of this node names a group in which the log does not have the node yet.
@@ -222,7 +228,7 @@ fn deleted(this: &Node, now: Instant, group: &Group, release: ReleaseId) -> Opti
     (is_earlier && is_deleted).then(|| {
         format!(
             "no server has {} any more: build it again, and deploy its files with another --version",
-            version(this.fleet(), release)
+            this.fleet().version_of(release)
         )
     })
 }
@@ -278,7 +284,7 @@ fn balancer_warnings(
     }
     let link = |node: &NodeId| {
         let word = coordinator.evidence().traffic(now, fleet, group_name, *node)?;
-        Some((name(fleet, *node), word.agent))
+        Some((fleet.called(*node), word.agent))
     };
     let links = group.members.keys().filter_map(link);
     let warning = |(server, link)| match link {
@@ -299,7 +305,7 @@ fn memory_warning(this: &Node, now: Instant, group: &GroupName, node: NodeId) ->
     let MemoryShortage { used_mib, available_mib } = service.shortage?;
     Some(format!(
         "{} may lack memory for a second instance: the service uses up to {used_mib} MiB, and {available_mib} MiB are available",
-        name(this.fleet(), node)
+        this.fleet().called(node)
     ))
 }
 
@@ -397,7 +403,7 @@ fn silent(this: &Node, now: Instant, group: &Group) -> Option<String> {
     let (fleet, evidence) = (this.fleet(), this.coordinator()?.evidence());
     let limit = group.planned_limit().ok()? as usize;
     let silent = group.counted().filter(|node| evidence.fresh(now, fleet, *node).is_none());
-    let silent: Vec<_> = silent.map(|node| name(fleet, node)).collect();
+    let silent: Vec<_> = silent.map(|node| fleet.called(node)).collect();
     (silent.len() >= limit).then(|| {
         let names = silent.join(", ");
         format!("{names} cannot be reached, and at most {limit} may be down: bring it back first")

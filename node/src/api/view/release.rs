@@ -8,13 +8,13 @@ use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GroupName, ReleaseId};
 use baton_protocol::node::Node;
 use baton_protocol::swarm::{ObjectId, Part};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::name;
 use crate::store::PackProgress;
 
 /// A release.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ReleaseView {
     /// Id of the release.
     pub id: String,
@@ -41,7 +41,7 @@ pub struct ReleaseView {
 }
 
 /// Transfer progress of one release on this node.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Transfer {
     /// Id of the release.
     pub release: String,
@@ -62,7 +62,7 @@ pub struct Transfer {
 }
 
 /// Release that was seeded.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SeededView {
     /// Id of the release.
     pub release: String,
@@ -84,7 +84,7 @@ pub struct SeededView {
 }
 
 /// Directory that is being made into a release on this node.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct SeedView {
     /// Path of the directory.
     pub source: String,
@@ -107,7 +107,7 @@ pub fn releases(this: &Node) -> Vec<ReleaseView> {
     let all: BTreeMap<_, _> = here.chain(registered).collect();
     let held_by = |release| {
         let holders = this.coordinator()?.evidence().holders(release);
-        let mut names: Vec<_> = holders.map(|node| name(fleet, node)).collect();
+        let mut names: Vec<_> = holders.map(|node| fleet.called(node)).collect();
         names.sort();
         Some(names)
     };

@@ -14,12 +14,16 @@ use baton_protocol::id::{GateName, GroupName, NodeName, RolloutId};
 use baton_protocol::node::Node;
 use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{name, version};
+use super::action::{Action, actions};
+use super::history::returns_to;
+use super::plan::{PlannedStage, stages};
+use super::spread::{Spread, spread};
 
 /// A rollout.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutView {
     /// Id of the rollout.
     pub id: String,
@@ -67,58 +71,37 @@ pub struct RolloutView {
     /// Gates of the current stage, as each server has measured them; known to the leader alone.
     #[serde(default)]
     pub gates: Vec<GateView>,
+    /// Size of each stage; empty if there is only one.
+    #[serde(default)]
+    pub stage_plan: Vec<PlannedStage>,
+    /// Members that hold a permit of the rollout.
+    #[serde(default)]
+    pub holders: Vec<String>,
+    /// Progress of the release, until all members have it; known to the leader alone.
+    pub spread: Option<Spread>,
+    /// Rest of the present soak; known to the leader alone.
+    pub soak_left_seconds: Option<u64>,
+    /// Estimate of the time until the end, without that of gates, tasks and people; known to the leader alone.
+    pub seconds_left: Option<u64>,
+    /// Person who asked for the rollout.
+    #[serde(default)]
+    pub person: String,
+    /// Start, in seconds since 1970.
+    #[serde(default)]
+    pub created_at: u64,
+    /// End, in seconds since 1970.
+    pub ended_at: Option<u64>,
+    /// Version to which a rollback would go now.
+    pub returns_to: Option<String>,
+    /// Orders that a person can give now.
+    #[serde(default)]
+    pub actions: Vec<Action>,
     /// State of each member.
     pub nodes: Vec<RolloutNode>,
 }
 
-/// Rollout in the history of a group.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PastRollout {
-    /// Id of the rollout.
-    pub id: String,
-    /// Version that was rolled out.
-    pub version: String,
-    /// Commit of that version, if known.
-    pub commit: Option<String>,
-    /// State in which the rollout ended, or is now.
-    pub phase: Option<RolloutState>,
-    /// Reason of that state, if it has one.
-    pub reason: Option<String>,
-    /// Whether the rollout is over.
-    pub over: bool,
-    /// Person who asked for the rollout.
-    pub person: String,
-    /// Start, in seconds since 1970.
-    pub created_at: u64,
-    /// End, in seconds since 1970.
-    pub ended_at: Option<u64>,
-}
-
-/// Returns the last rollouts of a group, the latest first.
-pub fn past_rollouts(this: &Node, group: &GroupName) -> Option<Vec<PastRollout>> {
-    let fleet = this.fleet();
-    let rollouts = &fleet.groups().get(group)?.rollouts;
-    let view = |rollout: &Rollout| {
-        let release = fleet.releases().get(&rollout.release);
-        let origin = release.and_then(|release| release.header.origin.as_ref());
-        let (phase, reason) = phase_and_reason(&rollout.phase);
-        PastRollout {
-            id: rollout.id.to_string(),
-            version: version(fleet, rollout.release),
-            commit: origin.filter(|origin| !origin.is_modified).map(|origin| origin.commit.clone()),
-            phase: Some(phase),
-            reason,
-            over: rollout.phase.is_over(),
-            person: rollout.person.clone(),
-            created_at: rollout.created_at.0,
-            ended_at: rollout.ended_at.map(|ended| ended.0),
-        }
-    };
-    Some(rollouts.iter().rev().map(view).collect())
-}
-
 /// Gate of a rollout's current stage.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GateView {
     /// Name of the gate.
     pub name: String,
@@ -144,7 +127,7 @@ impl GateView {
 }
 
 /// Result of a gate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum GateState {
     /// The first measurement runs.
@@ -164,7 +147,7 @@ impl fmt::Display for GateState {
 }
 
 /// Task of a rollout.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskView {
     /// Name of the task.
     pub name: String,
@@ -179,7 +162,7 @@ pub struct TaskView {
 }
 
 /// State of a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum TaskState {
     /// The task has not begun yet.
@@ -201,7 +184,7 @@ impl fmt::Display for TaskState {
 }
 
 /// Phase of a rollout, as the API names it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutState {
     /// The members are being updated.
@@ -220,6 +203,24 @@ pub enum RolloutState {
     Aborted,
 }
 
+impl RolloutState {
+    /// All states.
+    pub const ALL: [Self; 7] = [
+        Self::Forward,
+        Self::Blocked,
+        Self::Paused,
+        Self::RollingBack,
+        Self::Done,
+        Self::RolledBack,
+        Self::Aborted,
+    ];
+
+    /// Returns whether a rollout in this state has ended.
+    pub fn is_over(self) -> bool {
+        matches!(self, Self::Done | Self::RolledBack | Self::Aborted)
+    }
+}
+
 impl fmt::Display for RolloutState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.serialize(f)
@@ -227,7 +228,7 @@ impl fmt::Display for RolloutState {
 }
 
 /// Member in a rollout.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutNode {
     /// Name of the node.
     pub name: String,
@@ -255,7 +256,7 @@ pub struct RolloutNode {
 }
 
 /// Service in one of two slots.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceView {
     /// Slot of the instance.
     pub slot: Slot,
@@ -271,7 +272,7 @@ fn instances(fleet: &Fleet, ports: Ports, service: &ServiceReport) -> Vec<Instan
     let view = |slot, release, state| InstanceView {
         slot,
         port: ports.of(slot),
-        version: version(fleet, release),
+        version: fleet.version_of(release),
         condition: condition(state),
     };
     let active = ports
@@ -330,7 +331,7 @@ fn task_view(fleet: &Fleet, rollout: &Rollout, task: &Task) -> TaskView {
         name: task.title.name.to_string(),
         when: task.title.when,
         state,
-        node: permit.map(|permit| name(fleet, permit.node)),
+        node: permit.map(|permit| fleet.called(permit.node)),
         reason,
     }
 }
@@ -352,6 +353,16 @@ fn gate_views(this: &Node, now: Instant, name: &GroupName, group: &Group) -> Vec
     group.policy.gates.iter().flat_map(view).collect()
 }
 
+fn find<'a>(
+    fleet: &'a Fleet,
+    name: &GroupName,
+    id: Option<RolloutId>,
+) -> Option<(&'a Group, &'a Rollout)> {
+    let group = fleet.groups().get(name)?;
+    let rollout = group.rollouts.iter().rfind(|rollout| id.is_none_or(|id| id == rollout.id))?;
+    Some((group, rollout))
+}
+
 /// Returns a rollout of a group, by default the latest.
 pub fn rollout(
     this: &Node,
@@ -360,24 +371,15 @@ pub fn rollout(
     id: Option<RolloutId>,
 ) -> Option<RolloutView> {
     let fleet = this.fleet();
-    let group = fleet.groups().get(group_name)?;
-    let rollout = match id {
-        Some(id) => group.rollouts.iter().find(|rollout| rollout.id == id)?,
-        None => group.rollouts.last()?,
-    };
-    let canary = group.stage_on_trial().filter(|_| group.last_rollout() == Some(rollout.id));
-    let target = rollout.target();
-    let total = group.counted().count();
-    let behind = target.map_or(0, |target| fleet.behind(group, target).count());
-    let (phase, reason) = phase_and_reason(&rollout.phase);
+    let (group, rollout) = find(fleet, group_name, id)?;
     let evidence = this.coordinator().map(|coordinator| coordinator.evidence());
     let nodes = group.members.iter().map(|(node, member)| {
         let report = evidence.and_then(|evidence| evidence.fresh(now, fleet, *node));
         let service = report.and_then(|report| report.services.get(group_name));
         RolloutNode {
-            name: name(fleet, *node),
+            name: fleet.called(*node),
             standing: member.standing,
-            version: member.running.map(|release| version(fleet, release)),
+            version: member.running.map(|release| fleet.version_of(release)),
             condition: match (evidence, service) {
                 (None, _) => None,
                 _ if fleet.is_in_maintenance(*node) => fleet.describe_maintenance(*node),
@@ -394,28 +396,64 @@ pub fn rollout(
     });
     let mut nodes: Vec<_> = nodes.collect();
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    Some(RolloutView {
+    Some(RolloutView { nodes, ..rollout_summary(this, now, group_name, id)? })
+}
+
+/// Returns a rollout like [`rollout`], without the state of each member.
+pub fn rollout_summary(
+    this: &Node,
+    now: Instant,
+    name: &GroupName,
+    id: Option<RolloutId>,
+) -> Option<RolloutView> {
+    let fleet = this.fleet();
+    let (group, rollout) = find(fleet, name, id)?;
+    let is_last = group.last_rollout() == Some(rollout.id);
+    let (total, over) = (group.counted().count(), rollout.phase.is_over());
+    let behind = rollout.target().map_or(0, |target| fleet.behind(group, target).count());
+    let (phase, reason) = phase_and_reason(&rollout.phase);
+    let permits = fleet.permits().values().filter(|permit| permit.is_of(rollout.id));
+    let holders: Vec<_> = permits.map(|permit| fleet.called(permit.node)).collect();
+    let judged =
+        this.coordinator().and_then(|it| it.evaluation(now, fleet, name)).filter(|_| is_last);
+    let mut view = RolloutView {
         id: rollout.id.to_string(),
-        group: group_name.to_string(),
-        version: version(fleet, rollout.release),
-        previous: rollout.previous.map(|release| version(fleet, release)),
+        group: name.to_string(),
+        version: fleet.version_of(rollout.release),
+        previous: rollout.previous.map(|release| fleet.version_of(release)),
         restart: rollout.restart,
         phase,
         reason,
         back: rollout.is_back(),
         paused_by_person: matches!(rollout.phase, RolloutPhase::Paused { ordered: true, .. }),
-        over: rollout.phase.is_over(),
-        leader: this.leader().map(|node| name(fleet, node)),
+        over,
+        leader: this.leader().map(|node| fleet.called(node)),
         stage: rollout.stage + 1,
         stages: group.policy.stages.len(),
-        share_of_users: canary.map(|stage| stage.share),
+        share_of_users: group.stage_on_trial().filter(|_| is_last).map(|stage| stage.share),
         switch: rollout.switch,
         total,
         arrived: total.saturating_sub(behind),
         limit: group.limit().ok(),
-        permits: fleet.permits().values().filter(|permit| permit.is_of(rollout.id)).count(),
+        permits: holders.len(),
         tasks: rollout.tasks.iter().map(|task| task_view(fleet, rollout, task)).collect(),
-        gates: gate_views(this, now, group_name, group),
-        nodes,
-    })
+        gates: gate_views(this, now, name, group),
+        stage_plan: if group.policy.stages.len() > 1 { stages(group) } else { Vec::new() },
+        holders,
+        spread: rollout
+            .target()
+            .filter(|_| !over)
+            .and_then(|it| spread(this, now, it, group.present())),
+        soak_left_seconds: judged
+            .and_then(|(it, progress)| Some(it.soak_left(progress)?.as_secs())),
+        seconds_left: judged.and_then(|(it, progress)| Some(it.time_left(progress)?.as_secs())),
+        person: rollout.person.clone(),
+        created_at: rollout.created_at.0,
+        ended_at: rollout.ended_at.map(|ended| ended.0),
+        returns_to: returns_to(group).filter(|_| is_last).map(|release| fleet.version_of(release)),
+        actions: Vec::new(),
+        nodes: Vec::new(),
+    };
+    view.actions = actions(&view, is_last && !rollout.promoted && fleet.is_stage_complete(group));
+    Some(view)
 }

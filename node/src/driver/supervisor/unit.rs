@@ -136,19 +136,35 @@ impl UnitSupervisor {
             let unit = self.systemd.state(&self.unit.name).await.map_err(|it| it.to_string())?;
             if !matches!(unit, UnitState::Starting | UnitState::Ended { .. }) {
                 if let UnitState::Running { process, .. } = unit {
-                    self.keep(self.mounted(process)?).await?;
+                    let mounted = self.mounted(process)?;
+                    if mounted.is_none() && self.is_left_over()? {
+                        self.seen = Some(unit);
+                        return Ok(ProcessState::Ended(None));
+                    }
+                    self.keep(mounted).await?;
                 }
                 let state = self.state_of(&unit).await?;
                 self.seen = Some(unit);
                 return Ok(state);
             }
-            if Instant::now() >= until
-                && let Some(next) = self.next_release()?
-            {
-                return Ok(ProcessState::Running(next));
+            if Instant::now() >= until {
+                match self.next_release()? {
+                    Some(next) => return Ok(ProcessState::Running(next)),
+                    None if self.is_left_over()? => return Ok(ProcessState::Ended(None)),
+                    None => {}
+                }
             }
             sleep(LOOK_EVERY).await;
         }
+    }
+
+    /// Returns whether baton has written the unit before the data directory was emptied. Such a unit runs deleted files, or fails
+    /// at each start. The installation of the group's release replaces it.
+    fn is_left_over(&self) -> Result<bool, String> {
+        let container = self.launcher.config.container.as_ref();
+        let may_be_adopted =
+            self.unit.is_adopted() || container.is_some_and(|it| it.name.is_some());
+        Ok(!may_be_adopted && self.next_release()?.is_none())
     }
 
     /// Waits until a restart has led to a new process, or to none. systemd ends every job by itself.

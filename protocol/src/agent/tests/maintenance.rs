@@ -16,8 +16,9 @@ use crate::slot::Slot;
 
 impl Holder {
     fn permitted(&mut self, phase: PermitPhase, state: WorkState) {
+        let (permit, ill_in) = (PERMIT, self.ill_in.clone());
         self.maintenance =
-            Some(HeldMaintenance { permit: PERMIT, phase, state, ill_in: self.ill_in.clone() });
+            Some(HeldMaintenance { permit, phase, state, ill_in, is_upgrade: false });
         self.told();
     }
 

@@ -24,6 +24,13 @@ impl<'a> RolloutEvaluation<'a> {
         {
             return Some(error.to_string());
         }
+        if let Some(node) = self.fleet.upgrading(self.group) {
+            return Some(format!(
+                "{} is {}",
+                self.called(node),
+                self.fleet.describe_maintenance(node)?
+            ));
+        }
         if self.is_one_on_its_way() {
             return None;
         }

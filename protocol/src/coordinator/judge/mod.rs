@@ -1,7 +1,8 @@
 //! Judgment of one group's rollout: a verdict, and the permits that follow from it.
 //!
 //! * `rolling`, `canary`, `blue_green`: the strategies, each a function from the rollout and its evidence to a decision
-//! * `progress`: state that is kept from one judgment to the next; `starts`: how long servers take to get ready
+//! * `progress`: state that is kept from one judgment to the next; `starts`: how long servers take to get ready;
+//!   `pace`: how long the rest will take
 //! * `budget`: whether the caps let one more member go; `blocker`: why a rollout does not move
 //! * `tasks`: which server runs the next task of the release; `assets`: whether all servers have its static files
 //! * `failure`: whether the release has failed, so that the rollout turns back or pauses; `gates`: whether it may go on to the
@@ -14,6 +15,7 @@ mod budget;
 mod canary;
 mod failure;
 mod gates;
+mod pace;
 mod progress;
 mod rolling;
 mod starts;
@@ -21,6 +23,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::agent::report::{Condition, Report, ServiceReport};
@@ -68,10 +71,34 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns the decision that is due now, if any.
     pub fn judge(self, progress: &mut RolloutProgress) -> Option<Decision> {
         progress.start(self.now, self.rollout);
+        progress.pace.follow(self.now, &self.permits().map(|permit| permit.id).collect());
         if !self.rollout.may_start() {
             return None;
         }
         if self.rollout.is_back() { self.back(progress) } else { self.forward(progress) }
+    }
+
+    /// Returns the rest of the present soak, if the rollout soaks.
+    pub fn soak_left(self, progress: &RolloutProgress) -> Option<Duration> {
+        let since = progress.soaks_since(self.rollout.stage)?;
+        let left = self.group.policy.soak.checked_sub(self.now.since(since));
+        left.filter(|_| self.rollout.phase == RolloutPhase::Forward)
+    }
+
+    /// Estimates the time until the end of the rollout, without that of gates, tasks and people.
+    pub fn time_left(self, progress: &RolloutProgress) -> Option<Duration> {
+        if !self.rollout.may_start() || self.is_blocked() {
+            return None;
+        }
+        let behind = self.fleet.behind(self.group, self.rollout.target()?);
+        let behind = behind.filter(|node| !self.group.is_prepared(*node)).count();
+        let servers = progress.pace.time_for(self.now, behind, self.group.limit().ok()?)?;
+        let policy = &self.group.policy;
+        let soaks = policy.stages.len().saturating_sub(self.rollout.stage + 1);
+        let soaks = if self.rollout.is_back() { 0 } else { u32::try_from(soaks).ok()? };
+        let soaked = progress.soaks_since(self.rollout.stage).map(|since| self.now.since(since));
+        let soaked = soaked.unwrap_or_default().min(policy.soak);
+        Some(servers.saturating_add(policy.soak.saturating_mul(soaks).saturating_sub(soaked)))
     }
 
     fn forward(self, progress: &mut RolloutProgress) -> Option<Decision> {
@@ -226,6 +253,9 @@ impl<'a> RolloutEvaluation<'a> {
     /// go first, as repairing them takes nothing away.
     fn grants(self, behind: &BTreeSet<NodeId>, target: ReleaseId, wanted: usize) -> Decision {
         let mut decision = self.decision();
+        if self.fleet.upgrading(self.group).is_some() {
+            return decision;
+        }
         let mut budget = DisruptionBudget::around(self.now, self.fleet, self.evidence, self.name);
         for (node, kind) in self.candidates(behind, target) {
             if decision.grants.len() >= wanted {

@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use super::pace::Pace;
 use super::starts::StartTimes;
 use crate::fleet::rollout::Rollout;
 use crate::fleet::switch::SwitchStep;
@@ -45,6 +46,7 @@ pub struct RolloutProgress {
     still: Option<(Mark, Instant)>,
     told_at: Option<Instant>,
     pub(super) starts: StartTimes,
+    pub(super) pace: Pace,
     due: Option<Instant>,
 }
 
@@ -87,6 +89,10 @@ impl RolloutProgress {
         self.soaking = Some((stage, since));
         self.wake_at(since.after(soak));
         now >= since.after(soak)
+    }
+
+    pub(super) fn soaks_since(&self, stage: usize) -> Option<Instant> {
+        self.soaking.filter(|(soaking, _)| *soaking == stage).map(|(_, since)| since)
     }
 
     pub(super) fn stop_soaking(&mut self) {

@@ -17,6 +17,9 @@ impl RolloutEvaluation<'_> {
 
     /// Gives the next task to a server that can run it now, if no task is running.
     pub(super) fn run_task(self) -> Decision {
+        if self.fleet.upgrading(self.group).is_some() {
+            return self.decision();
+        }
         let is_running =
             self.fleet.task_permit(self.name).is_some() && !mutant::active(Mutant::TaskTwice);
         let task = self.group.present().find(|node| !is_running && self.can_run_task(*node));

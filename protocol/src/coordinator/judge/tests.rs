@@ -13,7 +13,7 @@ use crate::coordinator::maintenance::judge;
 use crate::coordinator::{Coordinator, Input, Output};
 use crate::fleet::command::{CloseProof, Command, Order};
 use crate::fleet::group::Ports;
-use crate::fleet::maintenance::WorkState;
+use crate::fleet::maintenance::{UPGRADE, WorkState};
 use crate::fleet::permit::PermitKind;
 use crate::fleet::policy::PolicyChange;
 use crate::fleet::rollout::{Rollout, RolloutPhase};
@@ -659,4 +659,34 @@ fn maintenance_waits_for_broken_servers_and_names_them() {
     lead.says(2, Condition::Available, release);
     lead.passes(1);
     assert!(lead.mesh.fleet.waiting().is_empty());
+}
+
+#[test]
+fn an_upgrade_of_baton_and_a_rollout_wait_for_each_other() {
+    let mut lead = Lead::new(9, "3");
+    let (work, person) = (format!("{UPGRADE}0.2.0"), "ann".to_owned());
+    let request = Command::RequestMaintenance { node: node(9), work, person, ends_boot: None };
+    lead.mesh.ask(1, 1, request).outcome.unwrap();
+    lead.passes(3);
+    assert!(!lead.mesh.fleet.is_in_maintenance(node(9)), "the cap has room, but a rollout moves");
+
+    let (first, _) = lead.holders()[0];
+    let number = (1..=9).find(|number| node(*number) == first).unwrap();
+    lead.mesh.steer(Order::Abort).unwrap();
+    lead.mesh.close(number, number, CloseProof::NeverBegan).unwrap();
+    lead.passes(3);
+    assert!(lead.mesh.fleet.is_in_maintenance(node(9)));
+
+    lead.mesh.begin(9).unwrap();
+    lead.mesh.roll_out(lead.mesh.new);
+    lead.passes(15);
+    assert_eq!(lead.mesh.fleet.permits().len(), 1);
+    let phase = &lead.rollout().phase;
+    assert!(
+        matches!(phase, RolloutPhase::Blocked { reason, .. } if reason.contains(UPGRADE)),
+        "{phase:?}"
+    );
+    lead.mesh.report_work(9, WorkState::Failed { reason: "exit code 1".to_owned() });
+    lead.passes(2);
+    assert_eq!(lead.mesh.fleet.permits().len(), 2, "a failed upgrade only counts under the cap");
 }

@@ -4,6 +4,9 @@
 
 use std::process::Command;
 
+mod bad_evening;
+mod upgrade;
+
 use baton_tests::client::Client;
 use baton_tests::github::Github;
 use baton_tests::guide::{exact_steps, steps};
@@ -11,11 +14,13 @@ use baton_tests::lab::{Lab, Server};
 use baton_tests::package::debian_package;
 use baton_tests::programs::run;
 
-const OPERATION: &str = include_str!("../../docs/guide/operation.md");
-const RELEASES: &str = include_str!("../../docs/guide/releases.md");
+const OPERATION: &str = include_str!("../../../docs/guide/operation.md");
+const RELEASES: &str = include_str!("../../../docs/guide/releases.md");
 
 const SHOP: &str = "const version = require('fs').readFileSync('VERSION');
 require('http').createServer((_, response) => response.end(version)).listen(process.argv[2]);";
+
+const RELEASE: &str = "service = 'shop'\n[run]\ncommand = ['node', 'shop.js', '${port}']\n[ready]\nhttp = 'http://127.0.0.1:${port}/'\n";
 
 /// Forms a mesh of `web1`, `web2` and `lb1`, after `prepare` has run for each web server. `web3` is not in it yet.
 fn start(prepare: impl Fn(&Server)) -> Option<Lab> {
@@ -100,8 +105,7 @@ fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
     let Some(lab) = start(|server| server.put_file("/etc/baton/node.toml", groups)) else { return };
     let (web, balancer) = (&lab["web1"], &lab["lb1"]);
     put_shop(web, "/root/shop", "v1");
-    let release = "service = 'shop'\n[run]\ncommand = ['node', 'shop.js', '${port}']\n[ready]\nhttp = 'http://127.0.0.1:${port}/'\n";
-    web.put_file("/root/shop/baton.toml", release);
+    web.put_file("/root/shop/baton.toml", RELEASE);
     web.output("cd shop && git init -b main && git add . && git -c user.name=test -c user.email=test@example.org commit -m v1");
     web.output(
         "git config --global url.file:///root/shop.insteadOf https://github.com/acme/shop.git",
@@ -128,7 +132,7 @@ fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
     assert!(web.output("baton logs -g web --on web3").contains("Started"));
 
     let github = Github::start_for(web);
-    publish(&github, "v2", release);
+    publish(&github, "v2", RELEASE);
     let [follow_releases] = exact_steps(RELEASES, "Each GitHub release");
     follow_releases.follow(&lab, 0);
     balancer.wait_for("[ $(curl -sf 'web[1-3]:8000' lb1:81) = v2v2v2v1 ]");

@@ -1,0 +1,35 @@
+//! `baton notify`: tries the destinations of notifications.
+
+use baton_node::api::request::ByPerson;
+use baton_node::notifications::Trial;
+
+use crate::context::{Shared, person};
+use crate::exit::{Exit, Failed, Outcome};
+use crate::output::show;
+
+/// Send a test message to each destination of notifications on this server.
+///
+/// Destinations are tables of /etc/baton/node.toml, which baton reads when it starts:
+///
+///   [notifications.chat]
+///
+///   slack = "https://hooks.slack.com/services/T000/B000/XXXX"
+#[derive(Debug, clap::Args)]
+pub struct Arguments {}
+
+pub async fn run(shared: &Shared) -> Outcome {
+    let request = ByPerson { person: person() };
+    let trials: Vec<Trial> = shared.client().post("/v1/notifications/trials", &request).await?;
+    if trials.is_empty() {
+        return Err(Failed::refused(
+            "this server has no destination: add [notifications.NAME] to /etc/baton/node.toml (see baton node \
+             --example-config), then: systemctl restart baton",
+        ));
+    }
+    let line = |Trial { destination, error }: &Trial| match error {
+        None => format!("{destination}: sent\n"),
+        Some(error) => format!("{destination}: failed: {error}\n"),
+    };
+    show(shared.output, &trials, |trials| trials.iter().map(line).collect());
+    Ok(if trials.iter().all(|it| it.error.is_none()) { Exit::Done } else { Exit::Error })
+}

@@ -1,0 +1,155 @@
+//! `baton status`: whether all is well, what runs where, what is happening, and what to do.
+
+use std::collections::BTreeMap;
+
+use baton_node::api::view::{GroupView, Level, Overview, ServiceState, Status, span};
+
+use crate::commands::group::groups_table;
+use crate::context::Shared;
+use crate::exit::{Exit, Outcome};
+use crate::output::{Format, in_one_line, local_time, or_dash, print_line, show};
+use crate::value::since_1970;
+
+/// Number of servers in one state that are named. Further ones are counted.
+const NAMED_MAX: usize = 6;
+
+pub async fn run(shared: &Shared) -> Outcome {
+    match shared.output {
+        Format::Json => {
+            show(Format::Json, &shared.client().get::<Status>("/v1/status").await?, |_| {
+                String::new()
+            })
+        }
+        Format::Text => print_line(&in_words(&shared.client().get("/v1/overview").await?)),
+    }
+    Ok(Exit::Done)
+}
+
+/// Explains why a node is not a member of a mesh yet.
+pub fn not_a_member(it: &Status) -> String {
+    let mut lines = vec!["not a member of a mesh yet".to_owned()];
+    lines.extend(it.refused.iter().map(|why| format!("the mesh does not admit this node: {why}")));
+    lines.extend(it.unreachable.iter().map(ToString::to_string));
+    if lines.len() == 1 {
+        lines.push(match it.connected {
+            0 | 1 => "looking for the mesh".to_owned(),
+            _ => "connected; waiting for the quorum of the mesh to admit this node".to_owned(),
+        });
+    }
+    lines.join("\n")
+}
+
+fn in_words(overview: &Overview) -> String {
+    let it = &overview.status;
+    if it.node.is_none() {
+        return not_a_member(it);
+    }
+    let mesh = format!(
+        "mesh     {}\nnode     {}\nmembers  {}, {} connected\nleader   {}\nvoters   {} ({})",
+        or_dash(it.mesh.as_ref()),
+        or_dash(it.node.as_ref()),
+        it.members,
+        it.connected,
+        it.leader.as_deref().unwrap_or("none"),
+        it.voters.join(", "),
+        it.to_spare(),
+    );
+    let places: String = it.groups.iter().map(|group| places(overview, group)).collect();
+    let verdict = match it.notices_of(Level::Problem).next() {
+        None => format!("{} (to check disks, clocks and ports, too: baton doctor)", it.verdict()),
+        Some(_) => it.verdict(),
+    };
+    let mut parts = vec![verdict, mesh, groups_table(&it.groups) + &places];
+    // Problems come last, where the eye is after a long output.
+    for (level, heading) in Level::HEADINGS.into_iter().rev() {
+        let lines: String =
+            it.notices_of(level).map(|text| format!("\n  {}", in_one_line(text))).collect();
+        parts.extend((!lines.is_empty()).then(|| format!("{heading}{lines}")));
+    }
+    parts.join("\n\n")
+}
+
+/// Says which servers of a group run which version, and since when.
+fn places(overview: &Overview, group: &GroupView) -> String {
+    let mut servers: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (server, service) in overview.members(&group.name) {
+        let state = match (service.state, &service.version) {
+            (ServiceState::Unknown, Some(version)) => format!("last known, {version} on"),
+            (ServiceState::Serving, Some(version)) => {
+                format!("{version} on")
+            }
+            (state, _) => format!("{state}:"),
+        };
+        servers.entry((service.state, state)).or_default().push(server.name.as_str());
+    }
+    let place = |((_, state), names): ((_, String), Vec<&str>)| match names.len() {
+        ..=NAMED_MAX => format!("{state} {}", names.join(", ")),
+        count => format!("{state} {count} servers"),
+    };
+    let ended = group.last_rollout.as_ref().and_then(|it| it.ended_at).map(|at| {
+        let ago = span(since_1970().as_secs().saturating_sub(at));
+        format!("the last rollout ended {ago} ago ({})", local_time(at))
+    });
+    let parts: Vec<_> = servers.into_iter().map(place).chain(ended).collect();
+    if parts.is_empty() { String::new() } else { format!("\n{}: {}", group.name, parts.join("; ")) }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn overview(status: Value, servers: Value) -> Overview {
+        let status = serde_json::from_value::<Status>(status).unwrap().with_notices();
+        Overview {
+            status,
+            servers: serde_json::from_value(servers).unwrap(),
+            history: Vec::new(),
+            audit: Vec::new(),
+        }
+    }
+
+    /// Returns two servers without a witness, one of which is down.
+    pub fn two_servers() -> Overview {
+        let status = json!({
+            "mesh": "acme", "id": "x", "node": "web1", "members": 2, "connected": 2, "leader": "web1",
+            "voters": ["web1"], "voters_to_spare": 0, "applied": 9, "silent": [],
+            "followers": [{"group": "web", "source": "main of shop", "waits": "commit 1 waits until api runs it"}],
+            "groups": [{
+                "name": "web", "version": "v1", "counted": 2, "serving": 1, "members": 2, "max_unavailable": "1", "limit": 1,
+                "permits": 0, "watchers": ["web1"], "unavailable": {"web2": "refused\u{1b}[2J"}, "states": {"web2": "down"},
+            }],
+        });
+        let server = |name, state| json!({"name": name, "role": "member", "services": [{"group": "web", "version": "v1", "state": state}]});
+        overview(status, json!([server("web1", "serving"), server("web2", "down")]))
+    }
+
+    #[test]
+    fn one_screen_says_what_runs_where_what_is_happening_and_what_is_wrong() {
+        let said = in_words(&two_servers());
+        assert!(said.starts_with("2 problems need you\n"), "{said}");
+        assert!(said.contains("while web1 is down") && said.contains("--witness"), "{said}");
+        let end = "\nweb: v1 on web1; down: web2\n\n\
+                   What is happening\n  web: this server follows main of shop; commit 1 waits until api runs it\n\n\
+                   What needs you\n";
+        assert!(said.contains(end), "{said}");
+        assert!(said.ends_with("\n  web: web2 is out of service: refused\\u001b[2J"), "{said}");
+    }
+
+    #[test]
+    fn a_node_outside_of_a_mesh_says_why_and_nothing_of_voters() {
+        let status = json!({
+            "mesh": null, "id": "x", "node": null, "members": 0, "connected": 1, "leader": null,
+            "voters": [], "voters_to_spare": 0, "applied": 0, "groups": [],
+            "refused": "the join token has expired",
+            "unreachable": [{"address": "10.0.0.1:7400", "node": null, "reason": "timed out"}],
+        });
+        assert_eq!(
+            in_words(&overview(status, json!([]))),
+            "not a member of a mesh yet\n\
+             the mesh does not admit this node: the join token has expired\n\
+             cannot reach 10.0.0.1:7400: timed out"
+        );
+    }
+}

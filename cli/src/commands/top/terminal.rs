@@ -1,0 +1,69 @@
+//! Terminal that shows one screen at a time, and is restored afterwards.
+
+use std::io::{self, IsTerminal as _, Write as _};
+
+use console::{Key, Term, truncate_str};
+use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr};
+use tokio::sync::mpsc;
+
+/// Switches to the alternate screen without a cursor, and back.
+const ENTER: &str = "\x1b[?1049h\x1b[?25l";
+const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
+
+/// Terminal of this process, until the value is dropped.
+pub(super) struct Terminal {
+    term: Term,
+    before: Termios,
+    keys: mpsc::Receiver<Key>,
+}
+
+impl Terminal {
+    pub(super) fn is_present() -> bool {
+        io::stdin().is_terminal() && io::stdout().is_terminal()
+    }
+
+    pub(super) fn open() -> io::Result<Self> {
+        let (term, before) = (Term::stdout(), tcgetattr(io::stdin())?);
+        let (reader, (tell, keys)) = (term.clone(), mpsc::channel(16));
+        std::thread::spawn(move || {
+            // After the last key, this thread must not put the terminal into raw mode again.
+            while let Ok(key) = reader.read_key_raw() {
+                let is_last = matches!(key, Key::Char('q') | Key::CtrlC);
+                if tell.blocking_send(key).is_err() || is_last {
+                    break;
+                }
+            }
+        });
+        term.write_str(ENTER)?;
+        Ok(Self { term, before, keys })
+    }
+
+    /// Returns the height and the width.
+    pub(super) fn size(&self) -> (usize, usize) {
+        let (height, width) = self.term.size();
+        (height.into(), width.into())
+    }
+
+    /// Waits for a key; `None` once the terminal is gone.
+    pub(super) async fn key(&mut self) -> Option<Key> {
+        self.keys.recv().await
+    }
+
+    /// Writes over the last screen. Clearing it first would flicker.
+    pub(super) fn draw(&self, lines: &[String]) -> io::Result<()> {
+        let (height, width) = self.size();
+        let line = |(row, text): (usize, &String)| {
+            format!("\x1b[{row}H\x1b[2K{}", truncate_str(text, width, "…"))
+        };
+        let screen: String = (1..=height).zip(lines).map(line).collect();
+        let mut output = io::stdout().lock();
+        output.write_all(screen.as_bytes()).and_then(|()| output.flush())
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        let _ = self.term.write_str(LEAVE);
+        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.before);
+    }
+}

@@ -1,0 +1,207 @@
+//! Views of `baton top`, as lines with colors.
+
+use std::collections::BTreeMap;
+
+use baton_node::api::view::{
+    GroupView, Level, Overview, RolloutView, ServerView, ServiceState, ServiceView,
+};
+use console::{Color, measure_text_width, style};
+
+use crate::commands::rollout::past_in_rows;
+use crate::commands::show::audit_in_rows;
+use crate::commands::{gate, status};
+use crate::output::{first_line, in_one_line, or_dash, table};
+
+/// Number of servers up to which each is named. In a larger group, each is one sign.
+const NAMED_MAX: usize = 30;
+
+/// Length of a progress bar.
+const BAR: usize = 24;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum View {
+    Overview,
+    Servers,
+    History,
+    Audit,
+}
+
+impl View {
+    /// All views, each with its key and name.
+    pub(super) const ALL: [(char, Self, &str); 4] = [
+        ('1', Self::Overview, "overview"),
+        ('2', Self::Servers, "servers"),
+        ('3', Self::History, "history"),
+        ('4', Self::Audit, "audit log"),
+    ];
+
+    /// Returns the lines of the view. `chosen` is the group that orders are for.
+    pub(super) fn lines(
+        self,
+        overview: &Overview,
+        chosen: Option<&str>,
+        width: usize,
+    ) -> Vec<String> {
+        let text = match self {
+            _ if overview.status.node.is_none() => {
+                return status::not_a_member(&overview.status)
+                    .lines()
+                    .flat_map(|it| wrap(it, width))
+                    .collect();
+            }
+            Self::Overview => return front_page(overview, chosen, width),
+            Self::Servers => servers(overview),
+            Self::History => past_in_rows(&overview.history, true),
+            Self::Audit => audit_in_rows(&overview.audit),
+        };
+        text.lines().map(str::to_owned).collect()
+    }
+}
+
+/// Breaks text into lines, and escapes its control characters.
+pub(super) fn wrap(text: &str, width: usize) -> Vec<String> {
+    fill(in_one_line(text).split(' ').map(str::to_owned), " ", width)
+}
+
+/// Puts as many pieces into each line as fit.
+fn fill(pieces: impl Iterator<Item = String>, gap: &str, width: usize) -> Vec<String> {
+    let (mut lines, mut used) = (Vec::<String>::new(), 0);
+    for piece in pieces {
+        let length = measure_text_width(&piece);
+        match lines.last_mut().filter(|_| used + gap.len() + length <= width) {
+            Some(line) => {
+                line.extend([gap, &piece]);
+                used += gap.len() + length;
+            }
+            None => {
+                lines.push(piece);
+                used = length;
+            }
+        }
+    }
+    lines
+}
+
+fn indented(lines: Vec<String>) -> impl Iterator<Item = String> {
+    lines.into_iter().map(|line| format!("  {line}"))
+}
+
+fn front_page(overview: &Overview, chosen: Option<&str>, width: usize) -> Vec<String> {
+    let (status, width) = (&overview.status, width.saturating_sub(2));
+    let notices =
+        |level| indented(status.notices_of(level).flat_map(|text| wrap(text, width)).collect());
+    let color = if notices(Level::Problem).next().is_some() { Color::Red } else { Color::Green };
+    let verdict = style(status.verdict()).fg(color).bold();
+    let mut lines = vec![format!(
+        "{verdict}  {} servers, leader {}",
+        status.members,
+        or_dash(status.leader.as_ref())
+    )];
+    lines.extend(notices(Level::Problem));
+    for group in &status.groups {
+        let serving = group.serving.map_or("?".to_owned(), |count| count.to_string());
+        let mark = if chosen == Some(&group.name) { "▶ " } else { "" };
+        let name = style(format!("{mark}{}", in_one_line(&group.name))).bold();
+        let facts = format!(
+            "{}, {serving} of {} in service",
+            or_dash(group.version.as_ref()),
+            group.members
+        );
+        lines.extend([String::new(), format!("{name}  {}", in_one_line(&facts))]);
+        let under_way = group.last_rollout.iter().filter(|it| !it.over);
+        lines.extend(under_way.flat_map(|it| indented(rollout(it, width))));
+        lines.extend(indented(zones(overview, group, width)));
+    }
+    for (level, heading) in Level::HEADINGS.into_iter().skip(1) {
+        if notices(level).next().is_some() {
+            lines.extend(
+                [String::new(), style(heading).bold().to_string()]
+                    .into_iter()
+                    .chain(notices(level)),
+            );
+        }
+    }
+    lines
+}
+
+fn rollout(view: &RolloutView, width: usize) -> Vec<String> {
+    let full = (BAR * view.arrived).checked_div(view.total).unwrap_or_default().min(BAR);
+    let bar = format!("{}{}", "█".repeat(full), "░".repeat(BAR - full));
+    let permits = format!("permits {} of {}", view.permits, or_dash(view.limit.as_ref()));
+    let mut texts =
+        vec![format!("{bar} {}: {}, {permits}", view.title(), view.phase), view.progress()];
+    texts.extend(view.gates.iter().map(|it| first_line(&gate::in_words(it)).to_owned()));
+    texts.extend(view.tasks.iter().map(|task| format!("task {}: {}", task.name, task.state)));
+    texts.iter().flat_map(|text| wrap(text, width)).collect()
+}
+
+/// Returns the servers of a group, zone by zone.
+fn zones(overview: &Overview, group: &GroupView, width: usize) -> Vec<String> {
+    let is_large = group.members > NAMED_MAX;
+    let (mut zones, mut counts) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, usize>::new());
+    for (server, service) in overview.members(&group.name) {
+        let (sign, words) = (sign(group, service), words(service));
+        let fetched =
+            service.fetched_percent.map(|percent| format!(" +{percent} %")).unwrap_or_default();
+        let named = format!("{sign} {}", in_one_line(&format!("{} {words}{fetched}", server.name)));
+        *counts
+            .entry((service.state, in_one_line(&words).into_owned(), sign.clone()))
+            .or_default() += 1;
+        zones.entry(server.zone.as_deref()).or_default().push(if is_large { sign } else { named });
+    }
+    let mut lines = Vec::new();
+    for (zone, servers) in zones {
+        lines.extend(
+            zone.map(|zone| style(format!("zone {}", in_one_line(zone))).dim().to_string()),
+        );
+        lines.extend(fill(servers.into_iter(), if is_large { "" } else { "   " }, width));
+    }
+    let legend =
+        counts.into_iter().map(|((_, words, sign), count)| format!("{sign} {count} {words}"));
+    lines.extend(fill(legend.filter(|_| is_large), "   ", width));
+    lines
+}
+
+fn words(service: &ServiceView) -> String {
+    match (service.state, &service.version) {
+        (ServiceState::Serving, Some(version)) => version.clone(),
+        (state, _) => state.to_string(),
+    }
+}
+
+/// Returns one character for the state of a service, which also works without its color.
+fn sign(group: &GroupView, service: &ServiceView) -> String {
+    let (sign, color) = match service.state {
+        ServiceState::Serving if group.is_ahead(service) => ("▲", Color::Cyan),
+        ServiceState::Serving => ("■", Color::Green),
+        ServiceState::Updating | ServiceState::Starting => ("●", Color::Yellow),
+        ServiceState::Maintenance => ("◆", Color::Magenta),
+        ServiceState::Down => ("✕", Color::Red),
+        ServiceState::Silent => ("?", Color::Red),
+        ServiceState::Quarantined | ServiceState::Empty | ServiceState::Unknown => {
+            return "○".to_owned();
+        }
+    };
+    style(sign).fg(color).to_string()
+}
+
+fn servers(overview: &Overview) -> String {
+    let row = |server: &ServerView, service: Option<&ServiceView>| {
+        let is_silent = overview.status.silent.iter().flatten().any(|name| *name == server.name);
+        vec![
+            server.name.clone(),
+            or_dash(server.zone.as_ref()),
+            overview.duty(server),
+            or_dash(service.map(|it| &it.group)),
+            or_dash(service.and_then(|it| it.version.as_ref())),
+            or_dash(service.map(|it| &it.state).or(is_silent.then_some(&ServiceState::Silent))),
+            service.and_then(|it| it.detail.clone()).unwrap_or_default(),
+        ]
+    };
+    let mut rows = Vec::new();
+    for server in &overview.servers {
+        rows.extend(server.services.iter().map(|service| row(server, Some(service))));
+        rows.extend(server.services.is_empty().then(|| row(server, None)));
+    }
+    table(&["SERVER", "ZONE", "ROLE", "GROUP", "VERSION", "STATE", "REASON"], &rows)
+}

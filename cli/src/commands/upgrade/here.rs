@@ -1,0 +1,164 @@
+//! Upgrade of this server, under a permit. The old package is kept, and installed again if the new daemon does not come back.
+
+use std::fs::File;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use baton_node::api::view::Status;
+use baton_protocol::fleet::maintenance::{UPGRADE, WorkState};
+use baton_protocol::id::MaintenanceId;
+use tempfile::NamedTempFile;
+
+use crate::commands::maintenance::guard::{finish, report_surely, take_permit};
+use crate::commands::setup::package::{self, Package};
+use crate::context::Shared;
+use crate::exit::{Exit, Failed, Outcome};
+use crate::output::tell_line;
+use crate::signals::Signals;
+use crate::ssh::{Input, quoted, run_here};
+
+/// File in the data directory with the package before the last upgrade.
+const PREVIOUS: &str = "previous.deb";
+
+/// File with the old package during an upgrade. An earlier one stays until the new version works.
+const REPLACED: &str = "replaced.deb";
+
+/// Time to wait for the permit.
+const PERMIT_WITHIN: Duration = Duration::from_secs(10 * 60);
+
+/// Time for a daemon to start, and to reach the leader. This includes an election.
+const BACK_WITHIN: Duration = Duration::from_secs(45);
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Installs the package `file`, unless its program is installed already.
+pub(super) async fn run(shared: &Shared, file: &Path, version: &str) -> Outcome {
+    let mut signals = Signals::catch()?;
+    let status: Status = shared.client().get("/v1/status").await?;
+    let server = status
+        .node
+        .ok_or_else(|| Failed::refused("this server is in no mesh: apt install FILE"))?;
+    let old = shared.data_dir.join(REPLACED);
+    let mut open =
+        status.maintenance.iter().filter(|it| it.node == server && it.work.starts_with(UPGRADE));
+    let id = match (is_installed(file, version)?, open.next()) {
+        (true, None) => {
+            tell_line(&format!("{server} has this program already, and is skipped"));
+            return Ok(Exit::Done);
+        }
+        (true, Some(interrupted)) => interrupted.id,
+        (false, _) => {
+            // The copy is complete before anything changes. Without a permit, it must not replace that of an earlier attempt.
+            let copy = copy_installed(&shared.data_dir).await?;
+            let work = (server.as_str(), format!("{UPGRADE}{version}"), false);
+            let id = take_permit(shared, &mut signals, work, PERMIT_WITHIN).await?;
+            let installed = match copy.persist(&old) {
+                Ok(_) => install(shared, file).await,
+                Err(error) => Err(error.to_string()),
+            };
+            if let Err(why) = installed {
+                return go_back(shared, (&server, id), &old, &why).await;
+            }
+            id
+        }
+    };
+    finish(shared, &mut signals, id, &server).await?;
+    let previous = shared.data_dir.join(PREVIOUS);
+    let kept = std::fs::rename(&old, &previous);
+    kept.map_err(|error| {
+        Failed::error(format!("{server} is upgraded, but {}: {error}", old.display()))
+    })?;
+    tell_line(&format!(
+        "{server} runs baton {version}, and keeps the old package as {}",
+        previous.display()
+    ));
+    Ok(Exit::Done)
+}
+
+/// Compares the programs, too, because two builds may have the same version.
+fn is_installed(file: &Path, version: &str) -> Result<bool, Failed> {
+    let file = quoted(&file.to_string_lossy());
+    let name = run_here(&format!("dpkg-deb --field {file} Package"), Input::Nothing)?.stdout;
+    if name.trim() != "baton" {
+        return Err(Failed::refused(format!("this is a package of {}, not of baton", name.trim())));
+    }
+    let script = format!(
+        "dpkg-deb --fsys-tarfile {file} | tar -xO ./usr/bin/baton | cmp -s - /usr/bin/baton"
+    );
+    Ok(installed()?.version == version && run_here(&script, Input::Nothing)?.succeeded)
+}
+
+fn installed() -> Result<Package, Failed> {
+    let why = "baton is not installed from its Debian package here: replace the program by hand, and restart the daemon";
+    Package::find(None).map_err(|_| Failed::refused(why))
+}
+
+/// Writes the installed package to a new file in `directory`.
+async fn copy_installed(directory: &Path) -> Result<NamedTempFile, Failed> {
+    let mut package = installed()?.open().await?;
+    let written = NamedTempFile::new_in(directory).and_then(|mut file| {
+        std::io::copy(&mut package, &mut file)?;
+        file.as_file().sync_all().map(|()| file)
+    });
+    written.map_err(|error| {
+        Failed::error(format!("cannot keep the old package in {}: {error}", directory.display()))
+    })
+}
+
+/// Installs a package, which restarts the daemon, and waits until the leader hears the new one.
+async fn install(shared: &Shared, file: &Path) -> Result<(), String> {
+    let input = Input::File(File::open(file).map_err(|error| error.to_string())?);
+    // In a session of its own, so that neither Ctrl-C nor a lost login interrupts dpkg.
+    let script = format!(
+        "exec setsid --wait sh -c {} sh --reinstall --allow-downgrades",
+        quoted(package::INSTALL)
+    );
+    let ended = tokio::task::block_in_place(|| run_here(&script, input));
+    package::check_installed(&ended.map_err(|failed| failed.message)?)?;
+    let until = Instant::now() + BACK_WITHIN;
+    loop {
+        let why =
+            match tokio::time::timeout(BACK_WITHIN, shared.client().get::<Status>("/v1/status"))
+                .await
+            {
+                Ok(Ok(status)) if is_heard(&status) => return Ok(()),
+                Ok(Ok(_)) => "its daemon does not reach the leader",
+                Ok(Err(_)) | Err(_) => "its daemon does not answer",
+            };
+        if Instant::now() >= until {
+            return Err(format!("{why} (journalctl -u baton)"));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Returns whether a leader has answered, and has a report of this node. Older versions tell only the first.
+fn is_heard(status: &Status) -> bool {
+    let is_silent = status.silent.iter().flatten().any(|name| Some(name) == status.node.as_ref());
+    status.there_twice.is_some() && !is_silent
+}
+
+/// Installs the old package again, and ends the maintenance.
+async fn go_back(
+    shared: &Shared,
+    (server, id): (&str, MaintenanceId),
+    old: &Path,
+    why: &str,
+) -> Outcome {
+    // apt may have changed nothing, for example because another package manager runs.
+    let package = Package::find(Some(old.to_owned()));
+    let is_unchanged =
+        !old.exists() || package.and_then(|it| is_installed(old, &it.version)).unwrap_or(false);
+    tell_line(&format!("the upgrade of {server} has failed: {why}"));
+    if !is_unchanged && let Err(also) = install(shared, old).await {
+        let message = format!(
+            "the old package fails, too: {also}\nThe services keep running. The old package is {}. When the daemon runs \
+             again: baton return {server}",
+            old.display()
+        );
+        return Err(Failed { message, exit: Exit::RollbackIncomplete });
+    }
+    let _ = std::fs::remove_file(old);
+    report_surely(shared, id, WorkState::Returned, server).await?;
+    Err(Failed { message: format!("{server} runs the old version"), exit: Exit::RolledBack })
+}

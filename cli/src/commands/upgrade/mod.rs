@@ -1,0 +1,180 @@
+//! `baton upgrade`: installs a package of baton on all servers, one after the other.
+//!
+//! This file chooses the order and reaches the servers. On each of them, the new program then runs `here`.
+
+mod here;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use baton_node::api::view::{NodeView, Status};
+use serde_json::json;
+
+use crate::commands::setup::package::Package;
+use crate::context::{Shared, person};
+use crate::exit::{Exit, Failed, Outcome};
+use crate::output::{done, tell_line};
+use crate::ssh::{self, Remote, destination};
+
+/// Takes the package from standard input, and runs the program in it. A program that does not work on a server fails before
+/// anything has changed. If it is too old to have this command, the installed one runs.
+const ON_SERVER: &str = r#"set -e
+directory=$(mktemp -d /var/lib/baton/upgrade.XXXXXX)
+trap 'rm -rf "$directory"' EXIT
+cat >"$directory/baton.deb"
+dpkg-deb --extract "$directory/baton.deb" "$directory/files"
+program=$directory/files/usr/bin/baton
+"$program" --version >/dev/null
+"$program" help upgrade >/dev/null 2>&1 || program=/usr/bin/baton
+"$program" upgrade --here "$directory/baton.deb" </dev/null"#;
+
+/// Install a package of baton on all servers, one after the other. The services keep running.
+///
+/// Each server needs a permit, so that the voters keep their majority and no rollout moves meanwhile. The leader goes last. A
+/// server whose new daemon does not come back gets its old package again, and the upgrade stops. You can repeat the command: it
+/// skips the servers that have this program.
+///
+/// The other servers are reached over ssh, with your own keys, by their names in the mesh.
+///
+///   baton upgrade ./baton_0.2.0-1_amd64.deb
+///
+/// To go back, use the package that each server keeps:
+///
+///   baton upgrade /var/lib/baton/previous.deb
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Debian package of baton.
+    package: PathBuf,
+    /// Upgrade only this server.
+    #[arg(long, conflicts_with_all = ["only", "login"])]
+    here: bool,
+    /// Upgrade only these servers, for example to try the new version.
+    #[arg(long, value_name = "SERVER", value_delimiter = ',')]
+    only: Vec<String>,
+    /// Way to log in to a server whose name is not enough: web2=admin@10.0.0.2
+    #[arg(long, value_name = "SERVER=[USER@]HOST", value_delimiter = ',', value_parser = login)]
+    login: Vec<(String, String)>,
+}
+
+fn login(text: &str) -> Result<(String, String), String> {
+    let (server, host) = text.split_once('=').ok_or("write SERVER=HOST or SERVER=USER@HOST")?;
+    Ok((server.to_owned(), destination(host)?))
+}
+
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    // A copy, because the upgrade of this server replaces previous.deb.
+    let copy = tempfile::NamedTempFile::with_suffix(".deb").map_err(Failed::error)?;
+    let copied = std::fs::copy(&arguments.package, &copy);
+    copied.map_err(|error| Failed::refused(format!("{}: {error}", arguments.package.display())))?;
+    let version = Package::find(Some(arguments.package.clone()))?.version;
+    let status: Status = shared.client().get("/v1/status").await?;
+    check_rest(&status)?;
+    if arguments.here {
+        return here::run(shared, copy.path(), &version).await;
+    }
+    let servers = reach(&status, in_order(shared, &status, &arguments.only).await?, &arguments)?;
+    let count = servers.len();
+    for (number, (name, remote)) in (1..).zip(&servers) {
+        tell_line(&format!("{name} ({number} of {count})"));
+        upgrade(remote.as_ref(), copy.path()).map_err(|failed| Failed {
+            message: format!(
+                "{name}: {}\nThe upgrade has stopped. To go on, repeat this command",
+                failed.message
+            ),
+            ..failed
+        })?;
+    }
+    let names: Vec<_> = servers.into_iter().map(|(name, _)| name).collect();
+    let words = format!("done: {count} of {} servers run baton {version}", status.members);
+    done(shared.output, json!({"version": version, "servers": names}), &words);
+    Ok(Exit::Done)
+}
+
+/// Checks that the mesh has a leader, and that no rollout is under way.
+fn check_rest(status: &Status) -> Result<(), Failed> {
+    if status.leader.is_none() {
+        let message = "there is no leader, so no server can get a permit: baton doctor".to_owned();
+        return Err(Failed { message, exit: Exit::NoQuorum });
+    }
+    let mut groups = status.groups.iter();
+    let Some(group) = groups.find(|group| group.rollout.is_some_and(|it| !it.is_over())) else {
+        return Ok(());
+    };
+    let name = &group.name;
+    let message = format!(
+        "a rollout of {name} is under way. Wait for its end: baton rollout status -g {name} --wait"
+    );
+    Err(Failed { message, exit: Exit::Conflict })
+}
+
+/// Returns the names of the servers. Those that matter least go first, and the leader last, so that one election is enough.
+async fn in_order(
+    shared: &Shared,
+    status: &Status,
+    only: &[String],
+) -> Result<Vec<String>, Failed> {
+    let mut nodes: Vec<NodeView> = shared.client().get("/v1/nodes").await?;
+    if let Some(name) = only.iter().find(|name| nodes.iter().all(|node| node.name != **name)) {
+        return Err(Failed::refused(format!(
+            "there is no server {name}; to list them: baton nodes"
+        )));
+    }
+    nodes.retain(|node| only.is_empty() || only.contains(&node.name));
+    nodes.sort_by_key(|node| (Some(&node.name) == status.leader.as_ref(), node.votes));
+    Ok(nodes.into_iter().map(|node| node.name).collect())
+}
+
+/// Logs in to all other servers, so that the upgrade does not begin if it cannot end.
+fn reach(
+    status: &Status,
+    names: Vec<String>,
+    arguments: &Arguments,
+) -> Result<Vec<(String, Option<Remote>)>, Failed> {
+    let reach = |name: String| {
+        let host = arguments
+            .login
+            .iter()
+            .find(|(server, _)| *server == name)
+            .map_or(&name, |(_, host)| host);
+        let remote = (Some(&name) != status.node.as_ref()).then(|| Remote::connect(host.as_str()));
+        let remote = remote.transpose().map_err(|failed| Failed {
+            message: format!(
+                "{}\nNothing was changed. For another login: --login {name}=USER@HOST. Without ssh, run on each server: baton \
+                 upgrade --here FILE",
+                failed.message
+            ),
+            ..failed
+        })?;
+        Ok((name, remote))
+    };
+    names.into_iter().map(reach).collect()
+}
+
+/// Upgrades another server, or this one.
+fn upgrade(remote: Option<&Remote>, package: &Path) -> Result<(), Failed> {
+    let input = File::open(package).map_err(Failed::error)?;
+    let script = format!("export SUDO_USER={}\n{ON_SERVER}", ssh::quoted(&person())); // for the audit log
+    let status = match remote {
+        Some(remote) => remote.run_aloud(&script, input)?,
+        None => ssh::run_here_aloud(&script, input)?,
+    };
+    let known = [
+        Exit::Refused,
+        Exit::RolledBack,
+        Exit::Paused,
+        Exit::Conflict,
+        Exit::NoQuorum,
+        Exit::TimedOut,
+        Exit::RollbackIncomplete,
+    ];
+    let exit =
+        known.into_iter().find(|exit| status.code() == Some(*exit as i32)).unwrap_or(Exit::Error);
+    let message = match status.code() {
+        Some(0) => return Ok(()),
+        None | Some(ssh::NO_CONNECTION) => {
+            "the connection was lost, and the server may go on by itself: baton status"
+        }
+        Some(_) => "the upgrade has failed, for the reason above",
+    };
+    Err(Failed { message: message.to_owned(), exit })
+}

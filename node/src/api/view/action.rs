@@ -1,0 +1,77 @@
+//! Orders that fit the present state of a rollout, each with what it will do.
+
+use baton_protocol::fleet::command::Order;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{RolloutState, RolloutView};
+
+/// Order that a person can give now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Action {
+    /// Order to give.
+    pub order: Order,
+    /// Consequences, for the person to confirm.
+    pub effect: String,
+    /// State of the rollout for which the consequences hold. The order is refused if the state has changed.
+    pub state: String,
+}
+
+impl Action {
+    /// Returns the name of the order on a button.
+    pub fn label(&self) -> &'static str {
+        match self.order {
+            Order::Pause => "Pause",
+            Order::Resume => "Resume",
+            Order::Promote => "Promote",
+            Order::Abort => "Abort",
+            Order::Rollback => "Roll back",
+        }
+    }
+}
+
+/// Returns the orders that fit. `may_promote` says whether the stage is complete.
+pub(super) fn actions(view: &RolloutView, may_promote: bool) -> Vec<Action> {
+    let RolloutView { id, group, version, stage, back, over, switch, arrived, total, .. } = view;
+    let is_paused = view.phase == RolloutState::Paused;
+    let pace = format!("at most {} at once", view.limit.unwrap_or(1));
+    let pause = (!over && !is_paused).then(|| {
+        "Servers that have begun will finish, and no others will begin until somebody resumes."
+            .to_owned()
+    });
+    let resume = is_paused.then(|| {
+        let target = view.previous.as_ref().filter(|_| *back).unwrap_or(version);
+        format!("The servers of {group} will go on to {target}, {pace}. Those that have failed will try again.")
+    });
+    let promote = may_promote.then(|| {
+        let step = match view.stage_plan.get(*stage).filter(|_| switch.is_none()) {
+            None => format!("All users of {group} will move to {version} at once."),
+            Some(next) => format!("The next stage will begin: {version} on {next}."),
+        };
+        format!("{step} baton will not wait for the rest of the soak or for the gates.")
+    });
+    let abort = (!over).then(|| {
+        format!(
+            "The rollout will stop for good, with {arrived} of {total} servers done. Each server will keep the release that it \
+             has, so {group} may run two versions."
+        )
+    });
+    let rollback = view.returns_to.as_ref().map(|previous| {
+        format!(
+            "All servers of {group} that run {version} will return to {previous}, {pace}. Tasks, such as a migration, will not be \
+             undone."
+        )
+    });
+    let state = format!("{id}/{stage}/{back}/{over}/{switch:?}");
+    let action = |(order, effect): (Order, Option<String>)| {
+        Some(Action { order, effect: effect?, state: state.clone() })
+    };
+    let all = [
+        (Order::Pause, pause),
+        (Order::Resume, resume),
+        (Order::Promote, promote),
+        (Order::Rollback, rollback),
+        (Order::Abort, abort),
+    ];
+    all.into_iter().filter_map(action).collect()
+}

@@ -1,0 +1,100 @@
+//! Past rollouts of a group.
+
+use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::rollout::{Rollout, RolloutPhase};
+use baton_protocol::id::{GroupName, ReleaseId};
+use baton_protocol::node::Node;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::rollout::{RolloutState, phase_and_reason};
+
+/// Rollout in the history of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PastRollout {
+    /// Id of the rollout.
+    pub id: String,
+    /// Group of the rollout.
+    #[serde(default)]
+    pub group: String,
+    /// Version that was rolled out.
+    pub version: String,
+    /// Commit of that version, if known.
+    pub commit: Option<String>,
+    /// Author of that commit.
+    pub author: Option<String>,
+    /// Repository of that commit, if known.
+    pub repository: Option<String>,
+    /// State in which the rollout ended, or is now.
+    pub phase: Option<RolloutState>,
+    /// Reason of that state, or why the group has left the version again.
+    pub reason: Option<String>,
+    /// Whether the rollout is over.
+    pub over: bool,
+    /// Person who asked for the rollout.
+    pub person: String,
+    /// Key that has signed the order, as long as the audit log has it.
+    pub key: Option<String>,
+    /// Start, in seconds since 1970.
+    pub created_at: u64,
+    /// End, in seconds since 1970.
+    pub ended_at: Option<u64>,
+}
+
+impl PastRollout {
+    /// Names the person and the key that have ordered the rollout.
+    pub fn ordered_by(&self) -> String {
+        let key = self.key.as_ref().map(|key| format!(" (key {key})"));
+        format!("{}{}", self.person, key.unwrap_or_default())
+    }
+}
+
+/// Returns the last rollouts of a group, the latest first.
+pub fn past_rollouts(this: &Node, name: &GroupName) -> Option<Vec<PastRollout>> {
+    let (fleet, group) = (this.fleet(), this.fleet().groups().get(name)?);
+    let view = |rollout: &Rollout| {
+        let release = fleet.releases().get(&rollout.release);
+        let origin = release.and_then(|release| release.header.origin.as_ref());
+        let origin = origin.filter(|origin| !origin.is_modified);
+        let (phase, reason) = phase_and_reason(&rollout.phase);
+        let order = fleet.audit().tail().find(|entry| entry.index == rollout.id.0);
+        PastRollout {
+            id: rollout.id.to_string(),
+            group: name.to_string(),
+            version: fleet.version_of(rollout.release),
+            commit: origin.map(|origin| origin.commit.clone()),
+            author: origin.map(|origin| origin.author.clone()),
+            repository: origin.and_then(|origin| origin.repository.clone()),
+            phase: Some(phase),
+            reason: reason.or_else(|| remark(fleet, group, rollout)),
+            over: rollout.phase.is_over(),
+            person: rollout.person.clone(),
+            key: order.and_then(|entry| entry.key.as_ref()).map(ToString::to_string),
+            created_at: rollout.created_at.0,
+            ended_at: rollout.ended_at.map(|ended| ended.0),
+        }
+    };
+    Some(group.rollouts.iter().rev().map(view).collect())
+}
+
+/// Marks a restart, and a rollout that a person has taken back after its end.
+fn remark(fleet: &Fleet, group: &Group, rollout: &Rollout) -> Option<String> {
+    if rollout.restart {
+        return Some("restart".to_owned());
+    }
+    let next = group.rollouts.iter().find(|it| it.id > rollout.id && !it.restart)?;
+    let sequence = |release| fleet.releases().get(&release).map(|it| it.header.sequence);
+    (sequence(next.release)? < sequence(rollout.release)?).then(|| {
+        format!("{} went back to {} afterwards", next.person, fleet.version_of(next.release))
+    })
+}
+
+/// Returns the release to which a rollback of the group's last rollout goes. A repeated rollback must not bring back the release
+/// from which the first one has saved the group.
+pub(super) fn returns_to(group: &Group) -> Option<ReleaseId> {
+    let (last, earlier) = group.rollouts.split_last()?;
+    let had_it = |it: &Rollout| it.release == last.release && it.phase == RolloutPhase::Done;
+    let has_returned = last.phase.is_over() && earlier.iter().any(had_it);
+    last.previous.filter(|_| !last.is_back() && !has_returned)
+}

@@ -1,0 +1,212 @@
+//! Everything that the web page and `baton top` show, from one moment.
+
+use core::fmt;
+use std::cmp::Reverse;
+
+use baton_protocol::agent::report::{Condition, Report};
+use baton_protocol::fleet::group::{Group, Standing};
+use baton_protocol::fleet::permit::Purpose;
+use baton_protocol::fleet::roster::Member;
+use baton_protocol::id::{GroupName, NodeId};
+use baton_protocol::node::Node;
+use baton_protocol::time::Instant;
+use baton_protocol::trust::certificate::MemberRole;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{AuditView, GroupView, PastRollout, Status, audit, past_rollouts, status};
+
+/// Number of rollouts, and of entries of the audit log, in an overview.
+const LATEST_MAX: usize = 200;
+
+/// The mesh with all its servers and its recent past.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Overview {
+    /// State of the mesh and its groups.
+    pub status: Status,
+    /// All members, by name.
+    pub servers: Vec<ServerView>,
+    /// Latest rollouts of all groups, the latest first.
+    pub history: Vec<PastRollout>,
+    /// Latest entries of the audit log, the latest first.
+    pub audit: Vec<AuditView>,
+}
+
+/// Member, with the state of its services.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ServerView {
+    /// Name of the server.
+    pub name: String,
+    /// Failure domain of the server.
+    pub zone: Option<String>,
+    /// Role of the server.
+    pub role: MemberRole,
+    /// Services of the server, one for each of its groups.
+    pub services: Vec<ServiceView>,
+}
+
+/// Service of one group on one server.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ServiceView {
+    /// Group of the service.
+    pub group: String,
+    /// Version on which the service last proved ready.
+    pub version: Option<String>,
+    /// State of the service.
+    pub state: ServiceState,
+    /// Reason of that state.
+    pub detail: Option<String>,
+    /// Share of a release that the server has fetched so far, in percent.
+    pub fetched_percent: Option<u8>,
+}
+
+/// State of a service.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum ServiceState {
+    /// The service is proven to serve.
+    Serving,
+    /// The server holds a permit of a rollout.
+    Updating,
+    /// The service has not been ready for long enough yet.
+    Starting,
+    /// A person works on the server.
+    Maintenance,
+    /// The service is not ready, or its balancer does not send to it.
+    Down,
+    /// The server does not answer the leader.
+    Silent,
+    /// A person has taken the server out of the group's count.
+    Quarantined,
+    /// No release is installed yet.
+    Empty,
+    /// No leader has told the state.
+    Unknown,
+}
+
+impl fmt::Display for ServiceState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl GroupView {
+    /// Returns whether a service runs another version than that of the last complete rollout.
+    pub fn is_ahead(&self, service: &ServiceView) -> bool {
+        service.version.is_some() && service.version != self.version
+    }
+}
+
+impl Overview {
+    /// Returns the servers of a group, each with its service.
+    pub fn members<'a>(
+        &'a self,
+        group: &'a str,
+    ) -> impl Iterator<Item = (&'a ServerView, &'a ServiceView)> {
+        let of_group = move |server: &'a ServerView| {
+            Some((server, server.services.iter().find(|service| service.group == group)?))
+        };
+        self.servers.iter().filter_map(of_group)
+    }
+
+    /// Describes what a server does for the mesh.
+    pub fn duty(&self, server: &ServerView) -> String {
+        let duty = match self.status.leader.as_ref() == Some(&server.name) {
+            true => Some("leader"),
+            false => self.status.voters.contains(&server.name).then_some("voter"),
+        };
+        duty.map_or_else(|| server.role.to_string(), |duty| format!("{}, {duty}", server.role))
+    }
+}
+
+/// Returns the overview, as far as this node knows it. Only the leader knows the state of the services.
+pub fn overview(this: &Node, now: Instant) -> Overview {
+    let groups = this.fleet().groups().keys();
+    let mut history: Vec<_> = groups.filter_map(|it| past_rollouts(this, it)).flatten().collect();
+    history.sort_by_key(|rollout| Reverse(rollout.created_at));
+    history.truncate(LATEST_MAX);
+    let audit = audit(this).into_iter().rev().take(LATEST_MAX).collect();
+    Overview { status: status(this, now), servers: servers(this, now), history, audit }
+}
+
+/// Returns all members, by name.
+pub fn servers(this: &Node, now: Instant) -> Vec<ServerView> {
+    let view = |(node, member): (&NodeId, &Member)| {
+        let groups = this.fleet().groups().iter();
+        ServerView {
+            name: member.name.to_string(),
+            zone: member.zone.as_ref().map(ToString::to_string),
+            role: member.role,
+            services: groups.filter_map(|group| service(this, now, group, *node)).collect(),
+        }
+    };
+    let mut servers: Vec<_> = this.fleet().members().iter().map(view).collect();
+    // With the length first, web2 comes before web10.
+    servers.sort_by_cached_key(|it| {
+        let stem = it.name.trim_end_matches(|c: char| c.is_ascii_digit());
+        (stem.to_owned(), it.name.len(), it.name.clone())
+    });
+    servers
+}
+
+fn service(
+    this: &Node,
+    now: Instant,
+    (name, group): (&GroupName, &Group),
+    node: NodeId,
+) -> Option<ServiceView> {
+    let (fleet, member) = (this.fleet(), group.members.get(&node)?);
+    let evidence = this.coordinator().map(|leader| leader.evidence());
+    let state = service_state(this, now, (name, group), node);
+    let has_reason = !matches!(state, ServiceState::Serving | ServiceState::Silent);
+    let detail =
+        evidence.filter(|_| has_reason).map(|it| it.reason_for_absence(now, fleet, name, node));
+    let fetched = |report: &Report| {
+        let of_service = |release| {
+            let known = fleet.releases().get(release);
+            known.is_some_and(|it| Some(&it.header.service) == group.service.as_ref())
+        };
+        let (_, thousandths) = report.fetching.iter().find(|(release, _)| of_service(*release))?;
+        u8::try_from(thousandths.min(&1_000) / 10).ok()
+    };
+    Some(ServiceView {
+        group: name.to_string(),
+        version: member.running.map(|release| fleet.version_of(release)),
+        state,
+        detail: detail.and_then(|text| text.lines().next().map(str::to_owned)),
+        fetched_percent: evidence.and_then(|it| it.fresh(now, fleet, node)).and_then(fetched),
+    })
+}
+
+/// Returns the state of a member's service.
+pub(super) fn service_state(
+    this: &Node,
+    now: Instant,
+    (name, group): (&GroupName, &Group),
+    node: NodeId,
+) -> ServiceState {
+    let fleet = this.fleet();
+    let evidence = this.coordinator().map(|leader| leader.evidence());
+    let purpose = fleet.permit_of(node).map(|permit| &permit.purpose);
+    if group.members.get(&node).is_some_and(|it| it.standing == Standing::Quarantined) {
+        return ServiceState::Quarantined;
+    }
+    if matches!(purpose, Some(Purpose::Maintenance(_))) {
+        return ServiceState::Maintenance;
+    }
+    let Some(evidence) = evidence else { return ServiceState::Unknown };
+    let Some(report) = evidence.fresh(now, fleet, node) else { return ServiceState::Silent };
+    if matches!(purpose, Some(Purpose::Rollout(step)) if step.group == *name) {
+        return ServiceState::Updating;
+    }
+    match report.services.get(name).map(|service| &service.condition) {
+        _ if evidence.is_available(now, fleet, name, node) => ServiceState::Serving,
+        Some(Condition::Settling | Condition::Unseen | Condition::Moving { .. }) => {
+            ServiceState::Starting
+        }
+        None | Some(Condition::Absent) if !group.counts(node) => ServiceState::Empty,
+        _ => ServiceState::Down,
+    }
+}

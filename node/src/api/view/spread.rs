@@ -1,0 +1,83 @@
+//! Progress of a release on its way to the servers.
+
+use core::fmt;
+use std::collections::BTreeSet;
+
+use baton_protocol::agent::report::Report;
+use baton_protocol::fleet::group::Group;
+use baton_protocol::id::{NodeId, ReleaseId};
+use baton_protocol::node::Node;
+use baton_protocol::time::Instant;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Progress of a release on the servers that need it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Spread {
+    /// Servers that need the release, and answer.
+    pub servers: usize,
+    /// Servers that have all of it.
+    pub complete: usize,
+    /// Share of all copies that has arrived, in percent.
+    pub percent: usize,
+}
+
+impl fmt::Display for Spread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { servers, complete, percent } = self;
+        write!(f, "{percent} % copied, all of it on {complete} of {servers}")
+    }
+}
+
+/// Release that servers are fetching.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SpreadingRelease {
+    /// Service of the release.
+    pub service: String,
+    /// Version of the release.
+    pub version: String,
+    /// Bytes of its files.
+    pub size_bytes: u64,
+    /// Progress so far.
+    pub spread: Spread,
+}
+
+/// Returns the progress of a release on these servers; `None` if all have it, or this node does not lead.
+pub(super) fn spread(
+    this: &Node,
+    now: Instant,
+    release: ReleaseId,
+    nodes: impl Iterator<Item = NodeId>,
+) -> Option<Spread> {
+    let evidence = this.coordinator()?.evidence();
+    let reports: Vec<_> =
+        nodes.filter_map(|node| evidence.fresh(now, this.fleet(), node)).collect();
+    let thousandths = |report: &&Report| match report.staged.contains(&release) {
+        true => 1_000,
+        false => report.fetching.get(&release).map_or(0, |it| usize::from(*it).min(1_000)),
+    };
+    let complete = reports.iter().filter(|report| report.staged.contains(&release)).count();
+    let percent = reports.iter().map(thousandths).sum::<usize>().checked_div(10 * reports.len())?;
+    (complete < reports.len()).then_some(Spread { servers: reports.len(), complete, percent })
+}
+
+/// Returns the releases that any server is fetching. Only the leader knows them.
+pub(super) fn spreading(this: &Node, now: Instant) -> Vec<SpreadingRelease> {
+    let (fleet, Some(leader)) = (this.fleet(), this.coordinator()) else { return Vec::new() };
+    let reports =
+        fleet.members().keys().filter_map(|node| leader.evidence().fresh(now, fleet, *node));
+    let fetched: BTreeSet<_> = reports.flat_map(|report| report.fetching.keys()).collect();
+    let view = |release: &ReleaseId| {
+        let header = &fleet.releases().get(release)?.header;
+        let needs = |it: &&Group| it.service.as_ref().is_none_or(|name| *name == header.service);
+        let groups = fleet.groups().values().filter(needs);
+        let nodes: BTreeSet<_> = groups.flat_map(Group::present).collect();
+        Some(SpreadingRelease {
+            service: header.service.to_string(),
+            version: header.version.to_string(),
+            size_bytes: header.size_bytes,
+            spread: spread(this, now, *release, nodes.into_iter())?,
+        })
+    };
+    fetched.into_iter().filter_map(view).collect()
+}

@@ -1,0 +1,99 @@
+//! Times and the progress of rollouts in words. The web page and the command line use the same ones.
+
+use core::fmt;
+
+use baton_protocol::fleet::switch::SwitchStep;
+
+use super::{PlannedStage, RolloutState, RolloutView};
+
+/// Returns a length of time, as exactly as people need it.
+pub fn span(seconds: u64) -> String {
+    match seconds {
+        0..100 => format!("{seconds} s"),
+        100..6_000 => format!("{} min", (seconds + 30) / 60),
+        6_000..172_800 => format!("{} h", (seconds + 1_800) / 3_600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
+impl fmt::Display for PlannedStage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let noun = if self.servers == 1 { "server" } else { "servers" };
+        write!(f, "{} {noun}", self.servers)?;
+        self.share_of_users.iter().try_for_each(|share| write!(f, ", for {share} % of the users"))
+    }
+}
+
+impl RolloutView {
+    /// Names the rollout: "rollout of v2".
+    pub fn title(&self) -> String {
+        match (&self.previous, self.back && !self.over) {
+            (Some(previous), true) => format!("rollback from {} to {previous}", self.version),
+            _ if self.restart => format!("restart of {}", self.version),
+            _ => format!("rollout of {}", self.version),
+        }
+    }
+
+    /// Says how many servers have arrived.
+    pub fn arrivals(&self) -> String {
+        let Self { arrived, total, .. } = self;
+        match self.previous.as_ref().filter(|_| self.back) {
+            Some(previous) => format!("{arrived} of {total} on {previous} again"),
+            None if *total == 0 => "first installation".to_owned(),
+            None => format!("{arrived} of {total} done"),
+        }
+    }
+
+    /// Names the current stage, if there are several, or the step of a blue-green rollout.
+    pub fn stage_in_words(&self) -> Option<String> {
+        let stage = format!("stage {} of {}", self.stage, self.stages);
+        match (self.stages, self.share_of_users, self.switch) {
+            (0 | 1, _, None) => None,
+            (0 | 1, _, Some(SwitchStep::Preparing)) => Some("before the switch".to_owned()),
+            (0 | 1, _, Some(SwitchStep::Overlapping)) => Some("switching".to_owned()),
+            (0 | 1, _, Some(SwitchStep::Switched)) => Some("switched".to_owned()),
+            (_, None, _) => Some(stage),
+            (_, Some(share), _) => Some(format!("{stage} ({share} % of the users)")),
+        }
+    }
+
+    /// Says what a rollout under way waits for, if that is not a person.
+    pub fn waits_for(&self) -> Option<String> {
+        if !matches!(self.phase, RolloutState::Forward | RolloutState::RollingBack) {
+            return None;
+        }
+        let task = self.tasks.iter().find_map(|task| Some((&task.name, task.node.as_ref()?)));
+        let task = task.map(|(task, node)| format!("the task {task} on {node}"));
+        let soak =
+            || self.soak_left_seconds.map(|left| format!("the end of the soak, in {}", span(left)));
+        let gates = || (!self.gates.is_empty()).then(|| "the gates".to_owned());
+        let servers = || match self.holders.as_slice() {
+            [] => None,
+            few @ ([_] | [_, _] | [_, _, _]) => Some(few.join(", ")),
+            many => Some(format!("{} servers", many.len())),
+        };
+        let copies = || self.spread.map(|_| "the release to arrive".to_owned());
+        task.or_else(servers).or_else(soak).or_else(gates).or_else(copies)
+    }
+
+    /// Describes the progress in one line.
+    pub fn progress(&self) -> String {
+        let waits = self.waits_for().map(|what| format!("waits for {what}"));
+        let left = self.seconds_left.map(|left| format!("about {} left", span(left)));
+        let parts = [Some(self.arrivals()), self.stage_in_words(), waits, left];
+        parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_times_are_rounded() {
+        assert_eq!(
+            [0, 99, 100, 7_000, 400_000].map(span),
+            ["0 s", "99 s", "2 min", "2 h", "4 days"]
+        );
+    }
+}

@@ -1,0 +1,189 @@
+//! Destinations of notifications: the tables `[notifications.NAME]` of the config file.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use baton_protocol::monitor::event::EventKind;
+use baton_protocol::text::nearest;
+
+/// Destination, and the events that it gets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NotificationConfig {
+    /// Way in which an event is sent.
+    pub channel: Channel,
+    /// Kinds of events to send.
+    pub events: BTreeSet<EventKind>,
+}
+
+/// Way in which an event is sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Channel {
+    /// POST request with JSON.
+    Webhook {
+        /// Address of the request, which is often a secret.
+        address: String,
+        /// Form of the JSON.
+        format: WebhookFormat,
+        /// Further headers of the request.
+        headers: Vec<String>,
+    },
+    /// E-mail.
+    Email(EmailConfig),
+    /// Program and its arguments.
+    Command(Vec<String>),
+}
+
+/// Form of a webhook's JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WebhookFormat {
+    /// The event, as in the API.
+    Event,
+    /// Message for an incoming webhook of Slack.
+    Slack,
+    /// Adaptive Card for a workflow of Microsoft Teams.
+    Teams,
+}
+
+/// Recipients of an e-mail, and the server that takes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EmailConfig {
+    /// Recipients.
+    pub to: Vec<String>,
+    /// Sender.
+    pub from: String,
+    /// Address of the mail server: `smtp://HOST:PORT` or `smtps://HOST`.
+    pub server: String,
+    /// User at that server, and the file with the password.
+    pub login: Option<(String, PathBuf)>,
+}
+
+impl Channel {
+    /// Returns a text that is the same on all servers whose messages reach the same people.
+    pub fn identity(&self) -> String {
+        match self {
+            Self::Webhook { address, .. } => address.clone(),
+            Self::Email(email) => email.to.join(","),
+            Self::Command(words) => words.join(" "),
+        }
+    }
+}
+
+/// Keys of `[notifications.NAME]`, as they were written.
+#[derive(Default)]
+pub(super) struct NotificationSettings {
+    pub(super) webhooks: Vec<(WebhookFormat, String)>,
+    pub(super) headers: Vec<String>,
+    pub(super) email: Vec<String>,
+    pub(super) from: Option<String>,
+    pub(super) smtp: Option<String>,
+    pub(super) user: Option<String>,
+    pub(super) password_file: Option<PathBuf>,
+    pub(super) command: Vec<String>,
+    pub(super) events: Option<Vec<Vec<EventKind>>>,
+}
+
+/// Names of the keys, for suggestions.
+pub(super) const KEYS: [&str; 11] = [
+    "webhook",
+    "slack",
+    "teams",
+    "headers",
+    "email",
+    "from",
+    "smtp",
+    "user",
+    "password_file",
+    "command",
+    "events",
+];
+
+/// Mail server if none is named.
+const LOCAL_SMTP: &str = "smtp://localhost:25";
+
+impl NotificationSettings {
+    /// Returns the destination.
+    ///
+    /// # Errors
+    /// Keys are missing or contradict each other.
+    pub(super) fn resolve(self) -> Result<NotificationConfig, &'static str> {
+        let Self { webhooks, headers, email, from, smtp, user, password_file, command, events } =
+            self;
+        if email.is_empty() && (from.is_some() || smtp.is_some() || user.is_some()) {
+            return Err("from, smtp and user need email");
+        }
+        if user.is_some() != password_file.is_some() {
+            return Err("user and password_file need each other");
+        }
+        if webhooks.is_empty() && !headers.is_empty() {
+            return Err("headers need a webhook");
+        }
+        let channel = match (webhooks.as_slice(), email.is_empty(), command.is_empty()) {
+            ([(format, address)], true, true) => {
+                Channel::Webhook { address: address.clone(), format: *format, headers }
+            }
+            ([], false, true) => Channel::Email(EmailConfig {
+                to: email,
+                from: from.ok_or("email also needs from, the address of the sender")?,
+                server: smtp.unwrap_or_else(|| LOCAL_SMTP.to_owned()),
+                login: user.zip(password_file),
+            }),
+            ([], true, false) => Channel::Command(command),
+            _ => return Err("a destination has one of webhook, slack, teams, email and command"),
+        };
+        let notable = || EventKind::ALL.into_iter().filter(|kind| kind.is_notable()).collect();
+        let events = events.map_or_else(notable, |kinds| kinds.into_iter().flatten().collect());
+        Ok(NotificationConfig { channel, events })
+    }
+}
+
+/// Parses the name of a kind of events, `trouble`, or `all`.
+pub(super) fn kinds(text: &str) -> Result<Vec<EventKind>, String> {
+    let is_meant = |kind: &EventKind| {
+        text == "all" || (text == "trouble" && kind.is_trouble()) || kind.to_string() == text
+    };
+    let kinds: Vec<_> = EventKind::ALL.into_iter().filter(is_meant).collect();
+    if !kinds.is_empty() {
+        return Ok(kinds);
+    }
+    let names = EventKind::ALL.map(|kind| kind.to_string());
+    let known: Vec<_> =
+        ["all", "trouble"].into_iter().chain(names.iter().map(String::as_str)).collect();
+    let advice = nearest(text, &known).map_or_else(|| known.join(", "), str::to_owned);
+    Err(format!("\"{text}\" is no kind of event: write {advice}"))
+}
+
+/// Parses the address of a webhook. The error does not repeat the text, which may be a secret.
+pub(super) fn webhook(text: &str) -> Result<String, String> {
+    let is_valid =
+        ["http://", "https://"].iter().any(|it| text.starts_with(it)) && is_one_word(text);
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| "write an address such as https://HOST/PATH".to_owned())
+}
+
+/// Parses a header of a request.
+pub(super) fn header(text: &str) -> Result<String, String> {
+    let is_valid = text.contains(": ") && !text.contains(char::is_control);
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| "write each header as \"Name: value\"".to_owned())
+}
+
+/// Parses the address of a mail server.
+pub(super) fn mail_server(text: &str) -> Result<String, String> {
+    let is_valid =
+        ["smtp://", "smtps://"].iter().any(|it| text.starts_with(it)) && is_one_word(text);
+    let why = || format!("\"{text}\" is not a mail server: write smtp://HOST:PORT or smtps://HOST");
+    is_valid.then(|| text.to_owned()).ok_or_else(why)
+}
+
+/// Parses an e-mail address.
+pub(super) fn mailbox(text: &str) -> Result<String, String> {
+    let is_valid = text.contains('@') && text.is_ascii() && is_one_word(text);
+    let why = || format!("\"{text}\" is not an e-mail address: write NAME@DOMAIN");
+    is_valid.then(|| text.to_owned()).ok_or_else(why)
+}
+
+fn is_one_word(text: &str) -> bool {
+    !text.contains(|c: char| c.is_whitespace() || c.is_control())
+}

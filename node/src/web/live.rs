@@ -1,0 +1,103 @@
+//! Changes of a page, as server-sent events. Each event has the sections that differ from the last one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::IntoResponse;
+use axum::response::sse::{Event, Sse};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::pages::Page;
+use super::{Site, Source};
+use crate::api::problem::Problem;
+use crate::api::routes::Query;
+use crate::api::view::Overview;
+
+/// Pause between two updates. Changes in between are joined, so their number does not matter.
+const UPDATE_EVERY: Duration = Duration::from_millis(500);
+
+/// Latest overview, which all browsers share. Without a browser, nothing is computed.
+pub(super) struct Latest {
+    source: Arc<dyn Source>,
+    last: Mutex<Option<(Instant, Arc<Overview>)>>,
+}
+
+impl Latest {
+    pub(super) fn new(source: Arc<dyn Source>) -> Self {
+        Self { source, last: Mutex::default() }
+    }
+
+    pub(super) async fn get(&self) -> Result<Arc<Overview>, Problem> {
+        let mut last = self.last.lock().await;
+        if let Some((_, overview)) = last.as_ref().filter(|(at, _)| at.elapsed() < UPDATE_EVERY) {
+            return Ok(Arc::clone(overview));
+        }
+        let overview = Arc::new(self.source.overview().await?);
+        *last = Some((Instant::now(), Arc::clone(&overview)));
+        Ok(overview)
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct Wanted {
+    page: String,
+}
+
+/// Event for the browser. One without changes shows that the connection works.
+#[derive(Serialize)]
+struct Update {
+    title: String,
+    /// Ids of all sections, in order.
+    order: Vec<String>,
+    /// HTML of those that have changed.
+    changed: BTreeMap<String, String>,
+}
+
+/// Page that is open in one browser.
+struct Viewer {
+    latest: Arc<Latest>,
+    page: Page,
+    shown: BTreeMap<String, blake3::Hash>,
+}
+
+impl Viewer {
+    async fn next(&mut self) -> Option<Update> {
+        if !self.shown.is_empty() {
+            sleep(UPDATE_EVERY).await;
+        }
+        let overview = self.latest.get().await.ok()?;
+        let before = std::mem::take(&mut self.shown);
+        let mut update = Update {
+            title: self.page.title(&overview),
+            order: Vec::new(),
+            changed: BTreeMap::new(),
+        };
+        for section in self.page.sections(&overview) {
+            let (id, html) = (section.id.clone(), section.html().into_string());
+            let hash = blake3::hash(html.as_bytes());
+            if before.get(&id) != Some(&hash) {
+                update.changed.insert(id.clone(), html);
+            }
+            self.shown.insert(id.clone(), hash);
+            update.order.push(id);
+        }
+        Some(update)
+    }
+}
+
+pub(super) async fn stream(
+    State(site): State<Site>,
+    Query(wanted): Query<Wanted>,
+) -> impl IntoResponse {
+    let viewer =
+        Viewer { latest: site.latest, page: Page::at(&wanted.page), shown: BTreeMap::new() };
+    let updates = futures::stream::unfold(viewer, async |mut viewer| {
+        Some((Event::default().json_data(viewer.next().await?), viewer))
+    });
+    // Without this header, nginx in front of the page would hold the events back.
+    ([("x-accel-buffering", "no")], Sse::new(updates))
+}

@@ -1,0 +1,156 @@
+//! Group with its servers, zone by zone.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+
+use super::parts::{commit, group_link};
+use super::rollout::rollout;
+use super::{Section, tables};
+use crate::api::view::{GroupView, Overview, ServerView, ServiceState, ServiceView};
+
+/// Number of servers up to which each has a tile with its name. In a larger group, each is a small square.
+const NAMED_MAX: usize = 30;
+
+type Member<'a> = (&'a ServerView, &'a ServiceView);
+
+/// Returns a group for the overview.
+pub(super) fn card(overview: &Overview, group: &GroupView) -> Markup {
+    html! {
+        section.card {
+            .line { h2 { (group_link(&group.name)) } (summary(group)) }
+            (body(overview, group))
+        }
+    }
+}
+
+/// Returns the page of a group.
+pub(super) fn page(overview: &Overview, group: &GroupView, problems: Section) -> Vec<Section> {
+    let only = Some(group.name.as_str());
+    vec![
+        Section::new("heading", html! { .line { h1 { "Group " (group.name) } (summary(group)) } }),
+        problems,
+        Section::new(
+            "group",
+            html! { section.card { h2.unseen { "Now" } (body(overview, group)) } },
+        ),
+        Section::new("history", html! { h2 { "History" } (tables::history(overview, only)) }),
+        Section::new("servers", html! { h2 { "Servers" } (tables::servers(overview, only)) }),
+    ]
+}
+
+/// Returns the servers that are in no group.
+pub(super) fn others(overview: &Overview) -> Markup {
+    let silent = overview.status.silent.as_deref();
+    let others: Vec<_> = overview.servers.iter().filter(|it| it.services.is_empty()).collect();
+    html! {
+        @if !others.is_empty() {
+            section.card {
+                h2 { "Servers without a service" }
+                ul.tiles {
+                    @for server in others.iter().take(NAMED_MAX) {
+                        @let is_silent = silent.is_some_and(|all| all.contains(&server.name));
+                        li.(if is_silent { "silent" } else { "idle" }) {
+                            strong { (server.name) } span { (overview.duty(server)) @if is_silent { ", silent" } }
+                        }
+                    }
+                }
+                @if others.len() > NAMED_MAX { p { a href="/servers" { "All " (others.len()) " of them" } } }
+            }
+        }
+        @if overview.status.groups.is_empty() {
+            p { "There is no group yet. Name one in " code { "/etc/baton/node.toml" } ", or run " code { "baton adopt" } "." }
+        }
+    }
+}
+
+fn summary(group: &GroupView) -> Markup {
+    html! {
+        p.quiet {
+            @if let Some(version) = &group.version {
+                (group.service.as_deref().unwrap_or_default()) " " (version)
+                @if let Some(origin) = &group.origin { " " (commit(&origin.commit, origin.repository.as_deref())) }
+            } @else { "no complete rollout yet" }
+            @if let Some(serving) = group.serving { " · " (serving) " of " (group.members) " in service" }
+            @if let Some(limit) = group.limit { " · at most " (limit) " down at once" }
+        }
+    }
+}
+
+fn body(overview: &Overview, group: &GroupView) -> Markup {
+    let mut zones: BTreeMap<Option<&str>, Vec<Member<'_>>> = BTreeMap::new();
+    for member in overview.members(&group.name) {
+        zones.entry(member.0.zone.as_deref()).or_default().push(member);
+    }
+    let is_large = group.members > NAMED_MAX;
+    html! {
+        @if let Some(view) = &group.last_rollout { (rollout(view)) }
+        .zones {
+            @for (zone, members) in &zones {
+                div {
+                    @if zone.is_some() || zones.len() > 1 {
+                        h3.zone { @if let Some(zone) = zone { "Zone " (zone) } @else { "No zone" } }
+                    }
+                    @if is_large { (squares(group, members)) } @else { (tiles(group, members)) }
+                }
+            }
+        }
+    }
+}
+
+fn tiles(group: &GroupView, members: &[Member<'_>]) -> Markup {
+    html! {
+        ul.tiles {
+            @for (server, service) in members {
+                li.(tone(group, service)) title=[&service.detail] {
+                    strong { (server.name) }
+                    span { (words(service)) }
+                    @if let Some(percent) = service.fetched_percent {
+                        progress max="100" value=(percent) aria-label="Release fetched" {}
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns a picture of many servers, and the same as numbers for those who cannot see it.
+fn squares(group: &GroupView, members: &[Member<'_>]) -> Markup {
+    let mut counts: BTreeMap<_, usize> = BTreeMap::new();
+    for (_, service) in members {
+        *counts.entry((service.state, words(service), tone(group, service))).or_default() += 1;
+    }
+    let fetching = members.iter().filter(|(_, service)| service.fetched_percent.is_some()).count();
+    html! {
+        .squares aria-hidden="true" {
+            @for (server, service) in members {
+                i.(tone(group, service)) data-fifths=[service.fetched_percent.map(|it| it / 20)]
+                    title={ (server.name) ": " (words(service)) } {}
+            }
+        }
+        ul.legend {
+            @for ((_, words, tone), count) in counts { li { i.(tone) {} (count) " " (words) } }
+            @if fetching > 0 { li { i.good data-fifths="2" {} (fetching) " fetching a release" } }
+        }
+    }
+}
+
+fn words(service: &ServiceView) -> String {
+    match (service.state, &service.version) {
+        (ServiceState::Serving, Some(version)) => format!("serving {version}"),
+        (state, _) => state.to_string(),
+    }
+}
+
+/// Returns the class that gives a service its color and sign.
+pub(super) fn tone(group: &GroupView, service: &ServiceView) -> &'static str {
+    match service.state {
+        ServiceState::Serving if group.is_ahead(service) => "new",
+        ServiceState::Serving => "good",
+        ServiceState::Updating | ServiceState::Starting => "busy",
+        ServiceState::Maintenance => "work",
+        ServiceState::Down => "down",
+        ServiceState::Silent => "silent",
+        ServiceState::Quarantined | ServiceState::Empty | ServiceState::Unknown => "idle",
+    }
+}

@@ -1,0 +1,179 @@
+//! Pages, each a list of sections in the same frame.
+
+mod group;
+mod notices;
+mod parts;
+mod rollout;
+mod tables;
+
+use maud::{DOCTYPE, Markup, html};
+
+use crate::api::view::Overview;
+
+/// View of the mesh.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Page {
+    Overview,
+    Group(String),
+    Servers,
+    History,
+    Audit,
+    Missing,
+}
+
+/// Pages in the menu, with their paths and names.
+const MENU: [(Page, &str, &str); 4] = [
+    (Page::Overview, "/", "Overview"),
+    (Page::Servers, "/servers", "Servers"),
+    (Page::History, "/history", "History"),
+    (Page::Audit, "/audit", "Audit log"),
+];
+
+/// Part of a page that is updated as a whole.
+pub(super) struct Section {
+    pub(super) id: String,
+    content: Markup,
+}
+
+impl Section {
+    fn new(id: impl Into<String>, content: Markup) -> Self {
+        Self { id: id.into(), content }
+    }
+
+    pub(super) fn html(self) -> Markup {
+        html! { div id=(self.id) { (self.content) } }
+    }
+}
+
+impl Page {
+    pub(super) fn at(path: &str) -> Self {
+        let listed = MENU.into_iter().find(|(_, it, _)| *it == path).map(|(page, ..)| page);
+        let group = || path.strip_prefix("/groups/").map(|name| Self::Group(name.to_owned()));
+        listed.or_else(group).unwrap_or(Self::Missing)
+    }
+
+    pub(super) fn exists(&self, overview: &Overview) -> bool {
+        match self {
+            Self::Group(name) => overview.status.groups.iter().any(|group| group.name == *name),
+            other => *other != Self::Missing,
+        }
+    }
+
+    /// Returns the title of the browser's tab, which also says whether all is well.
+    pub(super) fn title(&self, overview: &Overview) -> String {
+        let name = match self {
+            Self::Group(name) => name,
+            _ => MENU
+                .iter()
+                .find(|(page, ..)| page == self)
+                .map_or("No such page", |(.., name)| name),
+        };
+        let mesh = overview.status.mesh.as_deref().unwrap_or("baton");
+        format!("{} · {name} · {mesh}", overview.status.verdict())
+    }
+
+    pub(super) fn sections(&self, overview: &Overview) -> Vec<Section> {
+        let problems = || Section::new("problems", notices::problems(&overview.status));
+        let table = |heading: &str, table: Markup| {
+            vec![
+                Section::new("heading", html! { h1 { (heading) } }),
+                problems(),
+                Section::new("table", table),
+            ]
+        };
+        match self {
+            Self::Overview => front_page(overview),
+            Self::Group(name) => {
+                match overview.status.groups.iter().find(|group| group.name == *name) {
+                    Some(group) => group::page(overview, group, problems()),
+                    None => Self::Missing.sections(overview),
+                }
+            }
+            Self::Servers => table("Servers", tables::servers(overview, None)),
+            Self::History => table("History", tables::history(overview, None)),
+            Self::Audit => table("Audit log", tables::audit(overview)),
+            Self::Missing => {
+                table("No such page", html! { p { a href="/" { "Go to the overview" } } })
+            }
+        }
+    }
+
+    pub(super) fn document(&self, overview: &Overview) -> Markup {
+        html! {
+            (DOCTYPE)
+            html lang="en" {
+                head {
+                    meta charset="utf-8";
+                    meta name="viewport" content="width=device-width, initial-scale=1";
+                    title { (self.title(overview)) }
+                    link rel="icon" href="/icon.svg";
+                    link rel="stylesheet" href="/page.css";
+                    script type="module" src="/page.js" {}
+                }
+                body {
+                    a.skip href="#main" { "Skip to the content" }
+                    (self.header(overview))
+                    aside aria-label="Messages" {
+                        p #connection role="alert" {}
+                        p #message role="status" {}
+                        p #verdict-aloud .unseen role="status" {}
+                    }
+                    main #main tabindex="-1" {
+                        @for section in self.sections(overview) { (section.html()) }
+                    }
+                    (confirmation())
+                }
+            }
+        }
+    }
+
+    fn header(&self, Overview { status, .. }: &Overview) -> Markup {
+        html! {
+            header {
+                p.brand {
+                    strong { "baton" } " " (status.mesh.as_deref().unwrap_or_default())
+                    @if let Some(node) = &status.node { span.quiet { " on " (node) } }
+                }
+                nav aria-label="Views" {
+                    @for (page, path, name) in &MENU {
+                        a href=(path) aria-current=[(page == self).then_some("page")] { (name) }
+                    }
+                }
+                p.session {
+                    span.guest.quiet { "Read-only. To sign in: " code { "baton web" } }
+                    span.operator { span #person {} " " button #sign-out type="button" { "Sign out" } }
+                }
+            }
+        }
+    }
+}
+
+fn front_page(overview: &Overview) -> Vec<Section> {
+    let status = &overview.status;
+    let mut sections = vec![Section::new("verdict", notices::verdict(status))];
+    sections.push(Section::new("spreading", rollout::spreading(status)));
+    let mut groups: Vec<_> = status.groups.iter().collect();
+    groups.sort_by_key(|group| group.last_rollout.as_ref().is_none_or(|it| it.over));
+    sections.extend(
+        groups
+            .into_iter()
+            .map(|it| Section::new(format!("group-{}", it.name), group::card(overview, it))),
+    );
+    sections.push(Section::new("others", group::others(overview)));
+    sections.push(Section::new("notices", notices::others(status)));
+    sections
+}
+
+fn confirmation() -> Markup {
+    html! {
+        dialog #confirmation aria-labelledby="question" aria-describedby="effect" {
+            h2 #question { "Confirm" }
+            p #effect {}
+            p #refusal role="alert" {}
+            p.buttons {
+                button #cancel type="button" autofocus { "Cancel" }
+                button #confirm .primary type="button" { "Confirm" }
+            }
+        }
+    }
+}

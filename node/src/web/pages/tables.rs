@@ -1,0 +1,94 @@
+//! Tables of servers, past rollouts and the audit log.
+
+use maud::{Markup, html};
+
+use super::group::tone;
+use super::parts::{badge, commit, group_link, table, time, with_commands};
+use crate::api::view::{Overview, PastRollout, ServerView, ServiceView, span};
+
+/// Lists the services of all servers, or those of one group.
+pub(super) fn servers(overview: &Overview, only: Option<&str>) -> Markup {
+    let start = |server: &ServerView| {
+        html! {
+            th scope="row" { (server.name) }
+            td { (server.zone.as_deref().unwrap_or("–")) }
+            td { (overview.duty(server)) }
+        }
+    };
+    let is_silent =
+        |it: &ServerView| overview.status.silent.iter().flatten().any(|name| *name == it.name);
+    let rows = html! {
+        @for server in &overview.servers {
+            @for service in server.services.iter().filter(|it| only.is_none_or(|group| group == it.group)) {
+                tr { (start(server)) (service_cells(overview, service)) }
+            }
+            @if server.services.is_empty() && only.is_none() {
+                tr { (start(server)) td { "–" } td { "–" } td { @if is_silent(server) { span.badge.silent { "silent" } } } }
+            }
+        }
+    };
+    table("Table of servers", &["Server", "Zone", "Role", "Group", "Version", "State"], &rows)
+}
+
+fn service_cells(overview: &Overview, service: &ServiceView) -> Markup {
+    let group = overview.status.groups.iter().find(|group| group.name == service.group);
+    html! {
+        td { (group_link(&service.group)) }
+        td { (service.version.as_deref().unwrap_or("–")) }
+        td.wide {
+            span.badge.(group.map_or("idle", |group| tone(group, service))) { (service.state) }
+            @if let Some(detail) = &service.detail { " " (with_commands(detail)) }
+            @if let Some(percent) = service.fetched_percent { " has " (percent) " % of a new release" }
+        }
+    }
+}
+
+/// Lists the rollouts of all groups, or of one.
+pub(super) fn history(overview: &Overview, only: Option<&str>) -> Markup {
+    let row = |it: &PastRollout| {
+        html! {
+            tr {
+                td { (time(it.created_at)) }
+                td { (group_link(&it.group)) }
+                th scope="row" { (it.version) }
+                td {
+                    @if let Some(id) = &it.commit { (commit(id, it.repository.as_deref())) " " }
+                    (it.author.as_deref().unwrap_or("–"))
+                }
+                td { (it.ordered_by()) }
+                td { @if let Some(end) = it.ended_at { (span(end.saturating_sub(it.created_at))) } }
+                td.wide {
+                    @if let Some(phase) = it.phase { (badge(phase)) " " }
+                    (with_commands(it.reason.as_deref().and_then(|it| it.lines().next()).unwrap_or_default()))
+                }
+            }
+        }
+    };
+    let rollouts = overview.history.iter().filter(|it| only.is_none_or(|group| group == it.group));
+    if rollouts.clone().next().is_none() {
+        return html! { p { "Nothing has been deployed yet." } };
+    }
+    let head = ["Started", "Group", "Version", "Commit", "Ordered by", "Took", "Result"];
+    table("Table of rollouts", &head, &html! { @for it in rollouts { (row(it)) } })
+}
+
+pub(super) fn audit(overview: &Overview) -> Markup {
+    let rows = html! {
+        @for it in &overview.audit {
+            tr {
+                td { (time(it.at)) }
+                td { (it.person.as_deref().unwrap_or("–")) }
+                td { (it.node) }
+                td { (it.key.as_deref().unwrap_or("–")) }
+                td.wide {
+                    (it.what)
+                    @if let Some(why) = &it.refused { " " span.badge.down { "refused" } " " (why) }
+                }
+            }
+        }
+    };
+    html! {
+        (table("Table of entries", &["Time", "Person", "Server", "Key", "What"], &rows))
+        p.quiet { "For older entries: " code { "baton audit" } }
+    }
+}

@@ -1,0 +1,14 @@
+//! Monitoring: which changes of the mesh people are told about, and which node tells them.
+//!
+//! Nothing here influences the mesh. Each node finds the events by itself, from its copy of the log.
+//!
+//! * [`event`]: events and their kinds; [`observer`]: finds them, by `rollouts` and `servers`
+//! * [`claims`]: lets one node send a notification, although many have the same destination
+
+pub mod claims;
+pub mod event;
+pub mod observer;
+mod rollouts;
+mod servers;
+#[cfg(test)]
+mod tests;

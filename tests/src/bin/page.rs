@@ -1,0 +1,108 @@
+//! `cargo run --release --bin page`: measures the processor time of a daemon that serves its web page, in a mesh of 500 real
+//! daemons whose services keep changing between ready and not ready. Exits with 0 only if that is below 10 % of a core.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use baton_tests::mesh::{Mesh, wait};
+use baton_tests::ports::free_port;
+use baton_tests::upkeep::processor_time;
+use clap::Parser;
+use serde_json::Value;
+
+const CORE_SHARE_MAX: f64 = 0.1;
+
+/// Nodes that join at the same time.
+const BATCH: usize = 25;
+
+/// Measure the cost of the web page in a large mesh.
+#[derive(Debug, Parser)]
+struct Arguments {
+    /// Number of nodes. Each service changes every ten seconds.
+    #[arg(long, default_value_t = 500)]
+    nodes: usize,
+    /// Duration of each measurement in seconds.
+    #[arg(long, default_value_t = 20)]
+    seconds: u64,
+}
+
+fn main() -> ExitCode {
+    let Arguments { nodes, seconds } = Arguments::parse();
+    let (mut mesh, ports) = (Mesh::start(7, "1"), [0; 7].map(|_| free_port()));
+    ports
+        .iter()
+        .enumerate()
+        .for_each(|(at, port)| mesh.add_keys(at, &format!("web_listen = '127.0.0.1:{port}'")));
+    mesh.deploy_as("v1", "calm");
+    grow(&mut mesh, nodes);
+    mesh.ports().into_iter().for_each(|port| _ = request(port, "/flap").lines().count());
+    let leader = mesh.leader();
+    let mut is_good = true;
+    for (role, at) in [("leader", leader), ("other node", (leader + 1) % ports.len())] {
+        let pid = mesh.daemon(at).as_raw_nonzero().get().unsigned_abs();
+        let length = Duration::from_secs(seconds);
+        let without = share(pid, || std::thread::sleep(length));
+        let mut changed = 0;
+        let with = share(pid, || changed = watch(ports[at], length));
+        let silent = mesh.json(leader, "status").unwrap()["silent"].as_array().map(Vec::len);
+        println!(
+            "{role}: {:.1} % of a core with the page open, {:.1} % without; the page showed {} changes a second; silent: {silent:?}",
+            with * 100.0,
+            without * 100.0,
+            changed / seconds
+        );
+        is_good &= with < CORE_SHARE_MAX;
+    }
+    if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn grow(mesh: &mut Mesh, nodes: usize) {
+    while mesh.nodes.len() < nodes {
+        mesh.renew_token(0, &[]);
+        (0..BATCH.min(nodes - mesh.nodes.len())).for_each(|_| _ = mesh.grow());
+        let count = mesh.nodes.len();
+        wait("new servers serve", || {
+            std::thread::sleep(Duration::from_secs(1));
+            (mesh.json(0, "status")?["groups"][0]["counted"] == count).then_some(())
+        });
+        eprintln!("{count} nodes");
+    }
+}
+
+fn request(port: u16, path: &str) -> BufReader<TcpStream> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    stream.write_all(format!("GET {path} HTTP/1.0\r\nhost: localhost\r\n\r\n").as_bytes()).unwrap();
+    BufReader::new(stream)
+}
+
+/// Returns the share of a core that a process uses during `work`.
+fn share(pid: u32, work: impl FnOnce()) -> f64 {
+    let (begun, before) = (Instant::now(), processor_time(pid).unwrap());
+    work();
+    (processor_time(pid).unwrap() - before).as_secs_f64() / begun.elapsed().as_secs_f64()
+}
+
+/// Reads the updates of the group's page, which is the largest. Returns how often a row of its table of servers has changed.
+fn watch(port: u16, length: Duration) -> u64 {
+    let (until, mut before, mut changed) = (Instant::now() + length, Vec::new(), 0);
+    for line in
+        request(port, "/live?page=/groups/web").lines().take_while(|_| Instant::now() < until)
+    {
+        let Some(update) = line.unwrap().strip_prefix("data: ").map(serde_json::from_str::<Value>)
+        else {
+            continue;
+        };
+        let Some(table) = update.unwrap()["changed"]["servers"].as_str().map(str::to_owned) else {
+            continue;
+        };
+        let rows: Vec<_> = table.split("<tr>").map(str::to_owned).collect();
+        changed += rows.iter().zip(&before).filter(|(new, old)| new != old).count() as u64;
+        before = rows;
+    }
+    changed
+}

@@ -1,0 +1,86 @@
+//! Receiver of webhooks, which remembers what it got.
+
+use std::net::{IpAddr, TcpListener};
+use std::sync::{Arc, Mutex};
+
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::{Json, Router};
+use serde_json::Value;
+
+use crate::mesh::wait;
+
+/// Request that the receiver has accepted.
+#[derive(Clone, Debug)]
+pub struct Received {
+    /// Path of the request.
+    pub path: String,
+    /// Headers of the request.
+    pub headers: HeaderMap,
+    /// Body of the request.
+    pub body: Value,
+}
+
+#[derive(Default)]
+struct State {
+    received: Vec<Received>,
+    is_down: bool,
+}
+
+/// HTTP server that ends when this value is dropped.
+pub struct Receiver {
+    /// Address without a path.
+    pub address: String,
+    state: Arc<Mutex<State>>,
+    _runtime: tokio::runtime::Runtime,
+}
+
+impl Receiver {
+    /// Starts a receiver on an address of this machine.
+    pub fn start(ip: IpAddr) -> Self {
+        let (listener, state) =
+            (TcpListener::bind((ip, 0)).unwrap(), Arc::new(Mutex::new(State::default())));
+        listener.set_nonblocking(true).unwrap();
+        let (address, shared) =
+            (format!("http://{}", listener.local_addr().unwrap()), Arc::clone(&state));
+        let take = async move |uri: Uri, headers: HeaderMap, Json(body): Json<Value>| {
+            let mut state = shared.lock().unwrap();
+            if state.is_down {
+                return StatusCode::BAD_GATEWAY;
+            }
+            state.received.push(Received { path: uri.path().to_owned(), headers, body });
+            StatusCode::OK
+        };
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
+        runtime.spawn(async {
+            axum::serve(
+                tokio::net::TcpListener::from_std(listener).unwrap(),
+                Router::new().fallback(take),
+            )
+            .await
+        });
+        Self { address, state, _runtime: runtime }
+    }
+
+    /// Makes the receiver refuse all requests, or accept them again.
+    pub fn set_down(&self, is_down: bool) {
+        self.state.lock().unwrap().is_down = is_down;
+    }
+
+    /// Returns the requests for `path` whose body contains `text`.
+    pub fn received(&self, path: &str, text: &str) -> Vec<Received> {
+        let all = self.state.lock().unwrap().received.clone();
+        all.into_iter().filter(|it| it.path == path && it.body.to_string().contains(text)).collect()
+    }
+
+    /// Waits for the first such request.
+    #[track_caller]
+    pub fn wait_for(&self, path: &str, text: &str) -> Received {
+        wait(&format!("a notification with {text}"), || {
+            self.received(path, text).into_iter().next()
+        })
+    }
+}
