@@ -65,7 +65,8 @@ fn a_server_in_maintenance_counts_as_down_and_stays_there() {
     // Otherwise n2 could still be the first server of the rollout, which goes alone.
     wait("the leader knows that n2 is in MAINT", || {
         let status = mesh.json(mesh.leader(), "status")?;
-        status["groups"][0]["unavailable"]["n2"].is_string().then_some(())
+        // Until HAProxy has been read for the first time, every server is unavailable for another reason.
+        status["groups"][0]["unavailable"]["n2"].as_str()?.contains("MAINT").then_some(())
     });
     let prober = Prober::start(&mesh.ports());
     roll_out(&mesh, "v2");
