@@ -100,6 +100,31 @@ fn a_team_moves_from_its_own_scripts_to_baton_grows_and_leaves_again() {
 }
 
 #[test]
+fn a_new_server_starts_its_adopted_unit_although_the_daemon_dies_just_before() {
+    let Some(lab) = Lab::start(["web1"]) else { return };
+    let web = &lab["web1"];
+    lab.install_baton();
+    let unit = "[Service]\nWorkingDirectory=/srv/shop\nExecStart=node shop.js 8000\n";
+    web.put_file("/etc/systemd/system/shop.service", unit);
+    let settings = "[groups.web]\nunit = 'shop.service'\ndirectory = '/srv/shop'\n[groups.web.hooks]\n\
+        before_start = ['sh', '-c', 'mkdir /srv/killed && kill -9 $PPID; true']\n";
+    web.put_file("/etc/baton/node.toml", settings);
+    web.output("mkdir /srv/shop && systemctl daemon-reload");
+    put_shop(web, "/root/build", "v1");
+    web.put_file(
+        "/root/build/baton.toml",
+        "service = 'shop'\n[ready]\nhttp = 'http://127.0.0.1:8000/'\n",
+    );
+    lab.form_mesh();
+    web.output("baton group set web --min-healthy 1s --allow-downtime");
+    web.shell("baton deploy ./build -g web --no-wait");
+    web.wait_for("test -d /srv/killed && curl -sf localhost:8000 && baton rollout list -g web | grep -w done");
+
+    web.output("systemctl stop shop && systemctl restart baton");
+    web.wait_for("baton status | grep 'stopped, and not by baton'");
+}
+
+#[test]
 fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
     let groups = "[groups.web]\nvars = { port = '8000' }\n[groups.api]\nvars = { port = '9000' }\n";
     let Some(lab) = start(|server| server.put_file("/etc/baton/node.toml", groups)) else { return };

@@ -24,17 +24,19 @@ impl<S: Supervisor> Service<S> {
 
     /// Records the present settings as those that the service was started with.
     pub(super) async fn record_settings(&mut self) {
-        let Some(settings) = self.present_settings().await else { return };
+        (self.started_with, self.changed) = (self.present_settings().await, None);
+        let Some(settings) = &self.started_with else { return };
         if let Err(error) = settings.store(&self.settings_file()) {
             tracing::warn!(group = %self.setup.group, %error, "a changed configuration will not be seen");
         }
-        (self.started_with, self.changed) = (settings, None);
     }
 
     /// Reports which settings have changed since the service was started.
     pub(super) async fn compare_settings(&mut self) {
+        // A busy systemd may not have answered at the start.
+        let Some(before) = self.started_with.clone() else { return self.record_settings().await };
         let Some(settings) = self.present_settings().await else { return };
-        let changed = settings.changed_since(&self.started_with);
+        let changed = settings.changed_since(&before);
         if changed != self.changed {
             self.changed.clone_from(&changed);
             self.tell(ServiceEvent::Outdated(changed)).await;

@@ -51,8 +51,8 @@ struct Service<S> {
     setup: Setup,
     supervisor: S,
     running: Option<Launch>,
-    /// Settings that the service was started with.
-    started_with: Settings,
+    /// Settings that the service was started with; `None` if they could not be read yet.
+    started_with: Option<Settings>,
     /// Names of the changed settings that were reported last.
     changed: Option<String>,
     /// How the process has ended since the service was last ready. This says more than the probes that fail.
@@ -97,7 +97,7 @@ async fn run<S: Supervisor>(
         setup,
         supervisor,
         running: None,
-        started_with: Settings::default(),
+        started_with: None,
         changed: None,
         crash: None,
         has_arrived: true,
@@ -155,9 +155,9 @@ impl<S: Supervisor> Service<S> {
         };
         if let ServiceEvent::Found { running: Some(release) } = event {
             self.found(release);
-            match Settings::load(&self.settings_file()) {
-                Some(settings) => self.started_with = settings,
-                None => self.record_settings().await,
+            self.started_with = Settings::load(&self.settings_file());
+            if self.started_with.is_none() {
+                self.record_settings().await;
             }
         }
         self.tell(event).await;

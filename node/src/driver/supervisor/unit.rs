@@ -101,13 +101,12 @@ impl UnitSupervisor {
 
     /// Whether the unit was started, and has not retired. If not, nobody can have stopped it.
     fn was_started(&self) -> bool {
-        let is_written = unit_file::path(&self.unit).exists();
         let has_run = self.dir.join(SETTINGS_FILE).exists();
-        if self.unit.is_adopted() {
-            has_run || self.launcher.config.second.is_none()
-        } else {
-            is_written && has_run
+        if !self.unit.is_adopted() {
+            return has_run && unit_file::path(&self.unit).exists();
         }
+        // A server that joins an adopted group has the unit, too, but no process of it was ever adopted there.
+        has_run || (self.launcher.config.second.is_none() && OwnFiles::load(&self.dir).is_some())
     }
 
     async fn state_of(&self, unit: &UnitState) -> Result<ProcessState, String> {
