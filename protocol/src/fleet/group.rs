@@ -12,7 +12,7 @@ use crate::fleet::Fleet;
 use crate::fleet::command::Direction;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::policy::{Policy, PolicyChange, Strategy};
-use crate::fleet::rollout::Rollout;
+use crate::fleet::rollout::{Rollout, RolloutPhase};
 use crate::id::{Generation, GroupName, NodeId, ReleaseId, RolloutId, Sequence, ServiceName};
 use crate::limits::{GROUPS_MAX, REASON_BYTES_MAX, WATCHERS_MAX};
 use crate::mutant::{self, Mutant};
@@ -206,6 +206,15 @@ impl Group {
     pub fn returnable(&self) -> impl Iterator<Item = ReleaseId> {
         let earlier = self.completed.iter().rev().filter(|release| self.stable != Some(**release));
         earlier.take(RETURNABLE_MAX).copied()
+    }
+
+    /// Returns the release to which a rollback of the last rollout goes. A repeated rollback must not bring back the release
+    /// from which the first one has saved the group.
+    pub fn rollback_target(&self) -> Option<ReleaseId> {
+        let (last, earlier) = self.rollouts.split_last()?;
+        let had_it = |it: &Rollout| it.release == last.release && it.phase == RolloutPhase::Done;
+        let has_returned = last.phase.is_over() && earlier.iter().any(had_it);
+        last.previous.filter(|_| !last.is_back() && !has_returned)
     }
 
     /// Returns the direction of a rollout that may go either way: back if the group can return to the release, else forward.

@@ -276,6 +276,19 @@ fn a_permit_over_the_cap_is_refused_and_changes_nothing() {
 }
 
 #[test]
+fn a_second_rollback_does_not_bring_the_bad_release_back() {
+    let mut mesh = Mesh::new(3, "1");
+    let target = |mesh: &Mesh| mesh.fleet.groups()[&mesh.group].rollback_target();
+    let good = mesh.fleet.groups()[&mesh.group].stable.unwrap();
+    mesh.complete();
+    assert_eq!(target(&mesh), Some(good));
+    let applied = mesh.say(1, Command::CreateRollout(mesh.rollback(good)));
+    mesh.rollout = RolloutId(applied.index);
+    mesh.complete();
+    assert_eq!(target(&mesh), None);
+}
+
+#[test]
 fn a_decision_is_taken_as_a_whole_or_not_at_all() {
     let mut mesh = Mesh::new(8, "2");
     mesh.prove_release(6);

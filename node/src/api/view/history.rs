@@ -2,8 +2,8 @@
 
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::rollout::{Rollout, RolloutPhase};
-use baton_protocol::id::{GroupName, ReleaseId};
+use baton_protocol::fleet::rollout::Rollout;
+use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -88,13 +88,4 @@ fn remark(fleet: &Fleet, group: &Group, rollout: &Rollout) -> Option<String> {
     (sequence(next.release)? < sequence(rollout.release)?).then(|| {
         format!("{} went back to {} afterwards", next.person, fleet.version_of(next.release))
     })
-}
-
-/// Returns the release to which a rollback of the group's last rollout goes. A repeated rollback must not bring back the release
-/// from which the first one has saved the group.
-pub(super) fn returns_to(group: &Group) -> Option<ReleaseId> {
-    let (last, earlier) = group.rollouts.split_last()?;
-    let had_it = |it: &Rollout| it.release == last.release && it.phase == RolloutPhase::Done;
-    let has_returned = last.phase.is_over() && earlier.iter().any(had_it);
-    last.previous.filter(|_| !last.is_back() && !has_returned)
 }

@@ -18,7 +18,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::action::{Action, actions};
-use super::history::returns_to;
 use super::plan::{PlannedStage, stages};
 use super::spread::{Spread, spread};
 
@@ -450,7 +449,10 @@ pub fn rollout_summary(
         person: rollout.person.clone(),
         created_at: rollout.created_at.0,
         ended_at: rollout.ended_at.map(|ended| ended.0),
-        returns_to: returns_to(group).filter(|_| is_last).map(|release| fleet.version_of(release)),
+        returns_to: group
+            .rollback_target()
+            .filter(|_| is_last)
+            .map(|release| fleet.version_of(release)),
         actions: Vec::new(),
         nodes: Vec::new(),
     };

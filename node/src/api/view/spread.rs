@@ -52,6 +52,10 @@ pub(super) fn spread(
     let evidence = this.coordinator()?.evidence();
     let reports: Vec<_> =
         nodes.filter_map(|node| evidence.fresh(now, this.fleet(), node)).collect();
+    spread_in(&reports, release)
+}
+
+fn spread_in(reports: &[&Report], release: ReleaseId) -> Option<Spread> {
     let thousandths = |report: &&Report| match report.staged.contains(&release) {
         true => 1_000,
         false => report.fetching.get(&release).map_or(0, |it| usize::from(*it).min(1_000)),
@@ -80,4 +84,20 @@ pub(super) fn spreading(this: &Node, now: Instant) -> Vec<SpreadingRelease> {
         })
     };
     fetched.into_iter().filter_map(view).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_copies_count_towards_the_percentage() {
+        let release = ReleaseId([1; 32]);
+        let whole = Report { staged: [release].into(), ..Report::default() };
+        let half = Report { fetching: [(release, 500)].into(), ..Report::default() };
+        let spread = spread_in(&[&whole, &half], release).unwrap();
+        assert_eq!(spread.to_string(), "75 % copied, all of it on 1 of 2");
+        assert_eq!(spread_in(&[&whole], release), None);
+        assert_eq!(spread_in(&[], release), None);
+    }
 }
