@@ -24,7 +24,7 @@ impl<'a> RolloutEvaluation<'a> {
         {
             return Some(error.to_string());
         }
-        if let Some(node) = self.fleet.upgrading(self.group) {
+        if let Some(node) = self.awaited_upgrade() {
             return Some(format!(
                 "{} is {}",
                 self.called(node),

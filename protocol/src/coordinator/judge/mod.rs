@@ -32,7 +32,7 @@ use crate::coordinator::evidence::Evidence;
 use crate::coordinator::maintenance::silent_voters;
 use crate::fleet::Fleet;
 use crate::fleet::cap::has_room;
-use crate::fleet::command::{Decision, Verdict};
+use crate::fleet::command::{Decision, Direction, Verdict};
 use crate::fleet::group::{Group, Standing};
 use crate::fleet::permit::{Permit, PermitKind};
 use crate::fleet::policy::Strategy;
@@ -253,7 +253,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// go first, as repairing them takes nothing away.
     fn grants(self, behind: &BTreeSet<NodeId>, target: ReleaseId, wanted: usize) -> Decision {
         let mut decision = self.decision();
-        if self.fleet.upgrading(self.group).is_some() {
+        if self.awaited_upgrade().is_some() {
             return decision;
         }
         let mut budget = DisruptionBudget::around(self.now, self.fleet, self.evidence, self.name);
@@ -273,6 +273,13 @@ impl<'a> RolloutEvaluation<'a> {
             decision.grants.insert(node, kind);
         }
         decision
+    }
+
+    /// Returns a server whose upgrade of baton must end first. The way back to an earlier release waits for none, because users
+    /// may suffer meanwhile, and an interrupted upgrade lasts until a person ends it. The upgrade still counts under the cap.
+    fn awaited_upgrade(self) -> Option<NodeId> {
+        let returns = self.group.direction_to(self.rollout.release) == Direction::Back;
+        self.fleet.upgrading(self.group).filter(|_| !returns && !self.rollout.is_back())
     }
 
     /// Returns the nodes that hold a permit in any group.

@@ -17,7 +17,7 @@ impl RolloutEvaluation<'_> {
 
     /// Gives the next task to a server that can run it now, if no task is running.
     pub(super) fn run_task(self) -> Decision {
-        if self.fleet.upgrading(self.group).is_some() {
+        if self.awaited_upgrade().is_some() {
             return self.decision();
         }
         let is_running =

@@ -690,3 +690,21 @@ fn an_upgrade_of_baton_and_a_rollout_wait_for_each_other() {
     lead.passes(2);
     assert_eq!(lead.mesh.fleet.permits().len(), 2, "a failed upgrade only counts under the cap");
 }
+
+#[test]
+fn a_rollback_waits_for_no_upgrade_but_shares_the_cap_with_it() {
+    let mut lead = Lead::new(9, "3");
+    let (old, new) = (lead.old(), lead.mesh.new);
+    (1..=9).for_each(|number| lead.says(number, Condition::Available, new));
+    lead.mesh.complete();
+    let (work, person) = (format!("{UPGRADE}0.2.0"), "ann".to_owned());
+    let request = Command::RequestMaintenance { node: node(9), work, person, ends_boot: None };
+    lead.mesh.ask(1, 1, request).outcome.unwrap();
+    lead.passes(3);
+    lead.mesh.begin(9).unwrap();
+
+    lead.mesh.ok(1, Command::CreateRollout(lead.mesh.rollback(old)));
+    lead.passes(3);
+    assert!(lead.mesh.fleet.is_in_maintenance(node(9)));
+    assert_eq!(lead.mesh.fleet.permits().len(), 3);
+}
