@@ -77,6 +77,7 @@ impl Settings {
     }
 
     pub(super) fn store(&self, path: &Path) -> std::io::Result<()> {
+        std::fs::create_dir_all(path.parent().unwrap_or(path))?;
         std::fs::write(path, codec::encode(self))
     }
 }
