@@ -43,6 +43,8 @@ async function inspect(page, name) {
     const found = violations.map(({ id, impact, nodes }) => `${impact} ${id}: ${nodes[0].html} ${nodes[0].failureSummary}`);
     assert.deepEqual(found, [], `${name} at ${screen}`);
     assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= width, `${name} is wider than ${screen}`);
+    const isCut = () => [...document.querySelectorAll(".scroll")].some((table) => table.scrollWidth > table.clientWidth);
+    assert.ok(!(await page.evaluate(isCut)), `a table of ${name} hides a column at ${screen}`);
     if (pictures) await page.screenshot({ path: `${pictures}/${name}-${screen}.png` });
   }
 }

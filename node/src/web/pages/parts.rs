@@ -63,7 +63,7 @@ pub(super) fn group_link(name: &str) -> Markup {
     html! { a href={ "/groups/" (name) } { (name) } }
 }
 
-/// Returns a table that scrolls by itself on a narrow screen, also by keyboard.
+/// Returns a table that scrolls by itself if it is too wide, also by keyboard.
 pub(super) fn table(name: &str, head: &[&str], rows: &Markup) -> Markup {
     html! {
         .scroll role="region" aria-label=(name) tabindex="0" {
