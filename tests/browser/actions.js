@@ -50,6 +50,8 @@ async function actions(page, errors, origin) {
   await page.goto(origin);
   deploy("v2");
   await shows("the end of the soak");
+  await shows(/Gate smoke on n1 passed.*12 of 12 orders placed/);
+  await inspect(page, "gate");
   assert.equal(await page.getByRole("button").count(), 0, "a guest can only look");
   const body = JSON.stringify({ order: "abort", state: await page.locator("#abort-web").getAttribute("data-state") });
   const forged = await fetch(`${origin}/actions/web`, { method: "POST", headers: { "Content-Type": "application/json" }, body });

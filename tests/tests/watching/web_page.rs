@@ -26,8 +26,10 @@ fn an_operator_watches_three_servers_and_gives_each_order() {
     let mut mesh = Mesh::start(3, "1");
     let origin = format!("127.0.0.1:{}", free_port());
     mesh.add_keys(0, &format!("web_listen = '{origin}'"));
+    mesh.add_config(0, "[gates.smoke]\ncommand = ['echo', '12 of 12 orders placed']\n");
     mesh.deploy("v1");
-    mesh.cli(0, &["group", "set", "web", "--stages", "30,100", "--soak", "1h"]).code(0);
+    let policy = ["group", "set", "web", "--stages", "30,100", "--soak", "1h", "--gates", "smoke"];
+    mesh.cli(0, &policy).code(0);
     let link = command(MONITORING, "baton web").run_in(&mesh).code(0).stdout;
     let releases = ["v2", "v3", "v4", "v5"].map(|version| mesh.release(version, ""));
     let mut words = vec!["actions", link.lines().next().unwrap()];
