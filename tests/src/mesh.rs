@@ -228,8 +228,14 @@ impl Mesh {
 
     /// Starts one more node, which joins by its config alone, and returns its index.
     pub fn grow(&mut self) -> usize {
+        self.grow_with(|_| {})
+    }
+
+    /// Like [`Self::grow`], after `prepare` has changed the new data directory.
+    pub fn grow_with(&mut self, prepare: impl FnOnce(&Path)) -> usize {
         self.add(free_port());
         let at = self.nodes.len() - 1;
+        prepare(self.data_dir(at));
         self.up(at);
         at
     }

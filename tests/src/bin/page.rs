@@ -1,15 +1,20 @@
 //! `cargo run --release --bin page`: measures the processor time of a daemon that serves its web page, in a mesh of 500 real
 //! daemons whose services keep changing between ready and not ready. Exits with 0 only if that is below 10 % of a core.
+//!
+//! Two cores cannot carry the connections of 500 daemons to all their neighbors. So only the first seven nodes can be reached. The
+//! measured daemons are among them, and have as many connections as in any mesh of this size.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
-use std::process::ExitCode;
+use std::path::Path;
+use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use baton_tests::mesh::{Mesh, wait};
 use baton_tests::ports::free_port;
+use baton_tests::programs::run;
 use baton_tests::upkeep::processor_time;
 use clap::Parser;
 use serde_json::Value;
@@ -61,9 +66,20 @@ fn main() -> ExitCode {
 }
 
 fn grow(mesh: &mut Mesh, nodes: usize) {
+    let (releases, closed) = (mesh.data_dir(0).join("releases"), free_port());
+    let hide = |dir: &Path| {
+        let config = std::fs::read_to_string(dir.join("baton.toml")).unwrap();
+        std::fs::write(
+            dir.join("baton.toml"),
+            format!("advertise = ['127.0.0.1:{closed}']\n{config}"),
+        )
+        .unwrap();
+        // A node gets chunks only from its neighbors.
+        run(Command::new("cp").arg("-a").arg(&releases).arg(dir)).code(0);
+    };
     while mesh.nodes.len() < nodes {
         mesh.renew_token(0, &[]);
-        (0..BATCH.min(nodes - mesh.nodes.len())).for_each(|_| _ = mesh.grow());
+        (0..BATCH.min(nodes - mesh.nodes.len())).for_each(|_| _ = mesh.grow_with(hide));
         let count = mesh.nodes.len();
         wait("new servers serve", || {
             std::thread::sleep(Duration::from_secs(1));
