@@ -8,6 +8,7 @@ use std::time::Duration;
 use baton_node::net::{BulkFrame, CONNECTED_ALREADY, Net, NetConfig, NetEvent, OPEN_WITHIN};
 use baton_protocol::id::{NodeId, ReleaseId};
 use baton_protocol::trust::key::SecretKey;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::time::timeout;
 
 const SOON: Duration = Duration::from_secs(20);
@@ -60,6 +61,25 @@ async fn pair_with(open_within: Duration) -> (Node, Node) {
     assert_eq!(connected(&mut a).await, b.id);
     assert_eq!(connected(&mut b).await, a.id);
     (a, b)
+}
+
+#[tokio::test]
+async fn a_leader_takes_the_connections_of_hundreds_of_members() {
+    const MEMBERS: u16 = 330;
+    let most = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }).unwrap();
+    let (mut leader, mut members) = (node(255).await, Vec::new());
+    leader.net.handle.reserve(MEMBERS.into(), []);
+    for number in 0..MEMBERS {
+        let key_seed = *blake3::hash(&number.to_le_bytes()).as_bytes();
+        let config = NetConfig { key_seed, listen: Vec::new(), open_within: OPEN_WITHIN };
+        let member = Net::start(config).await.unwrap();
+        member.handle.dial(address(&leader), Some(leader.id));
+        let id = connected(&mut leader).await;
+        leader.net.handle.admit(id);
+        member.handle.admit(leader.id);
+        members.push(member);
+    }
 }
 
 #[tokio::test]

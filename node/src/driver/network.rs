@@ -63,6 +63,6 @@ impl Driver {
         let members = roster.nodes().filter_map(|node| roster.get(node));
         let addresses = members.flat_map(|member| &member.addresses);
         let sockets = addresses.filter_map(|address| address.as_str().parse::<SocketAddr>().ok());
-        self.means.net.reserve(sockets.map(|socket| socket.ip()));
+        self.means.net.reserve(roster.len(), sockets.map(|socket| socket.ip()));
     }
 }

@@ -56,9 +56,9 @@ pub(super) struct Opened {
 /// proved their membership yet: two from each of the 64 nodes of the largest full mesh.
 pub(super) const UNPROVEN_MAX: usize = 128;
 
-/// Limit for connections from outside: those that are not proved yet, and twice those of a full mesh, with four
-/// for each node while two dial each other.
-const INCOMING_MAX: u32 = 512 + UNPROVEN_MAX as u32;
+/// Limit for connections from outside, besides those of the members: those that are not proved yet, and those of nodes
+/// that the roster does not have yet.
+const INCOMING_MAX: usize = 512 + UNPROVEN_MAX;
 
 /// Limit for connections with one node: two pairs, one of which is about to close, and as many again.
 const PER_PEER_MAX: u32 = 8;
@@ -75,13 +75,17 @@ pub(super) struct Behaviour {
     waker: Option<std::task::Waker>,
 }
 
+/// Returns the limits in a mesh of so many members. Each of them has two connections to the leader.
+fn limits(members: usize) -> ConnectionLimits {
+    ConnectionLimits::default()
+        .with_max_established_incoming(u32::try_from(INCOMING_MAX + 2 * members).ok())
+        .with_max_established_per_peer(Some(PER_PEER_MAX))
+}
+
 impl Default for Behaviour {
     fn default() -> Self {
-        let limits = ConnectionLimits::default()
-            .with_max_established_incoming(Some(INCOMING_MAX))
-            .with_max_established_per_peer(Some(PER_PEER_MAX));
         Self {
-            limits: connection_limits::Behaviour::new(limits),
+            limits: connection_limits::Behaviour::new(limits(0)),
             unproven: Quota::new(UNPROVEN_MAX),
             dialed: BTreeMap::new(),
             controls: BTreeMap::new(),
@@ -103,8 +107,9 @@ impl Behaviour {
         self.unproven.leave(connection);
     }
 
-    /// See [`Quota::reserve`].
-    pub(super) fn reserve(&mut self, sources: BTreeSet<Source>) {
+    /// Makes room for the connections of the members, and gives their sources places of their own: see [`Quota::reserve`].
+    pub(super) fn reserve(&mut self, members: usize, sources: BTreeSet<Source>) {
+        *self.limits.limits_mut() = limits(members);
         self.unproven.reserve(sources);
     }
 

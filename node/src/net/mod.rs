@@ -155,7 +155,7 @@ pub(crate) enum Order {
     Dial(String, Option<NodeId>),
     Disconnect(NodeId, String),
     Admit(NodeId),
-    Reserve(BTreeSet<Source>),
+    Reserve(usize, BTreeSet<Source>),
     Shutdown,
 }
 
@@ -231,11 +231,11 @@ impl NetHandle {
         let _ = self.orders.send(Order::Admit(node));
     }
 
-    /// Reserves slots for connections from these addresses, so that a flood from elsewhere cannot keep them
-    /// out.
-    pub fn reserve(&self, addresses: impl IntoIterator<Item = IpAddr>) {
+    /// Makes room for the connections of so many members. Their addresses get slots of their own, so that a flood from
+    /// elsewhere cannot keep them out.
+    pub fn reserve(&self, members: usize, addresses: impl IntoIterator<Item = IpAddr>) {
         let sources = addresses.into_iter().map(Source::from).collect();
-        let _ = self.orders.send(Order::Reserve(sources));
+        let _ = self.orders.send(Order::Reserve(members, sources));
     }
 
     /// Closes all connections.

@@ -145,9 +145,9 @@ impl Task {
                     Some(Order::Dial(address, expect)) => self.resolve(address, expect),
                     Some(Order::Disconnect(node, reason)) => self.disconnect(node, reason).await,
                     Some(Order::Admit(node)) => self.admit(node),
-                    Some(Order::Reserve(sources)) => {
+                    Some(Order::Reserve(members, sources)) => {
                         self.places.reserve(sources.clone());
-                        self.swarm.behaviour_mut().reserve(sources);
+                        self.swarm.behaviour_mut().reserve(members, sources);
                     }
                     Some(Order::Shutdown) | None => return,
                 },
