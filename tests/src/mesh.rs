@@ -137,12 +137,14 @@ pub struct Mesh {
 /// Calls `look` until it returns a value. Panics after [`PATIENCE`].
 #[track_caller]
 pub fn wait<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + PATIENCE;
-    while Instant::now() < until {
+    let begun = Instant::now();
+    while begun.elapsed() < PATIENCE {
         if let Some(seen) = look() {
             return seen;
         }
-        std::thread::sleep(Duration::from_millis(50));
+        // Most looks start a program, which takes 10 ms of a processor from the daemons under test.
+        let pause = begun.elapsed() / 8;
+        std::thread::sleep(pause.clamp(Duration::from_millis(50), Duration::from_millis(250)));
     }
     panic!("not within {PATIENCE:?}: {what}");
 }
