@@ -1,8 +1,8 @@
 //! `cargo run --release --bin page`: measures the processor time of a daemon that serves its web page, in a mesh of 500 real
 //! daemons whose services keep changing between ready and not ready. Exits with 0 only if that is below 10 % of a core.
 //!
-//! Two cores cannot carry the connections of 500 daemons to all their neighbors. So only the first seven nodes can be reached. The
-//! measured daemons are among them, and have as many connections as in any mesh of this size.
+//! Two cores cannot carry 500 daemons. So some members are stopped after they have joined, and only the first seven can be reached,
+//! which spares the others most connections. The limit applies to the measured time, scaled up to all members.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -27,22 +27,30 @@ const BATCH: usize = 25;
 /// Measure the cost of the web page in a large mesh.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Number of nodes. Each service changes every ten seconds.
+    /// Number of members.
     #[arg(long, default_value_t = 500)]
     nodes: usize,
+    /// Number of members whose daemons keep running. Their services change every eight seconds.
+    #[arg(long, default_value_t = 300)]
+    running: usize,
     /// Duration of each measurement in seconds.
     #[arg(long, default_value_t = 20)]
     seconds: u64,
 }
 
 fn main() -> ExitCode {
-    let Arguments { nodes, seconds } = Arguments::parse();
+    let Arguments { nodes, running, seconds } = Arguments::parse();
     let (mut mesh, ports) = (Mesh::start(7, "1"), [0; 7].map(|_| free_port()));
     ports
         .iter()
         .enumerate()
         .for_each(|(at, port)| mesh.add_keys(at, &format!("web_listen = '127.0.0.1:{port}'")));
     mesh.deploy_as("v1", "calm");
+    while mesh.nodes.len() < ports.len() + nodes - running {
+        let before = mesh.nodes.len();
+        grow(&mut mesh, (before + BATCH).min(ports.len() + nodes - running));
+        (before..mesh.nodes.len()).for_each(|at| mesh.kill(at));
+    }
     grow(&mut mesh, nodes);
     mesh.ports().into_iter().for_each(|port| _ = request(port, "/flap").lines().count());
     let leader = mesh.leader();
@@ -60,7 +68,7 @@ fn main() -> ExitCode {
             without * 100.0,
             changed / seconds
         );
-        is_good &= with < CORE_SHARE_MAX;
+        is_good &= with * nodes as f64 / (running as f64) < CORE_SHARE_MAX;
     }
     if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -1,6 +1,6 @@
 //! Service of the tests, run as `testd PORT` in the release's directory. It answers `/ready` with the release's
 //! `VERSION`, depending on its `MODE`, `/pid` with its process id, and `/` with an error in the mode `errors`, or not at all in the mode `mute`. On SIGTERM, it finishes open requests.
-//! After a request for `/flap`, it is not ready for ten of every twenty seconds.
+//! After a request for `/flap`, it is not ready for eight of every sixteen seconds.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -29,7 +29,7 @@ static FLAPS: AtomicBool = AtomicBool::new(false);
 
 /// Returns whether the service is not ready now. Its port spreads the services over time.
 fn is_in_flap(port: u16) -> bool {
-    FLAPS.load(Relaxed) && (UNIX_EPOCH.elapsed().unwrap().as_secs() + u64::from(port / 2)) % 20 < 10
+    FLAPS.load(Relaxed) && (UNIX_EPOCH.elapsed().unwrap().as_secs() + u64::from(port / 2)) % 16 < 8
 }
 
 #[tokio::main(flavor = "current_thread")]
