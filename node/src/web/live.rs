@@ -17,8 +17,13 @@ use crate::api::problem::Problem;
 use crate::api::routes::Query;
 use crate::api::view::Overview;
 
-/// Pause between two updates. Changes in between are joined, so their number does not matter.
-const UPDATE_EVERY: Duration = Duration::from_millis(500);
+/// Number of servers above which updates come less often, because each one renders and sends the table of all servers.
+const MANY_SERVERS: usize = 100;
+
+/// Returns the pause between two updates. Changes in between are joined, so their number does not matter.
+fn pause_after(overview: &Overview) -> Duration {
+    Duration::from_millis(if overview.servers.len() > MANY_SERVERS { 1_000 } else { 500 })
+}
 
 /// Latest overview, which all browsers share. Without a browser, nothing is computed.
 pub(super) struct Latest {
@@ -33,7 +38,8 @@ impl Latest {
 
     pub(super) async fn get(&self) -> Result<Arc<Overview>, Problem> {
         let mut last = self.last.lock().await;
-        if let Some((_, overview)) = last.as_ref().filter(|(at, _)| at.elapsed() < UPDATE_EVERY) {
+        if let Some((_, overview)) = last.as_ref().filter(|(at, it)| at.elapsed() < pause_after(it))
+        {
             return Ok(Arc::clone(overview));
         }
         let overview = Arc::new(self.source.overview().await?);
@@ -62,14 +68,14 @@ struct Viewer {
     latest: Arc<Latest>,
     page: Page,
     shown: BTreeMap<String, blake3::Hash>,
+    pause: Duration,
 }
 
 impl Viewer {
     async fn next(&mut self) -> Option<Update> {
-        if !self.shown.is_empty() {
-            sleep(UPDATE_EVERY).await;
-        }
+        sleep(self.pause).await;
         let overview = self.latest.get().await.ok()?;
+        self.pause = pause_after(&overview);
         let before = std::mem::take(&mut self.shown);
         let mut update = Update {
             title: self.page.title(&overview),
@@ -93,8 +99,12 @@ pub(super) async fn stream(
     State(site): State<Site>,
     Query(wanted): Query<Wanted>,
 ) -> impl IntoResponse {
-    let viewer =
-        Viewer { latest: site.latest, page: Page::at(&wanted.page), shown: BTreeMap::new() };
+    let viewer = Viewer {
+        latest: site.latest,
+        page: Page::at(&wanted.page),
+        shown: BTreeMap::new(),
+        pause: Duration::ZERO,
+    };
     let updates = futures::stream::unfold(viewer, async |mut viewer| {
         Some((Event::default().json_data(viewer.next().await?), viewer))
     });
