@@ -10,8 +10,8 @@ use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, TEXT_FORMAT, TextEncoder};
 
+use crate::api::handlers::look;
 use crate::api::problem::Problem;
-use crate::api::routes::look;
 use crate::api::view::{
     self, GateState, GroupView, MaintenanceState, RolloutState, RolloutView, ServiceState, Status,
 };

@@ -9,8 +9,8 @@ use futures::{StreamExt as _, stream};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use super::handlers::{Node, Query, parsed};
 use super::problem::Problem;
-use super::routes::{Node, Query, parsed};
 use crate::events::{EventId, NumberedEvent};
 
 #[derive(Deserialize, JsonSchema)]

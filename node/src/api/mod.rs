@@ -4,12 +4,13 @@
 
 pub(crate) mod calls;
 mod events;
+pub(crate) mod handlers;
 mod openapi;
 pub(crate) mod overview;
 pub mod problem;
 mod question;
 pub mod request;
-pub(crate) mod routes;
+mod routes;
 #[cfg(test)]
 mod tests;
 pub mod view;

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::calls::Calls;
 use super::events::EventStream;
+use super::handlers::{Body, Query};
 use super::problem::Problem;
-use super::routes::{Body, Query};
 use crate::driver::NodeHandle;
 use crate::events::NumberedEvent;
 

@@ -5,9 +5,10 @@ use baton_protocol::id::GroupName;
 use baton_protocol::node::Operation;
 
 use super::Question;
+use super::handlers::rollouts::start_rollout;
+use super::handlers::{look, operate};
 use super::problem::{Problem, ProblemKind};
 use super::request::{Accepted, ActionRequest};
-use super::routes::{look, operate, start_rollout};
 use super::view::{self, Overview, Status};
 use crate::driver::NodeHandle;
 use crate::health::FollowerState;

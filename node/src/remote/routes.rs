@@ -18,9 +18,11 @@ use super::request::{Draft, DraftRequest, Offered, RemotePlanRequest};
 use super::turns::Turns;
 use super::upload::{Received, Uploads};
 use crate::api::calls::Calls;
+use crate::api::handlers::plans::plan_of;
+use crate::api::handlers::rollouts::{self, Which};
+use crate::api::handlers::{Body, Node, Query, Reply, look, operate, parsed, releases};
 use crate::api::problem::Problem;
 use crate::api::request::Accepted;
-use crate::api::routes::{self, Body, Node, Query, Reply, Which, look, operate, parsed, plan_of};
 use crate::api::view::{self, Plan, Planned, RolloutView, SeededView};
 use crate::driver::{NodeHandle, Seed};
 use crate::store::ReleaseFile;
@@ -172,7 +174,7 @@ async fn import(node: NodeHandle, caller: Caller, received: Received) -> Reply<S
     check_service(&node, caller, &header.service).await?;
     let source = received.path().to_owned();
     let seed = Seed { source, service: None, version: None, origin: None };
-    let seeded = routes::seed_and_register(&node, seed).await;
+    let seeded = releases::seed_and_register(&node, seed).await;
     seeded.map_err(|problem| received.without_path(problem))
 }
 
@@ -234,5 +236,5 @@ async fn rollout(
     which: Query<Which>,
 ) -> Reply<RolloutView> {
     check_group(&node, caller, &parsed(&group)?).await?;
-    routes::rollout(State(node), Path(group), which).await
+    rollouts::rollout(State(node), Path(group), which).await
 }

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use super::pages::Page;
 use super::{Site, Source};
+use crate::api::handlers::Query;
 use crate::api::problem::Problem;
-use crate::api::routes::Query;
 use crate::api::view::Overview;
 
 /// Number of servers above which updates come less often, because each one renders and sends the table of all servers.

@@ -24,10 +24,10 @@ use tokio::net::TcpListener;
 
 pub use access::{Access, Link};
 
+use crate::api::handlers::{Body, Reply, parsed};
 use crate::api::overview;
 use crate::api::problem::Problem;
 use crate::api::request::{Accepted, ActionRequest};
-use crate::api::routes::{Body, Reply, parsed};
 use crate::api::view::Overview;
 use crate::driver::NodeHandle;
 use access::Session;

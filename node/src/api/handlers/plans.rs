@@ -1,0 +1,85 @@
+//! Calls that preview a rollout.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use baton_protocol::id::GroupName;
+
+use super::{Body, Node, Reply, look};
+use crate::api::problem::Problem;
+use crate::api::request::PlanRequest;
+use crate::api::{Question, view};
+use crate::driver::{NodeHandle, SeedError};
+use crate::store;
+
+/// Time for an election and the first reports of the servers.
+const SETTLES_WITHIN: Duration = Duration::from_secs(5);
+
+/// Pause before a provisional plan is made again.
+const PLAN_AGAIN_AFTER: Duration = Duration::from_millis(250);
+
+pub(crate) async fn plan(State(node): Node, Body(body): Body<PlanRequest>) -> Reply<view::Plan> {
+    let PlanRequest { group, release, directory } = body;
+    let mut obstacles = Vec::new();
+    let planned = match (release, directory) {
+        (Some(release), _) => view::Planned::Release(release),
+        (None, None) => view::Planned::Nothing,
+        (None, Some(directory)) => {
+            if !node.publishes() {
+                obstacles.push(SeedError::NotAPublisher.to_string());
+            }
+            let inspected = tokio::task::spawn_blocking(move || store::inspect(&directory)).await;
+            match inspected.map_err(Problem::busy)? {
+                Ok((service, tasks)) => view::Planned::New(service, tasks),
+                Err(error) => {
+                    obstacles.push(error.to_string());
+                    view::Planned::Nothing
+                }
+            }
+        }
+    };
+    let orders = {
+        let group = group.clone();
+        look(&node, move |this, _| this.check_orders(&group).err().map(|it| it.to_string()))
+    };
+    obstacles.extend(orders.await?.0);
+    let mut plan = plan_of(&node, group, planned).await?;
+    obstacles.extend(plan.blocked.take());
+    plan.blocked = (!obstacles.is_empty()).then(|| obstacles.join("; "));
+    Ok(Json(plan))
+}
+
+/// Returns the plan for a release. Right after a restart of daemons or an election, it would name obstacles that are about to
+/// vanish, so the mesh gets time to settle.
+pub(crate) async fn plan_of(
+    node: &NodeHandle,
+    group: GroupName,
+    planned: view::Planned,
+) -> Result<view::Plan, Problem> {
+    let until = tokio::time::Instant::now() + SETTLES_WITHIN;
+    loop {
+        let name = group.clone();
+        let is_joining = look(node, move |this, _| view::is_joining(this, &name)).await?.0;
+        let plan = present_plan(node, group.clone(), planned.clone()).await;
+        let is_provisional = is_joining || plan.as_ref().is_ok_and(|plan| plan.is_provisional);
+        if !is_provisional || tokio::time::Instant::now() >= until {
+            return plan;
+        }
+        tokio::time::sleep(PLAN_AGAIN_AFTER).await;
+    }
+}
+
+/// Returns the plan of the leader, or that of this node if no other node leads.
+async fn present_plan(
+    node: &NodeHandle,
+    group: GroupName,
+    planned: view::Planned,
+) -> Result<view::Plan, Problem> {
+    let question = Question::Plan(group.clone(), planned.clone());
+    if let Some(plan) = node.ask_leader::<view::Plan>(&question).await {
+        return Ok(plan);
+    }
+    let plan = look(node, move |this, now| view::plan(this, now, &group, &planned));
+    plan.await?.0.map_err(Problem::refused)
+}
