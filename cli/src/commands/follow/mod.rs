@@ -269,12 +269,15 @@ impl<'a> Follower<'a> {
         let past = self.past().await?;
         if let Some(open) = past.iter().find(|rollout| !rollout.over) {
             if let (Some(RolloutState::Paused), Some(reason)) = (open.phase, &open.reason) {
+                let (version, group, reason) = (&open.version, self.group, first_line(reason));
                 self.waits_for = Some(format!(
-                    "later pushes wait, because the rollout of {} is paused: {reason}",
-                    open.version
+                    "later pushes wait, because the rollout of {version} is paused: {reason}. To let them through: baton rollout abort -g {group}"
                 ));
             }
             return Ok(true);
+        }
+        if self.under_way.is_some() {
+            self.record(None); // the next steps can take minutes, and the old reason to wait is gone
         }
         if let Some(UnderWay { target, report }) = self.under_way.take()
             && let Some((state, why)) = result_of(&target, self.group, &past)
