@@ -91,6 +91,8 @@ fn a_failed_task_pauses_the_rollout_until_a_person_decides() {
     abort.run_in(&mesh).code(0);
     mesh.cli(0, &end).code(1);
     mesh.assert_version("v2");
+    let history = mesh.cli(0, &["rollout", "list", "-g", "web"]).code(0).stdout;
+    assert!(history.contains("after the task migrate had failed"), "{history}");
 
     fail("v4");
     done.run_in(&mesh).code(0);

@@ -3,6 +3,7 @@
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::Group;
 use baton_protocol::fleet::rollout::Rollout;
+use baton_protocol::fleet::task::{Task, TaskOutcome};
 use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
 use schemars::JsonSchema;
@@ -78,10 +79,14 @@ pub fn past_rollouts(this: &Node, name: &GroupName) -> Option<Vec<PastRollout>> 
     Some(group.rollouts.iter().rev().map(view).collect())
 }
 
-/// Marks a restart, and a rollout that a person has taken back after its end.
+/// Marks a restart, a rollout that was aborted because of a task, and one that a person has taken back after its end.
 fn remark(fleet: &Fleet, group: &Group, rollout: &Rollout) -> Option<String> {
     if rollout.restart {
         return Some("restart".to_owned());
+    }
+    let has_failed = |it: &&Task| matches!(it.outcome, Some(TaskOutcome::Failed { .. }));
+    if let Some(task) = rollout.tasks.iter().find(has_failed) {
+        return Some(format!("after the task {} had failed", task.title.name));
     }
     let next = group.rollouts.iter().find(|it| it.id > rollout.id && !it.restart)?;
     let sequence = |release| fleet.releases().get(&release).map(|it| it.header.sequence);
