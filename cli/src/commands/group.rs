@@ -194,7 +194,7 @@ fn or_unknown(number: Option<usize>) -> String {
 fn versions(group: &GroupView) -> String {
     let mut versions = or_dash(group.version.as_ref());
     // The version of a branch's release begins with the commit.
-    let commit = group.origin.as_ref().and_then(short_commit);
+    let commit = group.origin.as_ref().map(short_commit);
     if let Some(commit) = commit.filter(|commit| !versions.starts_with(commit.as_str())) {
         versions.push_str(&format!(" ({commit})"));
     }

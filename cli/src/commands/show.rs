@@ -39,7 +39,7 @@ pub async fn releases(shared: &Shared) -> Outcome {
                 it.files.to_string(),
                 held(it),
                 yes(it.registered),
-                or_dash(it.origin.as_ref().and_then(short_commit).as_ref()),
+                or_dash(it.origin.as_ref().map(short_commit).as_ref()),
                 short_id(&it.id),
             ]
         };
@@ -61,9 +61,8 @@ pub async fn releases(shared: &Shared) -> Outcome {
 }
 
 /// Returns the first digits of a commit's id, with a plus sign if files had changed since.
-pub fn short_commit(origin: &Origin) -> Option<String> {
-    let digits = origin.commit.get(..10)?;
-    Some(format!("{digits}{}", if origin.is_modified { "+" } else { "" }))
+pub fn short_commit(origin: &Origin) -> String {
+    format!("{}{}", origin.short_commit(), if origin.is_modified { "+" } else { "" })
 }
 
 /// Names the nodes that have all of a release. Only the leader knows this for every node.

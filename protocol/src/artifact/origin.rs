@@ -22,6 +22,11 @@ const SHORT_COMMIT: usize = 12;
 impl Origin {
     /// Returns the first digits of the commit's id, which make a version.
     pub fn short_commit(&self) -> &str {
-        self.commit.get(..SHORT_COMMIT).unwrap_or(&self.commit)
+        short_commit(&self.commit)
     }
+}
+
+/// Returns the first digits of a commit's id, as people see them everywhere.
+pub fn short_commit(id: &str) -> &str {
+    id.get(..SHORT_COMMIT).unwrap_or(id)
 }

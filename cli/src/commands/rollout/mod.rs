@@ -9,6 +9,7 @@ use baton_node::api::request::{Accepted, DeployRequest, OrderRequest, OverrideRe
 use baton_node::api::view::{
     GateView, InstanceView, PastRollout, RolloutNode, RolloutState, RolloutView, TaskView, span,
 };
+use baton_protocol::artifact::origin::short_commit;
 use baton_protocol::fleet::command::{Direction, Order};
 use baton_protocol::id::{GroupName, PermitId};
 use serde_json::json;
@@ -259,7 +260,7 @@ pub fn past_in_rows(past: &[PastRollout], with_groups: bool) -> String {
             it.group.clone(),
             local_time(it.created_at),
             it.version.clone(),
-            or_dash(it.commit.as_ref().and_then(|commit| commit.get(..10)).as_ref()),
+            or_dash(it.commit.as_deref().map(short_commit).as_ref()),
             or_dash(it.phase.as_ref()),
             it.ordered_by(),
             it.reason.as_deref().map_or("-", first_line).to_owned(),

@@ -1,5 +1,6 @@
 //! Small pieces that several pages use.
 
+use baton_protocol::artifact::origin::short_commit;
 use baton_protocol::limits::REASON_BYTES_MAX;
 use baton_protocol::text::shorten;
 use jiff::Timestamp;
@@ -51,7 +52,7 @@ pub(super) fn badge(state: RolloutState) -> Markup {
 
 /// Returns the first digits of a commit, as a link if its repository has an address on the web.
 pub(super) fn commit(id: &str, repository: Option<&str>) -> Markup {
-    let short = html! { code { (id.get(..10).unwrap_or(id)) } };
+    let short = html! { code { (short_commit(id)) } };
     let web = repository.filter(|it| it.starts_with("https://"));
     match web.map(|it| it.trim_end_matches(".git")) {
         Some(repository) => html! { a href={ (repository) "/commit/" (id) } { (short) } },
