@@ -330,7 +330,7 @@ pub fn nodes(this: &Node) -> Vec<NodeView> {
         maintenance: fleet.describe_maintenance(*node),
     };
     let mut nodes: Vec<_> = fleet.members().iter().map(view).collect();
-    nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    nodes.sort_by(|a, b| super::words::by_name(&a.name, &b.name));
     nodes
 }
 

@@ -394,7 +394,7 @@ pub fn rollout(
         }
     });
     let mut nodes: Vec<_> = nodes.collect();
-    nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    nodes.sort_by(|a, b| super::words::by_name(&a.name, &b.name));
     Some(RolloutView { nodes, ..rollout_summary(this, now, group_name, id)? })
 }
 

@@ -1,10 +1,19 @@
 //! Times and the progress of rollouts in words. The web page and the command line use the same ones.
 
+use core::cmp::Ordering;
 use core::fmt;
 
 use baton_protocol::fleet::switch::SwitchStep;
 
 use super::{PlannedStage, RolloutState, RolloutView};
+
+/// Compares names of servers as people do: web2 comes before web10.
+pub(super) fn by_name(one: &str, other: &str) -> Ordering {
+    fn key(name: &str) -> (&str, usize, &str) {
+        (name.trim_end_matches(|it: char| it.is_ascii_digit()), name.len(), name)
+    }
+    key(one).cmp(&key(other))
+}
 
 /// Returns a length of time, as exactly as people need it.
 pub fn span(seconds: u64) -> String {
@@ -88,6 +97,13 @@ impl RolloutView {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_in_names_are_sorted_by_value() {
+        let mut names = ["web10", "web2", "lb", "api11", "web1"];
+        names.sort_by(|a, b| by_name(a, b));
+        assert_eq!(names, ["api11", "lb", "web1", "web2", "web10"]);
+    }
 
     #[test]
     fn long_times_are_rounded() {
