@@ -22,7 +22,7 @@ pub struct Servers {
     /// Server to install baton on over ssh, and to let into the mesh; separate several by commas.
     #[arg(long = "with", value_name = "HOST", value_delimiter = ',', value_parser = destination)]
     members: Vec<String>,
-    /// Like --with, for a third machine that only votes, such as the load balancer's.
+    /// Like --with, for a machine that runs no service, such as the load balancer's. Beside two servers, it is the third voter.
     #[arg(long = "witness", value_name = "HOST", value_delimiter = ',', value_parser = destination)]
     witnesses: Vec<String>,
     /// Ansible inventory that has the servers, or the output of `ansible-inventory --list`. A dash stands for standard
