@@ -177,6 +177,8 @@ impl Lab {
             known.push_str(&format!("{} {host_key}", server.name));
         }
         caller.put_file("/root/.ssh/known_hosts", known);
+        // The default exchange of keys takes most of the processor time of a login.
+        caller.put_file("/etc/ssh/ssh_config.d/lab.conf", "KexAlgorithms curve25519-sha256\n");
     }
 
     /// Keeps the servers when this process ends, until [`remove`](Self::remove). Each checkout of the
