@@ -5,7 +5,7 @@ const main = byId("main");
 
 // --- Updates ---------------------------------------------------------------------------------------------------------
 
-// The daemon sends an event at least once a second. A lost network causes no error, only silence.
+// The daemon sends an event about once a second, or more often. A lost network causes no error, only silence.
 const SILENT_MS = 6000;
 const RECONNECT_MS = 2000;
 

@@ -177,7 +177,7 @@ impl Lab {
             known.push_str(&format!("{} {host_key}", server.name));
         }
         caller.put_file("/root/.ssh/known_hosts", known);
-        // The default exchange of keys takes most of the processor time of a login.
+        // The default exchange of keys adds a post-quantum step, which the tests do not need.
         caller.put_file("/etc/ssh/ssh_config.d/lab.conf", "KexAlgorithms curve25519-sha256\n");
     }
 
