@@ -15,7 +15,7 @@
 //! * [`blue_green`]: a switch and back; [`guide`]: instructions that tests follow word for word
 //! * [`soak`], [`mischief`]: rollout after rollout, with a fault in each
 //! * [`flood`]: an attacker who opens connections without end
-//! * [`namespace`]: a network namespace that can be muted
+//! * [`namespace`]: a network namespace that can be muted; [`shaped`]: hosts with links of limited speed
 //! * [`lab`]: Debian servers with systemd and their own addresses
 //! * [`package`]: the Debian package, as `./package` builds it
 //! * [`skip`]: reports tests that cannot run here
@@ -44,6 +44,7 @@ pub mod programs;
 pub mod prometheus;
 pub mod receiver;
 pub mod second_opinion;
+pub mod shaped;
 pub mod skip;
 pub mod soak;
 pub mod trial;

@@ -1,0 +1,167 @@
+//! Tools that bring files from host 0 to all other hosts.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use baton_tests::mesh::wait;
+use baton_tests::programs::{baton, build, installed, run};
+use baton_tests::shaped::ShapedNetwork;
+use serde_json::Value;
+
+use crate::site::{FILES, Site};
+use crate::work::Case;
+
+/// Port on which each aria2 listens.
+const PEER_PORT: u16 = 6881;
+
+/// File that shows that another tool has completed the copy on a host.
+const DONE: &str = "done";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tool {
+    Baton,
+    /// BitTorrent, without encryption.
+    Aria2,
+    /// One connection to each receiver, without encryption.
+    Rsync,
+}
+
+impl fmt::Display for Tool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
+}
+
+impl Tool {
+    /// Returns whether all programs of the tool are there. Reports a skip otherwise.
+    pub fn is_installed(self) -> bool {
+        let programs: &[&str] = match self {
+            Self::Baton => &[],
+            Self::Aria2 => &["aria2c", "mktorrent", "python3", "curl"],
+            Self::Rsync => &["rsync"],
+        };
+        programs.iter().all(|program| installed(program).is_some())
+    }
+
+    /// Starts the programs that would run before a release, and waits until they are ready.
+    pub fn prepare(self, site: &mut Site) {
+        match self {
+            Self::Baton => form_mesh(site),
+            Self::Aria2 => start_tracker(site),
+            Self::Rsync => site.work.timed().for_each(|host| start_rsync(site, host)),
+        }
+    }
+
+    /// Seeds the files, and returns while they spread.
+    pub fn send(self, site: &mut Site) {
+        site.sendings += 1;
+        match self {
+            Self::Baton => {
+                let seed = format!("seed source --version v{}", site.sendings);
+                run(&mut site.command(0, baton(), &seed)).code(0);
+            }
+            Self::Aria2 => start_peers(site),
+            Self::Rsync => site.work.timed().for_each(|host| {
+                let address = ShapedNetwork::address(host);
+                let mut command = site.command(0, "sh", "-c");
+                command.arg(format!("rsync -a source/{FILES} {address}::home && touch {host}/{DONE}"));
+                site.launch(0, command);
+            }),
+        }
+    }
+
+    /// Returns the copy on a host, once the tool has completed it.
+    pub fn copy(self, site: &Site, host: usize) -> Option<PathBuf> {
+        let home = site.home(host);
+        if self != Self::Baton {
+            return home.join(DONE).exists().then(|| home.join(FILES));
+        }
+        let staged: Vec<_> = home.join("releases/bench").read_dir().ok()?.flatten().collect();
+        let newest = staged.iter().max_by_key(|it| it.metadata().unwrap().modified().unwrap())?;
+        (staged.len() == site.sendings).then(|| newest.path().join("tree").join(FILES))
+    }
+}
+
+fn form_mesh(site: &mut Site) {
+    let service = "service = 'bench'\n[run]\ncommand = ['true']\n[ready]\ncommand = ['true']\n";
+    site.write("source/baton.toml", service, 0o644);
+    run(&mut site.command(0, baton(), "init bench")).code(0);
+    start_daemon(site, 0);
+    let token = site.until_done(0, baton(), "token --uses 99");
+    let hosts = site.network.hosts();
+    for host in 1..hosts {
+        site.write(&format!("{host}/token"), &token, 0o600);
+        start_daemon(site, host);
+    }
+    for host in 0..hosts {
+        wait("the mesh is whole", || {
+            let status: Value =
+                serde_json::from_str(&site.until_done(host, baton(), "status -o json")).ok()?;
+            (status["connected"] == hosts && status["groups"][0]["members"] == hosts).then_some(())
+        });
+    }
+}
+
+pub fn start_daemon(site: &mut Site, host: usize) {
+    let (home, address) = (site.home(host), ShapedNetwork::address(host));
+    let token = home.join("token");
+    let zone = if site.work.links()[host].is_remote { "remote" } else { "local" };
+    let settings = format!(
+        "data_dir = {home:?}\nname = 'n{host}'\nzone = '{zone}'\nlisten = '{address}:7400'\nagent_check = 'off'\n\
+         web_listen = 'off'\ntoken_file = {token:?}\n[groups.bench]\n"
+    );
+    site.write(&format!("{host}.toml"), settings, 0o644);
+    let arguments = format!("node --config {host}.toml");
+    if site.work.case != Case::CorruptPeer || host != site.work.receivers {
+        return site.start(host, baton(), &arguments);
+    }
+    let broken = build(&["--package", "baton-broken"], "baton-broken");
+    let mut command = site.command(host, broken, &arguments);
+    command.env("BATON_MUTANT", "ServesWrongBytes");
+    site.launch(host, command);
+}
+
+/// Starts a tracker that names all hosts to everybody. Its answer is a plain file (BEP 23).
+fn start_tracker(site: &mut Site) {
+    let peer =
+        |host| [&ShapedNetwork::address(host).octets()[..], &PEER_PORT.to_be_bytes()].concat();
+    let peers: Vec<_> = (0..site.network.hosts()).flat_map(peer).collect();
+    site.write(
+        "announce",
+        [format!("d8:intervali2e5:peers{}:", peers.len()).as_bytes(), &peers, b"e"].concat(), 0o644,
+    );
+    site.start(0, "python3", "-m http.server 80");
+    site.until_done(0, "curl", "--fail --noproxy * localhost/announce");
+}
+
+fn start_peers(site: &mut Site) {
+    let tracker = ShapedNetwork::address(0);
+    let torrent = format!(
+        "--piece-length=18 --announce=http://{tracker}/announce --output=torrent source/{FILES}"
+    );
+    run(&mut site.command(0, "mktorrent", &torrent)).code(0);
+    site.write("mark", format!("#!/bin/sh\ntouch \"${{3%%/{FILES}*}}/{DONE}\"\n"), 0o755);
+    let common = format!(
+        "--no-conf --no-proxy={tracker} --listen-port={PEER_PORT} --enable-dht=false --seed-ratio=0 --file-allocation=none \
+         --bt-max-peers=0 --bt-request-peer-speed-limit=1000M --bt-tracker-interval=2 --torrent-file=torrent"
+    );
+    site.start(0, "aria2c", &format!("{common} --dir=source --bt-seed-unverified"));
+    for host in site.work.timed() {
+        site.start(
+            host,
+            "aria2c",
+            &format!("{common} --dir={host} --on-bt-download-complete=./mark"),
+        );
+    }
+}
+
+fn start_rsync(site: &mut Site, host: usize) {
+    let home = site.home(host);
+    let settings = format!(
+        "reverse lookup = no\n[home]\npath = {}\nread only = no\nuid = 0\ngid = 0\n",
+        home.display()
+    );
+    site.write(&format!("{host}.conf"), settings, 0o644);
+    site.start(host, "rsync", &format!("--daemon --no-detach --config={host}.conf"));
+    site.until_done(0, "rsync", &format!("{}::", ShapedNetwork::address(host)));
+}
