@@ -16,7 +16,7 @@ const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
 /// Starts the log. `RUST_LOG` chooses what it contains.
 pub fn start(format: LogFormat) {
-    let quiet = |_| EnvFilter::new("info,libp2p_swarm=warn,libp2p_tcp=warn,yamux=error");
+    let quiet = |_| EnvFilter::new("info,libp2p_swarm=warn,libp2p_tcp=warn");
     let log = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::try_from_default_env().unwrap_or_else(quiet));
     let log = log.with_ansi(stderr().is_terminal()).with_writer(stderr);

@@ -79,7 +79,8 @@ impl ShapedNetwork {
     pub fn new(links: &[Link], congestion: &str) -> Self {
         let name = format!("baton-shaped{}", std::process::id());
         must(&format!("ip netns add {name}"));
-        let mut network = Self { name: name.clone(), hosts: 0, programs: Vec::new(), spent: Duration::ZERO };
+        let mut network =
+            Self { name: name.clone(), hosts: 0, programs: Vec::new(), spent: Duration::ZERO };
         must(&format!("ip -n {name} link add bridge0 up type bridge"));
         must(&format!("ip -n {name} link add bridge1 up type bridge"));
         must(&format!("ip -n {name} link add trunk0 up master bridge0 type veth peer trunk1"));
@@ -131,7 +132,8 @@ impl ShapedNetwork {
 
     /// Starts a command of [`Self::command`], which runs until the network is dropped.
     pub fn start(&mut self, host: usize, command: &mut Command) {
-        self.programs.push((host, command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap()));
+        self.programs
+            .push((host, command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap()));
     }
 
     /// Kills the programs of a host.

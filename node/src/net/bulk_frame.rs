@@ -19,10 +19,9 @@ pub struct BulkFrame {
 }
 
 impl BulkFrame {
-    /// Decodes the bytes that follow the length of a frame; `None` if there are too few.
-    pub(super) fn decode(mut frame: Vec<u8>) -> Option<Self> {
-        let bytes = frame.split_off(BULK_HEADER_BYTES.min(frame.len()));
-        let (release, rest) = frame.split_first_chunk::<32>()?;
+    /// Decodes the header that follows the length of a frame; `None` if it is too short.
+    pub(super) fn decode(header: &[u8], bytes: Vec<u8>) -> Option<Self> {
+        let (release, rest) = header.split_first_chunk::<32>()?;
         let (part, rest) = rest.split_first()?;
         let (index, _) = rest.split_first_chunk::<4>()?;
         let release = ReleaseId(*release);
@@ -55,6 +54,6 @@ mod tests {
         let header = frame.header();
         let golden = format!("2f000000{}012c010000", "07".repeat(32));
         assert_eq!(data_encoding::HEXLOWER.encode(&header), golden);
-        assert_eq!(BulkFrame::decode([&header[4..], &frame.bytes].concat()), Some(frame));
+        assert_eq!(BulkFrame::decode(&header[4..], frame.bytes.clone()), Some(frame));
     }
 }

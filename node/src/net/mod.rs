@@ -1,4 +1,4 @@
-//! Connections between nodes: libp2p over TCP with TLS and yamux.
+//! Connections between nodes: libp2p over TCP with TLS.
 //!
 //! Two nodes have two connections, one for control and one for bulk data, so that a small frame never waits
 //! behind a chunk. Each connection carries one stream of length-prefixed frames. Separate tasks read and write
@@ -6,17 +6,19 @@
 //!
 //! * `behaviour`: the purpose of each connection, towards libp2p
 //! * `task`: the loop; `pairs`: which connections between two nodes are kept
-//! * `transport`: setup of a connection; `socket`: socket options
+//! * `transport`: setup of a connection; `socket`, `tls`, `single_stream`: its layers
 //! * `stream`: frames on one stream
 
 mod behaviour;
 mod bulk_frame;
 mod pairs;
+mod single_stream;
 pub(crate) mod socket;
 mod stream;
 mod task;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod transport;
 
 use std::collections::{BTreeMap, BTreeSet};

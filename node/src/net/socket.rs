@@ -42,7 +42,7 @@ pub(crate) fn set_options(stream: &tokio::net::TcpStream) {
     let keepalive = TcpKeepalive::new().with_time(PROBE_EVERY).with_interval(PROBE_EVERY);
     let results = [
         socket.set_tcp_nodelay(true),
-        socket.set_tcp_notsent_lowat(NOT_SENT_MAX),
+        socket.set_tcp_notsent_lowat(baton_protocol::tune!("LOWAT", NOT_SENT_MAX as u64) as u32),
         socket.set_tcp_user_timeout(Some(DEAD_AFTER)),
         socket.set_tcp_keepalive(&keepalive),
     ];

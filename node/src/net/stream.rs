@@ -33,6 +33,9 @@ const UNPROVEN_FRAMES_MAX: u32 = 8;
 /// Largest of these frames in bytes. Longer ones are not read before the proof.
 const UNPROVEN_FRAME_BYTES_MAX: usize = 64 * 1024;
 
+/// Bytes of a chunk that are written together with its header. With it, they fill two records of TLS.
+const FIRST_WRITE_BYTES: usize = 2 * 16 * 1024 - 4 - BULK_HEADER_BYTES;
+
 /// Control frame in a queue, with its share of the queue's bytes.
 struct Queued {
     frame: Vec<u8>,
@@ -111,7 +114,7 @@ pub(super) async fn run(
     let (bulk_in, bulk_out) = bulk.split();
     let Inlet { control, bulk, canceled, admitted } = inlet;
     let admitted = Admission { admitted, until: Instant::now() + within };
-    // Each direction of each stream has a task, because libp2p's multiplexer must be read while it is written.
+    // Each direction of each stream has a task, so that a peer that reads slowly does not hold up what it sends.
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(read_control(node, control_in, told.clone(), admitted.clone()));
     tasks.spawn(write_control(control_out, control));
@@ -243,8 +246,12 @@ async fn read_bulk(
 ) -> io::Result<()> {
     admission.granted().await?;
     loop {
-        let frame = read_frame(&mut stream, CHUNK_BYTES_MAX + BULK_HEADER_BYTES).await?;
-        let frame = BulkFrame::decode(frame).ok_or_else(|| too_large(0))?;
+        let length = read_length(&mut stream, CHUNK_BYTES_MAX + BULK_HEADER_BYTES).await?;
+        let length = length.checked_sub(BULK_HEADER_BYTES).ok_or(io::ErrorKind::InvalidData)?;
+        let mut header = [0; BULK_HEADER_BYTES];
+        stream.read_exact(&mut header).await?;
+        let bytes = read_body(&mut stream, length).await?;
+        let frame = BulkFrame::decode(&header, bytes).ok_or(io::ErrorKind::InvalidData)?;
         let room = room_for(frame.bytes.len(), &told.bulk_room).await?;
         let _ = told.bulk.send(BulkEvent { from, frame, room }).await;
     }
@@ -263,8 +270,10 @@ async fn write_bulk(
             let _ = events.send(NetEvent::BulkDropped { to, ticket }).await;
             continue;
         }
-        stream.write_all(&frame.header()).await?;
-        stream.write_all(&frame.bytes).await?;
+        // Alone, the header would take a packet of its own, and wake the receiver for nothing.
+        let (start, rest) = frame.bytes.split_at(frame.bytes.len().min(FIRST_WRITE_BYTES));
+        stream.write_all(&[&frame.header(), start].concat()).await?;
+        stream.write_all(rest).await?;
         stream.flush().await?;
         let _ = events.send(NetEvent::BulkSent { to, ticket }).await;
     }

@@ -91,10 +91,7 @@ pub(super) async fn start(
 }
 
 /// Returns libp2p, set up for the node with the key of `config`, and the id of that node.
-pub(super) fn swarm(
-    config: &NetConfig,
-    places: Places,
-) -> Result<(Swarm<Behaviour>, NodeId), NetError> {
+fn swarm(config: &NetConfig, places: Places) -> Result<(Swarm<Behaviour>, NodeId), NetError> {
     let setup = |error: &dyn std::fmt::Display| NetError::Setup(error.to_string());
     let mut seed = config.key_seed;
     let secret = ed25519::SecretKey::try_from_bytes(&mut seed).map_err(|it| setup(&it))?;

@@ -1,21 +1,20 @@
 //! Tests with peers that keep to libp2p but break the rest of the protocol.
 
+use std::future::poll_fn;
 use std::time::Duration;
 
-use futures::{AsyncWriteExt as _, StreamExt as _};
+use futures::future::{BoxFuture, join_all, select_all};
+use futures::stream::FuturesUnordered;
+use futures::{AsyncReadExt as _, AsyncWriteExt as _, StreamExt as _};
 use libp2p::core::Endpoint;
-use libp2p::core::muxing::{StreamMuxerBox, StreamMuxerExt as _};
-use libp2p::core::transport::{DialOpts as TransportDial, PortUse, Transport as _};
-use libp2p::core::upgrade::Version;
+use libp2p::core::muxing::StreamMuxerExt as _;
+use libp2p::core::transport::{DialOpts, PortUse, Transport as _};
 use libp2p::identity::Keypair;
 use libp2p::multiaddr::{Multiaddr, Protocol};
-use libp2p::swarm::SwarmEvent;
-use libp2p::swarm::dial_opts::DialOpts;
-use libp2p::{PeerId, Swarm, tcp, tls, yamux};
 use tokio::time::timeout;
 
-use super::behaviour::{Behaviour, Purpose, UNPROVEN_MAX};
-use super::{Net, NetConfig, NetEvent, task};
+use super::behaviour::UNPROVEN_MAX;
+use super::{Net, NetConfig, NetEvent, transport};
 use crate::quota::Places;
 
 const SHORT: Duration = Duration::from_millis(300);
@@ -31,30 +30,24 @@ fn address(net: &Net) -> Multiaddr {
     Multiaddr::from(std::net::Ipv4Addr::LOCALHOST).with(Protocol::Tcp(port))
 }
 
-/// Dials `net` once for each of `purposes`, and opens only these streams.
-fn peer(net: &Net, purposes: &[Option<Purpose>]) -> Swarm<Behaviour> {
-    let (mut swarm, _) = task::swarm(&config(9), Places::new(1)).unwrap();
-    let address = address(net);
-    for purpose in purposes {
-        let options = DialOpts::unknown_peer_id().address(address.clone()).build();
-        if let Some(purpose) = purpose {
-            swarm.behaviour_mut().expect(options.connection_id(), *purpose);
-        }
-        swarm.dial(options).unwrap();
-    }
-    swarm
-}
-
-async fn closed(swarm: &mut Swarm<Behaviour>) {
+/// Connects to `net` with a key. Returns a future that ends once `net` has closed the connection. `purpose` is the stream that the
+/// peer opens, if any.
+async fn peer(net: &Net, key: &Keypair, purpose: Option<&str>) -> BoxFuture<'static, ()> {
+    let mut transport = transport::build(key, SOON, Places::new(1)).unwrap();
+    let options = DialOpts { role: Endpoint::Dialer, port_use: PortUse::New };
     // On a busy machine even the handshake may time out.
-    let is_over = |event: &SwarmEvent<_>| {
-        matches!(
-            event,
-            SwarmEvent::ConnectionClosed { .. } | SwarmEvent::OutgoingConnectionError { .. }
-        )
+    let Ok((_, mut muxer)) = transport.dial(address(net), options).unwrap().await else {
+        return Box::pin(async {});
     };
-    let closed = async { while !is_over(&swarm.select_next_some().await) {} };
-    timeout(SOON, closed).await.expect("the connection is closed in time");
+    let mut stream = poll_fn(|context| muxer.poll_outbound_unpin(context)).await.unwrap();
+    let line = |text: &str| format!("{}{text}\n", char::from(text.len() as u8 + 1));
+    let request = purpose.map(|it| line("/multistream/1.0.0") + &line(&format!("/baton/{it}/1")));
+    let _ = stream.write_all(request.unwrap_or_default().as_bytes()).await;
+    let _ = stream.flush().await;
+    Box::pin(async move {
+        let _ = stream.read_to_end(&mut Vec::new()).await;
+        drop(muxer);
+    })
 }
 
 #[tokio::test]
@@ -70,57 +63,21 @@ async fn who_says_nothing_at_all_is_cut() {
 #[tokio::test]
 async fn who_opens_no_stream_or_one_of_the_two_only_is_cut() {
     let net = Net::start(config(1)).await.unwrap();
-    for purposes in [[None], [Some(Purpose::Control)], [Some(Purpose::Bulk)]] {
-        closed(&mut peer(&net, &purposes)).await;
+    for purpose in [None, Some("control"), Some("bulk")] {
+        let closed = peer(&net, &Keypair::generate_ed25519(), purpose).await;
+        timeout(SOON / 4, closed).await.expect("the connection is closed in time");
     }
 }
 
 #[tokio::test]
 async fn one_peer_has_few_connections() {
     let net = Net::start(NetConfig { open_within: SOON, ..config(1) }).await.unwrap();
-    let mut peer = peer(&net, &[None; 40]);
-    let mut refused = 0;
-    while refused < 32 {
-        match timeout(SOON, peer.select_next_some()).await.expect("32 of 40 are refused in time") {
-            SwarmEvent::ConnectionClosed { .. } | SwarmEvent::OutgoingConnectionError { .. } => {
-                refused += 1;
-            }
-            _ => {}
-        }
-    }
-    let more = async {
-        while !matches!(peer.select_next_some().await, SwarmEvent::ConnectionClosed { .. }) {}
-    };
-    assert!(timeout(SHORT, more).await.is_err(), "the others stay");
-}
-
-/// Connects to `net` with the default limits of libp2p.
-async fn dial(net: &Net) -> StreamMuxerBox {
     let key = Keypair::generate_ed25519();
-    let mut transport = tcp::tokio::Transport::default()
-        .upgrade(Version::V1Lazy)
-        .authenticate(tls::Config::new(&key).unwrap())
-        .multiplex(yamux::Config::default())
-        .boxed();
-    let options = TransportDial { role: Endpoint::Dialer, port_use: PortUse::New };
-    let dialed: (PeerId, _) = transport.dial(address(net), options).unwrap().await.unwrap();
-    dialed.1
-}
-
-#[tokio::test]
-async fn a_second_stream_ends_the_connection() {
-    let net = Net::start(NetConfig { open_within: SOON, ..config(1) }).await.unwrap();
-    let mut connection = dial(&net).await;
-    let mut streams = Vec::new();
-    for _ in 0..2 {
-        let opened = std::future::poll_fn(|context| connection.poll_outbound_unpin(context));
-        let mut stream = opened.await.unwrap();
-        stream.write_all(b"x").await.unwrap();
-        streams.push(stream);
-    }
-    let ended =
-        std::future::poll_fn(|context| connection.poll_unpin(context).map(|it| it.is_err()));
-    assert!(timeout(SOON, ended).await.expect("the connection ends"));
+    let all = join_all((0..40).map(|_| peer(&net, &key, None))).await;
+    let mut closed: FuturesUnordered<_> = all.into_iter().collect();
+    let refused = timeout(SOON, closed.by_ref().take(32).count()).await;
+    refused.expect("32 of 40 are refused in time");
+    assert!(timeout(SHORT, closed.next()).await.is_err(), "the others stay");
 }
 
 #[tokio::test]
@@ -132,13 +89,8 @@ async fn strangers_with_keys_displace_each_other_and_no_member() {
     let Some(NetEvent::Connected { node, .. }) = connected else { panic!("{connected:?}") };
     net.handle.admit(node);
 
-    let strangers = (0..=UNPROVEN_MAX).map(|_| dial(&net));
-    let mut strangers = futures::future::join_all(strangers).await;
-    let ended = strangers.iter_mut().map(|connection| {
-        std::future::poll_fn(|context| connection.poll_unpin(context).map(|it| it.is_err()))
-    });
-    let (ended, ..) =
-        timeout(SOON, futures::future::select_all(ended)).await.expect("one is closed");
-    assert!(ended);
+    let keys: Vec<_> = (0..=UNPROVEN_MAX).map(|_| Keypair::generate_ed25519()).collect();
+    let strangers = join_all(keys.iter().map(|key| peer(&net, key, None))).await;
+    timeout(SOON / 4, select_all(strangers)).await.expect("one is closed");
     assert!(timeout(SHORT, net.events.recv()).await.is_err(), "the member stays");
 }

@@ -1,4 +1,4 @@
-//! Transport of a connection: TCP, then TLS, then yamux.
+//! Transport of a connection: TCP, then TLS.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -15,14 +15,12 @@ use libp2p::core::transport::{
 use libp2p::core::upgrade::Version;
 use libp2p::identity::Keypair;
 use libp2p::multiaddr::{Multiaddr, Protocol};
-use libp2p::{PeerId, tcp, tls, yamux};
+use libp2p::{PeerId, tcp};
 
+use super::single_stream::SingleStream;
 use super::socket;
+use super::tls::Tls;
 use crate::quota::Places;
-
-/// Streams of one connection: the one that its dialer opens. yamux buffers up to 256 KiB for each stream that
-/// nobody reads yet, even from a peer that has proved nothing.
-const STREAMS_MAX: usize = 1;
 
 /// Connection whose peer is known by its key.
 type Connection = (PeerId, StreamMuxerBox);
@@ -33,15 +31,13 @@ pub(super) fn build(
     key: &Keypair,
     within: Duration,
     places: Places,
-) -> Result<Boxed<Connection>, tls::certificate::GenError> {
-    let mut multiplexer = yamux::Config::default();
-    multiplexer.set_max_num_streams(STREAMS_MAX);
+) -> io::Result<Boxed<Connection>> {
     let transport = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
         .map(|stream, _| socket::prepare(stream))
         .and_then(|stream, endpoint| socket::await_first_bytes(stream, endpoint.is_listener()))
         .upgrade(Version::V1Lazy)
-        .authenticate(tls::Config::new(key)?)
-        .multiplex(multiplexer)
+        .authenticate(Tls::new(key)?)
+        .multiplex(SingleStream)
         .timeout(within)
         .boxed();
     Ok(Limited { transport, places }.boxed())

@@ -24,7 +24,8 @@ pub struct Site {
 impl Site {
     pub fn new(work: Work, directory: &Path, congestion: &str) -> Self {
         let network = ShapedNetwork::new(&work.links(), congestion);
-        let site = Self { work, network, sendings: 0, root: tempfile::tempdir_in(directory).unwrap() };
+        let site =
+            Self { work, network, sendings: 0, root: tempfile::tempdir_in(directory).unwrap() };
         (0..=work.receivers).for_each(|host| std::fs::create_dir(site.home(host)).unwrap());
         site
     }

@@ -64,7 +64,8 @@ impl Tool {
             Self::Rsync => site.work.timed().for_each(|host| {
                 let address = ShapedNetwork::address(host);
                 let mut command = site.command(0, "sh", "-c");
-                command.arg(format!("rsync -a source/{FILES} {address}::home && touch {host}/{DONE}"));
+                command
+                    .arg(format!("rsync -a source/{FILES} {address}::home && touch {host}/{DONE}"));
                 site.launch(0, command);
             }),
         }
@@ -128,7 +129,8 @@ fn start_tracker(site: &mut Site) {
     let peers: Vec<_> = (0..site.network.hosts()).flat_map(peer).collect();
     site.write(
         "announce",
-        [format!("d8:intervali2e5:peers{}:", peers.len()).as_bytes(), &peers, b"e"].concat(), 0o644,
+        [format!("d8:intervali2e5:peers{}:", peers.len()).as_bytes(), &peers, b"e"].concat(),
+        0o644,
     );
     site.start(0, "python3", "-m http.server 80");
     site.until_done(0, "curl", "--fail --noproxy * localhost/announce");

@@ -123,8 +123,7 @@ impl Work {
     /// Returns the seconds that no protocol can beat. The seed sends one copy, each receiver takes one, and all links
     /// together carry all copies.
     pub fn bound(&self) -> Option<f64> {
-        let (seed, each, copies) =
-            (self.seed_up?, self.speed?, self.receivers as f64);
+        let (seed, each, copies) = (self.seed_up?, self.speed?, self.receivers as f64);
         let fastest = seed.min(each).min((seed + copies * each) / copies);
         Some(self.bytes() as f64 * 8.0 / (fastest * 1e6))
     }

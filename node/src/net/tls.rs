@@ -1,0 +1,178 @@
+//! libp2p's TLS, but with AES where the processor has instructions for it.
+//!
+//! libp2p prefers ChaCha20, and has no setting for that. The dialer's order of ciphers decides, so only the dialer differs here.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::{AsyncRead, AsyncWrite};
+use futures_rustls::TlsConnector;
+use futures_rustls::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
+use futures_rustls::rustls::crypto::CryptoProvider;
+use futures_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use futures_rustls::rustls::{
+    CipherSuite, ClientConfig, DigitallySignedStruct, Error, SignatureScheme, version,
+};
+use libp2p::PeerId;
+use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade, UpgradeInfo};
+use libp2p::identity::Keypair;
+use libp2p::tls::{self, TlsStream, UpgradeError, certificate};
+
+/// Upgrade of a connection to TLS, in which both ends prove their keys.
+#[derive(Clone)]
+pub(super) struct Tls {
+    listener: tls::Config,
+    dialer: TlsConnector,
+}
+
+impl Tls {
+    pub(super) fn new(key: &Keypair) -> io::Result<Self> {
+        let usual = tls::make_client_config(key, None).map_err(io::Error::other)?;
+        let mut provider = CryptoProvider::clone(usual.crypto_provider());
+        if has_aes_instructions() {
+            let suites = &mut provider.cipher_suites;
+            suites.sort_by_key(|it| it.suite() == CipherSuite::TLS13_CHACHA20_POLY1305_SHA256);
+        }
+        let mut dialer = ClientConfig::builder_with_provider(provider.into())
+            .with_protocol_versions(&[&version::TLS13])
+            .map_err(io::Error::other)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(KeyVerifier))
+            .with_client_cert_resolver(usual.client_auth_cert_resolver);
+        dialer.alpn_protocols = usual.alpn_protocols;
+        let listener = tls::Config::new(key).map_err(io::Error::other)?;
+        Ok(Self { listener, dialer: Arc::new(dialer).into() })
+    }
+}
+
+fn has_aes_instructions() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    return std::arch::is_x86_feature_detected!("aes");
+    #[cfg(target_arch = "aarch64")]
+    return std::arch::is_aarch64_feature_detected!("aes");
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+    false
+}
+
+impl UpgradeInfo for Tls {
+    type Info = <tls::Config as UpgradeInfo>::Info;
+    type InfoIter = <tls::Config as UpgradeInfo>::InfoIter;
+
+    fn protocol_info(&self) -> Self::InfoIter {
+        self.listener.protocol_info()
+    }
+}
+
+impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrade<C> for Tls {
+    type Output = (PeerId, TlsStream<C>);
+    type Error = UpgradeError;
+    type Future = BoxFuture<'static, Result<Self::Output, UpgradeError>>;
+
+    fn upgrade_inbound(self, socket: C, info: Self::Info) -> Self::Future {
+        self.listener.upgrade_inbound(socket, info)
+    }
+}
+
+impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgrade<C> for Tls {
+    type Output = (PeerId, TlsStream<C>);
+    type Error = UpgradeError;
+    type Future = BoxFuture<'static, Result<Self::Output, UpgradeError>>;
+
+    fn upgrade_outbound(self, socket: C, _: Self::Info) -> Self::Future {
+        // libp2p forbids a server name, and rustls sends none for an address.
+        let connecting = self.dialer.connect(ServerName::from(Ipv4Addr::UNSPECIFIED), socket);
+        Box::pin(async move {
+            let stream = connecting.await.map_err(UpgradeError::ClientUpgrade)?;
+            let Some([proof]) = stream.get_ref().1.peer_certificates() else {
+                return Err(UpgradeError::ClientUpgrade(io::Error::other("not one certificate")));
+            };
+            let peer = certificate::parse(proof)?.peer_id();
+            Ok((peer, stream.into()))
+        })
+    }
+}
+
+/// Verifier that leaves every check to libp2p, whose own verifier is private.
+#[derive(Debug)]
+struct KeyVerifier;
+
+impl ServerCertVerifier for KeyVerifier {
+    fn verify_server_cert(
+        &self,
+        proof: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        // Parsing also verifies that the node's key has signed the key of the certificate.
+        certificate::parse(proof)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(Error::General("nodes use only TLS 1.3".to_owned()))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        proof: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        certificate::parse(proof)?.verify_signature(signed.scheme, message, signed.signature())?;
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        vec![SignatureScheme::ECDSA_NISTP256_SHA256, SignatureScheme::ED25519]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_rustls::TlsAcceptor;
+    use futures_rustls::rustls::ServerConfig;
+    use futures_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+    use tokio_util::compat::TokioAsyncReadCompatExt as _;
+
+    use super::*;
+
+    /// Returns the key that a dialer sees, and the cipher.
+    async fn dial(listener: ServerConfig) -> Result<(PeerId, CipherSuite), UpgradeError> {
+        let (here, there) = tokio::io::duplex(65_536);
+        let _accepting = tokio::spawn(TlsAcceptor::from(Arc::new(listener)).accept(there.compat()));
+        let dialer = Tls::new(&Keypair::generate_ed25519()).unwrap();
+        let (peer, stream) = dialer.upgrade_outbound(here.compat(), "").await?;
+        Ok((peer, stream.get_ref().1.negotiated_cipher_suite().unwrap().suite()))
+    }
+
+    #[tokio::test]
+    async fn a_dialer_learns_the_key_and_uses_the_cipher_of_its_processor() {
+        let key = Keypair::generate_ed25519();
+        let (peer, cipher) = dial(tls::make_server_config(&key).unwrap()).await.unwrap();
+        assert_eq!(peer, key.public().to_peer_id());
+        assert_eq!(cipher == CipherSuite::TLS13_AES_256_GCM_SHA384, has_aes_instructions());
+    }
+
+    #[tokio::test]
+    async fn a_listener_with_the_certificate_of_another_node_is_refused() {
+        let (victim, thief) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
+        let mut listener = tls::make_server_config(&thief).unwrap();
+        let stolen = certificate::generate(&victim).unwrap().0;
+        let own = certificate::generate(&thief).unwrap().1;
+        let own = listener.crypto_provider().key_provider.load_private_key(own).unwrap();
+        listener.cert_resolver =
+            Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![stolen], own)));
+        assert!(dial(listener).await.is_err());
+    }
+}
