@@ -146,6 +146,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         Mutant::DrainLeftOut => 0,
         // A lie of leaders in all other runs, which must do no harm.
         Mutant::AuthorsUnchecked => 0,
+        // A lie of real daemons. The simulator has liars of its own.
+        Mutant::ServesWrongBytes => 0,
     }
 }
 

@@ -105,6 +105,8 @@ pub enum Mutant {
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no
     /// bug to detect, but a lie that must do no harm.
     AuthorsUnchecked,
+    /// A daemon changes the bytes of each chunk that it sends. This is a lie that must do no harm, too.
+    ServesWrongBytes,
 }
 
 #[cfg(feature = "mutants")]

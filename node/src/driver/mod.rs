@@ -26,6 +26,7 @@ mod notes;
 mod own_addresses;
 mod packing;
 mod queries;
+mod recent_chunks;
 mod requests;
 mod seeding;
 mod service;

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use baton_protocol::id::NodeId;
+use baton_protocol::mutant::{self, Mutant};
 use baton_protocol::swarm::{ObjectId, Part};
 use tokio::sync::mpsc;
 
+use super::recent_chunks::RecentChunks;
 use super::storage;
 use crate::net::{BulkFrame, NetHandle};
 use crate::store::Store;
@@ -23,6 +25,7 @@ pub(super) struct Upload {
 pub(super) struct Uploads {
     store: Arc<Store>,
     net: NetHandle,
+    recent: RecentChunks,
     under_way: BTreeMap<u64, Upload>,
     last_ticket: u64,
     failed: mpsc::UnboundedSender<u64>,
@@ -33,18 +36,35 @@ impl Uploads {
     /// to some dozens, and with it this queue.
     pub(super) fn new(store: Arc<Store>, net: NetHandle) -> (Self, mpsc::UnboundedReceiver<u64>) {
         let (failed, failures) = mpsc::unbounded_channel();
-        (Self { store, net, under_way: BTreeMap::new(), last_ticket: 0, failed }, failures)
+        let (recent, under_way) = Default::default();
+        (Self { store, net, recent, under_way, last_ticket: 0, failed }, failures)
     }
 
-    /// Reads a chunk from the disk and sends it.
+    /// Sends a chunk, from memory or from the disk.
     pub(super) fn start(&mut self, upload: Upload) {
         self.last_ticket += 1;
         let ticket = self.last_ticket;
         self.under_way.insert(ticket, upload);
-        let (store, net, failed) = (Arc::clone(&self.store), self.net.clone(), self.failed.clone());
-        tokio::task::spawn_blocking(move || {
-            if !send(&store, &net, ticket, upload) {
+        let (net, failed) = (self.net.clone(), self.failed.clone());
+        let send = move |bytes: Option<Vec<u8>>| {
+            if !bytes.is_some_and(|bytes| net.send_bulk(upload.to, ticket, frame(upload, bytes))) {
                 let _ = failed.send(ticket);
+            }
+        };
+        if let Some(bytes) = self.recent.get(upload.object, upload.index) {
+            return send(Some(bytes));
+        }
+        let (store, recent) = (Arc::clone(&self.store), self.recent.clone());
+        tokio::task::spawn_blocking(move || {
+            match storage::read(&store, upload.object, upload.index) {
+                Ok(bytes) => {
+                    recent.add(upload.object, upload.index, &bytes);
+                    send(Some(bytes));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "a chunk cannot be served; to repair it: baton scrub");
+                    send(None);
+                }
             }
         });
     }
@@ -70,17 +90,10 @@ impl Uploads {
     }
 }
 
-/// Returns whether the chunk was handed to the network.
-fn send(store: &Store, net: &NetHandle, ticket: u64, upload: Upload) -> bool {
-    let Upload { to, object, index } = upload;
-    match storage::read(store, object, index) {
-        Ok(bytes) => {
-            let manifest = object.part == Part::Manifest;
-            net.send_bulk(to, ticket, BulkFrame { release: object.release, manifest, index, bytes })
-        }
-        Err(error) => {
-            tracing::warn!(%error, "a chunk cannot be served");
-            false
-        }
+fn frame(upload: Upload, mut bytes: Vec<u8>) -> BulkFrame {
+    let Upload { object: ObjectId { release, part }, index, .. } = upload;
+    if mutant::active(Mutant::ServesWrongBytes) {
+        bytes.reverse();
     }
+    BulkFrame { release, manifest: part == Part::Manifest, index, bytes }
 }

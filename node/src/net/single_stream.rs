@@ -3,7 +3,6 @@
 //! A real multiplexer would cut each chunk into small frames, copy them, and hide from the sender how much the socket has taken.
 
 use std::convert::Infallible;
-use std::future::{Ready, ready};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,81 +10,68 @@ use std::task::{Context, Poll};
 use futures::channel::oneshot;
 use futures::{AsyncRead, AsyncWrite, FutureExt as _, ready};
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerEvent};
-use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade, UpgradeInfo};
+use libp2p::tcp::tokio::TcpStream;
+use libp2p::tls::TlsStream;
 
-/// Upgrade of a connection to a [`Muxer`].
-#[derive(Clone, Copy)]
-pub(super) struct SingleStream;
+use super::socket;
+
+/// Encrypted connection.
+type Connection = TlsStream<TcpStream>;
+
+/// Most bytes of a TLS record on the wire (RFC 8446, section 5.2). So many may have left the socket and not be readable yet.
+const RECORD_BYTES_MAX: usize = 5 + 16 * 1024 + 256;
+
+/// Most bytes that gather in a socket before its reader is woken.
+const GATHERED_BYTES_MAX: usize = 256 * 1024;
 
 /// Half of a connection that libp2p keeps. It ends together with its stream.
-pub(super) struct Muxer<C> {
+pub(super) struct Muxer {
     /// Stream, until libp2p has asked for it.
-    stream: Option<Stream<C>>,
+    stream: Option<Stream>,
     is_dialer: bool,
     stream_dropped: oneshot::Receiver<Infallible>,
 }
 
 /// Half of a connection that carries the bytes. Reading fails once libp2p has closed the connection.
-pub(super) struct Stream<C> {
-    connection: C,
+///
+/// A reader must ask only for bytes that are certain to come, because it is not woken for a small part of them.
+pub(super) struct Stream {
+    connection: Connection,
     muxer: oneshot::Sender<Infallible>,
+    /// Bytes that must be in the socket before the kernel wakes the reader.
+    awaited_bytes: usize,
 }
 
 fn closed() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, "closed")
 }
 
-impl UpgradeInfo for SingleStream {
-    type Info = &'static str;
-    type InfoIter = [Self::Info; 1];
-
-    fn protocol_info(&self) -> Self::InfoIter {
-        ["/baton/single-stream/1"]
-    }
-}
-
-impl<C> InboundConnectionUpgrade<C> for SingleStream {
-    type Output = Muxer<C>;
-    type Error = Infallible;
-    type Future = Ready<Result<Muxer<C>, Infallible>>;
-
-    fn upgrade_inbound(self, connection: C, _: Self::Info) -> Self::Future {
-        ready(Ok(Muxer::new(connection, false)))
-    }
-}
-
-impl<C> OutboundConnectionUpgrade<C> for SingleStream {
-    type Output = Muxer<C>;
-    type Error = Infallible;
-    type Future = Ready<Result<Muxer<C>, Infallible>>;
-
-    fn upgrade_outbound(self, connection: C, _: Self::Info) -> Self::Future {
-        ready(Ok(Muxer::new(connection, true)))
-    }
-}
-
-impl<C> Muxer<C> {
-    fn new(connection: C, is_dialer: bool) -> Self {
+impl Muxer {
+    pub(super) fn new(connection: Connection, is_dialer: bool) -> Self {
         let (muxer, stream_dropped) = oneshot::channel();
-        Self { stream: Some(Stream { connection, muxer }), is_dialer, stream_dropped }
+        Self {
+            stream: Some(Stream { connection, muxer, awaited_bytes: 1 }),
+            is_dialer,
+            stream_dropped,
+        }
     }
 
     /// Hands out the stream once, as an outgoing one on the dialer and as an incoming one on the listener.
-    fn take(&mut self, is_outgoing: bool) -> Poll<io::Result<Stream<C>>> {
+    fn take(&mut self, is_outgoing: bool) -> Poll<io::Result<Stream>> {
         let stream = self.stream.take_if(|_| is_outgoing == self.is_dialer);
         stream.map_or(Poll::Pending, |stream| Poll::Ready(Ok(stream)))
     }
 }
 
-impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
-    type Substream = Stream<C>;
+impl StreamMuxer for Muxer {
+    type Substream = Stream;
     type Error = io::Error;
 
-    fn poll_inbound(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<Stream<C>>> {
+    fn poll_inbound(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<Stream>> {
         self.get_mut().take(false)
     }
 
-    fn poll_outbound(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<Stream<C>>> {
+    fn poll_outbound(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<Stream>> {
         self.get_mut().take(true)
     }
 
@@ -103,7 +89,19 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
     }
 }
 
-impl<C: AsyncRead + Unpin> AsyncRead for Stream<C> {
+impl Stream {
+    /// Lets the reader sleep until most of the bytes that it wants have arrived. On a slow link, it would otherwise wake for each
+    /// packet, which costs more than decrypting, hashing and writing the chunk.
+    fn await_bytes(&mut self, wanted: usize) -> io::Result<()> {
+        let certain = wanted.saturating_sub(RECORD_BYTES_MAX).clamp(1, GATHERED_BYTES_MAX);
+        if std::mem::replace(&mut self.awaited_bytes, certain) == certain {
+            return Ok(());
+        }
+        socket::set_receive_low_water(&self.connection.get_ref().0.0, certain)
+    }
+}
+
+impl AsyncRead for Stream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -117,11 +115,15 @@ impl<C: AsyncRead + Unpin> AsyncRead for Stream<C> {
             io::ErrorKind::UnexpectedEof => closed(),
             _ => error,
         };
-        Pin::new(&mut self.connection).poll_read(context, buffer).map_err(plain)
+        let read = Pin::new(&mut self.connection).poll_read(context, buffer).map_err(plain);
+        if read.is_pending() {
+            self.await_bytes(buffer.len())?;
+        }
+        read
     }
 }
 
-impl<C: AsyncWrite + Unpin> AsyncWrite for Stream<C> {
+impl AsyncWrite for Stream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -1,10 +1,11 @@
 //! Options that are set on each socket.
 
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
-use libp2p::tcp::tokio::TcpStream;
 use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// Unsent bytes that the kernel may hold for one socket. More would only delay what follows: a canceled chunk
@@ -22,22 +23,13 @@ const PROBE_EVERY: Duration = Duration::from_secs(3);
 const FIRST_BYTES_WITHIN: Duration = Duration::from_secs(3);
 
 /// Waits until the dialer of an accepted connection has sent something.
-pub(super) async fn await_first_bytes(stream: TcpStream, accepted: bool) -> io::Result<TcpStream> {
-    if accepted {
-        timeout(FIRST_BYTES_WITHIN, stream.0.readable()).await??;
-    }
-    Ok(stream)
-}
-
-/// Sets the options of a socket. See [`set_options`].
-pub(super) fn prepare(stream: TcpStream) -> TcpStream {
-    set_options(&stream.0);
-    stream
+pub(super) async fn await_first_bytes(stream: &TcpStream) -> io::Result<()> {
+    timeout(FIRST_BYTES_WITHIN, stream.readable()).await?
 }
 
 /// Sets the options of a socket, so that a dead connection is noticed soon. An option that the kernel lacks costs speed or time,
 /// and is no error.
-pub(crate) fn set_options(stream: &tokio::net::TcpStream) {
+pub(crate) fn set_options(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new().with_time(PROBE_EVERY).with_interval(PROBE_EVERY);
     let results = [
@@ -49,4 +41,16 @@ pub(crate) fn set_options(stream: &tokio::net::TcpStream) {
     for error in results.into_iter().filter_map(Result::err) {
         tracing::debug!(%error, "socket option");
     }
+}
+
+/// Makes a socket count as readable only once it holds so many bytes, or has ended.
+pub(super) fn set_receive_low_water(stream: &TcpStream, bytes: usize) -> io::Result<()> {
+    let bytes = libc::c_int::try_from(bytes).map_err(io::Error::other)?;
+    let (value, size) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
+    // SAFETY: the descriptor is open as long as `stream` is borrowed, and `value` points at `size` bytes.
+    #[allow(unsafe_code)] // neither socket2 nor rustix has this option
+    let result = unsafe {
+        libc::setsockopt(stream.as_raw_fd(), libc::SOL_SOCKET, libc::SO_RCVLOWAT, value, size)
+    };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

@@ -6,7 +6,6 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use futures::{AsyncRead, AsyncWrite};
 use futures_rustls::TlsConnector;
 use futures_rustls::rustls::client::danger::{
@@ -18,11 +17,14 @@ use futures_rustls::rustls::{
     CipherSuite, ClientConfig, DigitallySignedStruct, Error, SignatureScheme, version,
 };
 use libp2p::PeerId;
-use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade, UpgradeInfo};
+use libp2p::core::upgrade::InboundConnectionUpgrade as _;
 use libp2p::identity::Keypair;
 use libp2p::tls::{self, TlsStream, UpgradeError, certificate};
 
-/// Upgrade of a connection to TLS, in which both ends prove their keys.
+/// Key of the peer, and the encrypted connection.
+type Secured<C> = Result<(PeerId, TlsStream<C>), UpgradeError>;
+
+/// Settings of a handshake in which both ends prove their keys.
 #[derive(Clone)]
 pub(super) struct Tls {
     listener: tls::Config,
@@ -47,6 +49,26 @@ impl Tls {
         let listener = tls::Config::new(key).map_err(io::Error::other)?;
         Ok(Self { listener, dialer: Arc::new(dialer).into() })
     }
+
+    /// Shakes hands as the listener.
+    pub(super) async fn accept<C>(self, socket: C) -> Secured<C>
+    where
+        C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        self.listener.upgrade_inbound(socket, "").await
+    }
+
+    /// Shakes hands as the dialer.
+    pub(super) async fn connect<C: AsyncRead + AsyncWrite + Unpin>(self, socket: C) -> Secured<C> {
+        // libp2p forbids a server name, and rustls sends none for an address.
+        let connecting = self.dialer.connect(ServerName::from(Ipv4Addr::UNSPECIFIED), socket);
+        let stream = connecting.await.map_err(UpgradeError::ClientUpgrade)?;
+        let Some([proof]) = stream.get_ref().1.peer_certificates() else {
+            return Err(UpgradeError::ClientUpgrade(io::Error::other("not one certificate")));
+        };
+        let peer = certificate::parse(proof)?.peer_id();
+        Ok((peer, stream.into()))
+    }
 }
 
 fn has_aes_instructions() -> bool {
@@ -56,44 +78,6 @@ fn has_aes_instructions() -> bool {
     return std::arch::is_aarch64_feature_detected!("aes");
     #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
     false
-}
-
-impl UpgradeInfo for Tls {
-    type Info = <tls::Config as UpgradeInfo>::Info;
-    type InfoIter = <tls::Config as UpgradeInfo>::InfoIter;
-
-    fn protocol_info(&self) -> Self::InfoIter {
-        self.listener.protocol_info()
-    }
-}
-
-impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrade<C> for Tls {
-    type Output = (PeerId, TlsStream<C>);
-    type Error = UpgradeError;
-    type Future = BoxFuture<'static, Result<Self::Output, UpgradeError>>;
-
-    fn upgrade_inbound(self, socket: C, info: Self::Info) -> Self::Future {
-        self.listener.upgrade_inbound(socket, info)
-    }
-}
-
-impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgrade<C> for Tls {
-    type Output = (PeerId, TlsStream<C>);
-    type Error = UpgradeError;
-    type Future = BoxFuture<'static, Result<Self::Output, UpgradeError>>;
-
-    fn upgrade_outbound(self, socket: C, _: Self::Info) -> Self::Future {
-        // libp2p forbids a server name, and rustls sends none for an address.
-        let connecting = self.dialer.connect(ServerName::from(Ipv4Addr::UNSPECIFIED), socket);
-        Box::pin(async move {
-            let stream = connecting.await.map_err(UpgradeError::ClientUpgrade)?;
-            let Some([proof]) = stream.get_ref().1.peer_certificates() else {
-                return Err(UpgradeError::ClientUpgrade(io::Error::other("not one certificate")));
-            };
-            let peer = certificate::parse(proof)?.peer_id();
-            Ok((peer, stream.into()))
-        })
-    }
 }
 
 /// Verifier that leaves every check to libp2p, whose own verifier is private.
@@ -152,7 +136,7 @@ mod tests {
         let (here, there) = tokio::io::duplex(65_536);
         let _accepting = tokio::spawn(TlsAcceptor::from(Arc::new(listener)).accept(there.compat()));
         let dialer = Tls::new(&Keypair::generate_ed25519()).unwrap();
-        let (peer, stream) = dialer.upgrade_outbound(here.compat(), "").await?;
+        let (peer, stream) = dialer.connect(here.compat()).await?;
         Ok((peer, stream.get_ref().1.negotiated_cipher_suite().unwrap().suite()))
     }
 

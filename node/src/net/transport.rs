@@ -9,15 +9,16 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use libp2p::core::Transport;
 use libp2p::core::muxing::StreamMuxerBox;
+use libp2p::core::transport::timeout::TransportTimeout;
 use libp2p::core::transport::{
     Boxed, DialOpts, ListenerId, TransportError, TransportEvent as Event,
 };
-use libp2p::core::upgrade::Version;
 use libp2p::identity::Keypair;
 use libp2p::multiaddr::{Multiaddr, Protocol};
+use libp2p::tcp::tokio::TcpStream;
 use libp2p::{PeerId, tcp};
 
-use super::single_stream::SingleStream;
+use super::single_stream::Muxer;
 use super::socket;
 use super::tls::Tls;
 use crate::quota::Places;
@@ -32,15 +33,24 @@ pub(super) fn build(
     within: Duration,
     places: Places,
 ) -> io::Result<Boxed<Connection>> {
-    let transport = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
-        .map(|stream, _| socket::prepare(stream))
-        .and_then(|stream, endpoint| socket::await_first_bytes(stream, endpoint.is_listener()))
-        .upgrade(Version::V1Lazy)
-        .authenticate(Tls::new(key)?)
-        .multiplex(SingleStream)
-        .timeout(within)
-        .boxed();
+    let tls = Tls::new(key)?;
+    let transport = tcp::tokio::Transport::default()
+        .and_then(move |stream, endpoint| set_up(stream, endpoint.is_dialer(), tls));
+    let transport = TransportTimeout::new(transport, within).boxed();
     Ok(Limited { transport, places }.boxed())
+}
+
+/// Makes a TCP connection usable. Nothing is negotiated, because all nodes use the same layers.
+async fn set_up(stream: TcpStream, is_dialer: bool, tls: Tls) -> io::Result<Connection> {
+    socket::set_options(&stream.0);
+    let secured = if is_dialer {
+        tls.connect(stream).await
+    } else {
+        socket::await_first_bytes(&stream.0).await?;
+        tls.accept(stream).await
+    };
+    let (peer, stream) = secured.map_err(io::Error::other)?;
+    Ok((peer, StreamMuxerBox::new(Muxer::new(stream, is_dialer))))
 }
 
 /// IP address of a peer, from the address that libp2p has for it.

@@ -20,7 +20,8 @@ fuzz_target!(|data: &[u8]| {
         let _ = (manifest.places(), manifest.chunk_indexes(), manifest.size_bytes());
         assert_eq!(Manifest::decode(&manifest.encode()).as_ref(), Ok(&manifest));
     }
-    if let Some(frame) = bulk_frame::BulkFrame::decode(data.to_vec()) {
+    let (header, bytes) = data.split_at(data.len().min(bulk_frame::BULK_HEADER_BYTES));
+    if let Some(frame) = bulk_frame::BulkFrame::decode(header, bytes.to_vec()) {
         assert_eq!(frame.header().len() + frame.bytes.len(), size_of::<u32>() + data.len());
     }
     let line = String::from_utf8_lossy(data);

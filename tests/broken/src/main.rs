@@ -11,8 +11,9 @@ use baton_protocol::failpoint::{Failpoint, arm};
 use baton_protocol::mutant::{Mutant, set_everywhere};
 use nix::sys::signal::{Signal, raise};
 
-/// Mistakes that show from outside, in the services' ports and the requests to them.
-const MUTANTS: [Mutant; 5] = [
+/// Mistakes that show from outside: in the services' ports, the requests to them, or the traffic between nodes.
+const MUTANTS: [Mutant; 6] = [
+    Mutant::ServesWrongBytes,
     Mutant::CapIgnored,
     Mutant::DrainLeftOut,
     Mutant::UnseenByBalancer,
