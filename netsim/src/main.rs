@@ -350,10 +350,11 @@ fn mutants(
 fn measure(meshes: impl Iterator<Item = Large>, format: Format) -> anyhow::Result<()> {
     if format == Format::Text {
         println!(
-            "{:>6} {:>9} {:>7} {:>11} {:>4} {:>9} {:>9} {:>9} {:>10} {:>7} {:>5} {:>7}",
+            "{:>6} {:>9} {:>7} {:>6} {:>11} {:>4} {:>9} {:>9} {:>9} {:>10} {:>7} {:>5} {:>7}",
             "nodes",
             "spread s",
             "/bound",
+            "zones",
             "frames/node",
             "cap",
             "rollout s",
@@ -372,10 +373,11 @@ fn measure(meshes: impl Iterator<Item = Large>, format: Format) -> anyhow::Resul
         match format {
             Format::Json => println!("{}", serde_json::to_string(&it)?),
             Format::Text => println!(
-                "{:>6} {:>9.1} {:>7.3} {:>11.0} {:>4} {:>9.1} {:>9.3} {:>9.0} {:>10.0} {:>7.1} {:>5} {:>7.0}",
+                "{:>6} {:>9.1} {:>7.3} {:>6.2} {:>11.0} {:>4} {:>9.1} {:>9.3} {:>9.0} {:>10.0} {:>7.1} {:>5} {:>7.0}",
                 it.nodes,
                 it.distribution_s,
                 it.over_bound,
+                it.copies_between_zones,
                 it.frames_per_node,
                 it.cap,
                 it.rollout_s,

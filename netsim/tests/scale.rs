@@ -19,5 +19,6 @@ fn a_rollout_takes_hardly_longer_than_its_restarts_and_takes_nobody_out_beyond_t
     assert_eq!(it.most_down, 1, "{it:?}");
     // The release cannot spread faster than the links allow, and must not go from node to node in turn.
     assert!((1.0..1.6).contains(&it.over_bound), "{it:?}");
+    assert!(it.copies_between_zones <= 1.5, "{it:?}");
     assert_eq!(run(4), Ok(it), "which thread is faster shows");
 }

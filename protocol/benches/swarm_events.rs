@@ -14,8 +14,8 @@ use baton_protocol::artifact::header::ChunkRef;
 use baton_protocol::id::{ChunkHash, NodeId, ReleaseId};
 use baton_protocol::machine::Machine as _;
 use baton_protocol::swarm::{
-    Bitmap, Input, ObjectId, Output, Pace, Part, Swarm, SwarmConfig, SwarmMessage, TransferCommand,
-    TransferEvent, Want,
+    Bandwidth, Bitmap, Input, ObjectId, Output, Pace, Part, Swarm, SwarmConfig, SwarmMessage,
+    TransferCommand, TransferEvent, Want,
 };
 use baton_protocol::time::Instant;
 
@@ -36,7 +36,12 @@ fn main() {
 
 fn swarm(chunks: u32, have: Bitmap, origin: bool) -> Swarm {
     let zone: baton_protocol::id::ZoneName = "a".parse().expect("a name");
-    let mut swarm = Swarm::new(SwarmConfig { zone: zone.clone(), seed: 1, pace: Pace::default() });
+    let mut swarm = Swarm::new(SwarmConfig {
+        zone: zone.clone(),
+        seed: 1,
+        pace: Pace::default(),
+        bandwidth: Bandwidth::default(),
+    });
     let hash = |n: u32| ChunkHash(*blake3::hash(&n.to_le_bytes()).as_bytes());
     let chunks: Arc<[_]> = (0..chunks).map(|n| ChunkRef { hash: hash(n), len: 65_536 }).collect();
     for peer in 1..=PEERS {

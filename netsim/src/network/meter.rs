@@ -1,6 +1,7 @@
-//! Counters of the control frames that hosts send and receive, and of their bytes.
+//! Counters of the control frames that hosts send and receive, of their bytes, and of the chunks between zones.
 
 use crate::engine::event::Host;
+use crate::network::link::ZONES;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Count {
@@ -22,34 +23,48 @@ pub(crate) struct Talk {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Meter(Vec<Talk>);
+pub(crate) struct Meter {
+    hosts: Vec<Talk>,
+    /// Chunks that were sent from zone to zone.
+    chunks: [[u64; ZONES]; ZONES],
+}
 
 impl Meter {
     pub(crate) fn of(hosts: usize) -> Self {
-        Self(vec![Talk::default(); hosts])
+        Self { hosts: vec![Talk::default(); hosts], ..Self::default() }
+    }
+
+    pub(crate) fn sent_chunk(&mut self, from: Host, to: Host) {
+        self.chunks[from % ZONES][to % ZONES] += 1;
+    }
+
+    /// Returns the most chunks that have passed between any two zones, in both directions together.
+    pub(crate) fn most_chunks_between_zones(&self) -> u64 {
+        let pairs = (0..ZONES).flat_map(|a| (0..a).map(move |b| (a, b)));
+        pairs.map(|(a, b)| self.chunks[a][b] + self.chunks[b][a]).max().unwrap_or_default()
     }
 
     pub(crate) fn sent(&mut self, from: Host, bytes: usize) {
-        if let Some(talk) = self.0.get_mut(from) {
+        if let Some(talk) = self.hosts.get_mut(from) {
             talk.sent.add(bytes);
         }
     }
 
     pub(crate) fn heard(&mut self, to: Host, bytes: usize) {
-        if let Some(talk) = self.0.get_mut(to) {
+        if let Some(talk) = self.hosts.get_mut(to) {
             talk.heard.add(bytes);
         }
     }
 
     pub(crate) fn of_host(&self, host: Host) -> Talk {
-        self.0.get(host).copied().unwrap_or_default()
+        self.hosts.get(host).copied().unwrap_or_default()
     }
 
     pub(crate) fn sent_by_all(&self) -> u64 {
-        self.0.iter().map(|talk| talk.sent.frames).sum()
+        self.hosts.iter().map(|talk| talk.sent.frames).sum()
     }
 
     pub(crate) fn heard_by_all(&self) -> u64 {
-        self.0.iter().map(|talk| talk.heard.frames).sum()
+        self.hosts.iter().map(|talk| talk.heard.frames).sum()
     }
 }

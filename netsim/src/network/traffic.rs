@@ -6,7 +6,7 @@ use baton_protocol::agent::releases::StoreEvent;
 use baton_protocol::id::NodeId;
 use baton_protocol::membership::{Address, ConnectionEvent};
 use baton_protocol::node::Input;
-use baton_protocol::swarm::{ObjectId, TransferEvent};
+use baton_protocol::swarm::{ObjectId, Part, TransferEvent};
 
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host};
@@ -174,6 +174,9 @@ impl World {
         let node = self.hosts[to].config.node;
         if !open || !self.hosts[from].store.has(object, index) {
             return Input::Transfer(TransferEvent::UploadFailed { to: node, object, index });
+        }
+        if object.part == Part::Content {
+            self.meter.sent_chunk(from, to);
         }
         let delay = self.net.delay(&mut self.rng, from, to);
         self.after(delay, Event::News(to, News::Arrived { from, transfer }));

@@ -14,6 +14,7 @@ use baton_protocol::id::{
 use baton_protocol::membership::Address;
 use baton_protocol::node::NodeConfig;
 use baton_protocol::rng::Rng;
+use baton_protocol::swarm::Bandwidth;
 use baton_protocol::time::UnixTime;
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::trust::credential::{Rights, Signer};
@@ -144,6 +145,7 @@ impl Mesh {
             seed: rng.next_u64(),
             log_tail: shape.log_tail,
             pace: shape.pace,
+            bandwidth: Bandwidth::default(),
         }
     }
 

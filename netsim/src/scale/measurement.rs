@@ -82,6 +82,8 @@ pub struct Measures {
     pub distribution_s: f64,
     /// `distribution_s` divided by its lower bound, max{F/u, F/d, N F/Σu} (Kumar and Ross, 2006).
     pub over_bound: f64,
+    /// Most copies of the release that passed between two zones.
+    pub copies_between_zones: f64,
     /// Frames that a node sent during the distribution, on average.
     pub frames_per_node: f64,
     /// Number of nodes that may be out at once.
@@ -149,7 +151,7 @@ impl<'a> Run<'a> {
         let mut policy = capped(Cap { count, ..Cap::default() });
         policy.min_healthy = Some(MIN_HEALTHY);
         let pace = if full { Pace::default() } else { GATHERED };
-        let shape = Shape { policy, log_tail: 256, pace, brisk: BRISK, ..Shape::calm(nodes) };
+        let shape = Shape { policy, log_tail: 1_024, pace, brisk: BRISK, ..Shape::calm(nodes) };
         let mut world = World::new(Rng::new(seed), &shape, false);
         world.judge.sampled = true;
         world.trace.deaf = true;
@@ -268,6 +270,8 @@ impl<'a> Run<'a> {
             nodes,
             distribution_s: took,
             over_bound: took / bound,
+            copies_between_zones: self.world.meter.most_chunks_between_zones() as f64
+                / self.chunks as f64,
             frames_per_node: self.world.meter.sent_by_all() as f64 / nodes as f64,
             ..Measures::default()
         })

@@ -10,7 +10,7 @@ use baton_protocol::id::{BootId, GroupName, MeshId, NodeId, RequestId, Sequence}
 use baton_protocol::limits::LOG_TAIL_ENTRIES;
 use baton_protocol::machine::Machine as _;
 use baton_protocol::node::{Input, Node, NodeConfig, Operation, Output};
-use baton_protocol::swarm::Pace;
+use baton_protocol::swarm::{Bandwidth, Pace};
 use baton_protocol::time::{Instant, UnixTime};
 use baton_protocol::trust;
 use baton_protocol::trust::credential::{Rights, Signer};
@@ -60,6 +60,7 @@ impl Founder {
             seed: 4,
             log_tail: LOG_TAIL_ENTRIES,
             pace: Pace::default(),
+            bandwidth: Bandwidth::default(),
         };
         let (now, shop) = (Instant::ZERO, "shop".parse().unwrap());
         let mut founder = Self { node: Node::found(config, now, UnixTime(0), shop).unwrap(), now };

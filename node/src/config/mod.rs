@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_protocol::id::{GateName, GroupName, NodeName, ZoneName};
+use baton_protocol::swarm::Bandwidth;
 use baton_protocol::trust::token::{JoinToken, TOKEN_ADDRESS_BYTES_MAX};
 
 pub use error::{ConfigError, Source};
@@ -70,6 +71,8 @@ pub struct Config {
     pub run_dir: PathBuf,
     /// Addresses (`host:port`) of nodes to ask first.
     pub bootstrap: Vec<String>,
+    /// Limits of the rate at which releases travel.
+    pub bandwidth: Bandwidth,
     /// Load balancer beside the node.
     pub balancer: BalancerConfig,
     /// Settings of this node for each of its groups.
@@ -157,6 +160,7 @@ impl Config {
 
     fn build(layers: &Layers, tables: Tables) -> Result<Self, ConfigError> {
         let path = |text: &str| Ok(PathBuf::from(text));
+        let rate = |text: &str| text.parse().map_err(say);
         let data_dir = layers.need("data_dir", path)?;
         let groups = tables.groups.into_iter().map(|(name, group)| {
             let group = group.resolve(&name, &data_dir);
@@ -178,6 +182,11 @@ impl Config {
             api_socket: api_socket(layers, &data_dir)?,
             run_dir: layers.text("run_dir", path)?.unwrap_or_else(|| data_dir.join("run")),
             bootstrap: layers.list("bootstrap", host_and_port)?,
+            bandwidth: Bandwidth {
+                upload: layers.text("bandwidth.upload", rate)?,
+                download: layers.text("bandwidth.download", rate)?,
+                between_zones: layers.text("bandwidth.between_zones", rate)?,
+            },
             balancer: BalancerConfig {
                 haproxy: layers.need("balancer.haproxy", path)?,
                 backends: layers.list("balancer.groups", backend)?.into_iter().collect(),

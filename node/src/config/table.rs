@@ -226,6 +226,30 @@ pub const KEYS: &[Key] = &[
         sample: "/run/haproxy.sock",
         doc: &["Stats socket of the HAProxy beside this node. It is only read."],
     },
+    Key {
+        name: "bandwidth.upload",
+        shape: Shape::Text,
+        default: None,
+        sample: "200 Mbit/s",
+        doc: &["Highest rate at which this node sends releases. Default: no limit."],
+    },
+    Key {
+        name: "bandwidth.download",
+        shape: Shape::Text,
+        default: None,
+        sample: "200 Mbit/s",
+        doc: &["Highest rate at which this node fetches releases. Default: no limit."],
+    },
+    Key {
+        name: "bandwidth.between_zones",
+        shape: Shape::Text,
+        default: None,
+        sample: "50 Mbit/s",
+        doc: &[
+            "Highest rate at which the nodes of this zone together send releases to each other zone. Set the same value on all",
+            "of them. Default: no limit.",
+        ],
+    },
 ];
 
 /// Returns whether the file has keys in a table `name`.

@@ -90,6 +90,7 @@ fn node_config(
         seed,
         log_tail: LOG_TAIL_ENTRIES,
         pace: Pace::default(),
+        bandwidth: config.bandwidth,
     })
 }
 

@@ -201,6 +201,13 @@ impl Group {
         self.stable.or_else(|| first.map(|rollout| rollout.release))
     }
 
+    /// Returns the release to which the group is going back, after a failure or by an order.
+    pub fn returns_to(&self) -> Option<ReleaseId> {
+        let is_back =
+            |it: &&Rollout| it.is_back() || self.returnable().any(|old| old == it.release);
+        self.active().filter(is_back)?.target()
+    }
+
     /// Returns the releases that were in service before the present one, latest first. The group can go back to
     /// them as long as its members keep them.
     pub fn returnable(&self) -> impl Iterator<Item = ReleaseId> {

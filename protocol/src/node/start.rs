@@ -79,6 +79,8 @@ pub struct NodeConfig {
     pub log_tail: usize,
     /// Interval at which neighbors are told of new chunks.
     pub pace: swarm::Pace,
+    /// Limits of the rate of chunks.
+    pub bandwidth: swarm::Bandwidth,
 }
 
 impl NodeConfig {
@@ -188,6 +190,7 @@ impl Node {
             zone: swarm_zone(config.zone.as_ref()),
             seed: rng.next_u64(),
             pace: config.pace,
+            bandwidth: config.bandwidth,
         });
         let write = (Key::Incarnation, Some(codec::encode(&incarnation).into()));
         Self {

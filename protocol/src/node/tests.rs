@@ -12,7 +12,7 @@ use crate::membership::ConnectionEvent;
 use crate::node::event::{Input, Note, Output};
 use crate::node::requests::Asker;
 use crate::node::{Node, NodeConfig};
-use crate::swarm::Pace;
+use crate::swarm::{Bandwidth, Pace};
 use crate::time::{Instant, UnixTime};
 use crate::trust::certificate::{Certificate, MemberRole, ServerRights};
 use crate::trust::key::SecretKey;
@@ -45,6 +45,7 @@ fn config(key: SecretKey, mesh: MeshId, certificate: Certificate, name: &str) ->
         seed: u64::from(node.0[0]),
         log_tail: LOG_TAIL_ENTRIES,
         pace: Pace::default(),
+        bandwidth: Bandwidth::default(),
     }
 }
 

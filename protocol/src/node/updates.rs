@@ -5,12 +5,14 @@ use crate::agent::desired_state::DesiredState;
 use crate::coordinator;
 use crate::fleet::Applied;
 use crate::fleet::event::Event;
+use crate::fleet::group::Group;
 use crate::id::{NodeId, RolloutId};
 use crate::machine::Machine as _;
 use crate::node::Node;
 use crate::node::event::{Note, Output};
 use crate::node::operations;
 use crate::node::requests::{Asker, OWN};
+use crate::swarm;
 use crate::time::Instant;
 use crate::wire::Message;
 
@@ -109,6 +111,8 @@ impl Node {
             self.follow_voters(now);
         }
         if desired_state {
+            let urgent = self.fleet().groups().values().filter_map(Group::returns_to).collect();
+            self.swarm.handle(now, swarm::Input::Urgent(urgent));
             let mut desired = DesiredState::of(self.replica.fleet(), self.config.node);
             if !self.config.gates.is_empty() {
                 desired.gated = self.replica.fleet().gated_stages();

@@ -27,9 +27,9 @@ pub struct Pace {
 impl Default for Pace {
     fn default() -> Self {
         Self {
-            batch: Duration::from_millis(200),
-            urgent_gap: Duration::from_millis(5),
-            beat: Duration::ZERO,
+            batch: Duration::from_millis(crate::tune!("BATCH", 200)),
+            urgent_gap: Duration::from_millis(crate::tune!("GAP", 5)),
+            beat: Duration::from_millis(crate::tune!("BEAT", 0)),
         }
     }
 }
@@ -115,6 +115,14 @@ impl Swarm {
         }
     }
 
+    /// Sends the announcements for a neighbor now, if they confirm a chunk of that neighbor.
+    pub(super) fn send_receipts(&mut self, now: Instant, id: ObjectId, node: NodeId) {
+        let view = self.objects.get(&id).and_then(|object| object.views.get(&node));
+        if view.is_some_and(|view| view.news.has_receipt) {
+            self.flush(now, id, node);
+        }
+    }
+
     /// Sends the announcements that are due.
     pub(super) fn flush_due(&mut self, now: Instant) {
         let due = |it: &Announcements| it.due.first().filter(|(at, ..)| *at <= now).copied();
@@ -139,7 +147,7 @@ impl Swarm {
         let news = &mut view.news;
         let due = news.due.take()?;
         self.announcements.due.remove(&(due, id, node));
-        news.last = sent.or(news.last);
+        (news.last, news.has_receipt) = (sent.or(news.last), false);
         Some((core::mem::take(&mut news.have), core::mem::take(&mut news.owed)))
     }
 }

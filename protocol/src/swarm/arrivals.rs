@@ -58,16 +58,31 @@ impl Swarm {
     /// Announces a new chunk to the neighbors. If this node is its first receiver, it takes on the duty to pass it on.
     fn announce(&mut self, now: Instant, id: ObjectId, index: u32, from: NodeId, asked: bool) {
         let owed = if asked { Vec::new() } else { self.owed_to(id, index, from) };
+        let is_foreign = self.is_foreign(from);
         let Some(object) = self.objects.get_mut(&id) else { return };
-        let hot = |node: &NodeId| self.links.get(node).is_some_and(|link| link.is_hot(now));
+        object.import.arrived(asked);
+        let is_origin = object.views.get(&from).is_some_and(|view| view.origin);
+        if is_origin && !asked {
+            object.got_first.insert(index);
+        }
+        // A sender waits for the receipt only if it has more to send.
+        let is_awaited = asked
+            || is_origin
+            || is_foreign
+            || object.rarest.has_promise_of(from)
+            || crate::tune!("RECEIPT", 0) == 1;
+        let hot = |node: &NodeId| {
+            self.links.get(node).is_some_and(|link| link.is_hot(now)) && crate::tune!("HOT", 1) == 1
+        };
         let mut full = Vec::new();
         for (&node, view) in &mut object.views {
             let lacks = !view.have.contains(index);
             let how = match () {
                 () if lacks && owed.contains(&node) => Tell::Owed,
-                () if node == from || (lacks && hot(&node)) => Tell::Now,
+                () if (node == from && is_awaited) || (lacks && hot(&node)) => Tell::Now,
                 () => Tell::Later,
             };
+            view.news.has_receipt |= node == from;
             if how == Tell::Owed {
                 view.owed.push_back(index);
                 object.may_have_work = true;
@@ -79,41 +94,6 @@ impl Swarm {
         for node in full {
             self.flush(now, id, node);
         }
-    }
-
-    /// Returns the nodes to which this node owes a chunk that arrived without a request. A chunk from the
-    /// origin is owed to all others. In a large mesh, it is owed to all nodes of this zone and to one node in
-    /// each other zone, which then owes it to its own zone.
-    fn owed_to(&self, id: ObjectId, index: u32, from: NodeId) -> Vec<NodeId> {
-        let Some(object) = self.objects.get(&id) else { return Vec::new() };
-        let is_local = |node: &NodeId| self.links.get(node).is_some_and(|link| !link.foreign);
-        let first = object.views.get(&from).is_some_and(|view| view.origin);
-        let others = object.views.keys().filter(|node| **node != from);
-        if !self.is_large() {
-            return if first { others.copied().collect() } else { Vec::new() };
-        }
-        let local = |node: &&NodeId| is_local(node);
-        let here = |node: &NodeId| object.views.get(node).is_some_and(|it| it.have.contains(index));
-        let gateway = !is_local(&from) && !others.clone().filter(local).any(here);
-        let mut owed = Vec::new();
-        if first || gateway {
-            owed.extend(others.clone().filter(local).copied());
-        }
-        if first {
-            owed.extend(self.one_per_zone(index, others.filter(|node| !local(node)).copied()));
-        }
-        owed
-    }
-
-    /// Picks one node of each zone, a different one for each chunk.
-    fn one_per_zone(&self, index: u32, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
-        let mut zones = std::collections::BTreeMap::<_, Vec<NodeId>>::new();
-        for node in nodes {
-            let Some(link) = self.links.get(&node) else { continue };
-            zones.entry(&link.zone).or_default().push(node);
-        }
-        let chosen = |nodes: &Vec<NodeId>| nodes.get(index as usize % nodes.len()).copied();
-        zones.values().filter_map(chosen).collect()
     }
 
     /// Handles a corrupt chunk: its sender is not asked for this object for a while.

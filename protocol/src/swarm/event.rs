@@ -1,11 +1,11 @@
 //! Inputs and outputs of the swarm.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Bitmap, ObjectId, SwarmMessage};
 use crate::artifact::header::ChunkRef;
-use crate::id::{NodeId, ZoneName};
+use crate::id::{NodeId, ReleaseId, ZoneName};
 
 /// Object that this node wants, or has and serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct Want {
     /// Whether the object was seeded on this node, which then sends each chunk once before it repeats any.
     /// Ignored unless `have` is full.
     pub origin: bool,
-    /// Priority; higher goes first: a rollback before a release, a manifest before its content.
+    /// Priority; higher goes first: a manifest before its content.
     pub priority: u8,
 }
 
@@ -99,7 +99,9 @@ pub enum Input {
         /// The object.
         object: ObjectId,
     },
-    /// The size of the mesh has changed. It decides whether links between zones are spared.
+    /// Releases that go before all others from now on, because groups return to them.
+    Urgent(BTreeSet<ReleaseId>),
+    /// The size of the mesh has changed.
     MeshSize {
         /// Number of members, including this one.
         nodes: usize,

@@ -77,7 +77,8 @@ impl FlowControl {
 
     /// Returns the number of bytes that each of `senders` may have on their way without a request.
     pub fn credit(&self, senders: usize) -> u32 {
-        let each = self.budget() / u64::try_from(senders.max(1)).unwrap_or(1);
+        let each =
+            self.budget() * crate::tune!("CREDIT", 1) / u64::try_from(senders.max(1)).unwrap_or(1);
         u32::try_from(each).unwrap_or(u32::MAX)
     }
 }

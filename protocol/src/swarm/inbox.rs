@@ -24,8 +24,13 @@ impl Swarm {
         match message {
             SwarmMessage::Interest { object, have, origin, answer } => {
                 let unaware = self.is_unaware(object, from);
+                let is_new =
+                    self.objects.get(&object).is_some_and(|it| !it.views.contains_key(&from));
                 self.interest(now, object, from, &have, origin);
                 self.answer(object, from, answer || unaware);
+                if is_new {
+                    self.supply_new_zone(now, object, from);
+                }
             }
             SwarmMessage::Leave { object } => self.drop_view(now, object, from),
             SwarmMessage::Have { object, indexes, owed } => {
@@ -71,9 +76,10 @@ impl Swarm {
 
     /// Counts a neighbor's chunks as copies if it may be asked for them now.
     pub(super) fn recount(&mut self, id: ObjectId, node: NodeId) {
+        let is_too_far = self.is_foreign(node) && !self.imports(id);
         let Some(object) = self.objects.get_mut(&id) else { return };
         let suspended = self.links.get(&node).is_some_and(SwarmNeighbor::suspended);
-        let spared = object.origin_hold_off.holds(node);
+        let spared = is_too_far || object.origin_hold_off.holds(node);
         object.set_counted(node, !suspended && !spared && !self.peer_penalty.holds(id, node));
     }
 
@@ -99,10 +105,9 @@ impl Swarm {
         let Some(object) = self.objects.get(&id).filter(|_| wanted) else { return };
         let interest = object.interest(id, false);
         self.send(to, interest);
-        // In a large mesh, the neighbor ignored the last credit if it had not accepted this node as a
-        // neighbor yet.
+        // The neighbor ignored the last credit if it had not accepted this node as a neighbor yet.
         let told = self.links.get(&to).map(|link| link.told);
-        if let Some(bytes) = told.filter(|_| self.is_large()) {
+        if let Some(bytes) = told.filter(|bytes| self.is_large() || *bytes == 0) {
             self.send(to, SwarmMessage::Credit { bytes });
         }
     }
@@ -125,15 +130,10 @@ impl Swarm {
             self.promised(now, id, from, index);
             self.has(now, id, from, index);
         }
-        let foreign = self.is_large() && self.links.get(&from).is_some_and(|link| link.foreign);
-        for &index in have {
-            if foreign && !self.has_copies(id, index) {
-                // One copy for each zone is on its way into this one. Wait for it.
-                self.promised(now, id, from, index);
-            } else if !foreign {
-                self.end_foreign_promise(id, index);
-            }
-            self.has(now, id, from, index);
+        have.iter().for_each(|index| self.has(now, id, from, *index));
+        // The sender may wait for the receipt of an earlier chunk before it sends the promised ones.
+        if !owed.is_empty() {
+            self.send_receipts(now, id, from);
         }
     }
 
@@ -141,23 +141,6 @@ impl Swarm {
         let Some(object) = self.objects.get_mut(&id) else { return };
         if object.views.get(&by).is_some_and(|view| view.counted) {
             object.rarest.promise(index, by, now);
-        }
-    }
-
-    fn has_copies(&self, id: ObjectId, index: u32) -> bool {
-        self.objects.get(&id).is_some_and(|object| object.rarest.has_copies(index))
-    }
-
-    /// Stops waiting for a copy from another zone, because a node of this zone has the chunk.
-    fn end_foreign_promise(&mut self, id: ObjectId, index: u32) {
-        if !self.is_large() {
-            return;
-        }
-        let Some(object) = self.objects.get_mut(&id) else { return };
-        let by = object.rarest.promised_by(index);
-        let foreign = by.and_then(|node| self.links.get(&node)).is_some_and(|it| it.foreign);
-        if foreign {
-            object.rarest.end_promise(index);
         }
     }
 

@@ -1,9 +1,11 @@
 //! State machine of the swarm: passes inputs to its parts and schedules the next wake-up.
 
+use core::cmp::Reverse;
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::announce::{Announcements, Pace};
+use super::bandwidth::{Bandwidth, Throttle};
 use super::event::{Input, Misbehavior, Output, TransferEvent, TransferProgress, Want};
 use super::flow_control::FlowControl;
 use super::neighbor::{SwarmNeighbor, SwarmNeighbors};
@@ -13,7 +15,7 @@ use super::uploads::Uploads;
 use super::{CHUNKS_MAX, OBJECTS_MAX, ObjectId, SwarmMessage};
 use crate::assertion;
 use crate::backoff::Backoff;
-use crate::id::{NodeId, ZoneName};
+use crate::id::{NodeId, ReleaseId, ZoneName};
 use crate::machine::Machine;
 use crate::membership::FULL_MESH_MAX;
 use crate::rng::Rng;
@@ -36,6 +38,8 @@ pub struct SwarmConfig {
     pub seed: u64,
     /// Timing of the announcements to neighbors.
     pub pace: Pace,
+    /// Limits of the rates.
+    pub bandwidth: Bandwidth,
 }
 
 /// The swarm of one node; see the [module](super).
@@ -48,6 +52,11 @@ pub struct Swarm {
     pub(super) objects: BTreeMap<ObjectId, Object>,
     /// Objects by priority, highest first.
     pub(super) order: Vec<ObjectId>,
+    /// Releases that go before all others.
+    pub(super) urgent: BTreeSet<ReleaseId>,
+    pub(super) bandwidth: Bandwidth,
+    pub(super) upload: Throttle,
+    pub(super) download: Throttle,
     pub(super) flow_control: FlowControl,
     pub(super) uploads: Uploads,
     pub(super) peer_penalty: PeerPenalty,
@@ -69,6 +78,10 @@ impl Swarm {
             links: BTreeMap::new(),
             objects: BTreeMap::new(),
             order: Vec::new(),
+            urgent: BTreeSet::new(),
+            bandwidth: config.bandwidth,
+            upload: Throttle::default(),
+            download: Throttle::default(),
             flow_control: FlowControl::new(),
             uploads: Uploads::new(),
             peer_penalty: PeerPenalty::default(),
@@ -90,8 +103,13 @@ impl Swarm {
         &self.order
     }
 
+    /// Returns the nodes with which this one exchanges chunks.
+    pub fn neighbors(&self) -> impl Iterator<Item = NodeId> {
+        self.links.keys().copied()
+    }
+
     /// Returns whether the mesh is so large that nodes have only some neighbors.
-    pub(super) fn is_large(&self) -> bool {
+    pub(crate) fn is_large(&self) -> bool {
         self.nodes > FULL_MESH_MAX
     }
 
@@ -116,14 +134,23 @@ impl Swarm {
         if !object.incomplete() {
             self.out.push_back(Output::Complete { object: id });
         }
-        let objects = &self.objects;
-        let priority = |id: &ObjectId| objects.get(id).map_or(0, |object| object.priority);
-        let place = self.order.partition_point(|other| priority(other) >= object.priority);
-        self.order.insert(place, id);
         self.objects.insert(id, object);
+        self.order.push(id);
+        self.sort_objects();
         for to in self.links.keys().copied().collect::<Vec<_>>() {
             self.send(to, interest.clone());
         }
+    }
+
+    fn sort_objects(&mut self) {
+        let priority = |id: &ObjectId| self.objects.get(id).map(|object| object.priority);
+        self.order.sort_by_key(|id| Reverse((self.urgent.contains(&id.release), priority(id))));
+    }
+
+    /// Returns whether chunks of an urgent release are requested. All other releases then wait.
+    pub(super) fn is_fetching_urgently(&self) -> bool {
+        let urgent = self.order.iter().take_while(|id| self.urgent.contains(&id.release));
+        urgent.filter_map(|id| self.objects.get(id)).any(|object| object.asks.len() > 0)
     }
 
     fn forget(&mut self, now: Instant, id: ObjectId) {
@@ -146,6 +173,9 @@ impl Swarm {
             return;
         }
         self.links.insert(node, SwarmNeighbor::new(now, zone, &self.zone));
+        if self.bandwidth.download.is_some() {
+            self.tell_credits();
+        }
         let interests = self.objects.iter().map(|(&id, object)| object.interest(id, true));
         for message in interests.collect::<Vec<_>>() {
             self.send(node, message);
@@ -186,6 +216,9 @@ impl Swarm {
             self.expire_receipts(now);
             self.resume_links(now);
             self.refresh(now);
+            for id in self.order.clone() {
+                self.review_import(now, id);
+            }
         }
         self.end_penalties(now);
         for id in self.order.clone() {
@@ -196,7 +229,8 @@ impl Swarm {
     }
 
     fn tell_credits(&mut self) {
-        let credit = self.flow_control.credit(self.links.len());
+        let only_asked = self.bandwidth.download.is_some() || self.is_fetching_urgently();
+        let credit = if only_asked { 0 } else { self.flow_control.credit(self.links.len()) };
         let mut told = Vec::new();
         for (&node, link) in &mut self.links {
             // Small changes are not worth a message.
@@ -260,7 +294,12 @@ impl Swarm {
         for seeding in self.objects.values().filter_map(|object| object.seeding.as_ref()) {
             wake = earliest(wake, seeding.overdue_at(now).map(|(at, _)| at));
         }
-        let of_link = |link: &SwarmNeighbor| link.owes_receipts() || link.suspended();
+        let throttles = self.links.values().map(|link| &link.throttle);
+        let throttles = throttles.chain([&self.upload, &self.download]);
+        let wake = throttles.map(|it| it.closed_until(now)).fold(wake, earliest);
+        let is_paused = |link: &SwarmNeighbor| link.told == 0 && self.bandwidth.download.is_none();
+        let of_link =
+            |link: &SwarmNeighbor| link.owes_receipts() || link.suspended() || is_paused(link);
         let busy = busy || self.links.values().any(of_link);
         earliest(wake, busy.then_some(self.housekeeping_at))
     }
@@ -274,6 +313,10 @@ impl Machine for Swarm {
         match input {
             Input::Want(want) => self.want(now, want),
             Input::Forget { object } => self.forget(now, object),
+            Input::Urgent(releases) => {
+                self.urgent = releases;
+                self.sort_objects();
+            }
             Input::MeshSize { nodes } => self.nodes = nodes,
             Input::PeerUp { node, zone } => self.peer_up(now, node, zone),
             Input::PeerDown { node } => self.peer_down(now, node),

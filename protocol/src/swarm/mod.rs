@@ -13,7 +13,7 @@
 //! * `rarest`, `pending_requests`, `selection`: missing chunks, pending requests and late chunks
 //! * `origin_hold_off`, `peer_penalty`: peers not asked for a while: new origins, and senders of corrupt
 //!   chunks
-//! * `uploads`, `serve`: outgoing chunks
+//! * `uploads`, `serve`: outgoing chunks; `zones`: the way of a chunk into each zone; `bandwidth`: limits of rates
 //! * `neighbor`, `inbox`, `announce`, `flow_control`: neighbors, announcements to them, limits on incoming
 //!   data
 //!
@@ -24,6 +24,7 @@
 
 mod announce;
 mod arrivals;
+mod bandwidth;
 pub mod bitmap;
 pub mod event;
 mod flow_control;
@@ -43,8 +44,10 @@ mod serve;
 #[cfg(test)]
 mod tests;
 mod uploads;
+mod zones;
 
 pub use announce::Pace;
+pub use bandwidth::{Bandwidth, Rate, RateError};
 pub use bitmap::{Bitmap, BitmapError};
 pub use event::{
     Input, Misbehavior, Output, TransferCommand, TransferEvent, TransferProgress, Want,

@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::ObjectId;
+use super::bandwidth::Throttle;
 use crate::backoff::Backoff;
 use crate::id::{NodeId, ZoneName};
 use crate::time::Instant;
@@ -41,6 +42,8 @@ pub(super) struct SwarmNeighbor {
     pub zone: ZoneName,
     /// Whether the neighbor is in another zone than this node.
     pub foreign: bool,
+    /// Use of the limit for the link to that zone.
+    pub throttle: Throttle,
     /// Smoothed response time of the neighbor.
     expected: Duration,
     strikes: u32,
@@ -68,6 +71,7 @@ impl SwarmNeighbor {
         Self {
             foreign: zone != *own,
             zone,
+            throttle: Throttle::default(),
             expected: EXPECTED_FIRST,
             strikes: 0,
             suspended_until: None,
@@ -134,9 +138,20 @@ impl SwarmNeighbor {
         over
     }
 
-    /// Returns whether the neighbor accepts `bytes` more without a request. One chunk is always accepted.
+    /// Returns whether the neighbor accepts `bytes` more without a request. Any credit is enough for one chunk.
     pub fn takes(&self, bytes: u32) -> bool {
-        self.unacked.is_empty() || self.unacked_bytes + u64::from(bytes) <= self.credit
+        let fits = self.unacked.is_empty() || self.unacked_bytes + u64::from(bytes) <= self.credit;
+        fits && self.takes_unasked()
+    }
+
+    /// Returns whether the neighbor accepts any chunks without a request.
+    pub fn takes_unasked(&self) -> bool {
+        self.credit > 0
+    }
+
+    /// Returns whether an upload to the neighbor may start, if `limit` may run at once.
+    pub fn is_free(&self, now: Instant, limit: u32) -> bool {
+        self.uploading < limit && self.throttle.is_open(now)
     }
 
     pub fn set_credit(&mut self, bytes: u32) {

@@ -10,6 +10,7 @@ use super::origin_hold_off::OriginHoldOff;
 use super::pending_requests::ChunkRequests;
 use super::rarest::Rarest;
 use super::seeding::Seeding;
+use super::zones::Import;
 use super::{Bitmap, ObjectId, SwarmMessage};
 use crate::artifact::header::ChunkRef;
 use crate::backoff::Backoff;
@@ -37,6 +38,8 @@ const SENDERS_MAX: usize = 1_024;
 pub(super) struct News {
     pub have: Vec<u32>,
     pub owed: Vec<u32>,
+    /// Whether one of the chunks came from the neighbor.
+    pub has_receipt: bool,
     /// Time at which the announcements are due.
     pub due: Option<Instant>,
     pub last: Option<Instant>,
@@ -50,7 +53,7 @@ pub(super) struct View {
     /// Whether the object was seeded on the neighbor.
     pub origin: bool,
     /// Whether the neighbor's chunks count as copies. They do unless it has a penalty, is suspended for being
-    /// late, or is held off as an origin.
+    /// late, is held off as an origin, or is in a zone from which this node does not import.
     pub counted: bool,
     /// Chunks that the neighbor requested.
     pub requests: VecDeque<u32>,
@@ -97,6 +100,9 @@ pub(super) struct Object {
     /// Whether chunks may wait to be sent. Avoids a scan of the many views, which are mostly idle.
     pub may_have_work: bool,
     pub origin_hold_off: OriginHoldOff,
+    pub import: Import,
+    /// Chunks of which this node was the first receiver.
+    pub got_first: Bitmap,
     pub progress: TransferProgress,
     push_delay: Duration,
     /// Time at which the neighbors are asked again what they have, if nothing arrives before.
@@ -124,6 +130,8 @@ impl Object {
             views: BTreeMap::new(),
             may_have_work: false,
             origin_hold_off: OriginHoldOff::default(),
+            import: Import::Idle,
+            got_first: Bitmap::empty(have.len()),
             progress,
             push_delay: PUSH_DELAY_FIRST,
             refresh_at: now.after(refresh.pause()),
@@ -188,8 +196,13 @@ impl Object {
 
     /// Returns the age from which a promise is late.
     pub fn push_patience(&self) -> Duration {
-        let factor = if self.endgame() { 1 } else { 2 };
-        (self.push_delay * factor).clamp(PUSH_LATE_MIN, PUSH_LATE_MAX)
+        let factor =
+            if self.endgame() { crate::tune!("END", 1) } else { crate::tune!("PATIENCE", 2) }
+                as u32;
+        (self.push_delay * factor).clamp(
+            Duration::from_millis(crate::tune!("LATE", PUSH_LATE_MIN.as_millis() as u64)),
+            PUSH_LATE_MAX,
+        )
     }
 
     /// Returns the time from which the oldest promise is late.

@@ -146,16 +146,9 @@ impl Rarest {
         }
     }
 
-    /// Returns the node that promised the chunk, if the promise is still waited for.
-    pub fn promised_by(&self, index: u32) -> Option<NodeId> {
-        self.promises.get(&index).map(|promise| promise.by)
-    }
-
-    /// Stops waiting for a promised chunk.
-    pub fn end_promise(&mut self, index: u32) {
-        if self.promises.contains_key(&index) {
-            self.drop_promise(index, false);
-        }
+    /// Returns whether a promise of `node` is waited for.
+    pub fn has_promise_of(&self, node: NodeId) -> bool {
+        self.promises.values().any(|promise| promise.by == node)
     }
 
     fn drop_promise(&mut self, index: u32, let_down: bool) {
@@ -182,11 +175,6 @@ impl Rarest {
     pub fn got(&mut self, index: u32) -> Option<ChunkPromise> {
         self.leave_ready(index, ChunkState::Here);
         self.promises.remove(&index)
-    }
-
-    /// Returns whether a trusted neighbor has the chunk.
-    pub fn has_copies(&self, index: u32) -> bool {
-        self.chunks.get(index as usize).is_some_and(|chunk| chunk.copies > 0)
     }
 
     /// Returns whether there is no chunk that can be requested.

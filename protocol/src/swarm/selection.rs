@@ -17,8 +17,7 @@ const CANDIDATES: usize = 64;
 const COPIES_MAX: usize = 3;
 /// Minimum number of requests that any neighbor may have pending, so that it never waits for the next one.
 const PIPELINE_MIN: u64 = 2;
-/// Cost factor of a chunk from another zone in a large mesh. Outweighs a full pipeline of requests to a
-/// neighbor in the own zone.
+/// Cost factor of a chunk from another zone. Outweighs a full pipeline of requests to a neighbor in the own zone.
 const FOREIGN_COST: u64 = 1_000;
 /// Cost factor of a chunk from the origin, whose uplink all nodes share.
 const ORIGIN_COST: u64 = 4;
@@ -28,6 +27,9 @@ impl Swarm {
     pub(super) fn pull(&mut self, now: Instant) {
         for place in 0..self.order.len() {
             let Some(&id) = self.order.get(place) else { return };
+            if !self.urgent.contains(&id.release) && self.is_fetching_urgently() {
+                return;
+            }
             self.pull_object(now, id);
         }
     }
@@ -44,7 +46,8 @@ impl Swarm {
             if !object.asks.of_chunk(index).is_empty() {
                 continue;
             }
-            if !self.flow_control.may_ask(object.len_of(index).unwrap_or(0)) {
+            let fits = self.flow_control.may_ask(object.len_of(index).unwrap_or(0));
+            if !fits || !self.download.is_open(now) {
                 break;
             }
             if let Some(to) = self.choose(id, index) {
@@ -64,8 +67,7 @@ impl Swarm {
         let links = u64::try_from(self.links.len().max(1)).unwrap_or(1);
         let share = self.flow_control.budget() / average.max(1) / links;
         let limit = share.clamp(PIPELINE_MIN, REQUESTS_MAX as u64 / 2);
-        let large = self.is_large();
-        cheapest(object, &self.links, index, limit, large, &mut self.rng)
+        cheapest(object, &self.links, index, limit, &mut self.rng)
     }
 
     /// Records a request. The caller sends it.
@@ -79,6 +81,7 @@ impl Swarm {
         object.asks.add(index, Ask { to, at: now, deadline: now.after(patience) });
         link.asked += 1;
         self.flow_control.asked(len);
+        self.download.charge(now, len.into(), self.bandwidth.download);
     }
 
     /// Ends one request. Returns true if it was pending. If it was the last one, the chunk can be requested again.
@@ -164,14 +167,13 @@ impl Swarm {
 
 /// Returns the neighbor with the lowest cost for a chunk, among those with room for one more request. Returns
 /// `None` if that is the origin and a busy neighbor costs less. That neighbor is worth waiting for: few nodes
-/// have the chunk yet, and all others would turn to the origin. In a `large` mesh, a neighbor in another zone
+/// have the chunk yet, and all others would turn to the origin. A neighbor in another zone
 /// is asked only if none in the own zone has the chunk, or if a request for it is already late.
 fn cheapest(
     object: &Object,
     links: &SwarmNeighbors,
     index: u32,
     limit: u64,
-    large: bool,
     rng: &mut Rng,
 ) -> Option<NodeId> {
     let asked = object.asks.of_chunk(index);
@@ -183,14 +185,13 @@ fn cheapest(
             continue;
         }
         let Some(link) = links.get(&node) else { continue };
-        let foreign = large && link.foreign;
-        local_holder |= !foreign;
+        local_holder |= !link.foreign;
         if asked.iter().any(|ask| ask.to == node) {
             continue;
         }
         let expected = u64::try_from(link.expected().as_micros()).unwrap_or(u64::MAX);
         let origin = if view.origin { ORIGIN_COST } else { 1 };
-        let distance = if foreign { FOREIGN_COST } else { 1 };
+        let distance = if link.foreign { FOREIGN_COST } else { 1 };
         // Neighbors with similar costs share the load at random.
         let luck = 8 + rng.below(4);
         let queue = u64::from(link.asked) + 1;
@@ -204,6 +205,6 @@ fn cheapest(
     let is_origin = |node: &NodeId| object.views.get(node).is_some_and(|view| view.origin);
     let best = best.filter(|(cost, node)| !is_origin(node) || *cost < least_of_busy);
     let near = |node: &NodeId| links.get(node).is_some_and(|link| !link.foreign);
-    let may = |node: &NodeId| !large || !local_holder || !asked.is_empty() || near(node);
+    let may = |node: &NodeId| !local_holder || !asked.is_empty() || near(node);
     best.map(|(_, node)| node).filter(may)
 }

@@ -1,9 +1,12 @@
 //! Sends chunks: those of the origin's first pass, requested ones and owed ones.
 
+use std::collections::BTreeSet;
+
 use super::event::{Output, TransferCommand};
 use super::machine::Swarm;
 use super::neighbor::{SwarmNeighbor, SwarmNeighbors};
 use super::object::{Object, REFUSALS_MAX, View};
+use super::seeding::Seeding;
 use super::uploads::{UPLOADS_MAX, Uploads};
 use super::{ObjectId, Part};
 use crate::failpoint::{self, Failpoint};
@@ -38,7 +41,7 @@ impl Swarm {
     }
 
     fn next_upload(&mut self, now: Instant) -> Option<(ObjectId, NodeId, u32)> {
-        if !self.uploads.has_slot(now) {
+        if !self.uploads.has_slot(now) || !self.upload.is_open(now) {
             return None;
         }
         let large = self.is_large();
@@ -50,7 +53,8 @@ impl Swarm {
             let limit = per_receiver(object);
             let (links, uploads) = (&self.links, &self.uploads);
             let first = next_first(now, id, object, links, uploads, limit);
-            let next = first.or_else(|| next_for_some(id, object, links, uploads, limit, large));
+            let next =
+                first.or_else(|| next_for_some(now, id, object, links, uploads, limit, large));
             if let Some((to, index)) = next {
                 return Some((id, to, index));
             }
@@ -61,13 +65,29 @@ impl Swarm {
     fn start_upload(&mut self, now: Instant, id: ObjectId, to: NodeId, index: u32) {
         let Some(link) = self.links.get_mut(&to) else { return };
         let Some(object) = self.objects.get(&id) else { return };
-        link.sending(now, id, index, object.len_of(index).unwrap_or(0));
+        let len = object.len_of(index).unwrap_or(0);
+        link.sending(now, id, index, len);
         self.served += 1;
         link.served = self.served;
         link.uploading += 1;
         self.uploads.start(now, (to, id, index));
         let upload = TransferCommand::Upload { to, object: id, index };
         self.out.push_back(Output::Transfer(upload));
+        self.charge_upload(now, id, to, len.into());
+    }
+
+    /// Counts an upload against the limits. The nodes of this zone that know the object share the link to another zone evenly.
+    fn charge_upload(&mut self, now: Instant, id: ObjectId, to: NodeId, bytes: u64) {
+        self.upload.charge(now, bytes, self.bandwidth.upload);
+        let limit = self.bandwidth.between_zones;
+        let link = self.links.get(&to).filter(|link| link.foreign && limit.is_some());
+        let Some((zone, mut throttle)) = link.map(|it| (it.zone.clone(), it.throttle)) else {
+            return;
+        };
+        let views = self.objects.get(&id).into_iter().flat_map(|object| &object.views);
+        let sharing = 1 + views.filter(|(node, _)| !self.is_foreign(**node)).count() as u64;
+        throttle.charge(now, bytes * sharing, limit);
+        self.links.values_mut().filter(|it| it.zone == zone).for_each(|it| it.throttle = throttle);
     }
 
     pub(super) fn uploaded(&mut self, now: Instant, to: NodeId, id: ObjectId, index: u32) {
@@ -102,6 +122,7 @@ impl Swarm {
             if !object.revealed && object.seeding.as_ref().is_some_and(|it| it.is_done()) {
                 object.revealed = true;
                 if id.part == Part::Content {
+                    tracing::info!(release = id.release.short(), "every chunk was sent once");
                     failpoint::reach(Failpoint::SeededOnce);
                 }
                 let interest = object.interest(id, false);
@@ -136,17 +157,16 @@ fn next_first(
     if views.is_empty() {
         return None;
     }
-    let takes_unasked = |view: &View| view.refusals < REFUSALS_MAX && !view.have.is_full();
+    let takes_unasked = |(node, view): &(&NodeId, &View)| {
+        let has_credit = links.get(node).is_some_and(SwarmNeighbor::takes_unasked);
+        has_credit && view.refusals < REFUSALS_MAX && !view.have.is_full()
+    };
+    let takers: Vec<_> = views.iter().filter(takes_unasked).collect();
     // No receiver lacks these chunks, because they have got them from each other.
-    seeding.skip_while(|index| {
-        views.values().all(|view| !takes_unasked(view) || view.have.contains(index))
-    });
-    let slow_from = seeding.slow_from(now);
-    let takers = views.iter().filter(|(_, view)| takes_unasked(view));
-    let (slow, brisk): (Vec<_>, Vec<_>) =
-        takers.partition(|(node, _)| seeding.is_slow(now, **node, slow_from));
-    for rank in [brisk, slow] {
-        let free = |node: &NodeId| links.get(node).filter(|it| it.uploading < limit && it.takes(1));
+    seeding.skip_while(|index| takers.iter().all(|(_, view)| view.have.contains(index)));
+    for rank in ranked(now, takers, seeding, links) {
+        let free =
+            |node: &NodeId| links.get(node).filter(|it| it.is_free(now, limit) && it.takes(1));
         let free = rank.iter().filter_map(|(node, view)| Some((**node, *view, free(node)?)));
         let free: Vec<_> = free.collect();
         let wants = |(node, view, _): &(NodeId, &View, &SwarmNeighbor), index| {
@@ -173,11 +193,33 @@ fn next_first(
     None
 }
 
+/// Sorts the receivers of a first pass into ranks, the best first. A chunk that goes to another zone first has to come back. So the
+/// own zone is preferred, if it has a receiver for each other zone that it must supply.
+fn ranked<'a>(
+    now: Instant,
+    takers: Vec<(&'a NodeId, &'a View)>,
+    seeding: &Seeding,
+    links: &SwarmNeighbors,
+) -> [Vec<(&'a NodeId, &'a View)>; 3] {
+    let slow_from = seeding.slow_from(now);
+    let (slow, brisk): (Vec<_>, Vec<_>) =
+        takers.into_iter().partition(|(node, _)| seeding.is_slow(now, **node, slow_from));
+    let other_zone = |node: &NodeId| links.get(node).filter(|it| it.foreign).map(|it| &it.zone);
+    let (mut local, mut foreign): (Vec<_>, Vec<_>) =
+        brisk.into_iter().partition(|(node, _)| other_zone(node).is_none());
+    let zones: BTreeSet<_> = foreign.iter().map(|(node, _)| other_zone(node)).collect();
+    if local.len() < zones.len() {
+        local.append(&mut foreign);
+    }
+    [local, foreign, slow]
+}
+
 /// Returns the next chunk that was requested or is owed, and its receiver. Receivers with the fewest uploads
 /// in progress go first, then they take turns. In a `large` mesh, the receiver with the fewest chunks goes
 /// before the turns. Otherwise a receiver with busy neighbors would finish long after the others: in `netsim scale`
 /// with 200 and 300 nodes, the release then took a tenth longer to reach all nodes.
 fn next_for_some(
+    now: Instant,
     id: ObjectId,
     object: &mut Object,
     links: &SwarmNeighbors,
@@ -187,7 +229,7 @@ fn next_for_some(
 ) -> Option<(NodeId, u32)> {
     let waiting = object.views.iter().filter(|(_, view)| view.has_work());
     let free = waiting.filter_map(|(&node, view)| {
-        let link = links.get(&node).filter(|link| link.uploading < limit)?;
+        let link = links.get(&node).filter(|link| link.is_free(now, limit))?;
         let has = if large { view.have.count() } else { 0 };
         Some((link.uploading, has, link.served, node))
     });

@@ -11,7 +11,12 @@ use crate::machine::Machine;
 use crate::time::Instant;
 
 fn swarm() -> Swarm {
-    Swarm::new(SwarmConfig { zone: "a".parse().unwrap(), seed: 1, pace: Pace::default() })
+    Swarm::new(SwarmConfig {
+        zone: "a".parse().unwrap(),
+        seed: 1,
+        pace: Pace::default(),
+        bandwidth: Bandwidth::default(),
+    })
 }
 
 fn up(swarm: &mut Swarm, node: usize) {

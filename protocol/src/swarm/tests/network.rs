@@ -119,6 +119,7 @@ impl Network {
                 zone: zone(number),
                 seed: seed * 1_000 + number as u64,
                 pace: Pace::default(),
+                bandwidth: Bandwidth::default(),
             }),
             kind: Kind::Honest,
             up: RATE,
