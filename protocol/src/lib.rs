@@ -42,8 +42,10 @@ pub mod wire;
 macro_rules! tune {
     ($name:literal, $default:expr) => {{
         static V: std::sync::OnceLock<u64> = std::sync::OnceLock::new();
-        *V.get_or_init(|| {
+        #[allow(clippy::disallowed_methods)]
+        let v = *V.get_or_init(|| {
             std::env::var($name).ok().and_then(|it| it.parse().ok()).unwrap_or($default)
-        })
+        });
+        v
     }};
 }

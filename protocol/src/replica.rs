@@ -1,7 +1,7 @@
 //! Keeps a node's [`Fleet`] up to date with the log.
 //!
 //! A voter gets committed entries from the consensus. Every other node is a follower: the leader pushes new
-//! entries to all connected followers, and a follower pulls missed entries from a voter. The owner of the
+//! entries to the followers, and a follower pulls missed entries from a voter. The owner of the
 //! replica drops entries from any other node, because a forged entry could change anything.
 
 mod push;
@@ -141,8 +141,8 @@ pub enum Output {
     Send(NodeId, LogMessage),
     /// Send this message to a node, if it is a neighbor and a follower.
     Tell(NodeId, LogMessage),
-    /// Send this message to every neighbor that is a follower.
-    Push(LogMessage),
+    /// Spread these entries to all followers. The index is that of the first.
+    Push(LogIndex, Vec<CommittedEntry>),
     /// Write this state to disk when convenient.
     Keep(Arc<[u8]>),
     /// Snapshot that the consensus needed; `None` if it could not be fetched.

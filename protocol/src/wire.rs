@@ -12,7 +12,8 @@ use crate::consensus::VoterMessage;
 use crate::fleet::command::Candidate;
 use crate::fleet::signed_command::SignedCommand;
 use crate::gossip::GossipMessage;
-use crate::id::{GroupName, PermitId, Round, VoterId};
+use crate::id::{GroupName, LogIndex, PermitId, Round, VoterId};
+use crate::node::SignedBatch;
 use crate::replica::LogMessage;
 use crate::swarm::SwarmMessage;
 use crate::trust::certificate::Certificate;
@@ -55,6 +56,10 @@ pub enum Message {
     Removal(SignedCommand),
     /// Statement that one server goes on as the only voter. Each node obeys it at once and passes it on.
     Takeover(SignedTakeover),
+    /// To a neighbor in a large mesh: requests the batches with log entries after this one.
+    PullBatches(LogIndex),
+    /// Latest entries of the log, from the leader or as the answer to `PullBatches`.
+    Batches(Vec<SignedBatch>),
 }
 
 #[cfg(test)]

@@ -74,6 +74,10 @@ impl Node {
             }
             Message::Dismissed(voter) => self.take_dismissal(now, from, voter),
             Message::Log(message) => self.take_log_message(now, from, message),
+            Message::PullBatches(after) => {
+                self.send(from, &Message::Batches(self.relay.after(after)))
+            }
+            Message::Batches(batches) => self.take_batches(now, from, batches),
             Message::Propose(signed) => self.take_proposal(now, from, signed),
             Message::NotProposed(request, reason) => {
                 if self.leader == Some(from) {

@@ -20,7 +20,7 @@
 //! * `outside_orders`: orders that were signed outside the mesh
 //! * `removals`: servers that are cut off at once; `takeover`: return after the majority of the voters was lost
 //! * `leadership`: the leader of the log; `own_voter`: the voter of this node; `voters`: which nodes are believed about
-//!   the log
+//!   the log; `relay`: its way through a large mesh
 
 mod admission;
 mod connections;
@@ -34,6 +34,7 @@ mod outside_orders;
 mod own_voter;
 mod proposals;
 mod registration;
+mod relay;
 mod removals;
 pub mod requests;
 pub mod sessions;
@@ -67,11 +68,13 @@ use crate::trust::credential::Signer;
 use crate::trust::takeover::SignedTakeover;
 
 pub use event::{Answer, Failure, Input, Note, Operation, Output};
+pub use relay::SignedBatch;
 pub use start::NodeConfig;
 pub use stored::StartError;
 
 use admission::Application;
 use registration::Registration;
+use relay::Relay;
 use removals::Removals;
 use requests::Requests;
 use sessions::Sessions;
@@ -98,6 +101,7 @@ pub struct Node {
     gossip: Gossip,
     swarm: Swarm,
     replica: Replica,
+    relay: Relay,
     agent: Agent,
     voter: Option<Voter>,
     /// Voter that has failed, and must not be started again in this incarnation.
@@ -272,6 +276,7 @@ impl Node {
         if let Some(voter) = self.voter.as_mut().filter(|voter| due(voter.poll_timeout())) {
             voter.handle(now, consensus::Input::Timeout);
         }
+        self.wake_relay(now);
         self.wake_coordinator(now);
         self.wake_requests(now);
         self.update_registration(now);

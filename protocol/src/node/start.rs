@@ -18,6 +18,7 @@ use crate::membership::{self, Address, Membership};
 use crate::mutant::{self, Mutant};
 use crate::node::admission::Application;
 use crate::node::registration::Registration;
+use crate::node::relay::Relay;
 use crate::node::requests::{OWN, Requests};
 use crate::node::sessions::Sessions;
 use crate::node::stored::{StartError, StoredNode};
@@ -199,6 +200,7 @@ impl Node {
             gossip: Gossip::new(rng.next_u64()),
             swarm,
             replica: Replica::new(stored.state, config.log_tail),
+            relay: Relay::default(),
             agent: agent::Agent::new(
                 config.mesh,
                 incarnation,

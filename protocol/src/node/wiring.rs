@@ -2,7 +2,6 @@
 
 use crate::agent;
 use crate::artifact::header::SignedHeader;
-use crate::codec;
 use crate::consensus::{self, Voter, VoterRole};
 use crate::coordinator::{self, Coordinator};
 use crate::disk::Key;
@@ -77,9 +76,7 @@ impl Node {
                 gossip::Output::Received { from: _, header } => self.judge_header(now, header),
                 gossip::Output::Ahead { node, head } => {
                     self.hear_of_leader(now, node, head);
-                    if self.follows(node) {
-                        self.replica.handle(now, replica::Input::Ahead(node, head.index));
-                    }
+                    self.take_head(now, node, head.index);
                 }
                 gossip::Output::Misbehaved { node, reason } => {
                     self.outputs.push_back(Output::Note(Note::Misbehaved { node, reason }));
@@ -187,7 +184,7 @@ impl Node {
                         self.send(to, &Message::Log(message));
                     }
                 }
-                replica::Output::Push(message) => self.push(&message),
+                replica::Output::Push(first, entries) => self.spread_entries(first, entries),
                 replica::Output::Keep(bytes) => {
                     self.persist(Owner::Nobody, vec![(Key::Fleet, Some(bytes))]);
                 }
@@ -201,16 +198,6 @@ impl Node {
             }
         }
         any
-    }
-
-    /// Sends log entries to all connected members that do not get them from the consensus.
-    pub(super) fn push(&mut self, message: &replica::LogMessage) {
-        let fleet = self.replica.fleet();
-        let followers: Vec<_> = self.sessions.members().filter(|it| !fleet.votes(*it)).collect();
-        let frame = codec::encode(&Message::Log(message.clone()));
-        for to in followers {
-            self.outputs.push_back(Output::Send { to, frame: frame.clone() });
-        }
     }
 
     fn collect_agent(&mut self, now: Instant) -> bool {

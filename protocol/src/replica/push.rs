@@ -13,10 +13,8 @@ use crate::membership::FULL_MESH_MAX;
 use crate::replica::{LogMessage, Output, first_that_fit};
 use crate::time::Instant;
 
-/// Batching delay in a large mesh for entries that change only permits. With k at one percent of N, the
-/// number of frames that a leader sends would otherwise grow with N²: each of k restarts is announced to N
-/// nodes three times. The bytes still grow that way. A follower that learns earlier from a neighbor's digest
-/// that the log is ahead pulls the entries.
+/// Batching delay in a large mesh for entries that change only permits. Each batch costs every node a request to a neighbor and the
+/// check of a signature.
 const GATHER: Duration = Duration::from_millis(500);
 
 /// Entries that the leader has applied and not yet sent to all followers.
@@ -69,13 +67,15 @@ impl Push {
             // Send all pending entries, not just the new ones: such a node may lack the earlier ones too.
             let told = concerned.into_iter().flat_map(|node| {
                 let frames = frames(&self.entries, applied);
-                frames.map(move |message| Output::Tell(node, message))
+                frames.map(move |(first, entries)| {
+                    Output::Tell(node, LogMessage::Entries { first, entries })
+                })
             });
             return told.collect();
         }
         self.due = None;
         let entries = core::mem::take(&mut self.entries);
-        frames(&entries, applied).map(Output::Push).collect()
+        frames(&entries, applied).map(|(first, entries)| Output::Push(first, entries)).collect()
     }
 
     /// Drops all pending entries, as after a change of leader.
@@ -85,13 +85,16 @@ impl Push {
 }
 
 /// Splits the last entries up to `applied` into frames within the size limit.
-fn frames(entries: &[Arc<CommittedEntry>], applied: LogIndex) -> impl Iterator<Item = LogMessage> {
+fn frames(
+    entries: &[Arc<CommittedEntry>],
+    applied: LogIndex,
+) -> impl Iterator<Item = (LogIndex, Vec<CommittedEntry>)> {
     let mut rest = entries;
     core::iter::from_fn(move || {
         let first = LogIndex(applied.0 + 1 - rest.len() as u64);
         let entries = first_that_fit(rest.iter().map(AsRef::as_ref));
         rest = rest.get(entries.len()..).unwrap_or_default();
-        (!entries.is_empty()).then_some(LogMessage::Entries { first, entries })
+        (!entries.is_empty()).then_some((first, entries))
     })
 }
 
@@ -123,7 +126,7 @@ mod tests {
             Output::Tell(node, LogMessage::Entries { first, entries }) => {
                 (Some(node.0[0]), first.0, entries.len())
             }
-            Output::Push(LogMessage::Entries { first, entries }) => (None, first.0, entries.len()),
+            Output::Push(first, entries) => (None, first.0, entries.len()),
             other => panic!("{other:?}"),
         };
         push.take(now, LogIndex(applied)).into_iter().map(said).collect()
@@ -147,10 +150,7 @@ mod tests {
     fn what_is_too_much_for_one_frame_is_told_in_several() {
         let large = Arc::new(CommittedEntry::Command(vec![0; COMMAND_BYTES_MAX]));
         let told: Vec<_> = frames(&vec![large; 5], LogIndex(9))
-            .map(|message| match message {
-                LogMessage::Entries { first, entries } => (first.0, entries.len()),
-                other => panic!("{other:?}"),
-            })
+            .map(|(first, entries)| (first.0, entries.len()))
             .collect();
         assert_eq!(told, [(5, 2), (7, 2), (9, 1)]);
         assert_eq!(frames(&vec![nothing(); 300], LogIndex(300)).count(), 2);

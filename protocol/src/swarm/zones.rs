@@ -112,8 +112,7 @@ impl Swarm {
         let Some(object) = self.objects.get_mut(&id) else { return };
         let is_there =
             |other: &&NodeId| self.links.get(other).is_some_and(|it| it.zone == link.zone);
-        // Later on, a single node that starts or reconnects would get all that its neighbors can give it, too.
-        if !object.incomplete() || object.views.keys().filter(is_there).count() > 1 {
+        if object.views.keys().filter(is_there).count() > 1 {
             return;
         }
         let Some(view) = object.views.get_mut(&node).filter(|view| !view.origin) else { return };

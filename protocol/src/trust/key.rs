@@ -24,6 +24,8 @@ pub enum SignaturePurpose {
     Order,
     /// Takeover of a mesh that has lost the majority of its voters.
     Takeover,
+    /// Committed entries of the log, signed by the leader.
+    Batch,
 }
 
 impl SignaturePurpose {
@@ -37,6 +39,7 @@ impl SignaturePurpose {
             Self::Command => b"baton command v1\0",
             Self::Order => b"baton order v1\0",
             Self::Takeover => b"baton takeover v1\0",
+            Self::Batch => b"baton batch v1\0",
         }
     }
 

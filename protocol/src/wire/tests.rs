@@ -167,6 +167,7 @@ fn gates() -> Vec<(&'static str, Message)> {
 fn leaders() -> Vec<(&'static str, Message)> {
     let (bytes, by_node) = (vec![1, 2], Signature(vec![3]));
     let signed = SignedCommand { bytes, by_node, by_operator: None };
+    let batch = SignedBatch { by: NodeId([1; 32]), bytes: vec![6], signature: Signature(vec![7]) };
     let takeover = SignedTakeover { bytes: vec![4], by_root: Signature(vec![5]) };
     vec![
         ("propose", Message::Propose(signed.clone())),
@@ -176,6 +177,8 @@ fn leaders() -> Vec<(&'static str, Message)> {
         ("ask", Message::Ask(Round { term: Term(2), number: 5 })),
         ("query", Message::Query(1, vec![1, 2])),
         ("query-answer", Message::QueryAnswer(1, vec![3])),
+        ("pull-batches", Message::PullBatches(LogIndex(7))),
+        ("batches", Message::Batches(vec![batch])),
     ]
 }
 

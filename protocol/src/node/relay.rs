@@ -1,0 +1,166 @@
+//! Way of the log through a large mesh: from neighbor to neighbor, so that the leader need not send each entry to each node.
+//!
+//! The leader signs the new entries in batches, and sends them to its neighbors. Every other node pulls them from a neighbor whose
+//! digest shows a longer log. A batch counts only with the signature of a voter, so a node believes nobody else than before. A node
+//! that its neighbors do not supply asks a voter.
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use crate::artifact::header::Signature;
+use crate::codec;
+use crate::consensus::CommittedEntry;
+use crate::id::{LogIndex, MeshId, NodeId};
+use crate::limits::CONTROL_FRAME_BYTES_MAX;
+use crate::machine::Machine as _;
+use crate::node::Node;
+use crate::replica::{self, LogMessage};
+use crate::time::Instant;
+use crate::trust::key::{self, SecretKey, SignaturePurpose};
+use crate::wire::Message;
+
+/// Number of batches that are kept for the neighbors: those of several seconds.
+const KEPT_MAX: usize = 16;
+
+/// Bytes of the batches in one answer. Any single batch is smaller.
+const ANSWER_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX * 3 / 4;
+
+/// Time after which another neighbor is asked.
+const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+
+/// Time that the neighbors have to bring the entries of which a voter has told.
+const RELAYED_WITHIN: Duration = Duration::from_secs(3);
+
+/// Committed entries with the signature of the leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignedBatch {
+    /// Leader that has signed.
+    pub by: NodeId,
+    /// Encoded mesh, index of the first entry, and entries.
+    #[serde(with = "serde_bytes")]
+    pub bytes: Vec<u8>,
+    /// Signature of `bytes`.
+    pub signature: Signature,
+}
+
+impl SignedBatch {
+    pub(super) fn sign(
+        key: &SecretKey,
+        mesh: MeshId,
+        first: LogIndex,
+        entries: &[CommittedEntry],
+    ) -> Self {
+        let bytes = codec::encode(&(mesh, first, entries));
+        let signature = key.sign(SignaturePurpose::Batch, &bytes);
+        Self { by: NodeId(key.public()), bytes, signature }
+    }
+
+    /// Returns the index of the first entry and the entries, if the signature is valid for this mesh.
+    fn open(&self, mesh: MeshId) -> Option<(LogIndex, Vec<CommittedEntry>)> {
+        key::verify(&self.by.0, SignaturePurpose::Batch, &self.bytes, &self.signature).ok()?;
+        let (of, first, entries): (MeshId, _, _) = codec::decode(&self.bytes).ok()?;
+        (of == mesh).then_some((first, entries))
+    }
+}
+
+/// State of one node as a relay.
+#[derive(Debug, Default)]
+pub(super) struct Relay {
+    /// Latest batches, each with the index of its last entry.
+    kept: VecDeque<(LogIndex, SignedBatch)>,
+    /// Neighbor that was asked, and the time until which its answer is awaited.
+    asked: Option<(NodeId, Instant)>,
+    /// Voter with a longer log, its last entry, and the time from which that voter is asked.
+    behind: Option<(NodeId, LogIndex, Instant)>,
+}
+
+impl Relay {
+    fn keep(&mut self, first: LogIndex, entries: usize, batch: SignedBatch) {
+        let last = LogIndex(first.0.saturating_add(entries as u64).saturating_sub(1));
+        if self.kept.back().is_none_or(|(newest, _)| last > *newest) {
+            self.kept.push_back((last, batch));
+        }
+        if self.kept.len() > KEPT_MAX {
+            self.kept.pop_front();
+        }
+    }
+
+    /// Returns the batches with entries after an index, as many as fit into an answer.
+    pub(super) fn after(&self, index: LogIndex) -> Vec<SignedBatch> {
+        let mut bytes = 0;
+        let newer = self.kept.iter().filter(|(last, _)| *last > index).map(|(_, batch)| batch);
+        let fits = |batch: &&SignedBatch| {
+            bytes += batch.bytes.len();
+            bytes <= ANSWER_BYTES_MAX
+        };
+        newer.take_while(fits).cloned().collect()
+    }
+}
+
+impl Node {
+    /// Sends new entries as the leader: to all followers in a small mesh, and to the neighbors in a large one.
+    pub(super) fn spread_entries(&mut self, first: LogIndex, entries: Vec<CommittedEntry>) {
+        let (receivers, message): (Vec<_>, _) = if self.swarm.is_large() {
+            let batch = SignedBatch::sign(&self.config.key, self.config.mesh, first, &entries);
+            self.relay.keep(first, entries.len(), batch.clone());
+            (self.swarm.neighbors().collect(), Message::Batches(vec![batch]))
+        } else {
+            (
+                self.sessions.members().collect(),
+                Message::Log(LogMessage::Entries { first, entries }),
+            )
+        };
+        for to in receivers {
+            // Voters get the entries from the consensus.
+            if !self.fleet().votes(to) {
+                self.send(to, &message);
+            }
+        }
+    }
+
+    /// Fetches missing entries after the digest of `node` has shown that its log ends at `index`.
+    pub(super) fn take_head(&mut self, now: Instant, node: NodeId, index: LogIndex) {
+        let applied = self.fleet().applied();
+        if index <= applied || self.has_seat() {
+            return;
+        }
+        let has_relays =
+            self.swarm.is_large() && self.swarm.neighbors().any(|it| !self.is_voter(it));
+        let is_awaiting = self.relay.asked.is_some_and(|(_, until)| now < until);
+        match (self.is_voter(node), has_relays) {
+            (true, false) => self.replica.handle(now, replica::Input::Ahead(node, index)),
+            (true, true) => {
+                _ = self.relay.behind.get_or_insert((node, index, now.after(RELAYED_WITHIN)))
+            }
+            (false, true) if !is_awaiting => {
+                self.relay.asked = Some((node, now.after(ANSWER_WITHIN)));
+                self.send(node, &Message::PullBatches(applied));
+            }
+            (false, _) => {}
+        }
+    }
+
+    /// Asks a voter for entries that the neighbors have not brought in time.
+    pub(super) fn wake_relay(&mut self, now: Instant) {
+        let overdue = self.relay.behind.take_if(|(.., from)| now >= *from);
+        if let Some((voter, index, _)) = overdue.filter(|(voter, ..)| self.follows(*voter)) {
+            self.replica.handle(now, replica::Input::Ahead(voter, index));
+        }
+    }
+
+    /// Applies the batches that a voter has signed and that continue the log of this node.
+    pub(super) fn take_batches(&mut self, now: Instant, from: NodeId, batches: Vec<SignedBatch>) {
+        self.relay.asked.take_if(|(asked, _)| *asked == from);
+        for batch in batches.into_iter().take(KEPT_MAX) {
+            let voter = batch.by;
+            let opened = self.follows(voter).then(|| batch.open(self.config.mesh)).flatten();
+            let next = self.fleet().applied().next();
+            let Some((first, entries)) = opened.filter(|(first, _)| *first <= next) else { return };
+            self.relay.keep(first, entries.len(), batch);
+            let message = LogMessage::Entries { first, entries };
+            self.replica.handle(now, replica::Input::Message(voter, message));
+        }
+    }
+}
