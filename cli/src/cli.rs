@@ -8,8 +8,9 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 use crate::commands::maintenance::{drain, guard};
 use crate::commands::{
-    self, adopt, credential, deploy, doctor, events, follow, gate, group, init, join, lb, node,
-    notify, recover, restart, rollout, run, sign, status, task, token, top, unadopt, upgrade, web,
+    self, adopt, credential, deploy, doctor, events, follow, gate, get, group, init, join, lb,
+    node, notify, recover, restart, rollout, run, scrub, sign, status, task, token, top, unadopt,
+    upgrade, web,
 };
 use crate::context::Shared;
 use crate::demo;
@@ -88,6 +89,8 @@ enum Command {
     Nodes(commands::nodes::Arguments),
     /// List the releases that the mesh knows.
     Releases,
+    Get(get::Arguments),
+    Scrub(scrub::Arguments),
     /// List the open permits: which services may be down now.
     Permits,
     /// Show the last lines that a service on this node has written.
@@ -215,6 +218,8 @@ async fn act(shared: Shared, command: Command) -> Outcome {
         Command::Doctor => doctor::run(&shared).await,
         Command::Nodes(arguments) => commands::nodes::run(&shared, arguments).await,
         Command::Releases => commands::show::releases(&shared).await,
+        Command::Get(arguments) => get::run(&shared, arguments).await,
+        Command::Scrub(arguments) => scrub::run(&shared, arguments).await,
         Command::Permits => commands::show::permits(&shared).await,
         Command::Logs(arguments) => commands::show::logs(&shared, arguments).await,
         Command::Audit => commands::show::audit(&shared).await,

@@ -22,6 +22,7 @@ mod progress;
 mod remote;
 mod signals;
 mod ssh;
+mod transfer;
 mod value;
 
 use std::process::ExitCode;

@@ -36,16 +36,3 @@ pub mod text;
 pub mod time;
 pub mod trust;
 pub mod wire;
-
-/// TUNE
-#[macro_export]
-macro_rules! tune {
-    ($name:literal, $default:expr) => {{
-        static V: std::sync::OnceLock<u64> = std::sync::OnceLock::new();
-        #[allow(clippy::disallowed_methods)]
-        let v = *V.get_or_init(|| {
-            std::env::var($name).ok().and_then(|it| it.parse().ok()).unwrap_or($default)
-        });
-        v
-    }};
-}

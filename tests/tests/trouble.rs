@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use baton_tests::guide::{Step, all_steps, command};
 use baton_tests::mesh::{Balancer, Mesh, Plan, wait};
 use baton_tests::noise;
 use baton_tests::prober::{Prober, pid, probe};
@@ -207,4 +208,66 @@ fn a_service_survives_its_daemon_and_is_drained_before_the_machine_shuts_down() 
     assert_eq!(pid(port), Some(service), "it serves until the balancer has seen it");
     wait("the daemon ends", || agent(&mesh, 0).is_none().then_some(()));
     assert_eq!(pid(port), None);
+}
+
+const DISTRIBUTION: &str = include_str!("../../docs/guide/distribution.md");
+
+/// Returns the path of the file `notes` of a node's copy of v1, the only release that has one.
+fn notes(mesh: &Mesh, at: usize) -> PathBuf {
+    let releases = mesh.data_dir(at).join("releases/web").read_dir().unwrap();
+    releases.map(|it| it.unwrap().path().join("tree/notes")).find(|it| it.exists()).unwrap()
+}
+
+#[test]
+fn a_damaged_release_is_repaired_before_a_rollback_by_scrub_and_from_its_directory() {
+    let mut mesh = Mesh::start(3, "1");
+    let Step::Write { text: limits, .. } = all_steps(DISTRIBUTION).remove(0) else {
+        panic!("no limits")
+    };
+    mesh.add_config(1, limits);
+    mesh.settle();
+    let source = PathBuf::from(mesh.release("v1", ""));
+    std::fs::write(source.join("notes"), "sound").unwrap();
+    mesh.cli(0, &["deploy", source.to_str().unwrap(), "-g", "web", "--version", "v1"]).code(0);
+    mesh.deploy("v2");
+    let damage = |mesh: &Mesh, at| std::fs::write(notes(mesh, at), "wrong").unwrap();
+    let content = |mesh: &Mesh, at| std::fs::read_to_string(notes(mesh, at)).unwrap();
+
+    damage(&mesh, 1);
+    let scrubbed = command(DISTRIBUTION, "baton scrub").run_in(&mesh).code(0).stdout;
+    assert!(scrubbed.contains("repaired: damage in") && scrubbed.contains("sound"), "{scrubbed}");
+    assert_eq!(content(&mesh, 1), "sound");
+
+    // A daemon has the chunks that it has sent last in its memory, too.
+    (0..3).for_each(|at| mesh.add_config(at, ""));
+    mesh.settle();
+    (0..3).for_each(|at| damage(&mesh, at));
+    let refused = mesh.cli(0, &["scrub", "--timeout", "1s"]).code(4).stderr;
+    assert!(refused.contains("baton seed DIR --version v1"), "{refused}");
+    std::fs::rename(&source, mesh.dir().join("v1")).unwrap();
+    command(DISTRIBUTION, "baton seed").run_in(&mesh).code(0);
+    mesh.cli(0, &["rollout", "rollback", "-g", "web"]).code(0);
+    mesh.assert_version("v1");
+    assert_eq!([0, 1, 2].map(|at| content(&mesh, at)), ["sound"; 3]);
+}
+
+#[test]
+fn a_server_outside_the_group_gets_the_files_of_a_release() {
+    let mut mesh = Mesh::start(1, "1");
+    let outsider = mesh.grow_with(|dir| {
+        let config = std::fs::read_to_string(dir.join("baton.toml")).unwrap();
+        std::fs::write(dir.join("baton.toml"), config.split("[groups").next().unwrap()).unwrap();
+    });
+    mesh.settle();
+    let source = mesh.release("v1", "");
+    mesh.cli(0, &["seed", &source, "--version", "v1"]).code(0);
+    wait("the release is known", || {
+        mesh.cli(outsider, &["releases"]).stdout.contains("v1").then_some(())
+    });
+    let get = command(DISTRIBUTION, "baton get");
+    get.run_in(&mesh).code(0);
+    run(Command::new("diff").arg("-r").arg(&source).arg(mesh.dir().join("web-v1"))).code(0);
+    assert!(get.run_in(&mesh).code(2).stderr.contains("not an empty directory"));
+    let unknown = run(&mut mesh.shell(outsider, "baton get web@v9 --to other"));
+    assert!(unknown.code != 0 && unknown.stderr.contains("baton releases"), "{}", unknown.stderr);
 }

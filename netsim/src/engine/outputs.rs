@@ -59,7 +59,7 @@ impl World {
         let release = match &command {
             StoreCommand::Begin { header } => header.id(),
             StoreCommand::Prepare { release } | StoreCommand::Seal { release } => *release,
-            StoreCommand::Retain { .. } => {
+            StoreCommand::Retain { .. } | StoreCommand::Check { .. } => {
                 return machine.store.command(&self.catalog, command);
             }
         };

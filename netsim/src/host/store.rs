@@ -138,9 +138,10 @@ impl Store {
         self.kept.iter().filter(move |(_, kept)| sound(kept)).map(|(id, _)| *id)
     }
 
-    /// Returns the releases that are still being fetched.
+    /// Returns the releases that are still being fetched or repaired.
     pub(crate) fn unsealed(&self) -> impl Iterator<Item = ReleaseId> {
-        self.kept.iter().filter(|(_, kept)| !kept.sealed).map(|(id, _)| *id)
+        let lacks = |kept: &Kept| !kept.sealed || !kept.rotten.is_subset(&kept.content);
+        self.kept.iter().filter(move |(_, kept)| lacks(kept)).map(|(id, _)| *id)
     }
 
     /// Returns whether the release is whole, verified and synced.
@@ -184,6 +185,10 @@ impl Store {
                 self.kept.retain(|id, _| keep.contains(id) || self.unheard.contains(id));
                 None
             }
+            StoreCommand::Check { release } => {
+                let damage = self.is_rotten(release).then(|| "a file has changed".to_owned());
+                Some(StoreEvent::Checked { release, damage })
+            }
             StoreCommand::Prepare { release } => Some(self.prepare(catalog, release)),
             StoreCommand::Seal { release } => Some(self.seal(catalog, release)),
         }
@@ -198,12 +203,14 @@ impl Store {
         if kept.manifest.len() != made.manifest.len() {
             return failed(release, "the manifest is not whole");
         }
-        let rotten = core::mem::take(&mut kept.rotten); // found by hashing
-        kept.content.retain(|index| !rotten.contains(index));
+        kept.content.retain(|index| !kept.rotten.contains(index)); // found by hashing
+        // A damaged release stays in place until it is repaired.
+        kept.rotten.retain(|_| kept.sealed);
         let mut have = Bitmap::empty(made.contents.chunks.len() as u32);
         for (index, chunk) in (0..).zip(made.contents.chunks.iter()) {
             if kept.content.contains(&index) || known.contains(&chunk.hash) {
                 kept.content.insert(index);
+                kept.rotten.remove(&index);
                 have.insert(index);
             }
         }

@@ -20,6 +20,13 @@ pub struct ByPerson {
     pub person: String,
 }
 
+/// Request to fetch a release to this node. The node keeps it for a minute after the last such request.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct FetchRequest {
+    /// `SERVICE@VERSION`, a version that only one service has, or the id.
+    pub release: String,
+}
+
 /// Request to restart the services of a group.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RestartRequest {

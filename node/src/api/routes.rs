@@ -3,7 +3,9 @@
 use axum::Json;
 use axum::extract::State;
 
-use super::handlers::{Node, groups, look, members, monitoring, plans, releases, rollouts};
+use super::handlers::{
+    Node, groups, look, members, monitoring, plans, releases, rollouts, transfers,
+};
 use super::openapi::Api;
 use super::{events, overview, view};
 
@@ -35,6 +37,8 @@ pub(super) fn all() -> Api {
         .get("/v1/transfers", "Show how much of each release is here", async |State(node): Node| {
             look(&node, |it, _| view::transfers(it)).await
         })
+        .post("/v1/transfers", "Fetch a release to this server", transfers::fetch)
+        .post("/v1/scrub", "Begin to check and repair the releases here", transfers::scrub)
         .get("/v1/audit", "Show the audit log", async |State(node): Node| {
             look(&node, |it, _| view::audit(it)).await
         })

@@ -10,7 +10,7 @@ use baton_protocol::artifact::header::SignedHeader;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GateName, GroupName, NodeId, ServiceName, Version};
 use baton_protocol::monitor::claims::{Claim, Turn};
-use baton_protocol::node::{Answer, Failure, Node, Operation};
+use baton_protocol::node::{Answer, Failure, Input, Node, Operation};
 use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 use serde::Serialize;
@@ -42,6 +42,7 @@ pub(super) type View = Box<dyn FnOnce(&Node, Instant) + Send>;
 /// Request to the node's loop from inside the daemon.
 pub(super) enum Request {
     Operate(Operation, oneshot::Sender<Result<Answer, Failure>>),
+    Feed(Input),
     Look(View),
     Query(Vec<u8>, oneshot::Sender<Vec<u8>>),
     Claim(Claim, oneshot::Sender<Vec<u8>>),
@@ -139,6 +140,11 @@ impl NodeHandle {
         let sent = self.requests.send(Request::Operate(operation, tell)).await;
         sent.map_err(|_| ending())?;
         told.await.unwrap_or_else(|_| Err(ending()))
+    }
+
+    /// Gives the node an input that has no answer. A later [`Self::look`] sees its effect.
+    pub(crate) async fn feed(&self, input: Input) {
+        let _ = self.requests.send(Request::Feed(input)).await;
     }
 
     /// Runs `view` between two inputs of the node; `None` when it shuts down.

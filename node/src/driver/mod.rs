@@ -396,7 +396,11 @@ impl Driver {
                 storage::contents(&self.means.store, staged.id),
             ) {
                 (Ok(header), Ok(contents)) => found.push((header, contents)),
-                (Err(error), _) | (_, Err(error)) => tracing::error!(%error, "a staged release"),
+                (Err(error), _) | (_, Err(error)) => {
+                    // After the check, the store lets the release be fetched again.
+                    let damage = storage::damage(&self.means.store, staged.id);
+                    tracing::error!(%error, damage, "a staged release");
+                }
             }
         }
         self.feed(Input::Store(StoreEvent::Found { staged: found }));

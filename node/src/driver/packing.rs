@@ -15,7 +15,9 @@ impl Packing {
         let mut all = self.all();
         match all.get_mut(directory) {
             // Several threads report progress, so an older count may arrive last.
-            Some(seen) if seen.files_done > progress.files_done => {}
+            Some(seen)
+                if (seen.files_done, seen.bytes_done)
+                    > (progress.files_done, progress.bytes_done) => {}
             Some(seen) => *seen = progress,
             None => drop(all.insert(directory.to_owned(), progress)),
         }

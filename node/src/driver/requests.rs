@@ -51,6 +51,7 @@ impl Driver {
                 let request = self.operations.add(answer);
                 self.feed(Input::Operate(request, operation));
             }
+            Request::Feed(input) => self.feed(input),
             Request::Look(view) => view(&self.node, clock::now()),
             Request::Query(question, answer) => self.ask_leader(question, answer),
             Request::Claim(claim, answer) if self.node.leads() => {

@@ -1,6 +1,7 @@
 //! Thread that carries out the node's commands on the store, one after the other, and reports the results.
 
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
 
 use baton_protocol::agent::releases::{Contents, StoreCommand, StoreEvent};
 use baton_protocol::id::{NodeId, ReleaseId};
@@ -41,6 +42,7 @@ pub(super) fn start(
     // store, which may itself wait for the loop.
     let (commands, mut commanded) = mpsc::unbounded_channel::<StoreCommand>();
     let (tell, stored) = mpsc::channel(STORED_MAX);
+    let checks = start_checker(Arc::clone(&store), tell.clone())?;
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     std::thread::Builder::new().name("store".to_owned()).spawn(move || {
         let mut next = async || {
@@ -53,7 +55,7 @@ pub(super) fn start(
         };
         while let Some(job) = runtime.block_on(next()) {
             let result = match job {
-                Job::Command(command) => apply(&store, &engines, command),
+                Job::Command(command) => apply(&store, &engines, &checks, command),
                 Job::Chunk(chunk) => write(&store, chunk),
             };
             if result.is_some_and(|result| tell.blocking_send(result).is_err()) {
@@ -64,7 +66,42 @@ pub(super) fn start(
     Ok((commands, stored))
 }
 
-fn apply(store: &Store, engines: &Engines, command: StoreCommand) -> Option<Stored> {
+/// Starts the thread that checks releases. It only reads, so chunks need not wait for it.
+fn start_checker(
+    store: Arc<Store>,
+    tell: mpsc::Sender<Stored>,
+) -> std::io::Result<Sender<ReleaseId>> {
+    let (checks, releases) = std::sync::mpsc::channel();
+    std::thread::Builder::new().name("check".to_owned()).spawn(move || {
+        for release in releases {
+            let damage = damage(&store, release);
+            damage
+                .iter()
+                .for_each(|damage| tracing::warn!(release = release.short(), damage, "repairing"));
+            let _ = tell.blocking_send(Stored::Event(StoreEvent::Checked { release, damage }));
+        }
+    })?;
+    Ok(checks)
+}
+
+/// Checks a release, and describes its damage.
+pub(super) fn damage(store: &Store, release: ReleaseId) -> Option<String> {
+    match store.check(release).as_deref() {
+        Ok([]) => None,
+        Ok([path]) => Some(format!("damage in {}", path.display())),
+        Ok([path, more @ ..]) => {
+            Some(format!("damage in {} and {} more", path.display(), more.len()))
+        }
+        Err(error) => Some(error.to_string()),
+    }
+}
+
+fn apply(
+    store: &Store,
+    engines: &Engines,
+    checks: &Sender<ReleaseId>,
+    command: StoreCommand,
+) -> Option<Stored> {
     let (release, result) = match command {
         StoreCommand::Begin { header } => {
             let release = header.id();
@@ -77,6 +114,10 @@ fn apply(store: &Store, engines: &Engines, command: StoreCommand) -> Option<Stor
         StoreCommand::Seal { release } => {
             let sealed = store.seal(release).map(|()| engines.load(store, release));
             (release, sealed.map(|()| StoreEvent::Sealed { release }))
+        }
+        StoreCommand::Check { release } => {
+            let _ = checks.send(release);
+            return None;
         }
         StoreCommand::Retain { keep } => {
             if let Err(error) = store.retain(&keep) {

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 /// Unsent bytes that the kernel may hold for one socket. More would only delay what follows: a canceled chunk
 /// could not be taken back, and the node would answer late.
-const NOT_SENT_MAX: u32 = 128 * 1024;
+const NOT_SENT_MAX: u32 = 32 * 1024;
 
 /// Time without an acknowledgment of data or a probe after which a connection counts as dead.
 const DEAD_AFTER: Duration = Duration::from_secs(10);
@@ -34,7 +34,7 @@ pub(crate) fn set_options(stream: &TcpStream) {
     let keepalive = TcpKeepalive::new().with_time(PROBE_EVERY).with_interval(PROBE_EVERY);
     let results = [
         socket.set_tcp_nodelay(true),
-        socket.set_tcp_notsent_lowat(baton_protocol::tune!("LOWAT", NOT_SENT_MAX as u64) as u32),
+        socket.set_tcp_notsent_lowat(NOT_SENT_MAX),
         socket.set_tcp_user_timeout(Some(DEAD_AFTER)),
         socket.set_tcp_keepalive(&keepalive),
     ];

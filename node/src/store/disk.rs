@@ -24,6 +24,9 @@ pub(super) const RELEASE_MODE_BITS: u32 = 0o755;
 /// Block size. Smaller runs of zeros do not become holes.
 const BLOCK: usize = 4096;
 
+/// Smallest write whose writeback starts at once. The kernel gathers smaller ones into fewer requests to the disk.
+const WRITEBACK_BYTES_MIN: usize = 16 * 1024;
+
 /// Makes the entries of a directory durable.
 pub(super) fn sync_dir(path: &Path) -> Result<(), StoreError> {
     File::open(path).and_then(|dir| dir.sync_all()).at("sync the directory", path)?;
@@ -204,7 +207,9 @@ pub(super) fn write_at(
         return Ok(());
     }
     file.write_all_at(bytes, offset).at("write", path)?;
-    start_writeback(file, offset, bytes.len());
+    if bytes.len() >= WRITEBACK_BYTES_MIN {
+        start_writeback(file, offset, bytes.len());
+    }
     Ok(())
 }
 
@@ -230,17 +235,15 @@ fn start_writeback(file: &File, offset: u64, len: usize) {
     };
 }
 
-/// Copies all of `from` to the empty file `to`. Shares the blocks if the file system can, and else copies
-/// inside the kernel.
-pub(super) fn copy_all(from: &mut File, to: &mut File, path: &Path) -> Result<(), StoreError> {
-    if share_blocks(from, to, path) {
-        return Ok(());
+/// Gives a file a second name; `false` if the file system refuses.
+pub(super) fn hard_link(from: &Path, to: &Path) -> bool {
+    if let Err(error) = fs::hard_link(from, to) {
+        tracing::trace!(path = %to.display(), %error, "no hard link");
+        return false;
     }
-    // The standard library uses copy_file_range, and reads and writes if that is not possible.
-    io::copy(from, to).at("copy to", path)?;
     #[cfg(test)]
-    note(Change::Write(path.to_owned(), 0, fs::read(path).unwrap_or_default()));
-    Ok(())
+    note(Change::HardLink(from.to_owned(), to.to_owned()));
+    true
 }
 
 /// Lets `to` share the blocks of `from`; `false` if the file system cannot.

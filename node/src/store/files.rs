@@ -1,4 +1,4 @@
-//! Cache of open files. A chunk is read or written in microseconds, and opening its file each time would cost
+//! Cache of open files that have several chunks. A chunk is read or written in microseconds, and opening its file each time would cost
 //! as much again.
 
 use std::collections::BTreeMap;

@@ -5,6 +5,7 @@
 //! releases/<service>/<release>/header     the signed header
 //! releases/<service>/<release>/manifest   the manifest's frame
 //! releases/<service>/<release>/tree/      the files; what is here is whole and synced
+//! releases/<service>/<release>/damaged/   files that a repair has replaced
 //! staging/<release>/                      the same, not whole yet
 //! staging/<release>/manifest.part         a manifest that is not whole yet
 //! staging/pack-<n>/                       a release that is being made of a directory
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::{GroupName, ReleaseId, ServiceName};
 
+pub(super) const DAMAGED: &str = "damaged";
 pub(super) const HEADER: &str = "header";
 pub(super) const MANIFEST: &str = "manifest";
 pub(super) const MANIFEST_PART: &str = "manifest.part";

@@ -10,10 +10,14 @@
 //!   [`Store::seal`]: receive a release from the mesh
 //! * [`Store::export`], [`Store::import`]: a release in one file, from a machine that is in no mesh
 //! * [`Store::read_chunk`], [`Store::read_manifest_piece`]: serve a release to the mesh
+//! * [`Store::check`]: finds damage in a staged release; [`copy_release`]: its files for other uses
 //! * [`Store::set_current`], [`Store::retain`]: choose what runs, and remove releases
 
 mod assets;
+mod check;
+mod copy;
 mod current;
+mod cut;
 mod disk;
 mod error;
 mod files;
@@ -42,6 +46,7 @@ use baton_protocol::codec;
 use baton_protocol::id::{ReleaseId, Sequence, ServiceName, Version};
 use rustix::fs::{FlockOperation, flock};
 
+pub use copy::copy_release;
 pub use current::release_of_tree;
 pub(crate) use disk::write_atomically;
 pub use error::{SourceError, StoreError};
@@ -79,6 +84,8 @@ struct State {
     /// Releases that were packed here, or are read from a file, and have not been in a `keep` of [`Store::retain`] yet. Its caller may
     /// not have heard of them.
     unheard: BTreeSet<ReleaseId>,
+    /// Staged releases in which a check has found damage.
+    damaged: BTreeSet<ReleaseId>,
     /// Releases that this process is filling.
     partial: BTreeMap<ReleaseId, Arc<Partial>>,
     /// Trees of staged releases that are served, the last used one at the end.
@@ -177,8 +184,8 @@ impl Store {
     /// # Errors
     /// The release or its manifest is not here, or has changed on the disk.
     pub fn manifest(&self, release: ReleaseId) -> Result<Arc<Manifest>, StoreError> {
-        match self.partial(release) {
-            Ok(partial) => Ok(Arc::clone(&partial.filled()?.tree.manifest)),
+        match self.partial(release).and_then(|partial| partial.filled()) {
+            Ok(filled) => Ok(Arc::clone(&filled.tree.manifest)),
             Err(_) => Ok(Arc::clone(&self.staged_tree(release)?.manifest)),
         }
     }
@@ -207,12 +214,14 @@ impl Store {
         Ok(tree)
     }
 
-    /// Returns the newest staged releases of a service, as many as are worth comparing with.
-    fn older_trees(&self, service: &ServiceName) -> Vec<Arc<Tree>> {
-        let list = self.list();
-        let same = list.iter().rev().filter(|staged| staged.service == *service);
-        // A release that cannot be read has nothing to offer.
-        same.take(LOADED_MAX).filter_map(|staged| self.staged_tree(staged.id).ok()).collect()
+    /// Returns the newest staged release of a service that can be read.
+    fn newest_tree(&self, service: &ServiceName) -> Option<Arc<Tree>> {
+        let same = self.list().into_iter().rev().filter(|staged| staged.service == *service);
+        same.map(|staged| self.staged_tree(staged.id)).find_map(Result::ok)
+    }
+
+    fn is_sound(&self, release: ReleaseId) -> bool {
+        self.state().is_sound(release)
     }
 
     fn next_number(&self) -> u64 {
@@ -223,6 +232,11 @@ impl Store {
 }
 
 impl State {
+    /// Returns whether the release is staged, and not known to be damaged.
+    fn is_sound(&self, release: ReleaseId) -> bool {
+        self.staged.contains_key(&release) && !self.damaged.contains(&release)
+    }
+
     fn use_loaded(&mut self, release: ReleaseId) -> Option<Arc<Tree>> {
         let at = self.loaded.iter().position(|(id, _)| *id == release)?;
         let used = self.loaded.remove(at);

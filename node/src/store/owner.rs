@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::lchown;
 
-use baton_protocol::artifact::manifest::EntryKind;
+use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
 use baton_protocol::id::ReleaseId;
 
 use super::error::{At, in_tree};
@@ -21,11 +21,7 @@ impl Store {
     /// There is no such user or release, or an owner cannot be changed.
     pub fn give_to(&self, release: ReleaseId, user: &str) -> Result<(), StoreError> {
         let (tree, manifest) = (self.tree(release)?, self.manifest(release)?);
-        let restricted = manifest.entries().iter().filter(|entry| match entry.kind {
-            EntryKind::File { mode, .. } => mode & READABLE != READABLE,
-            EntryKind::Dir { mode } => mode & USABLE != USABLE,
-            EntryKind::Symlink { .. } => false,
-        });
+        let restricted = manifest.entries().iter().filter(|entry| is_restricted(entry));
         let mut restricted = restricted.peekable();
         if restricted.peek().is_none() {
             return Ok(());
@@ -36,5 +32,14 @@ impl Store {
             lchown(&path, Some(user), None).at("change the owner of", &path)?;
         }
         Ok(())
+    }
+}
+
+/// Returns whether not everybody may read a file, or use a directory.
+pub(super) fn is_restricted(entry: &ManifestEntry) -> bool {
+    match entry.kind {
+        EntryKind::File { mode, .. } => mode & READABLE != READABLE,
+        EntryKind::Dir { mode } => mode & USABLE != USABLE,
+        EntryKind::Symlink { .. } => false,
     }
 }

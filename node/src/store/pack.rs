@@ -1,15 +1,11 @@
-//! Packing of a directory into a staged release. The directory is copied first, and the copy is cut and hashed,
-//! so that no later change to the directory can reach the mesh.
+//! Packing of a directory into a staged release. The release is a copy, so that no later change to the directory can reach the mesh.
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use baton_protocol::artifact::chunker::Params;
-use baton_protocol::artifact::header::{ChunkRef, Header, ReleaseSignature, SignedHeader};
+use baton_protocol::artifact::header::{Header, ReleaseSignature, SignedHeader};
 use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::artifact::path::SafePath;
@@ -18,8 +14,10 @@ use baton_protocol::codec;
 use baton_protocol::id::{ReleaseId, Sequence, ServiceName, Version};
 use baton_protocol::time::UnixTime;
 
+use super::cut::copy_and_cut;
 use super::error::{At, in_tree};
 use super::layout::{HEADER, MANIFEST, TREE};
+use super::prepare::make_dirs;
 use super::runnable::service_file;
 use super::walk::{Found, walk};
 use super::{SourceError, Store, StoreError, disk, parallel};
@@ -143,18 +141,16 @@ impl Store {
         progress: &(dyn Fn(PackProgress) + Sync),
     ) -> Result<Packed, StoreError> {
         let tree = dir.join(TREE);
-        make_dirs(&tree, found)?;
+        make_dirs(&tree, &found.entries)?;
         let file = service_file(source)?;
         let service = request.service.clone().or(file.service);
         let service = service.ok_or_else(|| StoreError::source(source, SourceError::NoService))?;
         let params = self.params(&service, found.size_bytes);
         let counter = Counter { files: 0.into(), bytes: 0.into(), of: found, tell: progress };
-        let entries = parallel::map(found.entries.len(), |at| match found.entries.get(at) {
-            Some(entry) => copy_entry(source, &tree, entry, params, &counter).map(Some),
-            None => Ok(None),
+        let entries = parallel::map_items(&found.entries, |entry| {
+            copy_entry(source, &tree, entry, params, &counter)
         })?;
         let refused = |error| StoreError::source(source, error);
-        let entries = entries.into_iter().flatten().collect();
         let manifest = Manifest::new(params, file.spec, entries).map_err(refused)?;
         let (frame, pieces) = manifest.to_frame().map_err(refused)?;
         let header = Header {
@@ -175,8 +171,13 @@ impl Store {
             None => SignedHeader { bytes: codec::encode(&header), signatures: Vec::new() },
         };
         let packed = self.described(signed, manifest, found.dropped_bits.clone())?;
-        if let Some(staged) = self.same_version(source, &packed.header)? {
-            return Ok(Packed { was_staged: true, ..self.described_staged(staged, packed)? });
+        let packed = match self.same_version(source, &packed.header)? {
+            Some(staged) => Packed { was_staged: true, ..self.described_staged(staged, packed)? },
+            None => packed,
+        };
+        // If no server has a sound copy of a release any more, its directory can still repair it.
+        if packed.was_staged && self.is_sound(packed.id) {
+            return Ok(packed);
         }
         self.state().unheard.insert(packed.id);
         disk::write_atomically(&dir.join(MANIFEST), &frame)?;
@@ -218,7 +219,7 @@ impl Store {
 
     /// Returns the chunk sizes, based on the service's last release on this host.
     fn params(&self, service: &ServiceName, bytes: u64) -> Params {
-        let last = self.older_trees(service).first().map(|old| old.manifest.params());
+        let last = self.newest_tree(service).map(|old| old.manifest.params());
         last.map_or_else(|| Params::for_size(bytes), |last| Params::for_successor(last, bytes))
     }
 }
@@ -246,25 +247,15 @@ fn version_taken(source: &Path, new: &Header) -> StoreError {
 }
 
 impl Counter<'_> {
-    fn add(&self, bytes: u64) {
-        let files_done = self.files.fetch_add(1, Ordering::Relaxed) + 1;
+    fn add(&self, files: u64, bytes: u64) {
+        let files_done = self.files.fetch_add(files, Ordering::Relaxed) + files;
         let bytes_done = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let (files, bytes) = (self.of.files, self.of.size_bytes);
         (self.tell)(PackProgress { files_done, files, bytes_done, bytes });
     }
 }
 
-fn make_dirs(tree: &Path, found: &Found) -> Result<(), StoreError> {
-    disk::ensure_private_dir(tree)?;
-    for entry in &found.entries {
-        if matches!(entry.kind, EntryKind::Dir { .. }) {
-            disk::ensure_private_dir(&in_tree(tree, &entry.path))?;
-        }
-    }
-    Ok(())
-}
-
-/// Copies a file into the new tree, and cuts and hashes the copy. Returns any other entry as it was found.
+/// Copies a file into the new tree, and finds its chunks. Returns any other entry as it was found.
 fn copy_entry(
     source: &Path,
     tree: &Path,
@@ -274,61 +265,7 @@ fn copy_entry(
 ) -> Result<ManifestEntry, StoreError> {
     let EntryKind::File { mode, size, .. } = entry.kind else { return Ok(entry.clone()) };
     let (from, to) = (in_tree(source, &entry.path), in_tree(tree, &entry.path));
-    let copy = copy_file(&from, &to, size)?;
-    let chunks = cut_file(&copy, &to, size, params)?;
-    counter.add(size);
+    let chunks = copy_and_cut(&from, &to, size, params, &|bytes| counter.add(0, bytes))?;
+    counter.add(1, 0);
     Ok(ManifestEntry { path: entry.path.clone(), kind: EntryKind::File { mode, size, chunks } })
-}
-
-fn copy_file(from: &Path, to: &Path, size: u64) -> Result<File, StoreError> {
-    let mut source = File::open(from).at("read", from)?;
-    let mut copy = disk::open_to_fill(to)?;
-    let before = source.metadata().at("look at", from)?;
-    disk::copy_all(&mut source, &mut copy, to)?;
-    let after = source.metadata().at("look at", from)?;
-    let copied = copy.metadata().at("look at", to)?.len();
-    let same = before.modified().ok() == after.modified().ok() && after.len() == size;
-    if copied == size && same {
-        return Ok(copy);
-    }
-    Err(StoreError::source(from, SourceError::Changed))
-}
-
-/// Cuts a file into chunks. Chunks of zeros become holes.
-fn cut_file(
-    file: &File,
-    path: &Path,
-    size: u64,
-    params: Params,
-) -> Result<Vec<ChunkRef>, StoreError> {
-    let mut chunks = Vec::new();
-    let mut window = Vec::new();
-    let (mut start, mut end) = (0, 0u64);
-    while start < size {
-        // Reads several of the largest chunks at once, to move and read little.
-        if window.len() < params.max() && end < size {
-            let more = (params.max() as u64 * 4).min(size - end);
-            end += read_more(file, &mut window, end, more).at("read", path)?;
-        }
-        let mut rest = window.as_slice();
-        while rest.len() >= params.max() || (end == size && !rest.is_empty()) {
-            let Some((chunk, after)) = rest.split_at_checked(params.next_len(rest)) else { break };
-            if disk::is_zero(chunk) {
-                disk::punch_hole(file, start, chunk.len());
-            }
-            chunks.push(ChunkRef::of(chunk));
-            start += chunk.len() as u64;
-            rest = after;
-        }
-        window = rest.to_vec();
-    }
-    Ok(chunks)
-}
-
-fn read_more(file: &File, window: &mut Vec<u8>, offset: u64, more: u64) -> io::Result<u64> {
-    let kept = window.len();
-    window.resize(kept + usize::try_from(more).map_err(io::Error::other)?, 0);
-    let (_, free) = window.split_at_mut(kept);
-    file.read_exact_at(free, offset)?;
-    Ok(more)
 }

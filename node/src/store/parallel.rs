@@ -1,11 +1,27 @@
 //! Work over many files on a few threads.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::thread;
 
 /// Largest number of threads. Beyond a few, the disk is the limit, and the services on the host need the rest.
 const THREADS_MAX: usize = 4;
+
+/// Number of times that a thread takes new work. With more, the threads end closer together.
+const RUNS_PER_THREAD: usize = 32;
+
+/// Number of threads. Asking for that of the processors reads several files.
+static THREADS: LazyLock<usize> =
+    LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX));
+
+/// Does `work` for each item, like [`map`].
+pub(super) fn map_items<I: Sync, T: Send, E: Send>(
+    items: &[I],
+    work: impl Fn(&I) -> Result<T, E> + Sync,
+) -> Result<Vec<T>, E> {
+    let results = map(items.len(), |at| items.get(at).map(&work).transpose())?;
+    Ok(results.into_iter().flatten().collect())
+}
 
 /// Does `work` for each of the numbers below `count`, and returns the results in their order. Stops at the
 /// first error.
@@ -13,20 +29,21 @@ pub(super) fn map<T: Send, E: Send>(
     count: usize,
     work: impl Fn(usize) -> Result<T, E> + Sync,
 ) -> Result<Vec<T>, E> {
-    let threads =
-        thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX).min(count);
+    let threads = THREADS.min(count);
+    // Each thread takes a run of neighbors. Threads that create files in the same directory would wait for each other.
+    let run = (count / (*THREADS * RUNS_PER_THREAD)).max(1);
     let next = AtomicUsize::new(0);
-    let done = Mutex::new((Vec::with_capacity(count), None));
+    let done = Mutex::new((Vec::new(), None));
     let worker = || {
         loop {
-            let index = next.fetch_add(1, Ordering::Relaxed);
-            if index >= count {
+            let first = next.fetch_add(run, Ordering::Relaxed);
+            if first >= count {
                 return;
             }
-            let result = work(index);
+            let result: Result<Vec<T>, E> = (first..count.min(first + run)).map(&work).collect();
             let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
             match result {
-                Ok(value) => done.0.push((index, value)),
+                Ok(values) => done.0.push((first, values)),
                 Err(error) => {
                     next.store(count, Ordering::Relaxed);
                     done.1.get_or_insert(error);
@@ -45,7 +62,7 @@ pub(super) fn map<T: Send, E: Send>(
         return Err(error);
     }
     results.sort_by_key(|(index, _)| *index);
-    Ok(results.into_iter().map(|(_, value)| value).collect())
+    Ok(results.into_iter().flat_map(|(_, values)| values).collect())
 }
 
 #[cfg(test)]

@@ -1,14 +1,15 @@
 //! Release that is being received: its header, then the pieces of its manifest, then its chunks.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use baton_protocol::artifact::header::{ChunkRef, Header, SignedHeader};
 use baton_protocol::artifact::manifest::Manifest;
 use baton_protocol::codec;
 use baton_protocol::failpoint::{self, Failpoint};
-use baton_protocol::id::ReleaseId;
+use baton_protocol::id::{ChunkHash, ReleaseId};
 use baton_protocol::swarm::Bitmap;
 
 use super::error::At;
@@ -49,8 +50,10 @@ pub(super) struct Partial {
     pub header: Header,
     /// Pieces of the manifest that are here.
     pieces: Mutex<Bitmap>,
-    /// Tree, once the manifest is complete. Locked while it is being prepared.
-    filled: Mutex<Option<Arc<Filled>>>,
+    /// Tree, once the manifest is complete.
+    filled: OnceLock<Arc<Filled>>,
+    /// Lock that is held while the tree is being prepared.
+    preparing: Mutex<()>,
 }
 
 /// Tree of a release that is being filled.
@@ -64,7 +67,7 @@ pub(super) struct Filled {
 
 impl Partial {
     pub fn filled(&self) -> Result<Arc<Filled>, StoreError> {
-        locked(&self.filled).clone().ok_or(StoreError::NoManifest(self.release))
+        self.filled.get().cloned().ok_or(StoreError::NoManifest(self.release))
     }
 
     /// Returns a piece of the manifest and its offset in the frame.
@@ -120,13 +123,13 @@ fn compared(
 }
 
 impl Store {
-    /// Begins or continues a release of which only the header is known.
+    /// Begins or continues a release of which only the header is known, or the repair of a damaged one.
     ///
     /// # Errors
     /// The header is refused, or the disk fails.
     pub fn begin(&self, signed: &SignedHeader) -> Result<Begun, StoreError> {
         let release = signed.id();
-        if self.is_staged(release) {
+        if self.is_sound(release) {
             return Ok(Begun::Staged);
         }
         if let Ok(partial) = self.partial(release) {
@@ -138,15 +141,15 @@ impl Store {
         disk::sync_dir(&self.layout.staging())?;
         disk::write_atomically(&dir.join(HEADER), &codec::encode(signed))?;
         let pieces = self.pieces_here(release, &header, &dir)?;
-        let (pieces, filled) = (Mutex::new(pieces), Mutex::default());
-        self.add(Partial { release, dir, header, pieces, filled })
+        let (pieces, (filled, preparing)) = (Mutex::new(pieces), Default::default());
+        self.add(Partial { release, dir, header, pieces, filled, preparing })
     }
 
     /// Adds a release that is to be filled, unless it was packed here since [`Self::begin`] has looked for it. Nobody could fetch a
     /// complete release from here if there was an empty one beside it.
     fn add(&self, partial: Partial) -> Result<Begun, StoreError> {
         let mut state = self.state();
-        if state.staged.contains_key(&partial.release) {
+        if state.is_sound(partial.release) {
             drop(state);
             self.discard(&partial.dir)?;
             return Ok(Begun::Staged);
@@ -199,14 +202,14 @@ impl Store {
             let (manifest, present) = (Arc::clone(&tree.manifest), Bitmap::full(tree.chunks()));
             return Ok(Prepared { manifest, present, resumed_bytes: 0, reused_bytes: 0 });
         };
-        let mut filled = locked(&partial.filled);
-        if let Some(filled) = filled.as_ref() {
+        let _preparing = locked(&partial.preparing);
+        if let Ok(filled) = partial.filled() {
             return Ok(filled.prepared());
         }
         let manifest = Arc::new(self.assembled(&partial)?);
         let tree = Tree::new(release, partial.dir.join(TREE), manifest);
         let new = Arc::new(self.fill(tree, &partial.header.service)?);
-        Ok(filled.insert(new).prepared())
+        Ok(partial.filled.get_or_init(|| new).prepared())
     }
 
     /// Writes a chunk to every place where it belongs. Returns true if the release is complete then. For a
@@ -284,14 +287,15 @@ impl Store {
         let path = dir.join(MANIFEST_PART);
         let part = disk::open_to_fill(&path)?;
         disk::set_len(&part, &path, header.manifest_len())?;
-        let older = self.older_pieces(header);
+        let older = self.older_pieces(release, header);
         let mut pieces = Bitmap::empty(count);
         for index in 0..count {
             let Some((piece, offset)) = piece_of(header, index) else { break };
             let left = disk::read_at(&part, &path, offset, piece.len as usize)?;
             if left.is_some_and(|bytes| piece.matches(&bytes)) {
                 pieces.insert(index);
-            } else if let Some(bytes) = older.iter().find(|bytes| piece.matches(bytes)) {
+            } else if let Some(bytes) = older.get(&piece.hash).filter(|bytes| piece.matches(bytes))
+            {
                 disk::write_at(&part, &path, offset, bytes)?;
                 pieces.insert(index);
             }
@@ -299,23 +303,24 @@ impl Store {
         Ok(pieces)
     }
 
-    /// Returns the manifest pieces of the service's newest release that the new manifest has as well.
-    fn older_pieces(&self, header: &Header) -> Vec<Vec<u8>> {
+    /// Returns the manifest pieces that the release has here, if it is being repaired, or shares with the newest one of its service.
+    fn older_pieces(&self, release: ReleaseId, header: &Header) -> BTreeMap<ChunkHash, Vec<u8>> {
         let list = self.list();
-        let newest = list.iter().rev().find(|staged| staged.service == header.service);
+        let of_service = list.iter().filter(|staged| staged.service == header.service);
+        let newest = of_service.max_by_key(|staged| staged.id == release);
         let frame = newest.and_then(|staged| {
             let dir = self.layout.release(&staged.service, staged.id);
             let old = read_header(&dir, staged.id).ok()?.header().ok()?;
             Some((old, fs::read(dir.join(MANIFEST)).ok()?))
         });
-        let Some((old, frame)) = frame else { return Vec::new() };
+        let Some((old, frame)) = frame else { return BTreeMap::new() };
         let mut rest = frame.as_slice();
-        let mut shared = Vec::new();
+        let mut shared = BTreeMap::new();
         for piece in &old.manifest {
             let Some((bytes, after)) = rest.split_at_checked(piece.len as usize) else { break };
             rest = after;
             if header.manifest.contains(piece) {
-                shared.push(bytes.to_vec());
+                shared.insert(piece.hash, bytes.to_vec());
             }
         }
         shared
@@ -362,8 +367,9 @@ mod tests {
         let packed = store.pack(&request, &|_| {}).unwrap();
         let dir = store.layout.partial(packed.id);
         disk::ensure_private_dir(&dir).unwrap();
-        let (pieces, filled) = (Mutex::new(Bitmap::empty(1)), Mutex::default());
-        let late = Partial { release: packed.id, dir, header: packed.header, pieces, filled };
+        let (pieces, (filled, preparing)) = (Mutex::new(Bitmap::empty(1)), Default::default());
+        let late =
+            Partial { release: packed.id, dir, header: packed.header, pieces, filled, preparing };
         assert_eq!(store.add(late).unwrap(), Begun::Staged);
         assert_eq!(store.read_chunk(packed.id, 0).unwrap(), b"some bytes");
         assert!(store.partials().unwrap().is_empty());

@@ -1,4 +1,4 @@
-//! Search for parts of a new tree that are already on the disk, from an interrupted attempt or in older
+//! Search for parts of a new tree that are already on the disk, from an interrupted attempt or in other
 //! releases.
 //!
 //! There is no record of what was written. After a power cut it could only be trusted with a sync per chunk.
@@ -6,111 +6,116 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
-use baton_protocol::artifact::dedup::{self, ChunkPlace, PlannedChunk, Source};
-use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::artifact::manifest::EntryKind;
+use baton_protocol::artifact::dedup::{self, ChunkPlace};
+use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
 use baton_protocol::id::ServiceName;
 use baton_protocol::swarm::Bitmap;
 
+use super::check::{good_offsets, is_intact};
 use super::error::{At, in_tree};
-use super::files::Use;
+use super::owner::is_restricted;
 use super::partial::Filled;
 use super::tree::Tree;
 use super::{Store, StoreError, disk, parallel};
 
-/// Origin of the bytes in a file that was not created just now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Origin {
-    /// Left by an interrupted attempt.
-    Left,
-    /// The file shares the blocks of the file of the same path in an older release.
-    Cloned,
-}
-
-/// Places of a file that hold the right bytes.
+/// Content of a file before any chunk is copied into it.
+#[derive(Default)]
 struct Found {
-    origin: Origin,
-    good: Vec<ChunkPlace>,
-}
-
-/// Origin of a chunk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Here {
-    Missing,
-    Resumed,
-    Reused,
+    /// Offsets of the chunks that are right.
+    good: Vec<u64>,
+    /// Whether an interrupted attempt has left these chunks. Otherwise they are shared with the previous release.
+    is_resumed: bool,
+    /// Bytes that the file will still take on the disk.
+    needed: u64,
 }
 
 impl Store {
     pub(super) fn fill(&self, tree: Tree, service: &ServiceName) -> Result<Filled, StoreError> {
-        let older = self.older_trees(service);
-        make_dirs(&tree)?;
-        self.check_space(&tree)?;
-        let files: Vec<_> = tree.files().collect();
-        let found = parallel::map(files.len(), |at| match files.get(at) {
-            Some(&(entry, size, chunks)) => open_file(&tree, entry, size, chunks, &older),
-            None => Ok(None),
+        let is_resumed = tree.dir.exists();
+        make_dirs(&tree.dir, tree.manifest.entries())?;
+        // The repair of a release starts from the release itself.
+        let previous = self.staged_tree(tree.release).ok().or_else(|| self.newest_tree(service));
+        let entries = tree.manifest.entries();
+        let found = parallel::map_items(entries, |entry| {
+            let left = if is_resumed { resume(&tree, entry)? } else { None };
+            left.map_or_else(|| begin(&tree, entry, previous.as_deref()), Ok)
         })?;
-        let found: Vec<_> = found.into_iter().flatten().collect();
-        let of = |origin| found.iter().filter(move |file| file.origin == origin);
-        let places = |origin| of(origin).flat_map(|file| file.good.iter().copied()).collect();
-        let (left, cloned): (BTreeSet<ChunkPlace>, BTreeSet<ChunkPlace>) =
-            (places(Origin::Left), places(Origin::Cloned));
-        let releases: Vec<_> = older.iter().map(|old| (old.release, &*old.manifest)).collect();
-        let plan = dedup::plan(&tree.manifest, &releases);
-        let here = parallel::map(plan.chunks.len(), |at| match plan.chunks.get(at) {
-            Some(planned) => self.complete(&tree, planned, &left, &cloned, &older),
-            None => Ok(Here::Missing),
-        })?;
-        Ok(summed(tree, &here))
+        self.check_space(found.iter().map(|file| file.needed).sum())?;
+        let mut good = BTreeSet::new();
+        for (entry, file) in found.iter().enumerate() {
+            good.extend(file.good.iter().map(|&offset| ChunkPlace { entry, offset }));
+        }
+        let mut present = Bitmap::empty(tree.chunks());
+        let mut resumed_bytes = 0;
+        for (index, place) in self.copy_within(&tree, &good)? {
+            present.insert(index);
+            if found.get(place.entry).is_some_and(|file| file.is_resumed) {
+                resumed_bytes += u64::from(tree.chunk(index)?.0.len);
+            }
+        }
+        self.copy_from_others(&tree, service, &mut present)?;
+        let lens = present.iter().filter_map(|index| tree.chunk(index).ok()).map(|it| it.0.len);
+        let reused_bytes = lens.map(u64::from).sum::<u64>() - resumed_bytes;
+        Ok(Filled { tree, present: Mutex::new(present), resumed_bytes, reused_bytes })
     }
 
-    /// Copies a chunk that is somewhere on the disk to every place where it belongs.
-    fn complete(
+    /// Copies each chunk that has a `good` place to its other places. Returns these chunks, each with that place.
+    fn copy_within(
         &self,
         tree: &Tree,
-        planned: &PlannedChunk,
-        left: &BTreeSet<ChunkPlace>,
-        cloned: &BTreeSet<ChunkPlace>,
-        older: &[Arc<Tree>],
-    ) -> Result<Here, StoreError> {
-        let is_good = |place: &&ChunkPlace| left.contains(place) || cloned.contains(place);
-        let good = planned.places.iter().find(is_good).copied();
-        let from = match good {
-            Some(place) if left.contains(&place) => Here::Resumed,
-            _ => Here::Reused,
-        };
-        if planned.places.iter().all(|place| is_good(&place)) {
-            return Ok(from);
-        }
-        let bytes = match (good, planned.source) {
-            (Some(place), _) => tree.read(&self.files, Use::Fill, place, planned.chunk)?,
-            (None, Some(source)) => self.read_source(source, planned.chunk, older),
-            (None, None) => None,
-        };
-        let Some(bytes) = bytes else { return Ok(Here::Missing) };
-        for place in planned.places.iter().filter(|place| !is_good(place)) {
-            tree.write(&self.files, *place, &bytes)?;
-        }
-        Ok(from)
+        good: &BTreeSet<ChunkPlace>,
+    ) -> Result<Vec<(u32, ChunkPlace)>, StoreError> {
+        let copied = parallel::map(tree.chunks() as usize, |index| {
+            let (chunk, places) = tree.chunk(index as u32)?;
+            let Some(&source) = places.iter().find(|it| good.contains(it)) else { return Ok(None) };
+            for &place in places.iter().filter(|it| !good.contains(it)) {
+                let changed =
+                    || StoreError::Rot { path: tree.path(source.entry), offset: source.offset };
+                let bytes = tree.read(&self.files, source, chunk)?.ok_or_else(changed)?;
+                tree.write(&self.files, place, &bytes)?;
+            }
+            Ok::<_, StoreError>(Some((index as u32, source)))
+        })?;
+        Ok(copied.into_iter().flatten().collect())
     }
 
-    /// Reads a chunk of an older release. What is unreadable or damaged comes from the mesh.
-    fn read_source(&self, source: Source, chunk: ChunkRef, older: &[Arc<Tree>]) -> Option<Vec<u8>> {
-        let old = older.iter().find(|old| old.release == source.release)?;
-        old.read(&self.files, Use::Read, source.place, chunk).ok().flatten()
+    /// Copies the missing chunks that any staged release has. What is unreadable or damaged there comes from the mesh.
+    fn copy_from_others(
+        &self,
+        tree: &Tree,
+        service: &ServiceName,
+        present: &mut Bitmap,
+    ) -> Result<(), StoreError> {
+        let indexes = tree.manifest.chunk_indexes();
+        let mut others = self.list();
+        others.sort_by_key(|other| other.service == *service);
+        for other in others.iter().rev() {
+            if present.is_full() {
+                break;
+            }
+            let Ok(other) = self.staged_tree(other.id) else { continue };
+            let mut shared = dedup::shared(&indexes, &other.manifest);
+            shared.retain(|(index, _)| !present.contains(*index));
+            let copied = parallel::map_items(&shared, |&(index, source)| {
+                let (chunk, places) = tree.chunk(index)?;
+                let Ok(Some(bytes)) = other.read(&self.files, source, chunk) else {
+                    return Ok(None);
+                };
+                places.iter().try_for_each(|place| tree.write(&self.files, *place, &bytes))?;
+                Ok::<_, StoreError>(Some(index))
+            })?;
+            copied.into_iter().flatten().for_each(|index| _ = present.insert(index));
+        }
+        Ok(())
     }
 
     /// Refuses a release for which there is no room, before hours are spent on fetching it.
-    fn check_space(&self, tree: &Tree) -> Result<(), StoreError> {
-        use std::os::unix::fs::MetadataExt;
+    fn check_space(&self, needed: u64) -> Result<(), StoreError> {
         let available = self.free_bytes()?;
-        let allocated = |entry| tree.path(entry).metadata().map_or(0, |file| file.blocks() * 512);
-        let missing = |(entry, size, _): (usize, u64, _)| size.saturating_sub(allocated(entry));
-        let needed: u64 = tree.files().map(missing).sum();
         if needed <= available {
             return Ok(());
         }
@@ -128,81 +133,54 @@ impl Store {
     }
 }
 
-fn make_dirs(tree: &Tree) -> Result<(), StoreError> {
-    disk::ensure_private_dir(&tree.dir)?;
-    // A directory comes before its content.
-    for entry in tree.manifest.entries() {
-        if matches!(entry.kind, EntryKind::Dir { .. }) {
-            disk::ensure_private_dir(&in_tree(&tree.dir, &entry.path))?;
-        }
-    }
-    Ok(())
+/// Creates the directories of a tree. A directory comes before its content.
+pub(super) fn make_dirs(tree: &Path, entries: &[ManifestEntry]) -> Result<(), StoreError> {
+    disk::ensure_private_dir(tree)?;
+    let mut dirs = entries.iter().filter(|entry| matches!(entry.kind, EntryKind::Dir { .. }));
+    dirs.try_for_each(|entry| disk::ensure_private_dir(&in_tree(tree, &entry.path)))
 }
 
-/// Gives a file its length, and finds the chunks that it already holds. Returns `None` for a new file.
-fn open_file(
-    tree: &Tree,
-    entry: usize,
-    size: u64,
-    chunks: &[ChunkRef],
-    older: &[Arc<Tree>],
-) -> Result<Option<Found>, StoreError> {
-    let path = tree.path(entry);
-    let was_there = path.symlink_metadata().is_ok_and(|file| file.len() > 0);
+/// Finds the chunks that an interrupted attempt has left in a file. Returns `None` if the file must be begun.
+fn resume(tree: &Tree, entry: &ManifestEntry) -> Result<Option<Found>, StoreError> {
+    let EntryKind::File { size, chunks, .. } = &entry.kind else { return Ok(None) };
+    let path = in_tree(&tree.dir, &entry.path);
+    let Ok(left) = path.symlink_metadata() else { return Ok(None) };
+    if left.nlink() > 1 {
+        // The file belongs to another release as well, and must never be written to.
+        disk::remove_file(&path)?;
+        return Ok(None);
+    }
     let file = disk::open_to_fill(&path)?;
-    let origin = if was_there {
-        Some(Origin::Left)
-    } else {
-        clone_older(tree, entry, &file, older).then_some(Origin::Cloned)
-    };
-    disk::set_len(&file, &path, size)?;
-    let good = |origin| Ok(Found { origin, good: good_places(&file, &path, entry, chunks)? });
-    origin.map(good).transpose()
+    disk::set_len(&file, &path, *size)?;
+    let needed = size.saturating_sub(left.blocks() * 512);
+    Ok(Some(Found { good: good_offsets(&file, &path, chunks)?, is_resumed: true, needed }))
 }
 
-/// Shares the blocks of the file that has the same path in an older release. This costs no space and no
-/// reading. Hashing then finds the parts that have changed.
-fn clone_older(tree: &Tree, entry: usize, file: &File, older: &[Arc<Tree>]) -> bool {
-    let Some(path) = tree.manifest.entries().get(entry).map(|entry| &entry.path) else {
-        return false;
+/// Begins a file with what it can share with the file of the same path in the previous release. Any other file is created with
+/// its first chunk.
+///
+/// No other file is linked, although it may have the same content: its older time would tell browsers that they have it already.
+fn begin(tree: &Tree, entry: &ManifestEntry, previous: Option<&Tree>) -> Result<Found, StoreError> {
+    let EntryKind::File { size, chunks, .. } = &entry.kind else { return Ok(Found::default()) };
+    let (path, empty) =
+        (in_tree(&tree.dir, &entry.path), Found { needed: *size, ..Found::default() });
+    let old = previous.and_then(|old| Some((old, old.manifest.get(entry.path.as_str())?)));
+    let Some((previous, old)) = old.filter(|(_, old)| !old.kind.chunks().is_empty()) else {
+        return Ok(empty);
     };
-    let has = |old: &&Arc<Tree>| {
-        let entry = old.manifest.get(path.as_str());
-        entry.is_some_and(|entry| !entry.kind.chunks().is_empty())
-    };
-    let Some(old) = older.iter().find(has) else { return false };
-    let from = File::open(in_tree(&old.dir, path));
-    from.is_ok_and(|from| disk::share_blocks(&from, file, &tree.path(entry)))
-}
-
-fn good_places(
-    file: &File,
-    path: &Path,
-    entry: usize,
-    chunks: &[ChunkRef],
-) -> Result<Vec<ChunkPlace>, StoreError> {
-    let mut good = Vec::new();
-    let mut offset = 0;
-    for chunk in chunks {
-        let bytes = disk::read_at(file, path, offset, chunk.len as usize)?;
-        if bytes.is_some_and(|bytes| chunk.matches(&bytes)) {
-            good.push(ChunkPlace { entry, offset });
-        }
-        offset += u64::from(chunk.len);
+    let old_path = in_tree(&previous.dir, &entry.path);
+    // A restricted file is given to the user of its service, who could then change it in both releases.
+    let is_same = old == entry && !is_restricted(entry) && is_intact(&old_path, entry);
+    if is_same && disk::hard_link(&old_path, &path) {
+        return Ok(Found {
+            good: dedup::offsets(chunks).map(|it| it.0).collect(),
+            ..Found::default()
+        });
     }
-    Ok(good)
-}
-
-fn summed(tree: Tree, here: &[Here]) -> Filled {
-    let mut present = Bitmap::empty(tree.chunks());
-    let (mut resumed_bytes, mut reused_bytes) = (0, 0);
-    for ((index, here), chunk) in (0..).zip(here).zip(tree.manifest.unique_chunks()) {
-        match here {
-            Here::Missing => continue,
-            Here::Resumed => resumed_bytes += u64::from(chunk.len),
-            Here::Reused => reused_bytes += u64::from(chunk.len),
-        }
-        present.insert(index);
+    let file = disk::open_to_fill(&path)?;
+    if !File::open(&old_path).is_ok_and(|old| disk::share_blocks(&old, &file, &path)) {
+        return Ok(empty);
     }
-    Filled { tree, present: Mutex::new(present), resumed_bytes, reused_bytes }
+    disk::set_len(&file, &path, *size)?;
+    Ok(Found { good: good_offsets(&file, &path, chunks)?, ..empty })
 }

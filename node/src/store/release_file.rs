@@ -151,12 +151,12 @@ impl Store {
         }
         let manifest = Manifest::of_header(&file.header, &frame);
         let manifest = manifest.map_err(|cause| StoreError::Manifest { release, cause })?;
-        let older = self.older_trees(&file.header.service);
-        let releases: Vec<_> = older.iter().map(|old| (old.release, &*old.manifest)).collect();
-        let chunks = dedup::plan(&manifest, &releases).chunks;
-        let mut missing = Bitmap::empty(u32::try_from(chunks.len()).unwrap_or(u32::MAX));
-        for (index, _) in (0..).zip(&chunks).filter(|(_, chunk)| chunk.source.is_none()) {
-            missing.insert(index);
+        let indexes = manifest.chunk_indexes();
+        let mut missing = Bitmap::full(u32::try_from(indexes.len()).unwrap_or(u32::MAX));
+        // Only releases of the same service count. The sender may have no right to learn what others contain.
+        let older = self.list().into_iter().filter(|staged| staged.service == file.header.service);
+        for old in older.filter_map(|staged| self.manifest(staged.id).ok()) {
+            dedup::shared(&indexes, &old).iter().for_each(|(index, _)| _ = missing.remove(*index));
         }
         Ok(missing)
     }

@@ -25,6 +25,7 @@ impl Store {
             let dir = self.release_dir(release)?;
             let mut state = self.state();
             state.staged.remove(&release);
+            state.damaged.remove(&release);
             state.loaded.retain(|(id, _)| *id != release);
             drop(state);
             self.files.close(release);
@@ -71,14 +72,15 @@ impl Store {
         disk::remove_tree(&trash)
     }
 
-    /// Removes what an earlier run has left in the trash, and the releases that it was packing.
+    /// Removes what an earlier run has left in the trash, and the releases that it was packing or repairing.
     pub(super) fn empty_trash(&self) -> Result<(), StoreError> {
         for path in entries(&self.layout.trash())? {
             disk::remove_tree(&path)?;
         }
         for path in entries(&self.layout.staging())? {
             let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
-            if name.is_some_and(|name| name.starts_with("pack-")) {
+            let is_staged = |name: &str| name.parse().is_ok_and(|release| self.is_staged(release));
+            if name.is_some_and(|name| name.starts_with("pack-") || is_staged(&name)) {
                 disk::remove_tree(&path)?;
             }
         }

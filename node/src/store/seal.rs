@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use baton_protocol::artifact::header::Header;
 use baton_protocol::artifact::manifest::{EntryKind, Manifest};
@@ -22,12 +22,12 @@ const SYNC_ALL_FROM_FILES: u64 = 512;
 const TOP_MODE: u32 = 0o755;
 
 impl Store {
-    /// Turns a release that has every chunk into a staged one, durably. Does nothing if it is already staged.
+    /// Turns a release that has every chunk into a staged one, durably. Repairs a damaged one, and leaves a sound one alone.
     ///
     /// # Errors
     /// Chunks are missing, or the disk fails. The release is then not staged, and sealing can be tried again.
     pub fn seal(&self, release: ReleaseId) -> Result<(), StoreError> {
-        if self.is_staged(release) {
+        if self.is_sound(release) {
             return Ok(());
         }
         let partial = self.partial(release)?;
@@ -57,13 +57,17 @@ impl Store {
         }
         self.files.close(release);
         failpoint::reach(Failpoint::Synced);
-        disk::rename(dir, &to)?;
+        match to.exists() {
+            true => self.mend(dir, &to, manifest)?,
+            false => disk::rename(dir, &to)?,
+        }
         failpoint::reach(Failpoint::Renamed);
         for parent in [to.parent(), dir.parent()].into_iter().flatten() {
             disk::sync_dir(parent)?;
         }
         let mut state = self.state();
         state.partial.remove(&release);
+        state.damaged.remove(&release);
         state.staged.insert(release, Staged::of(release, header.clone()));
         drop(state);
         // Other threads may have opened a file again while the directory moved.
@@ -73,7 +77,7 @@ impl Store {
 }
 
 /// Gives a tree that has all its bytes its links and modes, and syncs it.
-fn finish(tree: &Path, manifest: &Manifest) -> Result<(), StoreError> {
+pub(super) fn finish(tree: &Path, manifest: &Manifest) -> Result<(), StoreError> {
     let mut files = Vec::new();
     let mut dirs = BTreeMap::from([(tree.to_owned(), TOP_MODE)]);
     for entry in manifest.entries() {
@@ -81,18 +85,20 @@ fn finish(tree: &Path, manifest: &Manifest) -> Result<(), StoreError> {
         match &entry.kind {
             EntryKind::Symlink { target } => disk::make_link(&path, Path::new(target))?,
             EntryKind::Dir { mode } => drop(dirs.insert(path, mode & RELEASE_MODE_BITS)),
-            EntryKind::File { mode, .. } => files.push((path, mode & RELEASE_MODE_BITS)),
+            EntryKind::File { mode, size, .. } => {
+                if *size == 0 {
+                    disk::open_to_fill(&path)?; // no chunk has created it
+                }
+                files.push((path, mode & RELEASE_MODE_BITS));
+            }
         }
     }
     // The tree is on one file system, so one sync covers it all.
     let sync_all = manifest.files() >= SYNC_ALL_FROM_FILES;
-    parallel::map(files.len(), |at| match files.get(at) {
-        Some((path, mode)) => finish_file(path, *mode, !sync_all),
-        None => Ok(()),
-    })?;
+    parallel::map_items(&files, |(path, mode)| finish_entry(path, *mode, !sync_all))?;
     // Content comes before its directory, whose mode may then forbid access.
     for (path, mode) in dirs.iter().rev() {
-        finish_dir(path, *mode, !sync_all)?;
+        finish_entry(path, *mode, !sync_all)?;
     }
     if sync_all {
         disk::sync_all(tree)?;
@@ -100,15 +106,9 @@ fn finish(tree: &Path, manifest: &Manifest) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn finish_file(path: &Path, mode: u32, sync: bool) -> Result<(), StoreError> {
-    // Opened first, because the new mode may forbid it.
-    let file = disk::open_to_fill(path)?;
+fn finish_entry(path: &Path, mode: u32, sync: bool) -> Result<(), StoreError> {
+    // Opened first, because the new mode may forbid it. Not for writing: a linked program may be running.
+    let file = sync.then(|| File::open(path).at("open", path)).transpose()?;
     disk::set_mode(path, mode)?;
-    if sync { disk::sync(&file, path) } else { Ok(()) }
-}
-
-fn finish_dir(path: &PathBuf, mode: u32, sync: bool) -> Result<(), StoreError> {
-    let dir = File::open(path).at("open", path)?;
-    disk::set_mode(path, mode)?;
-    if sync { disk::sync(&dir, path) } else { Ok(()) }
+    file.map_or(Ok(()), |file| disk::sync(&file, path))
 }

@@ -5,7 +5,7 @@ use std::fs::File;
 use baton_protocol::id::ReleaseId;
 
 use super::error::At;
-use super::files::{Files, Use};
+use super::files::Files;
 use super::layout::MANIFEST;
 use super::partial::{locked, piece_of};
 use super::tree::Tree;
@@ -18,13 +18,13 @@ impl Store {
     /// The chunk is not here, or its bytes have changed on the disk.
     pub fn read_chunk(&self, release: ReleaseId, index: u32) -> Result<Vec<u8>, StoreError> {
         let Ok(partial) = self.partial(release) else {
-            return read_any(&*self.staged_tree(release)?, &self.files, Use::Read, index);
+            return read_any(&*self.staged_tree(release)?, &self.files, index);
         };
         let filled = partial.filled()?;
         if !locked(&filled.present).contains(index) {
             return Err(StoreError::NoChunk { release, index });
         }
-        read_any(&filled.tree, &self.files, Use::Fill, index)
+        read_any(&filled.tree, &self.files, index)
     }
 
     /// Reads and verifies a piece of a release's manifest.
@@ -52,10 +52,10 @@ impl Store {
 }
 
 /// Reads a chunk from the first place that still has it.
-fn read_any(tree: &Tree, files: &Files, used: Use, index: u32) -> Result<Vec<u8>, StoreError> {
+pub(super) fn read_any(tree: &Tree, files: &Files, index: u32) -> Result<Vec<u8>, StoreError> {
     let (chunk, places) = tree.chunk(index)?;
     for &place in places {
-        if let Some(bytes) = tree.read(files, used, place, chunk)? {
+        if let Some(bytes) = tree.read(files, place, chunk)? {
             return Ok(bytes);
         }
     }

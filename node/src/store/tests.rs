@@ -488,3 +488,92 @@ fn only_the_owner_can_write_to_a_release() {
     store.stage(&dir, received, &packed.header, &manifest).unwrap();
     assert_eq!(mode(received, "web"), 0o755);
 }
+
+fn inode(store: &Store, release: ReleaseId, path: &str) -> u64 {
+    store.tree(release).unwrap().join(path).metadata().unwrap().ino()
+}
+
+#[test]
+fn unchanged_files_are_not_written_again_even_while_they_run() {
+    let (source, a, b) = (temp(), temp(), temp());
+    sample(source.path());
+    write(source.path(), "sleep", &fs::read("/bin/sleep").unwrap(), 0o755);
+    let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
+    let first = pack(&from, source.path(), "1", 1);
+    spread(&from, &to, &first.signed);
+    // Another test's child may hold the file open for a moment, between its fork and its exec.
+    let start = |_| {
+        std::process::Command::new(to.tree(first.id).unwrap().join("sleep")).arg("20").spawn().ok()
+    };
+    let mut running = (0..1_000).find_map(start).unwrap();
+    write(source.path(), "bin/web", &noise(900_000, 3), 0o755);
+    let second = pack(&from, source.path(), "2", 2);
+    spread(&from, &to, &second.signed);
+    running.kill().unwrap();
+    running.wait().unwrap();
+    let is_shared = |path| inode(&to, first.id, path) == inode(&to, second.id, path);
+    assert_eq!(["big", "sleep", "bin/web", "bin/copy"].map(is_shared), [true, true, false, false]);
+    assert_eq!(listing(&to.tree(second.id).unwrap()), listing(source.path()));
+}
+
+#[test]
+fn an_interrupted_attempt_never_writes_into_the_previous_release() {
+    let (source, a, b) = (temp(), temp(), temp());
+    write(source.path(), "f", &noise(500_000, 1), 0o644);
+    let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
+    let [first, second] =
+        [1, 2].map(|number| pack(&from, source.path(), &number.to_string(), number));
+    spread(&from, &to, &first.signed);
+    announce(&from, &to, &second.signed);
+    let old = to.tree(first.id).unwrap().join("f");
+    drop(to);
+    overwrite(&old, 0, b"edited");
+    let to = Store::open(b.path()).unwrap();
+    spread(&from, &to, &second.signed);
+    assert!(to.check(second.id).unwrap().is_empty());
+    assert!(fs::read(old).unwrap().starts_with(b"edited"));
+}
+
+#[test]
+fn joined_files_of_another_service_need_not_travel() {
+    let (source, a, b) = (temp(), temp(), temp());
+    let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
+    for number in 1..=6 {
+        write(source.path(), "part", &noise(2_000_000, number), 0o644);
+        let service = Some("other".parse().unwrap());
+        let request =
+            PackRequest { service, ..request(source.path(), &number.to_string(), number) };
+        spread(&from, &to, &from.pack(&request, &|_| {}).unwrap().signed);
+    }
+    write(source.path(), "part", &[noise(2_000_000, 1), noise(2_000_000, 6)].concat(), 0o644);
+    let joined = pack(&from, source.path(), "1", 1);
+    assert!(spread(&from, &to, &joined.signed).reused_bytes > 3_500_000);
+    assert_eq!(listing(&to.tree(joined.id).unwrap()), listing(source.path()));
+}
+
+#[test]
+fn every_kind_of_damage_is_found_and_repaired_in_place() {
+    let (source, a, b) = (temp(), temp(), temp());
+    sample(source.path());
+    let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
+    let packed = pack(&from, source.path(), "1", 1);
+    spread(&from, &to, &packed.signed);
+    let (tree, untouched) = (to.tree(packed.id).unwrap(), inode(&to, packed.id, "zeros"));
+    assert!(to.check(packed.id).unwrap().is_empty());
+    overwrite(&tree.join("big"), 3_000_000, b"rot");
+    fs::remove_dir_all(tree.join("bin")).unwrap();
+    fs::remove_file(tree.join("latest")).unwrap();
+    fs::create_dir(tree.join("latest")).unwrap();
+    write(&tree, "empty-file", b"by hand", 0o600);
+    let damaged = ["big", "bin", "bin/copy", "bin/web", "empty-file", "latest"];
+    assert_eq!(to.check(packed.id).unwrap(), damaged.map(|path| tree.join(path)));
+    assert!(spread(&from, &to, &packed.signed).reused_bytes > 4_700_000);
+    assert_eq!(listing(&tree), listing(source.path()));
+    assert_eq!(inode(&to, packed.id, "zeros"), untouched);
+    assert_eq!(fs::read(tree.join("../damaged/2/empty-file")).unwrap(), b"by hand");
+
+    overwrite(&tree.join("../manifest"), 10, b"rot");
+    assert_eq!(to.check(packed.id).unwrap().len(), 1);
+    spread(&from, &to, &packed.signed);
+    assert!(to.check(packed.id).unwrap().is_empty() && to.partials().unwrap().is_empty());
+}

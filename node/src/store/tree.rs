@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use baton_protocol::artifact::dedup::ChunkPlace;
 use baton_protocol::artifact::header::ChunkRef;
@@ -19,20 +19,20 @@ pub(super) struct Tree {
     /// Directory that holds the files.
     pub dir: PathBuf,
     pub manifest: Arc<Manifest>,
-    /// Places where each of the manifest's distinct chunks belongs.
-    places: Vec<Vec<ChunkPlace>>,
+    /// Places where each of the manifest's distinct chunks belongs. Found when they are first needed.
+    places: OnceLock<Vec<Vec<ChunkPlace>>>,
 }
 
 impl Tree {
     pub fn new(release: ReleaseId, dir: PathBuf, manifest: Arc<Manifest>) -> Self {
-        let places = manifest.places();
-        Self { release, dir, manifest, places }
+        Self { release, dir, manifest, places: OnceLock::new() }
     }
 
     /// Returns the chunk of that number, and every place where it belongs.
     pub fn chunk(&self, index: u32) -> Result<(ChunkRef, &[ChunkPlace]), StoreError> {
         let at = index as usize;
-        let chunk = self.manifest.unique_chunks().get(at).zip(self.places.get(at));
+        let places = self.places.get_or_init(|| self.manifest.places());
+        let chunk = self.manifest.unique_chunks().get(at).zip(places.get(at));
         let unknown = StoreError::NoChunk { release: self.release, index };
         chunk.map(|(chunk, places)| (*chunk, places.as_slice())).ok_or(unknown)
     }
@@ -40,7 +40,7 @@ impl Tree {
     /// Returns the number of distinct chunks.
     pub fn chunks(&self) -> u32 {
         // A manifest with more chunks would have been refused.
-        u32::try_from(self.places.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.manifest.unique_chunks().len()).unwrap_or(u32::MAX)
     }
 
     /// Returns the path of an entry's file.
@@ -53,34 +53,37 @@ impl Tree {
     pub fn read(
         &self,
         files: &Files,
-        used: Use,
         place: ChunkPlace,
         chunk: ChunkRef,
     ) -> Result<Option<Vec<u8>>, StoreError> {
-        let path = self.path(place.entry);
-        let open = || match used {
-            Use::Fill => disk::open_to_fill(&path),
-            Use::Read => File::open(&path).at("open", &path),
+        let (path, len) = (self.path(place.entry), chunk.len as usize);
+        let open = || File::open(&path).at("open", &path);
+        let file = match self.size(place.entry) == len as u64 {
+            true => Arc::new(open()?),
+            false => files.get((self.release, Use::Read, place.entry), open)?,
         };
-        let file = files.get((self.release, used, place.entry), open)?;
-        let bytes = disk::read_at(&file, &path, place.offset, chunk.len as usize)?;
+        let bytes = disk::read_at(&file, &path, place.offset, len)?;
         Ok(bytes.filter(|bytes| chunk.matches(bytes)))
     }
 
-    /// Writes verified bytes to a place.
+    /// Writes verified bytes to a place. Creates the file if it is not there.
     pub fn write(&self, files: &Files, place: ChunkPlace, bytes: &[u8]) -> Result<(), StoreError> {
-        let path = self.path(place.entry);
-        let key = (self.release, Use::Fill, place.entry);
-        let file = files.get(key, || disk::open_to_fill(&path))?;
+        let (path, size) = (self.path(place.entry), self.size(place.entry));
+        // A hole would not give the file its length.
+        if size == bytes.len() as u64 && !disk::is_zero(bytes) {
+            return disk::write_at(&disk::open_to_fill(&path)?, &path, 0, bytes);
+        }
+        let file = files.get((self.release, Use::Fill, place.entry), || {
+            let file = disk::open_to_fill(&path)?;
+            disk::set_len(&file, &path, size).map(|()| file)
+        })?;
         disk::write_at(&file, &path, place.offset, bytes)
     }
 
-    /// Returns the files, each with its position in the manifest, its length and its chunks.
-    pub fn files(&self) -> impl Iterator<Item = (usize, u64, &[ChunkRef])> {
-        let entries = self.manifest.entries().iter().enumerate();
-        entries.filter_map(|(at, entry)| match &entry.kind {
-            EntryKind::File { size, chunks, .. } => Some((at, *size, chunks.as_slice())),
-            EntryKind::Dir { .. } | EntryKind::Symlink { .. } => None,
-        })
+    fn size(&self, entry: usize) -> u64 {
+        match self.manifest.entries().get(entry).map(|entry| &entry.kind) {
+            Some(EntryKind::File { size, .. }) => *size,
+            _ => 0,
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Part of the log that concerns one node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::agent::controller::{Assignment, HeldPermit};
 use crate::agent::gates::GatedStages;
@@ -9,11 +9,11 @@ use crate::agent::retention::History;
 use crate::agent::task::HeldTask;
 use crate::artifact::header::SignedHeader;
 use crate::fleet::Fleet;
-use crate::fleet::group::{Group, GroupMember};
+use crate::fleet::group::{Group, GroupMember, Standing};
 use crate::fleet::maintenance::Maintenance;
 use crate::fleet::permit::{Permit, RolloutStep};
 use crate::fleet::rollout::Rollout;
-use crate::id::{GroupName, Incarnation, NodeId, ReleaseId};
+use crate::id::{GroupName, Incarnation, NodeId, PermitId, ReleaseId};
 use crate::mutant::{self, Mutant};
 
 /// Part of the replicated state that concerns one node.
@@ -67,6 +67,16 @@ impl DesiredState {
             }
         }
         desired
+    }
+
+    /// Returns the releases that the node is to start, each with its permit. A new member needs none.
+    pub(super) fn starts(&self) -> BTreeSet<(Option<PermitId>, ReleaseId)> {
+        let start = |it: &Assignment| match &it.held {
+            Some(held) => Some((Some(held.id), held.release)),
+            None => it.installable.filter(|_| it.standing == Standing::New).map(|it| (None, it)),
+        };
+        let task = self.task.as_ref().map(|task| (Some(task.permit), task.run.release));
+        self.assignments.values().filter_map(start).chain(task).collect()
     }
 
     fn add(

@@ -29,6 +29,7 @@ use crate::assertion;
 use crate::codec;
 use crate::disk::{Batch, Key, Token};
 use crate::fleet::command::Command;
+use crate::fleet::permit::PermitPhase;
 use crate::fleet::task::TaskOutcome;
 use crate::id::{GateName, GroupName, Incarnation, MeshId, Nonce, PermitId, ReleaseId, Round};
 use crate::machine::Machine;
@@ -54,6 +55,9 @@ use task::{TaskAction, TaskHolder};
 /// sooner; this covers what it does not notice.
 const STALLED_AFTER: core::time::Duration = core::time::Duration::from_secs(15);
 
+/// Time for which a release is kept after a person has last asked for it.
+const REQUESTED_FOR: core::time::Duration = core::time::Duration::from_secs(60);
+
 /// Maximum age of a balancer reading in a report: four times the pause between two readings.
 const READING_AGE_MAX: core::time::Duration = core::time::Duration::from_secs(2);
 
@@ -66,6 +70,10 @@ pub enum Input {
     DesiredState(Box<DesiredState>),
     /// A release was announced, and its publisher's signature is valid.
     Heard(SignedHeader),
+    /// A person wants this release here, and repeats that while waiting for it.
+    Requested(SignedHeader),
+    /// A person wants all staged releases checked.
+    Scrub,
     /// The runtime reports an event of a service.
     Service(InstanceName, ServiceEvent),
     /// The store reports an event.
@@ -135,6 +143,8 @@ pub struct Agent {
     library: ReleaseManager,
     /// Release that was seeded here last. It is kept even if it is old, as its rollout may follow.
     last_seeded: Option<ReleaseId>,
+    /// Releases that a person has asked for, and the times until which they are kept.
+    requested: BTreeMap<ReleaseId, Instant>,
     controllers: BTreeMap<GroupName, ServiceController>,
     unassigned: BTreeMap<GroupName, [Process; 2]>,
     progress: BTreeMap<ReleaseId, (u16, Instant)>,
@@ -184,6 +194,7 @@ impl Agent {
             task: TaskHolder::new(nonce),
             library: ReleaseManager::new(mesh),
             last_seeded: None,
+            requested: BTreeMap::new(),
             controllers: BTreeMap::new(),
             unassigned: BTreeMap::new(),
             progress: BTreeMap::new(),
@@ -259,11 +270,19 @@ impl Agent {
 
     /// Takes the due steps of the task.
     fn advance_task(&mut self, now: Instant) {
-        self.task.advance(now, self.confirmed_incarnation());
+        self.task.advance(now, self.incarnation_for_task());
         while let Some(command) = self.task.poll_command() {
             self.outputs.push_back(Output::Propose(command));
         }
         self.outputs.extend(self.task.poll_action().map(Output::Task));
+    }
+
+    /// Returns the confirmed incarnation, unless the task must wait for the check or the repair of its release.
+    fn incarnation_for_task(&self) -> Option<Incarnation> {
+        let unstarted =
+            self.desired.task.as_ref().filter(|task| task.phase == PermitPhase::Granted);
+        let waits = unstarted.is_some_and(|task| !self.library.is_startable(task.run.release));
+        self.confirmed_incarnation().filter(|_| !waits)
     }
 
     /// Returns the token of a journal's next write.
@@ -279,6 +298,9 @@ impl Agent {
     }
 
     fn take_desired_state(&mut self, now: Instant, desired: DesiredState) {
+        for (_, release) in desired.starts().difference(&self.desired.starts()) {
+            self.library.check(*release);
+        }
         self.desired = desired;
         self.maintenance.follow(self.desired.maintenance.clone());
         self.task.follow(self.desired.task.clone());
@@ -390,6 +412,13 @@ impl Agent {
         }
     }
 
+    fn requested(&mut self, now: Instant, signed: &SignedHeader) {
+        self.library.fetch(signed);
+        if self.library.service_name(signed.id()).is_some() {
+            self.requested.insert(signed.id(), now.after(REQUESTED_FOR));
+        }
+    }
+
     /// Drops releases that nobody can ask for any more.
     fn tidy(&mut self) {
         if self.desired.incarnation.is_none() {
@@ -403,6 +432,7 @@ impl Agent {
     /// Returns releases that this node's groups run, roll out or may roll back to.
     fn needed(&self) -> BTreeSet<ReleaseId> {
         let mut needed: BTreeSet<_> = self.desired.wanted.keys().copied().collect();
+        needed.extend(self.requested.keys());
         needed.extend(self.controllers.values().flat_map(ServiceController::needs));
         needed.extend(self.journals.values().flat_map(|it| [it.installed, it.spare]).flatten());
         needed
@@ -508,6 +538,7 @@ impl Machine for Agent {
     type Output = Output;
 
     fn handle(&mut self, now: Instant, input: Input) {
+        self.requested.retain(|_, until| now < *until);
         let asked = matches!(input, Input::Asked(..));
         match input {
             Input::Timeout => {
@@ -516,6 +547,11 @@ impl Machine for Agent {
             }
             Input::DesiredState(desired) => self.take_desired_state(now, *desired),
             Input::Heard(header) => self.heard(&header),
+            Input::Requested(header) => self.requested(now, &header),
+            Input::Scrub => {
+                let staged: Vec<_> = self.library.staged().collect();
+                staged.into_iter().for_each(|release| self.library.check(release));
+            }
             Input::Service(name, event) => self.take_service_event(now, name, event),
             Input::Store(event) => self.take_store_event(now, event),
             Input::Fetched(object) => self.library.complete(object),
@@ -567,7 +603,7 @@ impl Machine for Agent {
         let controllers = self.controllers.values().map(ServiceController::poll_timeout);
         let confirmed = self.confirmed_incarnation();
         let maintenance = confirmed.and_then(|_| self.maintenance.poll_timeout());
-        let task = confirmed.and_then(|_| self.task.poll_timeout());
+        let task = self.incarnation_for_task().and_then(|_| self.task.poll_timeout());
         let gates = self.gates.poll_timeout();
         controllers.chain([maintenance, task, gates]).fold(self.library.poll_timeout(), earliest)
     }

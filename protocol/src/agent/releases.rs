@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! Fetching manifest → Preparing → Fetching content → Sealing → Staged
+//!                        ↑──────── a check finds damage ────────┘
 //! ```
 //! A failed transfer starts again after a pause. Chunks on disk are found again by hashing, so little is fetched twice.
 
@@ -50,6 +51,11 @@ pub enum StoreCommand {
         /// Release to seal.
         release: ReleaseId,
     },
+    /// Compare the files of a staged release with its manifest.
+    Check {
+        /// Release to check.
+        release: ReleaseId,
+    },
     /// Drop every release but these. Not answered.
     Retain {
         /// Releases to keep.
@@ -88,6 +94,13 @@ pub enum StoreEvent {
     Sealed {
         /// Release that was sealed.
         release: ReleaseId,
+    },
+    /// A check has ended.
+    Checked {
+        /// Release that was checked.
+        release: ReleaseId,
+        /// Description of the files that differ from the manifest, if any do.
+        damage: Option<String>,
     },
     /// The disk has no room for a release that is seeded here.
     NoRoomToSeed {
@@ -145,7 +158,18 @@ enum StagingStep {
     FetchingContent,
     Sealing,
     Staged,
-    Failed { reason: String, again_at: Instant },
+    /// The release is staged, and nothing starts from it until the result is there.
+    Checking,
+    Failed {
+        reason: String,
+        again_at: Instant,
+    },
+}
+
+impl StagingStep {
+    fn is_staged(&self) -> bool {
+        matches!(self, Self::Staged | Self::Checking)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -154,6 +178,8 @@ struct LocalRelease {
     header: Header,
     contents: Option<Contents>,
     step: StagingStep,
+    /// Damage that the last check has found. It is repaired if the release is staged.
+    damage: Option<String>,
 }
 
 /// Manager of the releases on one node.
@@ -171,7 +197,7 @@ impl ReleaseManager {
         Self { mesh, releases: BTreeMap::new(), outputs: VecDeque::new() }
     }
 
-    fn check(&self, signed: &SignedHeader) -> Option<Header> {
+    fn verify(&self, signed: &SignedHeader) -> Option<Header> {
         // The log refuses releases of revoked keys. What runs already must be able to start again.
         let known = KnownCredentials::default();
         trust::release::verify(signed, self.mesh, &known).ok().map(|trusted| trusted.header)
@@ -183,10 +209,12 @@ impl ReleaseManager {
         if self.releases.contains_key(&id) || self.releases.len() >= RELEASES_MAX {
             return;
         }
-        let Some(header) = self.check(signed) else { return };
+        let Some(header) = self.verify(signed) else { return };
         let step = StagingStep::FetchingManifest;
-        self.releases
-            .insert(id, LocalRelease { signed: signed.clone(), header, contents: None, step });
+        self.releases.insert(
+            id,
+            LocalRelease { signed: signed.clone(), header, contents: None, step, damage: None },
+        );
         self.begin(id);
     }
 
@@ -259,6 +287,7 @@ impl ReleaseManager {
                 local.step = StagingStep::Staged;
                 self.outputs.push_back(ReleaseOutput::Changed(release));
             }
+            StoreEvent::Checked { release, damage } => self.checked(release, damage),
             StoreEvent::NoRoomToSeed { .. } => {}
             StoreEvent::NoRoom { release, reason, .. } | StoreEvent::Failed { release, reason } => {
                 let Some(local) = self.releases.get_mut(&release) else { return };
@@ -268,8 +297,31 @@ impl ReleaseManager {
         }
     }
 
+    /// Starts to check a release, if it is staged. One that is being fetched is verified anyway.
+    pub fn check(&mut self, release: ReleaseId) {
+        let Some(local) = self.releases.get_mut(&release) else { return };
+        if matches!(local.step, StagingStep::Staged) {
+            (local.step, local.damage) = (StagingStep::Checking, None);
+            self.outputs.push_back(ReleaseOutput::Store(StoreCommand::Check { release }));
+        }
+    }
+
+    fn checked(&mut self, release: ReleaseId, damage: Option<String>) {
+        let local = self.releases.get_mut(&release);
+        let Some(local) = local.filter(|it| it.step.is_staged()) else { return };
+        local.step = StagingStep::Staged;
+        if damage.is_some() {
+            // The manifest is not fetched first: nodes with different damage must go on serving it, to repair each other.
+            (local.step, local.damage) = (StagingStep::Preparing, damage);
+            let header = local.signed.clone();
+            let commands = [StoreCommand::Begin { header }, StoreCommand::Prepare { release }];
+            self.outputs.extend(commands.map(ReleaseOutput::Store));
+        }
+        self.outputs.push_back(ReleaseOutput::Changed(release));
+    }
+
     fn present(&mut self, signed: &SignedHeader, contents: Contents, origin: bool) {
-        let Some(header) = self.check(signed) else { return };
+        let Some(header) = self.verify(signed) else { return };
         let id = signed.id();
         let manifest: Arc<[ChunkRef]> = header.manifest.clone().into();
         let content = Arc::clone(&contents.chunks);
@@ -278,6 +330,7 @@ impl ReleaseManager {
             header,
             contents: Some(contents),
             step: StagingStep::Staged,
+            damage: None,
         };
         self.releases.insert(id, local);
         let all = Bitmap::full(count(&manifest));
@@ -345,30 +398,42 @@ impl ReleaseManager {
 
     /// Whether a release is whole, verified and synced.
     pub fn is_staged(&self, release: ReleaseId) -> bool {
+        self.releases.get(&release).is_some_and(|local| local.step.is_staged())
+    }
+
+    /// Whether a release is staged, and no check of it is under way.
+    pub fn is_startable(&self, release: ReleaseId) -> bool {
         self.releases.get(&release).is_some_and(|local| matches!(local.step, StagingStep::Staged))
+    }
+
+    /// Returns the damage that the last check of a release has found, repaired or not.
+    pub fn damage(&self, release: ReleaseId) -> Option<&str> {
+        self.releases.get(&release)?.damage.as_deref()
+    }
+
+    /// Whether a release is damaged, and not repaired yet.
+    pub fn is_damaged(&self, release: ReleaseId) -> bool {
+        self.damage(release).is_some() && !self.is_staged(release)
     }
 
     /// Returns the staged releases.
     pub fn staged(&self) -> impl Iterator<Item = ReleaseId> {
-        let staged =
-            |(_, local): &(&ReleaseId, &LocalRelease)| matches!(local.step, StagingStep::Staged);
-        self.releases.iter().filter(staged).map(|(id, _)| *id)
+        self.releases.iter().filter(|(_, local)| local.step.is_staged()).map(|(id, _)| *id)
     }
 
     /// Returns releases that are not staged yet.
     pub fn fetching(&self) -> impl Iterator<Item = ReleaseId> {
-        let fetching =
-            |(_, local): &(&ReleaseId, &LocalRelease)| !matches!(local.step, StagingStep::Staged);
-        self.releases.iter().filter(fetching).map(|(id, _)| *id)
+        self.releases.iter().filter(|(_, local)| !local.step.is_staged()).map(|(id, _)| *id)
     }
 
-    /// Returns the errors of releases whose last attempt failed.
+    /// Returns the errors of releases whose last attempt failed, or that wait for their repair.
     pub fn troubles(&self) -> impl Iterator<Item = (ReleaseId, String)> {
         self.releases.iter().filter_map(|(id, local)| match &local.step {
             StagingStep::Failed { reason, .. } => {
                 Some((*id, text::shorten(reason, TROUBLE_BYTES_MAX)))
             }
-            _ => None,
+            StagingStep::Staged | StagingStep::Checking => None,
+            _ => local.damage.as_ref().map(|it| (*id, text::shorten(it, TROUBLE_BYTES_MAX))),
         })
     }
 

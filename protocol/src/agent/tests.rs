@@ -11,7 +11,7 @@ use core::time::Duration;
 use super::controller::{Assignment, HeldPermit};
 use super::desired_state::DesiredState;
 use super::journal::Journal;
-use super::releases::{Contents, StoreEvent};
+use super::releases::{Contents, StoreCommand, StoreEvent};
 use super::report::Condition;
 use super::service::ServiceEvent;
 use super::{Agent, Input, Output};
@@ -160,6 +160,9 @@ fn settle(agent: &mut Agent, now: Instant) -> Option<Command> {
         match output {
             Output::Persist(batch) => agent.handle(now, Input::Persisted(batch.token)),
             Output::Propose(command) => proposed = Some(command),
+            Output::Store(StoreCommand::Check { release }) => {
+                agent.handle(now, Input::Store(StoreEvent::Checked { release, damage: None }));
+            }
             _ => {}
         }
     }

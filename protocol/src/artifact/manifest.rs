@@ -327,7 +327,17 @@ impl Manifest {
 
     /// Returns all positions of each chunk in [`unique_chunks`](Self::unique_chunks), in the same order.
     pub fn places(&self) -> Vec<Vec<ChunkPlace>> {
-        dedup::plan(self, &[]).chunks.into_iter().map(|planned| planned.places).collect()
+        let indexes = self.chunk_indexes();
+        let mut all = vec![Vec::new(); self.unique_chunks.len()];
+        for (place, chunk) in dedup::places(self) {
+            if let Some(places) = indexes.get(&chunk.hash).and_then(|at| all.get_mut(*at as usize))
+            {
+                // Nearly all chunks have one place, and a `Vec` would reserve four.
+                places.reserve_exact(usize::from(places.is_empty()));
+                places.push(place);
+            }
+        }
+        all
     }
 
     /// Encodes the manifest for transfer: its frame, and the pieces that the header names.

@@ -55,6 +55,10 @@ pub enum Input {
     Balancer(GroupName, BalancerStatus),
     /// The runtime has measured a gate.
     Measured(Measurement, GateResult),
+    /// A person wants a release of the log on this node, whether a group needs it or not.
+    Fetch(ReleaseId),
+    /// A person wants all releases on this node checked, and repaired.
+    Scrub,
     /// A person made a request. Answered by [`Output::Answer`].
     Operate(RequestId, Operation),
 }

@@ -6,7 +6,7 @@ use crate::agent;
 use crate::codec;
 use crate::consensus;
 use crate::gossip;
-use crate::id::NodeId;
+use crate::id::{NodeId, ServiceName};
 use crate::limits::CONTROL_FRAME_BYTES_MAX;
 use crate::machine::Machine as _;
 use crate::membership;
@@ -102,18 +102,22 @@ impl Node {
         }
     }
 
-    /// Returns whether a member may have the release of an object. A server gets only the releases of the groups in which
-    /// it may take part, and a witness gets none.
+    /// Returns whether a member may have the release of an object.
     pub(super) fn may_have(&self, node: NodeId, object: Option<ObjectId>) -> bool {
+        object.is_none_or(|it| {
+            self.may_have_service(node, self.agent.library().service_name(it.release))
+        })
+    }
+
+    /// Returns whether a member may have the releases of a service. A server gets only those of the groups in which it may take
+    /// part, and a witness gets none.
+    pub fn may_have_service(&self, node: NodeId, service: Option<&ServiceName>) -> bool {
         let fleet = self.fleet();
-        let (Some(member), Some(object)) = (fleet.members().get(&node), object) else {
-            return true;
-        };
+        let Some(member) = fleet.members().get(&node) else { return true };
         if member.role == MemberRole::Witness {
             return false;
         }
         let Scope::Only(allowed) = &member.rights.groups else { return true };
-        let service = self.agent.library().service_name(object.release);
         allowed.iter().any(|group| {
             let known = fleet.groups().get(group).and_then(|group| group.service.as_ref());
             // Until its first rollout, a group is assumed to run the service of the same name.

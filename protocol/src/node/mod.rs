@@ -251,6 +251,12 @@ impl Node {
             Input::Measured(measurement, result) => {
                 self.agent.handle(now, agent::Input::Measured(measurement, result));
             }
+            Input::Fetch(release) => {
+                if let Some(known) = self.replica.fleet().releases().get(&release) {
+                    self.agent.handle(now, agent::Input::Requested(known.signed.clone()));
+                }
+            }
+            Input::Scrub => self.agent.handle(now, agent::Input::Scrub),
             Input::Operate(request, operation) => self.operate(now, request, operation),
         }
     }

@@ -13,8 +13,8 @@ use super::machine::Swarm;
 /// Timing of the announcements to a neighbor.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
-    /// Delay of announcements that nobody waits for. Sending each one to everybody would take over 1 % of the
-    /// bandwidth.
+    /// Delay of announcements that nobody waits for. Most of them then travel with a promise. Each message wakes its
+    /// receiver, whatever its size.
     pub batch: Duration,
     /// Minimum interval between urgent announcements to one neighbor, which are otherwise sent at once or on
     /// the next beat. On a fast link this puts several chunks into one message.
@@ -27,9 +27,9 @@ pub struct Pace {
 impl Default for Pace {
     fn default() -> Self {
         Self {
-            batch: Duration::from_millis(crate::tune!("BATCH", 200)),
-            urgent_gap: Duration::from_millis(crate::tune!("GAP", 5)),
-            beat: Duration::from_millis(crate::tune!("BEAT", 0)),
+            batch: Duration::from_millis(600),
+            urgent_gap: Duration::from_millis(5),
+            beat: Duration::ZERO,
         }
     }
 }
@@ -51,7 +51,7 @@ const NEWS_MAX: usize = 1_024;
 pub(super) enum Tell {
     /// The neighbor will get the chunk from this node without a request.
     Owed,
-    /// The neighbor waits for the news: it sent the chunk, or has requested chunks in the last seconds.
+    /// The neighbor waits for the news: it has more to send, or has requested chunks in the last seconds.
     Now,
     /// The neighbor is told with the next batch.
     Later,

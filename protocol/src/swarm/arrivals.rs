@@ -66,20 +66,17 @@ impl Swarm {
             object.got_first.insert(index);
         }
         // A sender waits for the receipt only if it has more to send.
-        let is_awaited = asked
-            || is_origin
-            || is_foreign
-            || object.rarest.has_promise_of(from)
-            || crate::tune!("RECEIPT", 0) == 1;
-        let hot = |node: &NodeId| {
-            self.links.get(node).is_some_and(|link| link.is_hot(now)) && crate::tune!("HOT", 1) == 1
-        };
+        let is_awaited = asked || is_origin || is_foreign || object.rarest.has_promise_of(from);
+        let hot = |node: &NodeId| self.links.get(node).is_some_and(|link| link.is_hot(now));
+        let is_local = |node: &NodeId| self.links.get(node).is_some_and(|link| !link.foreign);
         let mut full = Vec::new();
         for (&node, view) in &mut object.views {
             let lacks = !view.have.contains(index);
             let how = match () {
                 () if lacks && owed.contains(&node) => Tell::Owed,
                 () if (node == from && is_awaited) || (lacks && hot(&node)) => Tell::Now,
+                // The news keeps the rest of the zone from importing the chunk, too.
+                () if lacks && is_foreign && is_local(&node) => Tell::Now,
                 () => Tell::Later,
             };
             view.news.has_receipt |= node == from;

@@ -18,6 +18,9 @@ const BUDGET_MIN: u64 = 2 * 1024 * 1024;
 const CHUNKS_MIN: u64 = 16;
 /// Maximum budget in bytes, all of which the connections may hold in memory.
 const BUDGET_MAX: u64 = 64 * 1024 * 1024;
+/// Multiple of the budget that all senders together may send without a request. Few of them send at the same time, and a receipt
+/// may wait for other news.
+const CREDIT_FACTOR: u64 = 3;
 /// Interval at which the rate is measured.
 const WINDOW: Duration = Duration::from_millis(500);
 
@@ -77,9 +80,8 @@ impl FlowControl {
 
     /// Returns the number of bytes that each of `senders` may have on their way without a request.
     pub fn credit(&self, senders: usize) -> u32 {
-        let each =
-            self.budget() * crate::tune!("CREDIT", 1) / u64::try_from(senders.max(1)).unwrap_or(1);
-        u32::try_from(each).unwrap_or(u32::MAX)
+        let each = self.budget() * CREDIT_FACTOR / u64::try_from(senders.max(1)).unwrap_or(1);
+        u32::try_from(each.min(self.budget())).unwrap_or(u32::MAX)
     }
 }
 

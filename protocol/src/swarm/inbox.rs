@@ -1,5 +1,7 @@
 //! Handles the messages of neighbors. Any of them may be a lie.
 
+use std::collections::BTreeSet;
+
 use super::event::{Misbehavior, Output, TransferCommand};
 use super::machine::Swarm;
 use super::neighbor::SwarmNeighbor;
@@ -23,6 +25,9 @@ impl Swarm {
         }
         match message {
             SwarmMessage::Interest { object, have, origin, answer } => {
+                if origin {
+                    self.tell_reach(from);
+                }
                 let unaware = self.is_unaware(object, from);
                 let is_new =
                     self.objects.get(&object).is_some_and(|it| !it.views.contains_key(&from));
@@ -42,6 +47,7 @@ impl Swarm {
             SwarmMessage::Cancel { object, indexes } => self.canceled(object, from, &indexes),
             SwarmMessage::Refuse { object, indexes } => self.refused(object, from, &indexes),
             SwarmMessage::Credit { bytes } => link.set_credit(bytes),
+            SwarmMessage::Reach { zones } => link.reach = zones,
         }
     }
 
@@ -194,7 +200,9 @@ impl Swarm {
     fn canceled(&mut self, id: ObjectId, from: NodeId, indexes: &[u32]) {
         let view = self.objects.get_mut(&id).and_then(|object| object.views.get_mut(&from));
         let Some(view) = view else { return };
-        view.requests.retain(|index| !indexes.contains(index));
+        let canceled: BTreeSet<_> = indexes.iter().collect();
+        view.requests.retain(|index| !canceled.contains(index));
+        view.owed.retain(|index| !canceled.contains(index));
         for &index in indexes {
             if let Some(link) = self.links.get_mut(&from) {
                 link.acknowledged(id, index);

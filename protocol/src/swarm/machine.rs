@@ -223,6 +223,10 @@ impl Swarm {
         self.end_penalties(now);
         for id in self.order.clone() {
             self.end_hold_offs(now, id);
+            let begins_at = self.objects.get(&id).and_then(|object| object.import.begins_at());
+            if begins_at.is_some_and(|at| at <= now) {
+                self.review_import(now, id);
+            }
         }
         self.handle_late(now);
         self.flush_due(now);
@@ -289,6 +293,7 @@ impl Swarm {
             wake = earliest(wake, object.asks.first_deadline());
             wake = earliest(wake, object.promise_deadline());
             wake = earliest(wake, object.origin_hold_off.next_end());
+            wake = earliest(wake, object.import.begins_at());
             busy |= !object.views.is_empty();
         }
         for seeding in self.objects.values().filter_map(|object| object.seeding.as_ref()) {

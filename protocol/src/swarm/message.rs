@@ -75,7 +75,7 @@ pub enum SwarmMessage {
         /// The chunks.
         indexes: Vec<u32>,
     },
-    /// The sender no longer needs these chunks, which it had requested.
+    /// The sender no longer needs these chunks, which it had requested or was promised.
     Cancel {
         /// The object.
         object: ObjectId,
@@ -94,6 +94,11 @@ pub enum SwarmMessage {
         /// Maximum number of bytes sent and not yet acknowledged by a `Have`. Zero pauses the flow.
         bytes: u32,
     },
+    /// To an origin: how far the sender can pass a chunk on.
+    Reach {
+        /// Number of zones of the sender and its neighbors.
+        zones: u8,
+    },
 }
 
 impl SwarmMessage {
@@ -106,7 +111,7 @@ impl SwarmMessage {
             | Self::Request { object, .. }
             | Self::Cancel { object, .. }
             | Self::Refuse { object, .. } => Some(*object),
-            Self::Credit { .. } => None,
+            Self::Credit { .. } | Self::Reach { .. } => None,
         }
     }
 
@@ -118,7 +123,7 @@ impl SwarmMessage {
             Self::Request { indexes, .. }
             | Self::Cancel { indexes, .. }
             | Self::Refuse { indexes, .. } => 1 + indexes.len() as u64,
-            Self::Leave { .. } | Self::Credit { .. } => 1,
+            Self::Leave { .. } | Self::Credit { .. } | Self::Reach { .. } => 1,
         }
     }
 }

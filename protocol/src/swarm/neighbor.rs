@@ -42,6 +42,8 @@ pub(super) struct SwarmNeighbor {
     pub zone: ZoneName,
     /// Whether the neighbor is in another zone than this node.
     pub foreign: bool,
+    /// Number of zones to which the neighbor can pass a chunk on; 0 if it has not said so.
+    pub reach: u8,
     /// Use of the limit for the link to that zone.
     pub throttle: Throttle,
     /// Smoothed response time of the neighbor.
@@ -71,6 +73,7 @@ impl SwarmNeighbor {
         Self {
             foreign: zone != *own,
             zone,
+            reach: 0,
             throttle: Throttle::default(),
             expected: EXPECTED_FIRST,
             strikes: 0,

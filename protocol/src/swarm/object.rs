@@ -20,8 +20,11 @@ use crate::time::Instant;
 
 /// Expected delay of a promised chunk before any has arrived.
 const PUSH_DELAY_FIRST: Duration = Duration::from_millis(1_000);
-/// Minimum age at which a promise counts as late.
-const PUSH_LATE_MIN: Duration = Duration::from_millis(250);
+/// Age at which a promise counts as late: a multiple of the usual delay, and a minimum. With twice the delay and 250 ms, twenty
+/// receivers on real links got a sixth of the chunks twice.
+const PUSH_LATE: (u32, Duration) = (4, Duration::from_millis(1_500));
+/// The same in the endgame, when the links have room for a second copy.
+const PUSH_LATE_IN_ENDGAME: (u32, Duration) = (2, Duration::from_millis(500));
 /// Age from which a promise always counts as late.
 const PUSH_LATE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of missing chunks in the endgame. If all of them are on their way, a node waits half as
@@ -130,7 +133,7 @@ impl Object {
             views: BTreeMap::new(),
             may_have_work: false,
             origin_hold_off: OriginHoldOff::default(),
-            import: Import::Idle,
+            import: Import::Needless,
             got_first: Bitmap::empty(have.len()),
             progress,
             push_delay: PUSH_DELAY_FIRST,
@@ -196,13 +199,8 @@ impl Object {
 
     /// Returns the age from which a promise is late.
     pub fn push_patience(&self) -> Duration {
-        let factor =
-            if self.endgame() { crate::tune!("END", 1) } else { crate::tune!("PATIENCE", 2) }
-                as u32;
-        (self.push_delay * factor).clamp(
-            Duration::from_millis(crate::tune!("LATE", PUSH_LATE_MIN.as_millis() as u64)),
-            PUSH_LATE_MAX,
-        )
+        let (factor, least) = if self.endgame() { PUSH_LATE_IN_ENDGAME } else { PUSH_LATE };
+        (self.push_delay * factor).clamp(least, PUSH_LATE_MAX)
     }
 
     /// Returns the time from which the oldest promise is late.

@@ -55,6 +55,8 @@ pub(super) struct Rarest {
     promises: BTreeMap<u32, ChunkPromise>,
     /// Promises by age. Entries that are no longer in `promises` are skipped.
     oldest: VecDeque<(Instant, u32)>,
+    /// Nodes whose promises are late, for chunks that have not been requested yet.
+    late: BTreeMap<u32, NodeId>,
 }
 
 impl Rarest {
@@ -67,7 +69,7 @@ impl Rarest {
         };
         let chunks = (0..have.len()).map(chunk).collect();
         let (ready, promises) = (BTreeSet::new(), BTreeMap::new());
-        Self { chunks, ready, promises, oldest: VecDeque::new() }
+        Self { chunks, ready, promises, oldest: VecDeque::new(), late: BTreeMap::new() }
     }
 
     /// Adds a copy of the chunk at a trusted neighbor.
@@ -127,7 +129,8 @@ impl Rarest {
     pub fn lapse(&mut self, since: Instant) {
         while let Some(&(at, index)) = self.oldest.front().filter(|(at, _)| *at < since) {
             self.oldest.pop_front();
-            if self.promises.get(&index).is_some_and(|promise| promise.at == at) {
+            if let Some(promise) = self.promises.get(&index).filter(|promise| promise.at == at) {
+                self.late.insert(index, promise.by);
                 self.drop_promise(index, true);
             }
         }
@@ -159,9 +162,10 @@ impl Rarest {
         self.settle(index);
     }
 
-    /// Records that the chunk was requested.
-    pub fn asked(&mut self, index: u32) {
+    /// Records that the chunk was requested. Returns the node whose late promise that replaces, if any.
+    pub fn asked(&mut self, index: u32) -> Option<NodeId> {
         self.leave_ready(index, ChunkState::Asked);
+        self.late.remove(&index)
     }
 
     /// Records that no request for the chunk is left and that it has not arrived.
@@ -174,6 +178,7 @@ impl Rarest {
     /// Records that the chunk is here. Returns the promise that was waited for, if any.
     pub fn got(&mut self, index: u32) -> Option<ChunkPromise> {
         self.leave_ready(index, ChunkState::Here);
+        self.late.remove(&index);
         self.promises.remove(&index)
     }
 

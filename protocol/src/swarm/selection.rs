@@ -75,13 +75,16 @@ impl Swarm {
         let Some(object) = self.objects.get_mut(&id) else { return };
         let Some(link) = self.links.get_mut(&to) else { return };
         let len = object.len_of(index).unwrap_or(0);
-        object.rarest.asked(index);
+        let late = object.rarest.asked(index);
         let factor = if object.endgame() { 1 } else { 2 };
         let patience = (link.expected() * factor).mul_f64(object.scale(len));
         object.asks.add(index, Ask { to, at: now, deadline: now.after(patience) });
         link.asked += 1;
         self.flow_control.asked(len);
         self.download.charge(now, len.into(), self.bandwidth.download);
+        if let Some(late) = late.filter(|late| *late != to && self.links.contains_key(late)) {
+            self.send(late, SwarmMessage::Cancel { object: id, indexes: vec![index] });
+        }
     }
 
     /// Ends one request. Returns true if it was pending. If it was the last one, the chunk can be requested again.

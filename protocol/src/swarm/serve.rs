@@ -193,8 +193,8 @@ fn next_first(
     None
 }
 
-/// Sorts the receivers of a first pass into ranks, the best first. A chunk that goes to another zone first has to come back. So the
-/// own zone is preferred, if it has a receiver for each other zone that it must supply.
+/// Sorts the receivers of a first pass into ranks, the best first. The best ones reach as many zones as most do. A chunk that goes to another zone
+/// first has to come back, so the own zone is preferred, if it has a receiver for each other zone.
 fn ranked<'a>(
     now: Instant,
     takers: Vec<(&'a NodeId, &'a View)>,
@@ -204,6 +204,13 @@ fn ranked<'a>(
     let slow_from = seeding.slow_from(now);
     let (slow, brisk): (Vec<_>, Vec<_>) =
         takers.into_iter().partition(|(node, _)| seeding.is_slow(now, **node, slow_from));
+    // The median, because a single neighbor may lie.
+    let reach = |node: &NodeId| links.get(node).map_or(0, |link| link.reach);
+    let mut reaches: Vec<_> = brisk.iter().map(|(node, _)| reach(node)).collect();
+    reaches.sort_unstable();
+    let usual = reaches.get(reaches.len() / 2).copied().unwrap_or_default();
+    let (brisk, mut narrow): (Vec<_>, Vec<_>) =
+        brisk.into_iter().partition(|(node, _)| reach(node) >= usual);
     let other_zone = |node: &NodeId| links.get(node).filter(|it| it.foreign).map(|it| &it.zone);
     let (mut local, mut foreign): (Vec<_>, Vec<_>) =
         brisk.into_iter().partition(|(node, _)| other_zone(node).is_none());
@@ -211,6 +218,7 @@ fn ranked<'a>(
     if local.len() < zones.len() {
         local.append(&mut foreign);
     }
+    foreign.append(&mut narrow);
     [local, foreign, slow]
 }
 

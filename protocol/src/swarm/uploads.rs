@@ -42,8 +42,7 @@ impl Uploads {
 
     /// Returns whether another upload may start.
     pub fn has_slot(&self, now: Instant) -> bool {
-        let limit = (crate::tune!("SLOTS", UPLOADS_MAX as u64) as usize)
-            .min(UPLOADS_FIRST + self.ended / 2);
+        let limit = UPLOADS_MAX.min(UPLOADS_FIRST + self.ended / 2);
         if self.running.len() < limit {
             return true;
         }

@@ -5,12 +5,12 @@
 //! supplies the others before their time is over (as in Nonnenmacher and Biersack, "Scalable feedback for large groups", 1999).
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::announce::Tell;
 use super::machine::Swarm;
 use super::object::View;
-use super::{ObjectId, Part};
+use super::{ObjectId, Part, SwarmMessage};
 use crate::id::NodeId;
 use crate::time::Instant;
 
@@ -34,6 +34,11 @@ pub(super) enum Import {
 }
 
 impl Import {
+    /// Returns the time at which the import begins, unless a chunk arrives before.
+    pub fn begins_at(self) -> Option<Instant> {
+        if let Self::Waiting(at) = self { Some(at) } else { None }
+    }
+
     /// Records a new chunk. One that came without a request shows that the usual way into the zone works.
     pub fn arrived(&mut self, was_requested: bool) {
         if *self != Self::Active || !was_requested {
@@ -70,6 +75,16 @@ impl Swarm {
         };
         self.objects.entry(id).and_modify(|object| object.import = next);
         foreign.into_iter().for_each(|node| self.recount(id, node));
+    }
+
+    /// Tells an origin in a large mesh how many zones this node can supply. Not every node there has a neighbor in each.
+    pub(super) fn tell_reach(&mut self, origin: NodeId) {
+        if self.is_large() {
+            let zones: BTreeSet<_> =
+                self.links.values().map(|link| &link.zone).chain([&self.zone]).collect();
+            let zones = u8::try_from(zones.len()).unwrap_or(u8::MAX);
+            self.send(origin, SwarmMessage::Reach { zones });
+        }
     }
 
     /// Draws the time for which this node leaves the import to the others of its zone. It grows with their number, as does the

@@ -6,6 +6,7 @@ pub(crate) mod monitoring;
 pub(crate) mod plans;
 pub(crate) mod releases;
 pub(crate) mod rollouts;
+pub(crate) mod transfers;
 
 use axum::Json;
 use axum::extract::{FromRequest, FromRequestParts, State};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use baton_protocol::artifact::header::Header;
+use baton_protocol::artifact::header::{Header, SignedHeader};
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GroupName, ReleaseId};
 use baton_protocol::node::Node;
@@ -45,6 +45,8 @@ pub struct ReleaseView {
 pub struct Transfer {
     /// Id of the release.
     pub release: String,
+    /// Service of the release.
+    pub service: String,
     /// Version of the release, if this node has its header.
     pub version: Option<String>,
     /// Size of its chunks and its manifest in bytes.
@@ -53,12 +55,29 @@ pub struct Transfer {
     pub bytes_have: u64,
     /// Bytes that came over the network and were new.
     pub bytes_received: u64,
+    /// The same bytes by the name of their sender.
+    pub senders: BTreeMap<String, u64>,
     /// Bytes that were received again.
     pub bytes_duplicate: u64,
     /// Bytes sent to other nodes.
     pub bytes_sent: u64,
     /// Whether the release is complete, verified and synced.
     pub staged: bool,
+    /// Whether its files are being compared with its manifest.
+    pub checking: bool,
+    /// Damage that the last check has found. It is repaired if the release is staged.
+    pub damage: Option<String>,
+    /// Reason why the release is not staged, if something is wrong.
+    pub trouble: Option<String>,
+}
+
+/// Release that a person has asked this node to fetch.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Fetch {
+    /// Progress so far.
+    pub transfer: Transfer,
+    /// Directory with the files of the release, once it is staged.
+    pub directory: Option<PathBuf>,
 }
 
 /// Release that was seeded.
@@ -130,31 +149,34 @@ pub fn releases(this: &Node) -> Vec<ReleaseView> {
 
 /// Returns the transfer progress of each release on this node.
 pub fn transfers(this: &Node) -> Vec<Transfer> {
-    let mut by_release: BTreeMap<ReleaseId, Transfer> = BTreeMap::new();
-    for object in this.swarm().objects() {
-        let ObjectId { release, part } = *object;
-        let Some(progress) = this.swarm().progress(ObjectId { release, part }) else { continue };
-        let transfer = by_release.entry(release).or_default();
-        transfer.bytes_total += progress.bytes_total;
-        transfer.bytes_have += progress.bytes_have;
-        transfer.bytes_received += progress.bytes_received.values().sum::<u64>();
-        transfer.bytes_duplicate += progress.bytes_duplicate;
-        transfer.bytes_sent += progress.bytes_sent;
-        if part == Part::Content {
-            transfer.staged = this.agent().library().is_staged(release);
-        }
-    }
     let library = this.agent().library();
-    let versions: BTreeMap<_, _> = library
-        .headers()
-        .map(|(signed, header)| (signed.id(), header.version.to_string()))
-        .collect();
-    let named = by_release.into_iter().map(|(release, transfer)| Transfer {
-        release: release.to_string(),
-        version: versions.get(&release).cloned(),
-        ..transfer
-    });
-    named.collect()
+    let troubles: BTreeMap<_, _> = library.troubles().collect();
+    let view = |(signed, header): (&SignedHeader, &Header)| {
+        let release = signed.id();
+        let mut transfer = Transfer {
+            release: release.to_string(),
+            service: header.service.to_string(),
+            version: Some(header.version.to_string()),
+            staged: library.is_staged(release),
+            checking: library.is_staged(release) && !library.is_startable(release),
+            damage: library.damage(release).map(str::to_owned),
+            trouble: troubles.get(&release).cloned(),
+            ..Transfer::default()
+        };
+        let parts = [Part::Manifest, Part::Content].map(|part| ObjectId { release, part });
+        for progress in parts.into_iter().filter_map(|object| this.swarm().progress(object)) {
+            transfer.bytes_total += progress.bytes_total;
+            transfer.bytes_have += progress.bytes_have;
+            transfer.bytes_duplicate += progress.bytes_duplicate;
+            transfer.bytes_sent += progress.bytes_sent;
+            for (node, bytes) in &progress.bytes_received {
+                transfer.bytes_received += bytes;
+                *transfer.senders.entry(this.fleet().called(*node)).or_default() += bytes;
+            }
+        }
+        transfer
+    };
+    library.headers().map(view).collect()
 }
 
 /// Returns the seeds under way.

@@ -22,6 +22,7 @@ pub(super) enum Change {
     MakeDir(PathBuf),
     MakeFile(PathBuf),
     MakeLink(PathBuf, PathBuf),
+    HardLink(PathBuf, PathBuf),
     Write(PathBuf, u64, Vec<u8>),
     SetLen(PathBuf, u64),
     SetMode(PathBuf, u32),
@@ -38,6 +39,7 @@ impl Change {
             Self::MakeDir(path)
             | Self::MakeFile(path)
             | Self::MakeLink(path, _)
+            | Self::HardLink(path, _)
             | Self::Write(path, ..)
             | Self::SetLen(path, _)
             | Self::SetMode(path, _)
@@ -223,6 +225,10 @@ impl Disk {
             Change::MakeDir(path) => self.make(&path, Content::Dir(BTreeMap::new())),
             Change::MakeFile(path) => self.make(&path, Content::File(Vec::new())),
             Change::MakeLink(path, target) => self.make(&path, Content::Link(target)),
+            Change::HardLink(from, to) => {
+                let linked = self.find(&from).unwrap();
+                self.later(parent(&to), Late::Enter(name(&to), linked));
+            }
             Change::Write(path, offset, bytes) => self.later(&path, Late::Write(offset, bytes)),
             Change::SetLen(path, len) => self.later(&path, Late::SetLen(len)),
             Change::SetMode(path, mode) => self.later(&path, Late::SetMode(mode)),

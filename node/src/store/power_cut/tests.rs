@@ -6,7 +6,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::store::tests::{listing, noise, pack, spread, temp, write};
-use crate::store::{Packed, Store};
+use crate::store::{Packed, Store, disk};
 
 /// Promise that must hold after a power cut.
 struct Promise {
@@ -148,4 +148,38 @@ fn all_that_the_store_changes_is_recorded() {
     disk.cut(replayed.path(), Loss::Nothing);
     fs::remove_file(root.join("store.lock")).unwrap();
     assert_eq!(listing(replayed.path()), listing(&root));
+}
+
+#[test]
+fn a_power_cut_during_a_repair_leaves_the_release_in_place() {
+    let (source, a, b) = (temp(), temp(), temp());
+    let from = Store::open(a.path()).unwrap();
+    sample(source.path(), 1);
+    let release = pack(&from, source.path(), "1", 1);
+    let root = b.path().canonicalize().unwrap();
+    record(&root);
+    let to = Store::open(&root).unwrap();
+    spread(&from, &to, &release.signed);
+    let web = to.tree(release.id).unwrap().join("bin/web");
+    disk::write_at(&disk::open_to_fill(&web).unwrap(), &web, 5, b"rot").unwrap();
+    disk::sync_all(&root).unwrap();
+    let before = recorded(&root).len();
+    assert_eq!(to.check(release.id).unwrap(), [web]);
+    spread(&from, &to, &release.signed);
+
+    let (mut disk, changes) = (Disk::new(&root), recorded(&root));
+    for (after, change) in (1..).zip(changes.clone()) {
+        disk.apply(change);
+        for loss in
+            [Loss::Everything, Loss::Chance(after as u64)].into_iter().filter(|_| after > before)
+        {
+            let left = place();
+            disk.cut(left.path(), loss);
+            let store = Store::open(left.path()).unwrap();
+            let (damaged, web) =
+                (store.check(release.id).unwrap(), store.tree(release.id).unwrap().join("bin/web"));
+            let is_old = after < changes.len() && web.exists() && damaged == [web];
+            assert!(damaged.is_empty() || is_old, "after change {after}: {damaged:?}");
+        }
+    }
 }

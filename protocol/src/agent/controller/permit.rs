@@ -40,7 +40,9 @@ impl ServiceController {
         let untouched = self.is_untouched(at, held) || mutant::active(Mutant::MoveForgotten);
         let is_there = self.active.process.ready_since(held.release).is_some() && !held.restart;
         let is_off = matches!(self.active.process, Process::SwitchedOff { .. });
-        let nothing_to_do = is_there || is_off || !held.may_start;
+        // A repair may take long, and another server can use the permit meanwhile.
+        let nothing_to_do =
+            is_there || is_off || !held.may_start || at.library.is_damaged(held.release);
         // Once "never began" was proposed it must stay true, as the proposal may arrive late. The log refuses it in a
         // new incarnation, as it names the old one.
         let handed_back = self.handed_back == Some(held.id);
@@ -49,7 +51,7 @@ impl ServiceController {
         }
         // While the process is unknown, an earlier incarnation may still be stopping it.
         let known = self.active.process != Process::Unknown;
-        let may_ask = known && at.library.is_staged(held.release);
+        let may_ask = known && at.library.is_startable(held.release);
         let Some(incarnation) = at.incarnation.filter(|_| may_ask) else { return };
         if untouched && self.journal.step != JournalStep::Asked(held.id, incarnation) {
             // Without this record, a crash after `Begin` would leave a journal that cannot tell whether anything was

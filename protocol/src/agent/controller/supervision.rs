@@ -66,7 +66,8 @@ impl ServiceController {
 
     /// Installs the release of a new member, which needs no permit.
     fn installs_without_permit(&mut self, at: Context<'_>) -> bool {
-        let wanted = self.assignment.installable.filter(|release| at.library.is_staged(*release));
+        let wanted =
+            self.assignment.installable.filter(|release| at.library.is_startable(*release));
         let Some(wanted) = wanted else { return false };
         let is_new = self.assignment.standing == Standing::New;
         let other_runs = self.active.process.release().is_some_and(|release| release != wanted);

@@ -9,7 +9,7 @@ use crate::agent::controller::{Assignment, Balance, HeldPermit, ServiceAction};
 use crate::agent::desired_state::DesiredState;
 use crate::agent::journal::{Journal, JournalStep};
 use crate::agent::maintenance::HeldMaintenance;
-use crate::agent::releases::{Contents, StoreEvent};
+use crate::agent::releases::{Contents, StoreCommand, StoreEvent};
 use crate::agent::report::Condition;
 use crate::agent::service::ServiceEvent;
 use crate::agent::{Agent, Input, Output};
@@ -76,6 +76,8 @@ pub(super) struct Holder {
     pub(super) incarnation: Incarnation,
     /// Whether the last probe succeeded. Probes succeed until another event happens.
     well: bool,
+    /// Result of each check of a release.
+    pub(super) damage: Option<String>,
     /// Journals to write, in order, except those that only record a question.
     pub(super) journals: Vec<(Token, Journal)>,
     questions: Vec<Token>,
@@ -143,6 +145,7 @@ impl Holder {
             },
             incarnation: INCARNATION,
             well: false,
+            damage: None,
             journals: Vec::new(),
             questions: Vec::new(),
             maintenance: None,
@@ -190,6 +193,10 @@ impl Holder {
                 }
                 Output::Service(_, action) => self.actions.push(action),
                 Output::Propose(command) => self.proposals.push(command),
+                Output::Store(StoreCommand::Check { release }) => {
+                    let checked = StoreEvent::Checked { release, damage: self.damage.clone() };
+                    self.agent.handle(self.now, Input::Store(checked));
+                }
                 _ => {}
             }
         }

@@ -355,6 +355,20 @@ fn a_service_that_nobody_has_looked_at_yet_is_not_called_unready() {
 }
 
 #[test]
+fn a_holder_whose_release_is_damaged_moves_nothing_and_hands_its_permit_back() {
+    let mut holder = Holder::new(None);
+    holder.damage = Some("damage in bin/web".to_owned());
+    holder.told();
+    holder.runs(Some(Holder::old()));
+    holder.granted();
+    holder.passes(1);
+    assert!(holder.handed_back() && holder.asked().is_none() && !holder.drains());
+    let report = holder.agent.report(holder.now);
+    assert_eq!(report.troubles[&Holder::new_release()], "damage in bin/web");
+    assert!(!report.staged.contains(&Holder::new_release()));
+}
+
+#[test]
 fn who_asks_in_vain_hands_its_permit_back() {
     let mut holder = Holder::new(None);
     holder.told();

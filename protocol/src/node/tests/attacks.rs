@@ -23,7 +23,7 @@ use crate::id::{
 use crate::machine::Machine as _;
 use crate::membership::{ConnectionCommand, ConnectionEvent};
 use crate::node::event::{Answer, Failure, Input, Operation, Output};
-use crate::node::{Node, NodeConfig};
+use crate::node::{Node, NodeConfig, SignedBatch};
 use crate::replica::LogMessage;
 use crate::swarm::{Bitmap, ObjectId, Part, SwarmMessage, TransferCommand, TransferEvent};
 use crate::time::{Instant, UnixTime};
@@ -274,6 +274,7 @@ impl Mesh {
                 StoreEvent::Prepared { release, contents: contents(), have: Bitmap::empty(1) }
             }
             StoreCommand::Seal { release } => StoreEvent::Sealed { release },
+            StoreCommand::Check { release } => StoreEvent::Checked { release, damage: None },
             StoreCommand::Begin { .. } | StoreCommand::Retain { .. } => return,
         };
         self.tell(at, Input::Store(event));
@@ -360,6 +361,27 @@ fn a_member_that_does_not_vote_adds_nothing_to_the_log_of_others() {
         LogMessage::Entries { first: applied.next(), entries: vec![CommittedEntry::Nothing] };
     mesh.say(ATTACKER, 1, &Message::Log(entries));
     assert_eq!(mesh.hosts[1].peer.fleet().applied(), applied);
+}
+
+#[test]
+fn a_neighbor_can_pass_on_only_batches_that_a_voter_has_signed_for_this_mesh() {
+    let mut mesh = Mesh::with_attacker();
+    let applied = mesh.hosts[1].peer.fleet().applied();
+    let batch = |by: u8, root: u8| {
+        SignedBatch::sign(
+            &key(by),
+            MeshId(key(root).public()),
+            applied.next(),
+            &[CommittedEntry::Nothing],
+        )
+    };
+    let forged = SignedBatch { by: node(FOUNDER), ..batch(ATTACKER, ROOT) };
+    for wrong in [batch(ATTACKER, ROOT), forged, batch(FOUNDER, OTHER_ROOT)] {
+        mesh.say(ATTACKER, 1, &Message::Batches(vec![wrong]));
+        assert_eq!(mesh.hosts[1].peer.fleet().applied(), applied);
+    }
+    mesh.say(ATTACKER, 1, &Message::Batches(vec![batch(FOUNDER, ROOT)]));
+    assert_eq!(mesh.hosts[1].peer.fleet().applied(), applied.next());
 }
 
 /// A voter can lie about everything in the log, and its followers believe it.

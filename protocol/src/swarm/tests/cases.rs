@@ -327,3 +327,36 @@ fn messages_survive_the_wire() {
     let message = SwarmMessage::Have { object: object(), indexes: vec![1, 70_000], owed: vec![3] };
     assert_eq!(codec::decode::<SwarmMessage>(&codec::encode(&message)), Ok(message));
 }
+
+#[test]
+fn the_release_of_a_rollback_goes_first() {
+    let old = ObjectId { release: crate::id::ReleaseId([9; 32]), ..object() };
+    let mut swarm = swarm();
+    up(&mut swarm, 1);
+    want(&mut swarm, Bitmap::empty(500));
+    let want = Want {
+        object: old,
+        chunks: chunks(2, 1),
+        have: Bitmap::empty(2),
+        origin: false,
+        priority: 0,
+    };
+    swarm.handle(Instant::ZERO, Input::Want(want));
+    swarm.handle(Instant::ZERO, Input::Urgent([old.release].into()));
+    let have = Bitmap::full(2);
+    say(&mut swarm, 1, SwarmMessage::Interest { object: old, have, origin: false, answer: false });
+    interest(&mut swarm, 1, Bitmap::full(500));
+    let requested = |swarm: &mut Swarm| -> BTreeSet<_> {
+        let object = |output| match output {
+            Output::Send { message: SwarmMessage::Request { object, .. }, .. } => Some(object),
+            _ => None,
+        };
+        outputs(swarm).into_iter().filter_map(object).collect()
+    };
+    assert_eq!(requested(&mut swarm), [old].into());
+    for index in 0..2 {
+        let chunk = TransferEvent::Verified { object: old, index, from: id(1) };
+        swarm.handle(Instant::ZERO, Input::Transfer(chunk));
+    }
+    assert_eq!(requested(&mut swarm), [object()].into());
+}

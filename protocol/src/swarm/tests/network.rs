@@ -160,6 +160,16 @@ impl Network {
         network
     }
 
+    /// Sets the limits of all nodes, before they want anything.
+    pub fn limit(&mut self, bandwidth: Bandwidth) {
+        self.nodes.iter_mut().for_each(|node| node.swarm.bandwidth = bandwidth);
+    }
+
+    /// Returns the copies that have gone from any zone to any other.
+    pub fn copies_between_zones(&self) -> f64 {
+        self.nodes.iter().map(|node| node.foreign_bytes).sum::<u64>() as f64 / self.bytes() as f64
+    }
+
     pub fn bytes(&self) -> u64 {
         self.chunks.iter().map(|chunk| u64::from(chunk.len)).sum()
     }

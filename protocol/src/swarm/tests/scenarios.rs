@@ -324,11 +324,81 @@ fn a_large_mesh_spares_the_links_between_zones() {
     let bound = network.bound(&receivers);
     assert!(network.run(100.0, |it| it.finished(&receivers)));
     report("72 nodes in 3 zones, 96 chunks", &network, &receivers, bound);
-    let foreign: u64 = network.nodes.iter().map(|node| node.foreign_bytes).sum();
-    let copies = foreign as f64 / network.bytes() as f64;
+    let copies = network.copies_between_zones();
     println!("72 nodes in 3 zones: {copies:.2} F between zones, of 71 F in all");
-    assert!(copies <= 10.0, "{copies}");
+    assert!(copies <= 3.0, "{copies}");
     assert!(network.last(&receivers) / bound <= 2.5);
+}
+
+/// Returns 20 receivers in two zones.
+fn two_zones(count: usize, seed: u64) -> (Network, Vec<usize>) {
+    (Network::with_links(21, count, LATENCY, seed, 2, |_, _| true), (1..21).collect())
+}
+
+#[test]
+fn one_copy_crosses_between_two_zones_even_if_one_is_late() {
+    for (seed, late) in [(1, 0.0), (2, 0.3), (3, 20.0)] {
+        let (mut network, receivers) = two_zones(256, seed);
+        network.seed(0);
+        (2..21).step_by(2).for_each(|node| network.want(node));
+        network.run(late, |_| false);
+        (1..21).step_by(2).for_each(|node| network.want(node));
+        assert!(network.run(100.0, |it| it.finished(&receivers)));
+        let (ratio, _) = report("two zones", &network, &receivers, network.bound(&receivers));
+        assert!(late > 0.0 || ratio <= 1.3, "{ratio}");
+        assert!(
+            network.copies_between_zones() <= 1.5,
+            "{late}: {}",
+            network.copies_between_zones()
+        );
+    }
+}
+
+#[test]
+fn a_zone_imports_an_old_release_about_once() {
+    let (mut network, _) = two_zones(256, 4);
+    (0..21).step_by(2).for_each(|node| network.want_with(node, Bitmap::full(256), false));
+    let receivers: Vec<_> = (1..21).step_by(2).collect();
+    receivers.iter().for_each(|&node| network.want(node));
+    assert!(network.run(15.0, |it| it.finished(&receivers)));
+    assert!(network.copies_between_zones() <= 1.5, "{}", network.copies_between_zones());
+}
+
+#[test]
+fn each_limit_holds_and_is_used() {
+    let (none, limit) = (Bandwidth::default(), "10 Mbit/s".parse().ok());
+    let limits = [
+        Bandwidth { upload: limit, ..none },
+        Bandwidth { download: limit, ..none },
+        Bandwidth { between_zones: limit, ..none },
+    ];
+    for bandwidth in limits {
+        let (mut network, receivers) = two_zones(256, 5);
+        network.limit(bandwidth);
+        network.seed(0);
+        receivers.iter().for_each(|&node| network.want(node));
+        assert!(network.run(100.0, |it| it.finished(&receivers)));
+        let at_limit = network.bytes() as f64 / 1.25e6;
+        let (ratio, _) = report(&format!("{bandwidth:?}"), &network, &receivers, at_limit);
+        assert!((0.95..1.5).contains(&ratio), "{bandwidth:?}: {ratio}");
+    }
+}
+
+/// The work `twenty` of the benchmark `distribution`, whose result `docs/measurements.md` compares with this one.
+#[test]
+fn twenty_receivers_with_25_mbit_get_64_mib() {
+    let mut network = Network::new(21, 1_024, LATENCY, 1);
+    let bound = network.bytes() as f64 / 3.125e6;
+    // With traffic in both directions, TCP leaves 93.5 % of a link for data.
+    network
+        .nodes
+        .iter_mut()
+        .for_each(|node| (node.up, node.down) = (3.125e6 * 0.935, 3.125e6 * 0.935));
+    let receivers: Vec<usize> = (1..21).collect();
+    network.seed(0);
+    receivers.iter().for_each(|&node| network.want(node));
+    assert!(network.run(100.0, |it| it.finished(&receivers)));
+    assert!(report("25 Mbit/s, 64 MiB", &network, &receivers, bound).0 <= 1.2);
 }
 
 #[test]

@@ -1,0 +1,78 @@
+//! `baton scrub`: checks the releases on this server, and repairs them from other servers.
+
+use std::time::Duration;
+
+use baton_node::api::view::Transfer;
+
+use crate::context::Shared;
+use crate::exit::{Exit, Failed, Outcome};
+use crate::output::{show, table};
+use crate::transfer::{LOOK_EVERY, TransferView};
+use crate::value::parse_duration;
+
+/// Check the releases on this server, and repair damaged files from other servers.
+///
+/// Compares each file with the signed manifest of its release. A file that differs is kept in the directory `damaged`
+/// beside the release. Services keep running. Ends with exit code 4 if a release cannot be repaired.
+///
+///   baton scrub
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// How long to wait for a repair while nothing arrives. The repair continues after this time.
+    #[arg(long, default_value = "1m", value_parser = parse_duration)]
+    timeout: Duration,
+}
+
+/// Starts the checks, and waits for them and the repairs.
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let mut releases: Vec<Transfer> = shared.client().post("/v1/scrub", &()).await?;
+    while releases.iter().any(|release| release.checking) {
+        releases = look_again(shared).await?;
+    }
+    let is_damaged = |release: &&Transfer| release.damage.is_some() && !release.staged;
+    let mut view = TransferView::new(shared.output);
+    while releases.iter().any(|it| is_damaged(&it)) && view.idle() <= arguments.timeout {
+        view.show(&sum(releases.iter().filter(|release| release.damage.is_some())));
+        releases = look_again(shared).await?;
+    }
+    drop(view);
+    releases.sort_by(|a, b| (&a.service, &a.version).cmp(&(&b.service, &b.version)));
+    show(shared.output, &releases, |releases| {
+        table(&["SERVICE", "VERSION", "RESULT"], &releases.iter().map(row).collect::<Vec<_>>())
+    });
+    let Some(lost) = releases.iter().find(is_damaged) else { return Ok(Exit::Done) };
+    let (service, version) = (&lost.service, lost.version.as_deref().unwrap_or_default());
+    let message = format!(
+        "no server has sent a sound copy of {service} {version}. If you still have its directory: baton seed DIR --version {version}"
+    );
+    Err(Failed { message, exit: Exit::Paused })
+}
+
+async fn look_again(shared: &Shared) -> Result<Vec<Transfer>, Failed> {
+    tokio::time::sleep(LOOK_EVERY).await;
+    shared.client().get("/v1/transfers").await
+}
+
+/// Returns several repairs as one transfer.
+fn sum<'a>(repairs: impl Iterator<Item = &'a Transfer>) -> Transfer {
+    let mut all = Transfer::default();
+    for repair in repairs {
+        all.bytes_total += repair.bytes_total;
+        all.bytes_have += repair.bytes_have;
+        all.bytes_received += repair.bytes_received;
+        for (name, bytes) in &repair.senders {
+            *all.senders.entry(name.clone()).or_default() += bytes;
+        }
+    }
+    all
+}
+
+fn row(release: &Transfer) -> Vec<String> {
+    let result = match (&release.damage, release.staged) {
+        (None, true) => "sound".to_owned(),
+        (None, false) => "still being fetched".to_owned(),
+        (Some(damage), true) => format!("repaired: {damage}"),
+        (Some(damage), false) => format!("not repaired: {damage}"),
+    };
+    vec![release.service.clone(), release.version.clone().unwrap_or_default(), result]
+}

@@ -1,0 +1,105 @@
+//! Progress of a release on its way to this server: share, rate, peers and time left.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use baton_node::api::view::Transfer;
+use indicatif::{HumanDuration, ProgressBar};
+
+use crate::output::{Format, bytes, tell_line};
+use crate::progress::bar;
+
+/// Pause between two looks at a transfer.
+pub const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// Time over which the rate and the peers are counted. Without a terminal, also the pause between two lines.
+const WINDOW: Duration = Duration::from_secs(3);
+
+/// View of one transfer.
+pub struct TransferView {
+    bar: Option<ProgressBar>,
+    /// Time of the next line; `None` if there are no lines.
+    line_at: Option<Instant>,
+    /// Looks of the last [`WINDOW`], the oldest first.
+    looks: VecDeque<(Instant, Transfer)>,
+    arrived_at: Instant,
+}
+
+impl TransferView {
+    pub fn new(format: Format) -> Self {
+        let (bar, now) = (bar(format), Instant::now());
+        let line_at = (bar.is_none() && format == Format::Text).then_some(now + WINDOW);
+        Self { bar, line_at, looks: VecDeque::new(), arrived_at: now }
+    }
+
+    pub fn show(&mut self, transfer: &Transfer) {
+        let now = Instant::now();
+        if self.looks.back().is_none_or(|(_, last)| last.bytes_received < transfer.bytes_received) {
+            self.arrived_at = now;
+        }
+        self.looks.retain(|(at, _)| now - *at <= WINDOW);
+        self.looks.push_back((now, transfer.clone()));
+        let Some((since, before)) = self.looks.front() else { return };
+        let words = in_words(before, transfer, now - *since);
+        if let Some(bar) = &self.bar {
+            bar.set_length(100);
+            bar.set_position(transfer.bytes_have * 100 / transfer.bytes_total.max(1));
+            bar.set_message(words);
+        } else if self.line_at.is_some_and(|at| now >= at) {
+            self.line_at = Some(now + WINDOW);
+            tell_line(&words);
+        }
+    }
+
+    /// Returns the time since bytes have last arrived.
+    pub fn idle(&self) -> Duration {
+        self.arrived_at.elapsed()
+    }
+}
+
+impl Drop for TransferView {
+    fn drop(&mut self) {
+        self.bar.iter().for_each(ProgressBar::finish_and_clear);
+    }
+}
+
+/// Describes a transfer by what has changed in the time that has `passed`.
+fn in_words(before: &Transfer, now: &Transfer, passed: Duration) -> String {
+    let share = format!("{} of {}", bytes(now.bytes_have), bytes(now.bytes_total));
+    let new = now.bytes_received.saturating_sub(before.bytes_received);
+    let missing = now.bytes_total.saturating_sub(now.bytes_have);
+    if new == 0 || passed.is_zero() {
+        let waiting =
+            if missing == 0 { "writing to the disk" } else { "waiting for a server that has it" };
+        return format!("{share}, {}", now.trouble.as_deref().unwrap_or(waiting));
+    }
+    let peers =
+        now.senders.iter().filter(|(name, sent)| before.senders.get(*name) != Some(sent)).count();
+    let rate = new as f64 / passed.as_secs_f64();
+    let left =
+        HumanDuration(Duration::try_from_secs_f64(missing as f64 / rate).unwrap_or_default());
+    let peers = if peers == 1 { "1 peer".to_owned() } else { format!("{peers} peers") };
+    format!("{share}, {}/s from {peers}, {left} left", bytes(rate as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_peers_that_send_now_count() {
+        let with = |web1: u64, web2: u64| Transfer {
+            bytes_total: 100 << 20,
+            bytes_have: (web1 + web2) << 20,
+            bytes_received: (web1 + web2) << 20,
+            senders: [("web1".to_owned(), web1), ("web2".to_owned(), web2)].into(),
+            ..Transfer::default()
+        };
+        let words = in_words(&with(10, 4), &with(10, 10), WINDOW);
+        assert_eq!(words, "20.0 MiB of 100.0 MiB, 2.0 MiB/s from 1 peer, 40 seconds left");
+        assert!(
+            in_words(&with(1, 1), &with(1, 1), WINDOW)
+                .ends_with("waiting for a server that has it")
+        );
+    }
+}

@@ -1,0 +1,32 @@
+//! Copy of a staged release outside the store. This needs no open store, so another process can make it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use baton_protocol::id::ReleaseId;
+
+use super::files::Files;
+use super::layout::TREE;
+use super::prepare::make_dirs;
+use super::seal::finish;
+use super::serve::read_any;
+use super::tree::Tree;
+use super::{StoreError, parallel, read_manifest};
+
+/// Writes the files of the release whose `tree` is staged into the empty directory `to`, and syncs them. Each chunk is verified.
+///
+/// # Errors
+/// The release is damaged, or a disk fails. `to` then holds a part of the files.
+pub fn copy_release(release: ReleaseId, tree: &Path, to: &Path) -> Result<(), StoreError> {
+    let dir = tree.parent().ok_or(StoreError::Unknown(release))?;
+    let manifest = Arc::new(read_manifest(dir, release)?);
+    let [from, to] =
+        [dir.join(TREE), to.to_owned()].map(|it| Tree::new(release, it, Arc::clone(&manifest)));
+    make_dirs(&to.dir, manifest.entries())?;
+    let files = Files::default();
+    parallel::map(from.chunks() as usize, |index| {
+        let bytes = read_any(&from, &files, index as u32)?;
+        to.chunk(index as u32)?.1.iter().try_for_each(|place| to.write(&files, *place, &bytes))
+    })?;
+    finish(&to.dir, &manifest)
+}

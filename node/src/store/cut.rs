@@ -1,0 +1,150 @@
+//! Copying of one file into a new release, and its cutting into chunks.
+//!
+//! Threads cut the segments of a large file at the same time, each as if a chunk began with it. A boundary depends only on the bytes
+//! since the last one. So the true chunks soon reach a boundary that the next segment has found too, and are the same from there on.
+
+use std::fs::File;
+use std::ops::Range;
+use std::path::Path;
+
+use baton_protocol::artifact::chunker::Params;
+use baton_protocol::artifact::header::ChunkRef;
+
+use super::error::At;
+use super::{SourceError, StoreError, disk, parallel};
+
+/// Size of a segment, in chunks of the largest size. Some of its chunks are cut twice.
+const SEGMENT_CHUNKS: u64 = if cfg!(test) { 4 } else { 128 };
+
+/// Size of one read, in chunks of the largest size.
+const READ_CHUNKS: usize = 2;
+
+/// Chunks with their offsets, in order.
+type Cuts = Vec<(u64, ChunkRef)>;
+
+/// File that is being copied. Only bytes that are in the copy are hashed.
+struct Copying<'a> {
+    /// Original with its path; `None` if the copy shares its blocks, and is complete already.
+    original: Option<(&'a File, &'a Path)>,
+    copy: &'a File,
+    path: &'a Path,
+    size: u64,
+    params: Params,
+}
+
+/// Copies a file of `size` bytes, and returns its chunks. Tells `progress` the bytes that are done, piece by piece.
+pub(super) fn copy_and_cut(
+    from: &Path,
+    to: &Path,
+    size: u64,
+    params: Params,
+    progress: &(dyn Fn(u64) + Sync),
+) -> Result<Vec<ChunkRef>, StoreError> {
+    let (original, copy) = (File::open(from).at("read", from)?, disk::open_to_fill(to)?);
+    let state = || original.metadata().map(|it| (it.len(), it.modified().ok())).at("look at", from);
+    let before = state()?;
+    let is_shared = size >= params.min() as u64 && disk::share_blocks(&original, &copy, to);
+    disk::set_len(&copy, to, size)?;
+    let original = (!is_shared).then_some((&original, from));
+    let file = Copying { original, copy: &copy, path: to, size, params };
+    let step = params.max() as u64 * SEGMENT_CHUNKS;
+    let segment = |at: usize| at as u64 * step..size.min((at as u64 + 1) * step);
+    let count = usize::try_from(size.div_ceil(step)).unwrap_or(usize::MAX);
+    let segments = parallel::map(count, |at| file.cut_segment(segment(at), progress))?;
+    if before.0 != size || state()? != before {
+        return Err(StoreError::source(from, SourceError::Changed));
+    }
+    file.join(segments)
+}
+
+impl Copying<'_> {
+    /// Copies a segment. Returns its chunks, without those whose end may lie in the next segment.
+    fn cut_segment(&self, segment: Range<u64>, progress: &dyn Fn(u64)) -> Result<Cuts, StoreError> {
+        let (mut cuts, mut window, mut start) = (Cuts::new(), Vec::new(), segment.start);
+        let most = self.params.max() * READ_CHUNKS;
+        for offset in segment.clone().step_by(most) {
+            let len = (segment.end - offset).min(most as u64);
+            self.copy_range(offset, len as usize, &mut window)?;
+            let is_last = offset + len == self.size;
+            let mut rest = window.as_slice();
+            while rest.len() >= self.params.max() || (is_last && !rest.is_empty()) {
+                let (chunk, after) = rest.split_at(self.params.next_len(rest));
+                cuts.push((start, self.hash(start, chunk)));
+                (start, rest) = (start + chunk.len() as u64, after);
+            }
+            window.drain(..window.len() - rest.len());
+            progress(len);
+        }
+        Ok(cuts)
+    }
+
+    /// Copies a range, and appends it to `window`.
+    fn copy_range(&self, offset: u64, len: usize, window: &mut Vec<u8>) -> Result<(), StoreError> {
+        let (file, path) = self.original.unwrap_or((self.copy, self.path));
+        let bytes = read(file, path, offset, len)?;
+        if self.original.is_some() {
+            disk::write_at(self.copy, self.path, offset, &bytes)?;
+        }
+        window.extend_from_slice(&bytes);
+        Ok(())
+    }
+
+    /// Returns the reference to a chunk. A chunk of zeros becomes a hole.
+    fn hash(&self, offset: u64, chunk: &[u8]) -> ChunkRef {
+        if disk::is_zero(chunk) {
+            disk::punch_hole(self.copy, offset, chunk.len());
+        }
+        ChunkRef::of(chunk)
+    }
+
+    /// Returns the chunks that one pass over the whole file would find. Cuts those that no segment has.
+    fn join(&self, segments: Vec<Cuts>) -> Result<Vec<ChunkRef>, StoreError> {
+        let mut known = segments.into_iter().flatten().peekable();
+        let (mut chunks, mut start) = (Vec::new(), 0);
+        while start < self.size {
+            while known.next_if(|(offset, _)| *offset < start).is_some() {}
+            let chunk = match known.next_if(|(offset, _)| *offset == start) {
+                Some((_, chunk)) => chunk,
+                None => self.cut_at(start)?,
+            };
+            chunks.push(chunk);
+            start += u64::from(chunk.len);
+        }
+        Ok(chunks)
+    }
+
+    fn cut_at(&self, start: u64) -> Result<ChunkRef, StoreError> {
+        let len = (self.size - start).min(self.params.max() as u64);
+        let mut bytes = read(self.copy, self.path, start, len as usize)?;
+        bytes.truncate(self.params.next_len(&bytes));
+        Ok(self.hash(start, &bytes))
+    }
+}
+
+fn read(file: &File, path: &Path, offset: u64, len: usize) -> Result<Vec<u8>, StoreError> {
+    let bytes = disk::read_at(file, path, offset, len)?;
+    bytes.ok_or_else(|| StoreError::source(path, SourceError::Changed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{noise, temp};
+    use super::*;
+
+    #[test]
+    fn segments_give_the_chunks_of_one_pass() {
+        // Zeros have no boundaries of their own, so the segments in them find none of the true chunks.
+        let bytes = [noise(2_500_000, 1), vec![0; 2_500_000], noise(2_340_032, 2)].concat();
+        let dir = temp();
+        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        for len in [0, 1, 1 << 20, (1 << 20) + 1, 4_000_000, bytes.len()] {
+            std::fs::write(&from, &bytes[..len]).unwrap();
+            let chunks = copy_and_cut(&from, &to, len as u64, Params::SMALL, &|_| {}).unwrap();
+            let expected: Vec<_> = Params::SMALL.cut(&bytes[..len]).map(ChunkRef::of).collect();
+            assert!(
+                chunks == expected && std::fs::read(&to).unwrap() == bytes[..len],
+                "{len} bytes"
+            );
+        }
+    }
+}
