@@ -97,6 +97,9 @@ enum Command {
         /// and nodes announce chunks as often as real daemons.
         #[arg(long)]
         full: bool,
+        /// Measure only the first seconds of the rollout, in virtual time. A whole one of 10,000 nodes takes long to simulate.
+        #[arg(long)]
+        rollout_seconds: Option<u64>,
     },
     /// Run a scenario from a file, for example from `netsim/scenarios/`.
     Run {
@@ -139,8 +142,10 @@ fn main() -> anyhow::Result<()> {
             }
             Ok(())
         }
-        Command::Scale { nodes, seed, full } => {
-            let meshes = nodes.into_iter().map(|nodes| Large { nodes, seed, full, threads });
+        Command::Scale { nodes, seed, full, rollout_seconds } => {
+            let rollout_for = rollout_seconds.map(std::time::Duration::from_secs);
+            let meshes =
+                nodes.into_iter().map(|nodes| Large { nodes, seed, full, threads, rollout_for });
             measure(meshes, args.output)
         }
         Command::Run { scenario, without, picture } => {

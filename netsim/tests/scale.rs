@@ -10,7 +10,7 @@ const NODES: usize = if cfg!(debug_assertions) { 12 } else { 80 };
 #[test]
 fn a_rollout_takes_hardly_longer_than_its_restarts_and_takes_nobody_out_beyond_the_cap() {
     let run = |threads| {
-        let mesh = Large { nodes: NODES, seed: 1, full: false, threads };
+        let mesh = Large { nodes: NODES, seed: 1, full: false, threads, rollout_for: None };
         scale(mesh, &|line| println!("{line}"))
     };
     let it = run(1).unwrap();

@@ -71,6 +71,8 @@ pub struct Large {
     pub full: bool,
     /// Threads that drive the daemons. They change only how long the run takes.
     pub threads: usize,
+    /// Virtual time after which the measurement of the rollout ends, if the rollout has not.
+    pub rollout_for: Option<Duration>,
 }
 
 /// Results of a run.
@@ -112,6 +114,9 @@ struct Run<'a> {
     tell: &'a dyn Fn(&str),
     /// Number of chunks of the release.
     chunks: usize,
+    rollout_for: Option<Duration>,
+    /// Time at which the measurement of the rollout ends.
+    ends_at: Option<Instant>,
     watcher: Option<Watcher<'a>>,
 }
 
@@ -126,7 +131,10 @@ pub type Watcher<'a> = &'a (dyn Fn(&Node, Instant) -> bool + Sync);
 pub fn watch(nodes: usize, watcher: Watcher<'_>) -> Result<Measures, String> {
     let pool = rayon::ThreadPoolBuilder::new().num_threads(1).build();
     pool.map_err(|error| error.to_string())?.install(|| {
-        let mut run = Run::begin(Large { nodes, seed: 1, full: false, threads: 1 }, &|_| {})?;
+        let mut run = Run::begin(
+            Large { nodes, seed: 1, full: false, threads: 1, rollout_for: None },
+            &|_| {},
+        )?;
         (run.chunks, run.world.bulk.link, run.watcher) =
             (CHUNKS / 16, LINK_BYTES_PER_MS / 16, Some(watcher));
         run.complete()
@@ -145,7 +153,7 @@ pub fn scale(mesh: Large, tell: &(dyn Fn(&str) + Sync)) -> Result<Measures, Stri
 
 impl<'a> Run<'a> {
     fn begin(mesh: Large, tell: &'a dyn Fn(&str)) -> Result<Self, String> {
-        let Large { nodes, seed, full, .. } = mesh;
+        let Large { nodes, seed, full, rollout_for, .. } = mesh;
         let count = (nodes * CAP_PERCENT / 100).max(1);
         let count = u32::try_from(count).ok();
         let mut policy = capped(Cap { count, ..Cap::default() });
@@ -170,7 +178,17 @@ impl<'a> Run<'a> {
         world.hosts[0].disk.extend(founder);
         world.catalog.insert(release, first);
         world.state = Some(state);
-        Ok(Self { world, release, leader: 0, full, tell, chunks: CHUNKS, watcher: None })
+        Ok(Self {
+            world,
+            release,
+            leader: 0,
+            full,
+            tell,
+            chunks: CHUNKS,
+            rollout_for,
+            ends_at: None,
+            watcher: None,
+        })
     }
 
     fn complete(mut self) -> Result<Measures, String> {
@@ -281,7 +299,11 @@ impl<'a> Run<'a> {
         let nodes = spread.nodes;
         self.world.meter = Meter::of(nodes);
         ask(&mut self.world, SEED, deploy_of(self.release));
-        let took = self.until("the rollout is done", Self::is_done)?.as_secs_f64();
+        self.ends_at = self.rollout_for.map(|length| self.world.now.after(length));
+        let is_over =
+            |run: &Self| run.is_done() || run.ends_at.is_some_and(|at| run.world.now >= at);
+        let took = self.until("the rollout is measured", is_over)?.as_secs_f64();
+        let is_done = self.is_done();
         let fleet = self.daemon().map(|daemon| daemon.fleet().clone()).unwrap_or_default();
         let limit = fleet.groups().get(&group()).map(|group| group.limit());
         let cap = limit.and_then(Result::ok).unwrap_or_default().max(1);
@@ -294,7 +316,8 @@ impl<'a> Run<'a> {
             self.world.judge.restarts.into_closed().iter().map(|it| it.took()).collect();
         restarts.sort();
         let median = restarts.get(restarts.len() / 2).map_or(0.0, Duration::as_secs_f64);
-        let rounds = (1 + (nodes - 1).div_ceil(cap as usize)) as f64;
+        let restarted = if is_done { nodes } else { restarts.len() };
+        let rounds = (1 + restarted.saturating_sub(1).div_ceil(cap as usize)) as f64;
         Ok(Measures {
             cap,
             rollout_s: took,

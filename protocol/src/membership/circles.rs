@@ -1,4 +1,4 @@
-//! Pseudorandom circles on which all members are placed: one for each zone, and some for the whole mesh.
+//! Pseudorandom circles on which all members are placed: some for each zone, and some for the whole mesh.
 //!
 //! The places are hashes of the node ids. So all nodes with the same roster agree on them without
 //! communication, and a node that joins or leaves changes only what is next to it.
@@ -11,6 +11,9 @@ use crate::membership::RosterEntry;
 /// Number of circles of the whole mesh.
 const MESH_CIRCLES: usize = 6;
 
+/// Number of circles of each zone. Chunks spread within a zone, and on a single circle they would need many hops.
+const ZONE_CIRCLES: usize = 3;
+
 /// Position on a circle, where distances wrap around.
 type CirclePosition = u64;
 
@@ -21,8 +24,8 @@ struct Circle(Vec<(CirclePosition, NodeId)>);
 /// All circles of a mesh.
 #[derive(Debug)]
 pub(super) struct Circles {
-    /// Circle of each zone. `None` is the circle that small zones share.
-    zones: BTreeMap<Option<Option<ZoneName>>, Circle>,
+    /// Circles of each zone. `None` has those that small zones share.
+    zones: BTreeMap<Option<Option<ZoneName>>, [Circle; ZONE_CIRCLES]>,
     shared: BTreeSet<Option<ZoneName>>,
     mesh: [Circle; MESH_CIRCLES],
 }
@@ -53,21 +56,21 @@ impl Circles {
     /// that is too small, the smallest of the other zones shares it too.
     pub(super) fn of(roster: &BTreeMap<NodeId, RosterEntry>, least: usize) -> Self {
         let shared = zones_that_share(roster, least);
-        let mut zones: BTreeMap<_, Circle> = BTreeMap::new();
+        let mut zones: BTreeMap<_, [Circle; ZONE_CIRCLES]> = BTreeMap::new();
         let mut mesh: [Circle; MESH_CIRCLES] = core::array::from_fn(|_| Circle::default());
         for entry in roster.values() {
             let places = places(entry.node);
             let own = (!shared.contains(&entry.zone)).then(|| entry.zone.clone());
-            zones.entry(own).or_default().0.push((places[0], entry.node));
-            for (circle, place) in mesh.iter_mut().zip(&places[1..]) {
-                circle.0.push((*place, entry.node));
+            let circles = zones.entry(own).or_default().iter_mut().chain(&mut mesh);
+            for (circle, place) in circles.zip(places) {
+                circle.0.push((place, entry.node));
             }
         }
-        zones.values_mut().chain(&mut mesh).for_each(Circle::sort);
+        zones.values_mut().flatten().chain(&mut mesh).for_each(Circle::sort);
         Self { zones, shared, mesh }
     }
 
-    /// Returns up to `reach` nodes on each side of `me` on the circle of `zone`.
+    /// Returns up to `reach` nodes on each side of `me`, on all circles of `zone` together.
     pub(super) fn in_zone(
         &self,
         me: NodeId,
@@ -75,13 +78,13 @@ impl Circles {
         reach: usize,
     ) -> impl Iterator<Item = NodeId> {
         let own = (!self.shared.contains(zone)).then(|| zone.clone());
-        let circle = self.zones.get(&own);
-        circle.into_iter().flat_map(move |circle| circle.beside(me, places(me)[0], reach))
+        let circles = self.zones.get(&own).into_iter().flatten().zip(places(me));
+        circles.flat_map(move |(circle, place)| circle.beside(me, place, reach / ZONE_CIRCLES))
     }
 
     /// Returns the nodes next to `me` on each circle of the whole mesh.
     pub(super) fn in_mesh(&self, me: NodeId) -> impl Iterator<Item = NodeId> {
-        let places = places(me).into_iter().skip(1);
+        let places = places(me).into_iter().skip(ZONE_CIRCLES);
         self.mesh.iter().zip(places).flat_map(move |(circle, place)| circle.beside(me, place, 1))
     }
 }
@@ -108,11 +111,11 @@ fn zones_that_share(
     shared
 }
 
-/// Returns the places of a node: first that on its zone's circle, then those on the circles of the mesh.
-fn places(node: NodeId) -> [CirclePosition; 1 + MESH_CIRCLES] {
-    let mut bytes = [0; 8 * (1 + MESH_CIRCLES)];
+/// Returns the places of a node: first those on its zone's circles, then those on the circles of the mesh.
+fn places(node: NodeId) -> [CirclePosition; ZONE_CIRCLES + MESH_CIRCLES] {
+    let mut bytes = [0; 8 * (ZONE_CIRCLES + MESH_CIRCLES)];
     blake3::Hasher::new().update(&node.0).finalize_xof().fill(&mut bytes);
-    let mut places = [0; 1 + MESH_CIRCLES];
+    let mut places = [0; ZONE_CIRCLES + MESH_CIRCLES];
     for (place, bytes) in places.iter_mut().zip(bytes.chunks_exact(8)) {
         *place = bytes.iter().fold(0, |place, byte| (place << 8) | u64::from(*byte));
     }

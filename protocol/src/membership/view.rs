@@ -12,7 +12,7 @@ use crate::membership::Roster;
 /// Maximum number of members that are all connected to each other.
 pub const FULL_MESH_MAX: usize = 64;
 
-/// Number of neighbors on each side on the circle of the own zone. With one on each side on each circle of
+/// Number of neighbors on each side on the circles of the own zone. With one on each side on each circle of
 /// the whole mesh they make 30, of which a few coincide.
 const ZONE_REACH: usize = 9;
 

@@ -75,8 +75,8 @@ impl Swarm {
             let how = match () {
                 () if lacks && owed.contains(&node) => Tell::Owed,
                 () if (node == from && is_awaited) || (lacks && hot(&node)) => Tell::Now,
-                // The news keeps the rest of the zone from importing the chunk, too.
-                () if lacks && is_foreign && is_local(&node) => Tell::Now,
+                // Nobody else in this zone has the chunk yet.
+                () if lacks && (is_foreign || is_origin) && is_local(&node) => Tell::Now,
                 () => Tell::Later,
             };
             view.news.has_receipt |= node == from;

@@ -1,6 +1,6 @@
 //! Sends chunks: those of the origin's first pass, requested ones and owed ones.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::event::{Output, TransferCommand};
 use super::machine::Swarm;
@@ -194,7 +194,7 @@ fn next_first(
 }
 
 /// Sorts the receivers of a first pass into ranks, the best first. The best ones reach as many zones as most do. A chunk that goes to another zone
-/// first has to come back, so the own zone is preferred, if it has a receiver for each other zone.
+/// first has to come back, so the own zone is preferred where more than 4/3 copies would cross one link.
 fn ranked<'a>(
     now: Instant,
     takers: Vec<(&'a NodeId, &'a View)>,
@@ -214,8 +214,10 @@ fn ranked<'a>(
     let other_zone = |node: &NodeId| links.get(node).filter(|it| it.foreign).map(|it| &it.zone);
     let (mut local, mut foreign): (Vec<_>, Vec<_>) =
         brisk.into_iter().partition(|(node, _)| other_zone(node).is_none());
-    let zones: BTreeSet<_> = foreign.iter().map(|(node, _)| other_zone(node)).collect();
-    if local.len() < zones.len() {
+    let mut sizes = BTreeMap::<_, usize>::new();
+    foreign.iter().for_each(|(node, _)| *sizes.entry(other_zone(node)).or_default() += 1);
+    let crossings = local.len() + 2 * sizes.into_values().max().unwrap_or_default();
+    if 3 * crossings <= 4 * (local.len() + foreign.len()) {
         local.append(&mut foreign);
     }
     foreign.append(&mut narrow);
@@ -223,7 +225,7 @@ fn ranked<'a>(
 }
 
 /// Returns the next chunk that was requested or is owed, and its receiver. Receivers with the fewest uploads
-/// in progress go first, then they take turns. In a `large` mesh, the receiver with the fewest chunks goes
+/// in progress go first, then those for which a whole zone waits, then they take turns. In a `large` mesh, the receiver with the fewest chunks goes
 /// before the turns. Otherwise a receiver with busy neighbors would finish long after the others: in `netsim scale`
 /// with 200 and 300 nodes, the release then took a tenth longer to reach all nodes.
 fn next_for_some(
@@ -239,9 +241,9 @@ fn next_for_some(
     let free = waiting.filter_map(|(&node, view)| {
         let link = links.get(&node).filter(|link| link.is_free(now, limit))?;
         let has = if large { view.have.count() } else { 0 };
-        Some((link.uploading, has, link.served, node))
+        Some((link.uploading, !link.foreign, has, link.served, node))
     });
-    let mut free: Vec<(u32, u32, u64, NodeId)> = free.collect();
+    let mut free: Vec<(u32, bool, u32, u64, NodeId)> = free.collect();
     free.sort_unstable();
     for (.., node) in free {
         let (Some(link), Some(view)) = (links.get(&node), object.views.get_mut(&node)) else {
