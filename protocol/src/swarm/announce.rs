@@ -43,6 +43,9 @@ impl Pace {
     }
 }
 
+/// Minimum interval between announcements to a neighbor that requests chunks.
+const SOON_GAP: Duration = Duration::from_millis(100);
+
 /// Maximum number of chunks in one message: a few KiB, far below the largest control frame.
 const NEWS_MAX: usize = 1_024;
 
@@ -51,8 +54,10 @@ const NEWS_MAX: usize = 1_024;
 pub(super) enum Tell {
     /// The neighbor will get the chunk from this node without a request.
     Owed,
-    /// The neighbor waits for the news: it has more to send, or has requested chunks in the last seconds.
+    /// The neighbor waits for the news: it has more to send, or nobody else near it has the chunk.
     Now,
+    /// The neighbor has requested chunks in the last seconds, and may want this one too.
+    Soon,
     /// The neighbor is told with the next batch.
     Later,
 }
@@ -84,10 +89,11 @@ impl Announcements {
             news.have.push(index);
         }
         let full = news.have.len() + news.owed.len() >= NEWS_MAX;
-        let urgent_at = news.last.map_or(now, |last| now.max(last.after(self.pace.urgent_gap)));
+        let after = |gap| self.pace.on_beat(news.last.map_or(now, |last| now.max(last.after(gap))));
         let at = match how {
             _ if full => now,
-            Tell::Owed | Tell::Now => self.pace.on_beat(urgent_at),
+            Tell::Owed | Tell::Now => after(self.pace.urgent_gap),
+            Tell::Soon => after(SOON_GAP),
             Tell::Later => self.pace.on_beat(now.after(self.pace.batch)),
         };
         let sooner = news.due.is_none_or(|due| at < due);

@@ -74,9 +74,10 @@ impl Swarm {
             let lacks = !view.have.contains(index);
             let how = match () {
                 () if lacks && owed.contains(&node) => Tell::Owed,
-                () if (node == from && is_awaited) || (lacks && hot(&node)) => Tell::Now,
+                () if node == from && is_awaited => Tell::Now,
                 // Nobody else in this zone has the chunk yet.
                 () if lacks && (is_foreign || is_origin) && is_local(&node) => Tell::Now,
+                () if lacks && hot(&node) => Tell::Soon,
                 () => Tell::Later,
             };
             view.news.has_receipt |= node == from;

@@ -33,7 +33,7 @@ const BUDGET_PER_SECOND: u64 = 50_000;
 const BUDGET_MAX: u64 = 200_000;
 /// Minimum interval between two reports of a flood.
 const FLOOD_REPORT_EVERY: Duration = Duration::from_secs(10);
-/// Time since its last request during which a neighbor is hot: it is told of new chunks at once.
+/// Time since its last request during which a neighbor is hot: it is told of new chunks soon.
 const HOT_FOR: Duration = Duration::from_secs(2);
 
 /// State of one neighbor.

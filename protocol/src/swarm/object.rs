@@ -24,7 +24,7 @@ const PUSH_DELAY_FIRST: Duration = Duration::from_millis(1_000);
 /// receivers on real links got a sixth of the chunks twice.
 const PUSH_LATE: (u32, Duration) = (4, Duration::from_millis(1_500));
 /// The same in the endgame, when the links have room for a second copy.
-const PUSH_LATE_IN_ENDGAME: (u32, Duration) = (2, Duration::from_millis(500));
+const PUSH_LATE_IN_ENDGAME: (u32, Duration) = (1, Duration::from_millis(500));
 /// Age from which a promise always counts as late.
 const PUSH_LATE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of missing chunks in the endgame. If all of them are on their way, a node waits half as

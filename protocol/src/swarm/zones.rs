@@ -115,10 +115,8 @@ impl Swarm {
         let lacks = |zone: &Vec<(NodeId, &View)>| zone.iter().all(|it| !it.1.have.contains(index));
         let local = zones.remove(&self.zone).filter(|zone| is_first || lacks(zone));
         let foreign = zones.values().filter(|zone| is_first && lacks(zone));
-        // The origin can spread the duty evenly only in a small mesh with one zone. Elsewhere, a neighbor that still waits for
-        // an earlier chunk is better off if it requests this one from whoever has it first.
-        let is_even = !self.is_large() && self.links.values().all(|link| !link.foreign);
-        let local = local.into_iter().flatten().filter(|(_, view)| is_even || view.owed.is_empty());
+        // A neighbor that still waits for an earlier chunk is better off if it requests this one from whoever has it first.
+        let local = local.into_iter().flatten().filter(|(_, view)| view.owed.is_empty());
         let local = local.map(|(node, _)| node);
         local.chain(foreign.filter_map(|zone| entrance(zone, index))).collect()
     }
