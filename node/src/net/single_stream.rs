@@ -92,12 +92,11 @@ impl StreamMuxer for Muxer {
 impl Stream {
     /// Lets the reader sleep until most of the bytes that it wants have arrived. On a slow link, it would otherwise wake for each
     /// packet, which costs more than decrypting, hashing and writing the chunk.
-    fn await_bytes(&mut self, wanted: usize) -> io::Result<()> {
+    fn await_bytes(&mut self, wanted: usize) {
         let certain = wanted.saturating_sub(RECORD_BYTES_MAX).clamp(1, GATHERED_BYTES_MAX);
-        if std::mem::replace(&mut self.awaited_bytes, certain) == certain {
-            return Ok(());
+        if std::mem::replace(&mut self.awaited_bytes, certain) != certain {
+            socket::set_receive_low_water(&self.connection.get_ref().0.0, certain);
         }
-        socket::set_receive_low_water(&self.connection.get_ref().0.0, certain)
     }
 }
 
@@ -117,7 +116,7 @@ impl AsyncRead for Stream {
         };
         let read = Pin::new(&mut self.connection).poll_read(context, buffer).map_err(plain);
         if read.is_pending() {
-            self.await_bytes(buffer.len())?;
+            self.await_bytes(buffer.len());
         }
         read
     }

@@ -43,14 +43,17 @@ pub(crate) fn set_options(stream: &TcpStream) {
     }
 }
 
-/// Makes a socket count as readable only once it holds so many bytes, or has ended.
-pub(super) fn set_receive_low_water(stream: &TcpStream, bytes: usize) -> io::Result<()> {
-    let bytes = libc::c_int::try_from(bytes).map_err(io::Error::other)?;
+/// Makes a socket count as readable only once it holds so many bytes, or has ended. A kernel without this option only wakes the reader
+/// more often.
+pub(super) fn set_receive_low_water(stream: &TcpStream, bytes: usize) {
+    let bytes = libc::c_int::try_from(bytes).unwrap_or(1);
     let (value, size) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
     // SAFETY: the descriptor is open as long as `stream` is borrowed, and `value` points at `size` bytes.
     #[allow(unsafe_code)] // neither socket2 nor rustix has this option
     let result = unsafe {
         libc::setsockopt(stream.as_raw_fd(), libc::SOL_SOCKET, libc::SO_RCVLOWAT, value, size)
     };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if result != 0 {
+        tracing::debug!(error = %io::Error::last_os_error(), "socket option");
+    }
 }

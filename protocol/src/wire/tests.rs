@@ -77,6 +77,7 @@ fn swarms() -> Vec<(&'static str, Message)> {
         ("swarm-cancel", SwarmMessage::Cancel { object, indexes: indexes.clone() }),
         ("swarm-refuse", SwarmMessage::Refuse { object, indexes }),
         ("swarm-credit", SwarmMessage::Credit { bytes: 1 << 20 }),
+        ("swarm-reach", SwarmMessage::Reach { zones: 3 }),
     ];
     all.map(|(name, message)| (name, Message::Swarm(message))).into()
 }

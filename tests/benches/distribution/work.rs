@@ -24,17 +24,17 @@ pub struct Work {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Case {
     Plain,
-    /// One receiver has a tenth of the speed.
+    /// The last receiver has a tenth of the speed.
     SlowReceiver,
-    /// One receiver loses 2 % of its packets.
+    /// The last receiver loses 2 % of its packets.
     Loss,
     /// A tenth of the receivers is killed half-way.
     ReceiversKilled,
     /// The seed is killed once it has sent every chunk.
     SeedKilled,
-    /// One receiver is killed half-way, and started again.
+    /// The last receiver is killed half-way, and started again.
     Restart,
-    /// One receiver sends only corrupt chunks.
+    /// The last receiver sends only corrupt chunks.
     CorruptPeer,
     /// All hosts have the previous release, and one file in twenty is replaced.
     Update,
