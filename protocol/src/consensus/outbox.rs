@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::config::HELD_MAX;
 use super::message::SnapshotMeta;
-use super::raft_types::RaftMessage;
+use super::raft_types::{RaftEntry, RaftMessage};
 use crate::disk::{Batch, Token, Write};
 
 /// Step whose effects are not durable yet.
@@ -17,6 +17,8 @@ pub(super) struct PendingStep {
     pub term: u64,
     /// Messages to send after that.
     pub messages: Vec<RaftMessage>,
+    /// Committed entries to apply after that.
+    pub committed: Vec<RaftEntry>,
     /// Snapshot to install after that.
     pub install: Option<(SnapshotMeta, Arc<[u8]>)>,
 }
@@ -50,6 +52,11 @@ impl Outbox {
         self.waiting.iter().any(|(_, step)| step.install.is_some())
     }
 
+    /// Returns whether committed entries wait for the disk. Later ones must wait behind them.
+    pub(super) fn holds_commits(&self) -> bool {
+        self.waiting.iter().any(|(_, step)| !step.committed.is_empty())
+    }
+
     /// Returns the highest term whose vote survives a crash. A leader sends nothing before its term is durable. A sole
     /// voter wins without asking anyone: after a crash it could win the same term again, or vote for another voter in
     /// it.
@@ -72,6 +79,7 @@ impl Outbox {
         last.ready = step.ready.or(last.ready);
         last.term = last.term.max(step.term);
         last.messages.extend(step.messages);
+        last.committed.extend(step.committed);
         None
     }
 

@@ -35,19 +35,29 @@ impl Voter {
         let mut ready = self.raft.ready();
         let leads = self.leads();
         let messages = if leads { ready.take_messages() } else { ready.take_persisted_messages() };
-        let committed = ready.take_committed_entries();
+        let mut committed = ready.take_committed_entries();
         let mut step = PendingStep {
             ready: Some(ready.number()),
             term: self.raft.raft.term,
             messages,
             ..PendingStep::default()
         };
-        let Some(writes) = self.record(&ready, &mut step) else { return };
+        let Some(mut writes) = self.record(&ready, &mut step) else { return };
+        // Voters stop for good once they hear that they were removed. So nobody may hear of such a commit before it is durable here.
+        // After a crash, this voter would need their votes again.
+        let removes_voters = leads && self.members.is_joint() && committed.iter().any(is_change);
+        if removes_voters && writes.is_empty() {
+            writes.push(write_hard_state(&self.raft.raft.hard_state()));
+        }
+        let holds_back = removes_voters || self.outbox.holds_commits();
+        if holds_back {
+            step.committed = std::mem::take(&mut committed);
+        }
         self.raft.advance_append_async(ready);
 
         // A leader may send before its own disk has synced: raft-rs counts the leader only once its entries are
         // durable. Its term must be durable first, though: see `Outbox::durable_term`.
-        let may_speak = leads && self.outbox.durable_term() == step.term;
+        let may_speak = leads && !holds_back && self.outbox.durable_term() == step.term;
         if may_speak || mutant::active(Mutant::SkippedSync) {
             let messages = std::mem::take(&mut step.messages);
             self.send_all(messages);
@@ -124,6 +134,12 @@ impl Voter {
         if let Some(index) = index {
             self.raft.advance_apply_to(index.0);
         }
+        // A snapshot that has arrived meanwhile includes these entries.
+        let first = self.raft.raft.raft_log.first_index();
+        step.committed
+            .iter()
+            .filter(|entry| entry.index >= first)
+            .for_each(|entry| self.apply(entry));
         self.send_all(step.messages);
     }
 
@@ -200,6 +216,10 @@ impl Voter {
         self.reject(handle, Rejection::Overwritten);
         None
     }
+}
+
+fn is_change(entry: &RaftEntry) -> bool {
+    LogEntry::from_raft(entry).is_ok_and(|entry| matches!(entry.body, EntryBody::Change(_)))
 }
 
 /// Adds the deletion of the entries in `gone` to a batch.

@@ -52,6 +52,17 @@ fn it_survives_the_death_of_its_leader_within_seconds() {
 }
 
 #[test]
+fn the_last_voter_needs_no_removed_one_after_a_crash() {
+    let mut world = World::grown(4, 3, CALM);
+    let leader = world.leader().unwrap();
+    let remove: Vec<_> = world.ids().into_iter().filter(|id| *id != leader).collect();
+    world.replace(&[], &remove);
+    world.ids().into_iter().for_each(|id| world.crash(id));
+    world.restart(leader);
+    world.run_until("it leads alone", |world| world.leader() == Some(leader));
+}
+
+#[test]
 fn a_lost_voter_is_replaced_in_one_joint_step() {
     let mut world = World::grown(4, 3, CALM);
     let leader = world.leader().unwrap();
