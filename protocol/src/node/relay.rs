@@ -155,7 +155,9 @@ impl Node {
         self.relay.asked.take_if(|(asked, _)| *asked == from);
         for batch in batches.into_iter().take(KEPT_MAX) {
             let voter = batch.by;
-            let opened = self.follows(voter).then(|| batch.open(self.config.mesh)).flatten();
+            // A voter that was cut off remains a voter until the log has replaced it. Another member could still deliver its batches.
+            let is_believed = self.follows(voter) && !self.removals.contains(voter);
+            let opened = is_believed.then(|| batch.open(self.config.mesh)).flatten();
             let next = self.fleet().applied().next();
             let Some((first, entries)) = opened.filter(|(first, _)| *first <= next) else { return };
             self.relay.keep(first, entries.len(), batch);

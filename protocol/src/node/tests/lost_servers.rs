@@ -4,12 +4,14 @@ use super::TODAY;
 use super::attacks::{
     ATTACKER, FOUNDER, Host, MEMBER, Mesh, ROOT, TOMORROW, certificate, joins, key, node, operator,
 };
+use crate::consensus::CommittedEntry;
 use crate::disk::Key;
 use crate::fleet::command::Command;
 use crate::fleet::policy::PolicyChange;
 use crate::fleet::signed_command::{Author, SignedCommand};
 use crate::id::{LogIndex, MeshId, NodeId, RequestId};
 use crate::membership::ConnectionEvent;
+use crate::node::SignedBatch;
 use crate::node::event::{Answer, Failure, Input, Operation};
 use crate::node::{Node, NodeConfig};
 use crate::trust::certificate::MemberRole;
@@ -242,6 +244,18 @@ fn a_removed_server_is_cut_off_without_a_quorum_and_stays_so_after_a_restart() {
 
     mesh.restart(MEMBER);
     assert!(!fifth(&mesh));
+}
+
+#[test]
+fn no_member_can_deliver_the_batches_of_a_voter_that_was_cut_off() {
+    let mut mesh = Mesh::of_four();
+    let at = mesh.place_of(node(FOURTH)).unwrap();
+    mesh.say(MEMBER, at, &Message::Removal(removal(FOUNDER, true)));
+    let applied = mesh.at(FOURTH).peer.fleet().applied();
+    let (mesh_id, entries) = (MeshId(key(ROOT).public()), [CommittedEntry::Nothing]);
+    let batch = SignedBatch::sign(&key(FOUNDER), mesh_id, applied.next(), &entries);
+    mesh.say(MEMBER, at, &Message::Batches(vec![batch]));
+    assert_eq!(mesh.at(FOURTH).peer.fleet().applied(), applied);
 }
 
 /// Whoever has stolen one operator's key must not be able to stop the mesh.
