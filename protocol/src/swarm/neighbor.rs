@@ -48,6 +48,8 @@ pub(super) struct SwarmNeighbor {
     pub throttle: Throttle,
     /// Smoothed response time of the neighbor.
     expected: Duration,
+    /// The same after its last delivery, without the increases for requests that have been late since.
+    delivers_in: Duration,
     strikes: u32,
     suspended_until: Option<Instant>,
     suspension: Backoff,
@@ -76,6 +78,7 @@ impl SwarmNeighbor {
             reach: 0,
             throttle: Throttle::default(),
             expected: EXPECTED_FIRST,
+            delivers_in: EXPECTED_FIRST,
             strikes: 0,
             suspended_until: None,
             suspension: SUSPENSION,
@@ -104,9 +107,15 @@ impl SwarmNeighbor {
         self.expected
     }
 
+    /// Returns how long a request may take before another neighbor is asked as well. A neighbor gains no time by being late.
+    pub fn patience(&self) -> Duration {
+        self.delivers_in
+    }
+
     /// Records that the neighbor sent a requested chunk after `took`.
     pub fn delivered(&mut self, took: Duration) {
         self.expected = blend(self.expected, took).clamp(EXPECTED_MIN, EXPECTED_MAX);
+        self.delivers_in = self.expected;
         self.alive();
     }
 

@@ -77,7 +77,7 @@ impl Swarm {
         let len = object.len_of(index).unwrap_or(0);
         let late = object.rarest.asked(index);
         let factor = if object.endgame() { 1 } else { 2 };
-        let patience = (link.expected() * factor).mul_f64(object.scale(len));
+        let patience = (link.patience() * factor).mul_f64(object.scale(len));
         object.asks.add(index, Ask { to, at: now, deadline: now.after(patience) });
         link.asked += 1;
         self.flow_control.asked(len);
