@@ -39,6 +39,9 @@ pub(crate) const BALANCER_DELAY: Duration = Duration::from_secs(1);
 /// Hosts whose addresses every node knows beside those of the voters: enough that one is always there.
 const BOOTSTRAP: Host = 4;
 
+/// Number of hosts that have a token of their own.
+const OWN_TOKENS: Host = 500;
+
 /// Voters that a new token names.
 #[derive(Default)]
 pub(crate) struct Voters {
@@ -91,10 +94,12 @@ impl Mesh {
     }
 
     /// Returns a new token, as the removal of a node withdraws that of the node. It names no voters: `config` adds them.
-    fn token(&self, rng: &mut Rng) -> JoinToken {
+    /// The hosts of a very large mesh share one token, because a mesh may have only so many.
+    fn token(&self, host: Host, rng: &mut Rng) -> JoinToken {
+        let (secret, uses) = if host < OWN_TOKENS { (secret(rng), 1) } else { ([1; 32], u32::MAX) };
         let (expires, role) = (UnixTime(EPOCH + EXPIRES_AFTER), MemberRole::Member);
-        let terms = Terms { expires, uses: 1, role, rights: ServerRights::all() };
-        JoinToken::issue(&self.root, mesh_name(), secret(rng), terms, Contacts::default())
+        let terms = Terms { expires, uses, role, rights: ServerRights::all() };
+        JoinToken::issue(&self.root, mesh_name(), secret, terms, Contacts::default())
     }
 
     /// Returns the configuration of the node on `host`. Without `voters` it founds the mesh, else it joins with a token
@@ -112,7 +117,9 @@ impl Mesh {
         let node = NodeId(key.public());
         let certificate = match voters.hosts.is_empty() {
             true => founder(&self.root, secret(rng), node),
-            false => self.token(rng).certify(node, role).expect("Invariant: the token is whole"),
+            false => {
+                self.token(host, rng).certify(node, role).expect("Invariant: the token is whole")
+            }
         };
         let bootstrap = voters.bootstrap();
         NodeConfig {
