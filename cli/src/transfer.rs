@@ -22,20 +22,24 @@ pub struct TransferView {
     line_at: Option<Instant>,
     /// Looks of the last [`WINDOW`], the oldest first.
     looks: VecDeque<(Instant, Transfer)>,
-    arrived_at: Instant,
+    idle: Duration,
 }
 
 impl TransferView {
     pub fn new(format: Format) -> Self {
         let (bar, now) = (bar(format), Instant::now());
         let line_at = (bar.is_none() && format == Format::Text).then_some(now + WINDOW);
-        Self { bar, line_at, looks: VecDeque::new(), arrived_at: now }
+        Self { bar, line_at, looks: VecDeque::new(), idle: Duration::ZERO }
     }
 
     pub fn show(&mut self, transfer: &Transfer) {
         let now = Instant::now();
-        if self.looks.back().is_none_or(|(_, last)| last.bytes_received < transfer.bytes_received) {
-            self.arrived_at = now;
+        match self.looks.back() {
+            Some((_, last)) if last.bytes_received < transfer.bytes_received => {
+                self.idle = Duration::ZERO
+            }
+            Some((at, _)) if !transfer.waits_for_disk => self.idle += now - *at,
+            _ => {}
         }
         self.looks.retain(|(at, _)| now - *at <= WINDOW);
         self.looks.push_back((now, transfer.clone()));
@@ -51,9 +55,9 @@ impl TransferView {
         }
     }
 
-    /// Returns the time since bytes have last arrived.
+    /// Returns the time that the server has waited for others since bytes last arrived.
     pub fn idle(&self) -> Duration {
-        self.arrived_at.elapsed()
+        self.idle
     }
 }
 
@@ -69,8 +73,11 @@ fn in_words(before: &Transfer, now: &Transfer, passed: Duration) -> String {
     let new = now.bytes_received.saturating_sub(before.bytes_received);
     let missing = now.bytes_total.saturating_sub(now.bytes_have);
     if new == 0 || passed.is_zero() {
-        let waiting =
-            if missing == 0 { "writing to the disk" } else { "waiting for a server that has it" };
+        let waiting = if now.waits_for_disk {
+            "working on the disk"
+        } else {
+            "waiting for a server that has it"
+        };
         return format!("{share}, {}", now.trouble.as_deref().unwrap_or(waiting));
     }
     let peers =

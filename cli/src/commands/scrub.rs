@@ -26,7 +26,7 @@ pub struct Arguments {
 /// Starts the checks, and waits for them and the repairs.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let mut releases: Vec<Transfer> = shared.client().post("/v1/scrub", &()).await?;
-    while releases.iter().any(|release| release.checking) {
+    while releases.iter().any(|release| release.staged && release.waits_for_disk) {
         releases = look_again(shared).await?;
     }
     let is_damaged = |release: &&Transfer| release.damage.is_some() && !release.staged;
@@ -57,6 +57,7 @@ async fn look_again(shared: &Shared) -> Result<Vec<Transfer>, Failed> {
 fn sum<'a>(repairs: impl Iterator<Item = &'a Transfer>) -> Transfer {
     let mut all = Transfer::default();
     for repair in repairs {
+        all.waits_for_disk |= repair.waits_for_disk;
         all.bytes_total += repair.bytes_total;
         all.bytes_have += repair.bytes_have;
         all.bytes_received += repair.bytes_received;

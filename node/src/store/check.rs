@@ -3,6 +3,7 @@
 //! A damaged release stays where it is, as a service may run from it. It is fetched again like a new one, mostly from itself. Then
 //! each damaged file is replaced by one rename. Files that the manifest does not name are left alone.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
@@ -30,7 +31,9 @@ impl Store {
         let dir = self.release_dir(release)?;
         let tree = dir.join(TREE);
         let damaged = match read_manifest(&dir, release) {
-            Ok(manifest) => damaged(&tree, &manifest).map(|it| in_tree(&tree, &it.path)).collect(),
+            Ok(manifest) => {
+                damaged(&tree, &manifest).iter().map(|it| in_tree(&tree, &it.path)).collect()
+            }
             Err(_) => vec![dir.join(MANIFEST)],
         };
         if !damaged.is_empty() {
@@ -52,18 +55,22 @@ impl Store {
         disk::ensure_dir(&to.join(TREE))?;
         disk::sync_dir(to)?;
         // A directory comes before its content.
-        damaged(&to.join(TREE), manifest).try_for_each(|entry| replace(from, to, entry))?;
+        damaged(&to.join(TREE), manifest).iter().try_for_each(|entry| replace(from, to, entry))?;
         self.discard(from)
     }
 }
 
-fn damaged<'a>(
-    tree: &Path,
-    manifest: &'a Manifest,
-) -> impl Iterator<Item = &'a ManifestEntry> + use<'a> {
+fn damaged<'a>(tree: &Path, manifest: &'a Manifest) -> Vec<&'a ManifestEntry> {
     let check = |entry: &ManifestEntry| Ok::<_, ()>(is_intact(&in_tree(tree, &entry.path), entry));
     let intact = parallel::map_items(manifest.entries(), check).unwrap_or_default();
-    manifest.entries().iter().zip(intact).filter(|(_, is_intact)| !is_intact).map(|it| it.0)
+    let mut damaged = BTreeMap::new();
+    for (entry, is_intact) in manifest.entries().iter().zip(intact) {
+        // Content that is found through a link in the place of its directory would vanish with that link.
+        if !is_intact || entry.path.parent().is_some_and(|parent| damaged.contains_key(parent)) {
+            damaged.insert(entry.path.as_str(), entry);
+        }
+    }
+    damaged.into_values().collect()
 }
 
 /// Returns whether the object at `path` can be read, and is what its entry describes.

@@ -176,7 +176,7 @@ impl Store {
             None => packed,
         };
         // If no server has a sound copy of a release any more, its directory can still repair it.
-        if packed.was_staged && self.is_sound(packed.id) {
+        if packed.was_staged && self.check(packed.id)?.is_empty() && self.is_sound(packed.id) {
             return Ok(packed);
         }
         self.state().unheard.insert(packed.id);

@@ -58,7 +58,10 @@ impl Store {
         self.files.close(release);
         failpoint::reach(Failpoint::Synced);
         match to.exists() {
-            true => self.mend(dir, &to, manifest)?,
+            // A repair takes files out of the copy, so the next attempt must find out anew what it has.
+            true => self
+                .mend(dir, &to, manifest)
+                .inspect_err(|_| _ = self.state().partial.remove(&release))?,
             false => disk::rename(dir, &to)?,
         }
         failpoint::reach(Failpoint::Renamed);

@@ -228,7 +228,7 @@ fn after_a_crash_exactly_the_good_chunks_are_found() {
     // A power cut may leave a block of garbage in a chunk, and a file that lost its end.
     let tree = staging(&b, packed.id).join("tree");
     overwrite(&tree.join("f"), 100, b"garbage");
-    OpenOptions::new().write(true).open(tree.join("g")).unwrap().set_len(10).unwrap();
+    write(&tree, "g", &noise(10, 7), 0o600);
     let to = Store::open(b.path()).unwrap();
     assert_eq!(to.partials().unwrap(), [packed.id]);
     let prepared = announce(&from, &to, &packed.signed);
@@ -571,6 +571,16 @@ fn every_kind_of_damage_is_found_and_repaired_in_place() {
     assert_eq!(listing(&tree), listing(source.path()));
     assert_eq!(inode(&to, packed.id, "zeros"), untouched);
     assert_eq!(fs::read(tree.join("../damaged/2/empty-file")).unwrap(), b"by hand");
+
+    fs::rename(tree.join("bin"), tree.join("elsewhere")).unwrap();
+    symlink("elsewhere", tree.join("bin")).unwrap();
+    assert_eq!(to.check(packed.id).unwrap().len(), 3);
+    spread(&from, &to, &packed.signed);
+    assert!(to.check(packed.id).unwrap().is_empty());
+
+    overwrite(&from.tree(packed.id).unwrap().join("big"), 0, b"rot that no check has found yet");
+    assert!(pack(&from, source.path(), "1", 1).was_staged);
+    assert_whole(&from, packed.id);
 
     overwrite(&tree.join("../manifest"), 10, b"rot");
     assert_eq!(to.check(packed.id).unwrap().len(), 1);

@@ -406,6 +406,12 @@ impl ReleaseManager {
         self.releases.get(&release).is_some_and(|local| matches!(local.step, StagingStep::Staged))
     }
 
+    /// Whether the store is working on a release, which needs nothing from other nodes meanwhile.
+    pub fn waits_for_disk(&self, release: ReleaseId) -> bool {
+        let step = self.releases.get(&release).map(|local| &local.step);
+        matches!(step, Some(StagingStep::Preparing | StagingStep::Sealing | StagingStep::Checking))
+    }
+
     /// Returns the damage that the last check of a release has found, repaired or not.
     pub fn damage(&self, release: ReleaseId) -> Option<&str> {
         self.releases.get(&release)?.damage.as_deref()

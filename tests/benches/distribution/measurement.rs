@@ -1,4 +1,4 @@
-//! One run of a work, watched from outside the tool.
+//! Single run of a work, watched from outside the tool.
 
 use std::path::Path;
 use std::process::Command;

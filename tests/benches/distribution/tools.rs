@@ -22,7 +22,7 @@ pub enum Tool {
     Baton,
     /// BitTorrent, without encryption.
     Aria2,
-    /// One connection to each receiver, without encryption.
+    /// A connection to each receiver, without encryption.
     Rsync,
 }
 

@@ -63,8 +63,8 @@ pub struct Transfer {
     pub bytes_sent: u64,
     /// Whether the release is complete, verified and synced.
     pub staged: bool,
-    /// Whether its files are being compared with its manifest.
-    pub checking: bool,
+    /// Whether its files are being checked, prepared or synced.
+    pub waits_for_disk: bool,
     /// Damage that the last check has found. It is repaired if the release is staged.
     pub damage: Option<String>,
     /// Reason why the release is not staged, if something is wrong.
@@ -158,7 +158,7 @@ pub fn transfers(this: &Node) -> Vec<Transfer> {
             service: header.service.to_string(),
             version: Some(header.version.to_string()),
             staged: library.is_staged(release),
-            checking: library.is_staged(release) && !library.is_startable(release),
+            waits_for_disk: library.waits_for_disk(release),
             damage: library.damage(release).map(str::to_owned),
             trouble: troubles.get(&release).cloned(),
             ..Transfer::default()
