@@ -59,7 +59,7 @@ const ONE: Work = Work { receivers: 1, seed_up: None, speed: None, ..TWENTY };
 pub const WORKS: [Work; 15] = [
     Work { others: &[Aria2], ..TWENTY },
     Work { name: "twenty-fast", file_kib: 128 << 10, others: &[Aria2], ..TWENTY.at(50.0) },
-    Work { name: "slow-seed", receivers: 10, file_kib: 32 << 10, seed_up: Some(10.0), others: &[Aria2], ..TWENTY.at(50.0) },
+    Work { name: "slow-seed", receivers: 10, seed_up: Some(10.0), others: &[Aria2], ..TWENTY.at(50.0) },
     Work { name: "one", file_kib: 512 << 10, others: &[Aria2, Rsync], ..ONE.at(800.0) },
     Work { name: "unlimited", file_kib: 1 << 20, others: &[Rsync], ..ONE },
     Work { name: "small-files", files: 100_000, file_kib: 4, others: &[Rsync], ..ONE.at(1000.0) },
