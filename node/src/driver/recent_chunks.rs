@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use baton_protocol::swarm::ObjectId;
 
-/// Number of chunks that are kept. A node that owes more gets no new ones from the origin.
+/// Number of chunks that are kept.
 const CHUNKS_MAX: usize = 16;
 
 /// Size of the largest chunk that is kept: that of a release of up to 64 GiB.

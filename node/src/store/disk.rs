@@ -24,7 +24,7 @@ pub(super) const RELEASE_MODE_BITS: u32 = 0o755;
 /// Block size. Smaller runs of zeros do not become holes.
 const BLOCK: usize = 4096;
 
-/// Smallest write whose writeback starts at once. The kernel gathers smaller ones into fewer requests to the disk.
+/// Smallest write whose writeback starts at once. Smaller ones wait for the sync at the end.
 const WRITEBACK_BYTES_MIN: usize = 16 * 1024;
 
 /// Makes the entries of a directory durable.

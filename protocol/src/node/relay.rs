@@ -1,7 +1,7 @@
 //! Way of the log through a large mesh: from neighbor to neighbor, so that the leader need not send each entry to each node.
 //!
 //! The leader signs the new entries in batches, and sends them to its neighbors. Every other node pulls them from a neighbor whose
-//! digest shows a longer log. A batch counts only with the signature of a voter, so a node believes nobody else than before. A node
+//! digest shows a longer log. A batch counts only with the signature of a voter, so a node still believes only voters. A node
 //! that its neighbors do not supply asks a voter.
 
 use core::time::Duration;

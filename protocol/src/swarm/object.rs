@@ -21,7 +21,7 @@ use crate::time::Instant;
 /// Expected delay of a promised chunk before any has arrived.
 const PUSH_DELAY_FIRST: Duration = Duration::from_millis(1_000);
 /// Age at which a promise counts as late: a multiple of the usual delay, and a minimum. With twice the delay and 250 ms, twenty
-/// receivers on real links got a sixth of the chunks twice.
+/// receivers on shaped links got a sixth of the chunks twice.
 const PUSH_LATE: (u32, Duration) = (4, Duration::from_millis(1_500));
 /// The same in the endgame, when the links have room for a second copy.
 const PUSH_LATE_IN_ENDGAME: (u32, Duration) = (1, Duration::from_millis(500));
