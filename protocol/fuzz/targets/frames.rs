@@ -56,6 +56,7 @@ impl Target {
             seed: 7,
             log_tail: 100,
             pace: Default::default(),
+            bandwidth: Default::default(),
         };
         let node = Node::found(config, Instant::ZERO, TODAY, name).unwrap();
         let peer = NodeId(key(3).public());
