@@ -13,7 +13,10 @@ use crate::config::UnitConfig;
 use crate::container::{Container, Engine};
 
 /// Script that stops and removes the container `$1` with the client `$0`, and keeps its volumes. It fails if the container
-/// stays, or if the engine does not list its containers within `$2` seconds.
+/// stays, or if the engine does not answer within `$2` seconds.
+///
+/// The socket of a dead Docker still takes requests, so none may be awaited without a limit. A container may take long to stop:
+/// the script waits for that as long as the engine answers other requests.
 ///
 /// A Docker that dies while it starts a container believes afterward that the container never ran. The processes would keep their
 /// port forever, so the script kills all that remain in the container's control group. A podman that dies while it creates a
@@ -23,12 +26,13 @@ const REMOVE: &str = "name=$1 within=$2; \
     exists() { all=$(timeout $within $0 ps --all --no-trunc --format={{.Names}}={{.ID}}) || exit; \
     for one in $all; do id=${one##*=}; case ,${one%=*}, in *,$name,*) return 0;; esac; done; return 1; }; \
     exists || { case $name in *[!0-9a-f]*) timeout $within $0 rm --force $name >/dev/null 2>&1;; esac; exit 0; }; \
-    $0 stop $name >/dev/null; \
+    $0 stop $name >/dev/null & \
+    while timeout $within tail --pid=$! -s 0.02 -f /dev/null; [ $? = 124 ]; do timeout $within $0 ps >/dev/null || exit; done; wait; \
     for process in $(grep -lsF $id /proc/[0-9]*/cgroup | cut -d/ -f3); do kill -9 $process 2>/dev/null; done; \
-    exists || exit 0; $0 rm --force $name >/dev/null || ! exists";
+    exists || exit 0; timeout $within $0 rm --force $name >/dev/null || ! exists";
 
 /// Time for which a unit that stops waits for the engine. systemd restarts a crashed Docker only after this unit has stopped.
-const LISTS_WITHIN: Duration = Duration::from_secs(5);
+const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 
 /// Time that the engine gets beyond the time in which the container has to stop.
 const ENGINE_TIME: Duration = Duration::from_secs(60);
@@ -85,7 +89,7 @@ pub fn settings(unit: &UnitConfig, container: &Container) -> String {
 
 /// Returns the command that removes a container when its unit stops.
 pub fn removal(container: &Container) -> String {
-    removal_within(container, LISTS_WITHIN)
+    removal_within(container, ANSWERS_WITHIN)
 }
 
 fn removal_within(container: &Container, time: Duration) -> String {
@@ -136,4 +140,28 @@ fn line(words: impl IntoIterator<Item = String>) -> String {
     let mut words = words.into_iter();
     let program = format!(":{}", words.next().unwrap_or_default());
     [program].into_iter().chain(words.map(|word| quoted(&word))).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    /// Client of an engine that dies at the request `$DIES_AT`. From then on, each request hangs until the test is over.
+    const CLIENT: &str = "[ $1 = $DIES_AT ] && touch dead
+        while [ -e dead ]; do sleep 0.1; done
+        echo shop=no-control-group-has-this-id";
+
+    #[test]
+    fn the_removal_does_not_wait_for_an_engine_that_has_died() {
+        for request in ["ps", "stop", "rm"] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join("client"), CLIENT).unwrap();
+            let mut removal = Command::new("timeout");
+            removal.args(["--signal=KILL", "30", "sh", "-c", REMOVE, "sh client", "shop", "0.5"]);
+            removal.current_dir(&dir).env("DIES_AT", request).stderr(Stdio::null());
+            assert_eq!(removal.status().unwrap().code(), Some(124), "{request}");
+        }
+    }
 }
