@@ -54,8 +54,12 @@ impl Store {
         }
         disk::ensure_dir(&to.join(TREE))?;
         disk::sync_dir(to)?;
+        let numbered = (1..=u32::MAX).map(|number| to.join(DAMAGED).join(number.to_string()));
+        let unused = numbered.filter(|dir| !dir.exists());
         // A directory comes before its content.
-        damaged(&to.join(TREE), manifest).iter().try_for_each(|entry| replace(from, to, entry))?;
+        for (entry, aside) in damaged(&to.join(TREE), manifest).into_iter().zip(unused) {
+            replace(from, to, entry, &aside)?;
+        }
         self.discard(from)
     }
 }
@@ -105,15 +109,15 @@ pub(super) fn good_offsets(
     Ok(good)
 }
 
-/// Puts one entry of the release at `from` in the place of the damaged one in `to`.
-fn replace(from: &Path, to: &Path, entry: &ManifestEntry) -> Result<(), StoreError> {
+/// Puts one entry of the release at `from` in the place of the damaged one in `to`, which moves to `aside`.
+fn replace(from: &Path, to: &Path, entry: &ManifestEntry, aside: &Path) -> Result<(), StoreError> {
     let [good, bad] = [from, to].map(|dir| in_tree(&dir.join(TREE), &entry.path));
     let (Some(good_parent), Some(parent)) = (good.parent(), bad.parent()) else { return Ok(()) };
     let mode = good_parent.metadata().at("look at", good_parent)?.mode();
     [good_parent, parent].iter().try_for_each(|dir| disk::set_mode(dir, OPEN_MODE))?;
     if let Ok(old) = bad.symlink_metadata() {
         lchown(&good, Some(old.uid()), Some(old.gid())).at("change the owner of", &good)?;
-        set_aside(&bad, &to.join(DAMAGED), entry)?;
+        set_aside(&bad, aside, entry)?;
     }
     match entry.kind {
         EntryKind::Dir { mode } => {
@@ -128,17 +132,16 @@ fn replace(from: &Path, to: &Path, entry: &ManifestEntry) -> Result<(), StoreErr
     disk::sync_dir(parent)
 }
 
-/// Keeps what was found at `path` in a new directory below `damaged`, because a person or a service may have changed it on purpose.
-fn set_aside(path: &Path, damaged: &Path, entry: &ManifestEntry) -> Result<(), StoreError> {
+/// Keeps what was found at `path` in the new directory `dir`, because a person or a service may have changed it on purpose.
+fn set_aside(path: &Path, dir: &Path, entry: &ManifestEntry) -> Result<(), StoreError> {
+    let damaged = dir.parent().unwrap_or(dir);
     disk::ensure_private_dir(damaged)?;
-    let dir = (1..).map(|number: u32| damaged.join(number.to_string())).find(|it| !it.exists());
-    let dir = dir.unwrap_or_else(|| damaged.to_owned());
-    disk::ensure_dir(&dir)?;
+    disk::ensure_dir(dir)?;
     let aside = dir.join(path.file_name().unwrap_or_default());
     // With a link, the path never lacks its file. A directory can neither be linked nor be replaced by a rename.
     if matches!(entry.kind, EntryKind::Dir { .. }) || !disk::hard_link(path, &aside) {
         disk::rename(path, &aside)?;
     }
     tracing::warn!(path = %path.display(), kept_at = %aside.display(), "replacing a damaged file");
-    [&dir, damaged].into_iter().try_for_each(disk::sync_dir)
+    [dir, damaged].into_iter().try_for_each(disk::sync_dir)
 }

@@ -570,7 +570,7 @@ fn every_kind_of_damage_is_found_and_repaired_in_place() {
     assert!(spread(&from, &to, &packed.signed).reused_bytes > 4_700_000);
     assert_eq!(listing(&tree), listing(source.path()));
     assert_eq!(inode(&to, packed.id, "zeros"), untouched);
-    assert_eq!(fs::read(tree.join("../damaged/2/empty-file")).unwrap(), b"by hand");
+    assert_eq!(fs::read(tree.join("../damaged/5/empty-file")).unwrap(), b"by hand");
 
     fs::rename(tree.join("bin"), tree.join("elsewhere")).unwrap();
     symlink("elsewhere", tree.join("bin")).unwrap();
