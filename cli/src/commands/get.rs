@@ -1,18 +1,26 @@
 //! `baton get`: fetches a release from the mesh, and copies its files into a directory.
 
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use baton_node::api::request::FetchRequest;
 use baton_node::api::view::{Fetch, Transfer};
 use baton_node::store::{StoreError, copy_release};
 use serde_json::json;
+use tokio::task::spawn_blocking;
 
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::done;
+use crate::signals::Signals;
 use crate::transfer::{LOOK_EVERY, TransferView};
 use crate::value::parse_duration;
+
+/// Pause between two requests for the release while it is being copied.
+const KEEP_EVERY: Duration = Duration::from_secs(5);
 
 /// Fetch a release from the mesh, and copy its files into a directory.
 ///
@@ -34,18 +42,19 @@ pub struct Arguments {
 /// Fetches the release, and copies it.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let to = std::path::absolute(&arguments.to).map_err(Failed::error)?;
-    let copy = directory_beside(&to)?;
-    let (client, request) = (shared.client(), FetchRequest { release: arguments.release });
+    // The directory is made twice: first to refuse a bad place before a long transfer, and then once signals are caught.
+    drop(directory_beside(&to)?);
+    let request = FetchRequest { release: arguments.release };
     let (transfer, tree) = fetch(shared, &request, arguments.timeout).await?;
-    let (release, path) =
-        (transfer.release.parse().map_err(Failed::error)?, copy.path().to_owned());
-    let mut copying = tokio::task::spawn_blocking(move || copy_release(release, &tree, &path));
-    let copied = loop {
-        match tokio::time::timeout(LOOK_EVERY * 25, &mut copying).await {
-            Ok(copied) => break copied.map_err(Failed::error)?,
-            // The node keeps the release only while somebody asks for it.
-            Err(_) => _ = client.post::<Fetch>("/v1/transfers", &request).await,
-        }
+    let (signals, copy) = (Signals::catch()?, directory_beside(&to)?);
+    let release = transfer.release.parse().map_err(Failed::error)?;
+    let (stop, path) = (Arc::new(AtomicBool::new(false)), copy.path().to_owned());
+    let stopped = Arc::clone(&stop);
+    let copying = spawn_blocking(move || copy_release(release, &tree, &path, &stopped));
+    let copied = tokio::select! {
+        copied = copying => copied.map_err(Failed::error)?,
+        never = keep(shared, &request) => match never {},
+        never = stop_at_signal(signals, &stop) => match never {},
     };
     copied.map_err(|error| match error {
         StoreError::Rot { .. } => {
@@ -64,6 +73,22 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         json!({ "release": release, "service": service, "version": version, "directory": to });
     done(shared.output, result, &words);
     Ok(Exit::Done)
+}
+
+/// Asks for the release again and again, because the node keeps it only that long.
+async fn keep(shared: &Shared, request: &FetchRequest) -> Infallible {
+    loop {
+        tokio::time::sleep(KEEP_EVERY).await;
+        let _ = shared.client().post::<Fetch>("/v1/transfers", request).await;
+    }
+}
+
+/// Stops the copy at a signal, instead of the process, so that its directory is still removed.
+async fn stop_at_signal(mut signals: Signals, stop: &AtomicBool) -> Infallible {
+    loop {
+        signals.next().await;
+        stop.store(true, Ordering::Relaxed);
+    }
 }
 
 /// Returns a temporary directory that can take the place of `to`.

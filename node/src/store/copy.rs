@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use baton_protocol::id::ReleaseId;
 
@@ -16,8 +17,13 @@ use super::{StoreError, parallel, read_manifest};
 /// Writes the files of the release whose `tree` is staged into the empty directory `to`, and syncs them. Each chunk is verified.
 ///
 /// # Errors
-/// The release is damaged, or a disk fails. `to` then holds a part of the files.
-pub fn copy_release(release: ReleaseId, tree: &Path, to: &Path) -> Result<(), StoreError> {
+/// The release is damaged, a disk fails, or `stop` was set. `to` then holds a part of the files.
+pub fn copy_release(
+    release: ReleaseId,
+    tree: &Path,
+    to: &Path,
+    stop: &AtomicBool,
+) -> Result<(), StoreError> {
     let dir = tree.parent().ok_or(StoreError::Unknown(release))?;
     let manifest = Arc::new(read_manifest(dir, release)?);
     let [from, to] =
@@ -25,6 +31,9 @@ pub fn copy_release(release: ReleaseId, tree: &Path, to: &Path) -> Result<(), St
     make_dirs(&to.dir, manifest.entries())?;
     let files = Files::default();
     parallel::map(from.chunks() as usize, |index| {
+        if stop.load(Ordering::Relaxed) {
+            return Err(StoreError::Interrupted);
+        }
         let bytes = read_any(&from, &files, index as u32)?;
         to.chunk(index as u32)?.1.iter().try_for_each(|place| to.write(&files, *place, &bytes))
     })?;

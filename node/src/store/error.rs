@@ -25,6 +25,9 @@ pub enum StoreError {
     /// The data directory is in use.
     #[error("{}: another baton has this data directory open", .0.display())]
     InUse(PathBuf),
+    /// The caller has ended the work.
+    #[error("interrupted")]
+    Interrupted,
     /// There is not enough room for a release.
     #[error("{path}: {needed} bytes are needed, and {available} are free", path = .path.display())]
     NoSpace {
