@@ -61,7 +61,7 @@ pub(crate) async fn act(
         if !view.over {
             return Some(Operation::Steer { group, order, person });
         }
-        let release = present.get(&group)?.rollouts.last()?.previous?;
+        let release = present.get(&group)?.rollback_target()?;
         Some(Operation::Deploy { group, release, direction: Direction::Back, person })
     });
     let done = match operation.await?.0 {
