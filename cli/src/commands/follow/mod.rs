@@ -270,8 +270,10 @@ impl<'a> Follower<'a> {
         if let Some(open) = past.iter().find(|rollout| !rollout.over) {
             if let (Some(RolloutState::Paused), Some(reason)) = (open.phase, &open.reason) {
                 let (version, group, reason) = (&open.version, self.group, first_line(reason));
+                // An aborted rollback would leave the bad release on some servers.
+                let order = if open.back { "resume" } else { "abort" };
                 self.waits_for = Some(format!(
-                    "later pushes wait, because the rollout of {version} is paused: {reason}. To let them through: baton rollout abort -g {group}"
+                    "later pushes wait, because the rollout of {version} is paused: {reason}. To let them through: baton rollout {order} -g {group}"
                 ));
             }
             return Ok(true);

@@ -31,6 +31,9 @@ pub struct PastRollout {
     pub phase: Option<RolloutState>,
     /// Reason of that state, or why the group has left the version again.
     pub reason: Option<String>,
+    /// Whether the rollout has turned back to the previous release.
+    #[serde(default)]
+    pub back: bool,
     /// Whether the rollout is over.
     pub over: bool,
     /// Person who asked for the rollout.
@@ -69,6 +72,7 @@ pub fn past_rollouts(this: &Node, name: &GroupName) -> Option<Vec<PastRollout>> 
             repository: origin.and_then(|origin| origin.repository.clone()),
             phase: Some(phase),
             reason: reason.or_else(|| remark(fleet, group, rollout)),
+            back: rollout.is_back(),
             over: rollout.phase.is_over(),
             person: rollout.person.clone(),
             key: order.and_then(|entry| entry.key.as_ref()).map(ToString::to_string),
