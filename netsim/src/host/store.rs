@@ -96,6 +96,11 @@ impl Store {
         }
     }
 
+    /// Returns the number of chunks of a release that are here; `None` if the release was not begun.
+    pub(crate) fn chunks_of(&self, release: ReleaseId) -> Option<usize> {
+        self.kept.get(&release).map(|kept| kept.content.len())
+    }
+
     /// Returns whether the chunk is here and intact.
     pub(crate) fn has(&self, object: ObjectId, index: u32) -> bool {
         self.kept.get(&object.release).is_some_and(|kept| match object.part {

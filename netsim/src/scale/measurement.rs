@@ -45,6 +45,9 @@ const GATHERED: Pace = Pace {
 /// Interval at which the progress of the run is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
+/// Interval at which the progress of the distribution is told.
+const TELL_EVERY: Duration = Duration::from_millis(500);
+
 /// Percentage of nodes that may be out at once; at least one node.
 const CAP_PERCENT: usize = 1;
 
@@ -201,7 +204,7 @@ impl<'a> Run<'a> {
     /// Runs the simulation until `is_so` holds. Returns how long that took.
     fn until(&mut self, what: &str, is_so: fn(&Self) -> bool) -> Result<Duration, String> {
         let begun = self.world.now;
-        let mut look_at = begun;
+        let (mut look_at, mut tell_at) = (begun, begun.after(TELL_EVERY));
         let moment = if self.full { Duration::ZERO } else { self.world.net.least_delay() };
         loop {
             if !self.world.happen_together(moment) {
@@ -230,9 +233,27 @@ impl<'a> Run<'a> {
                 (self.tell)(&format!("{what}: after {:.1} s", took.as_secs_f64()));
                 return Ok(took);
             }
+            if self.world.now >= tell_at {
+                tell_at = tell_at.after(TELL_EVERY);
+                self.tell_spread(took);
+            }
             if took > WITHIN {
                 return Err(format!("{what}: not after {took:?}"));
             }
+        }
+    }
+
+    /// Tells how far the release has come, while it spreads.
+    fn tell_spread(&self, took: Duration) {
+        let hosts = &self.world.hosts;
+        let held: Vec<_> = hosts.iter().filter_map(|it| it.store.chunks_of(self.release)).collect();
+        let whole = held.iter().filter(|chunks| **chunks == self.chunks).count();
+        if self.world.state.is_none() && whole < hosts.len() {
+            let percent = 100 * held.iter().sum::<usize>() / (self.chunks * hosts.len());
+            let (seconds, begun) = (took.as_secs_f64(), held.len());
+            (self.tell)(&format!(
+                "{seconds:.1} s: {begun} have begun, {whole} are done, {percent} % of all chunks have arrived"
+            ));
         }
     }
 
