@@ -8,6 +8,10 @@ pub const UNKNOWN_HOST_KEY: &str = "the host key is not known here";
 /// Part of the warning that `ssh` prints about a key file that does not exist.
 const KEY_FILE_MISSING: &str = "not accessible: No such file";
 
+/// Command that asks about a new host key and stores it for all users, whatever `~/.ssh/config` says.
+const STORING_SSH: &str =
+    "ssh -o StrictHostKeyChecking=ask -o UserKnownHostsFile=/etc/ssh/ssh_known_hosts";
+
 /// Arguments with which `ssh` logs in to a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Login {
@@ -64,8 +68,10 @@ impl Login {
             );
         }
         if stderr.contains("Host key verification failed") {
+            let storing = log_in.replacen("ssh", STORING_SSH, 1);
             return format!(
-                "{host}: {UNKNOWN_HOST_KEY}. Compare it with the server's own, and accept it: {log_in}"
+                "{host}: {UNKNOWN_HOST_KEY}. Compare it with the server's own, and accept it: {log_in}. \
+                 If ssh does not ask, or is set up to store no keys: {storing}"
             );
         }
         let why = last_line(stderr).trim_end_matches('.');
@@ -98,7 +104,11 @@ mod tests {
     fn an_unknown_and_a_changed_host_key_need_different_commands() {
         let unknown = "No ED25519 host key is known for web2 and you have requested strict checking.\r\n\
                        Host key verification failed.\r\n";
-        assert!(explain("web2", unknown).ends_with("accept it: ssh web2"));
+        let advice = explain("web2", unknown);
+        assert!(
+            advice.contains("accept it: ssh web2.") && advice.ends_with("known_hosts web2"),
+            "{advice}"
+        );
         let changed = format!("@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\n{unknown}");
         assert!(explain("root@web2", &changed).contains("(ssh-keygen -R web2)"));
     }
