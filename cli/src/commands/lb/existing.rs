@@ -300,6 +300,13 @@ fn split_comment(line: &str) -> (&str, &str) {
     (line, "")
 }
 
+/// Returns the tool that a comment names as the owner of the configuration.
+pub fn manager(config: &str) -> Option<&'static str> {
+    let comments = config.lines().filter(|line| line.trim_start().starts_with('#'));
+    let comments = comments.collect::<String>().to_lowercase();
+    ["Ansible", "Puppet", "Chef"].into_iter().find(|tool| comments.contains(&tool.to_lowercase()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -318,6 +325,12 @@ mod tests {
             servers: vec![server("web1"), server("web2")],
             ..BalancerView::default()
         }
+    }
+
+    #[test]
+    fn only_a_comment_names_the_tool_that_manages_the_file() {
+        assert_eq!(manager("global\n# BEGIN ANSIBLE MANAGED BLOCK\n"), Some("Ansible"));
+        assert_eq!(manager("backend puppet\n"), None);
     }
 
     #[test]

@@ -203,6 +203,11 @@ fn report(
             "\nwarning: server {server} has no agent-check. If it is a node of the group, its requests fail during restarts"
         );
     }
+    if let Some(tool) = existing::manager(after).filter(|_| before != after) {
+        words += &format!(
+            "\nwarning: {tool} seems to manage this file, and would undo the change. Copy the backend {name} into its template"
+        );
+    }
     if daemon::systemctl(&["is-active", "haproxy"]).is_ok()
         && daemon::systemctl(&["is-enabled", "haproxy"]).is_err()
     {
