@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use baton_node::api::request::{Accepted, PlanRequest, SeedRequest};
-use baton_node::api::view::{Plan, SeedView, SeededView};
+use baton_node::api::view::{Plan, ReleaseView, SeedView, SeededView};
 use baton_node::store::SERVICE_FILE;
 use baton_protocol::artifact::service;
 use baton_protocol::fleet::command::Direction;
@@ -59,6 +59,9 @@ pub struct PlanArguments {
     /// Group to deploy to.
     #[arg(short, long)]
     group: GroupName,
+    /// Version that the release of the directory would get. The plan warns if it is taken.
+    #[arg(long)]
+    version: Option<Version>,
 }
 
 /// Roll out a directory, an image, a release file or a seeded version, and wait for the end.
@@ -156,6 +159,9 @@ pub async fn plan(shared: &Shared, arguments: PlanArguments) -> Outcome {
     let request = PlanRequest { group: group.clone(), release, directory };
     let mut plan: Plan = shared.client().post("/v1/plan", &request).await?;
     plan.blocked = plan.blocked.or_else(|| changes::obstacle(shared, group, what));
+    if let Some(version) = &arguments.version {
+        plan.warnings.extend(taken(&shared.client(), version).await?);
+    }
     show(shared.output, &plan, plan_in_words);
     changes::describe_hidden(shared, Some(group))
         .into_iter()
@@ -165,6 +171,16 @@ pub async fn plan(shared: &Shared, arguments: PlanArguments) -> Outcome {
         (None, Some(_)) => Ok(Exit::Frozen),
         (None, None) => Ok(Exit::Done),
     }
+}
+
+/// Returns a warning for each release that has this version already.
+async fn taken(client: &Client, version: &Version) -> Result<Vec<String>, Failed> {
+    let releases: Vec<ReleaseView> = client.get("/v1/releases").await?;
+    let same = releases.iter().filter(|it| it.version == version.as_str());
+    let warning = |it: &ReleaseView| {
+        format!("{} {version} exists; other files need another --version", it.service)
+    };
+    Ok(same.map(warning).collect())
 }
 
 impl Arguments {
