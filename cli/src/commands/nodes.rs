@@ -171,7 +171,12 @@ fn check_dead(status: &Status, node: &NodeView) -> Result<(), Failed> {
 fn next_steps(it: &Replaced) -> String {
     let name = &it.replaced;
     let join = it.token.as_ref().map_or_else(
-        || "with a token from where the mesh was founded (baton token)".to_owned(),
+        || {
+            format!(
+                "baton join\nIt needs a token, and this server cannot make one. Run baton token on the server that founded the mesh. \
+                 If that was {name}, run here: baton recover && baton token"
+            )
+        },
         |token| format!("baton join, with this token:\n{token}"),
     );
     let permit = it.permit.as_ref().map(|permit| {
@@ -182,7 +187,8 @@ fn next_steps(it: &Replaced) -> String {
     });
     format!(
         "the old {name} is out of the mesh\non the new machine, with name = \"{name}\" in its config: {join}{}\n\
-         To let it give orders, such as a rollback, run afterwards: baton init MESH --with {name}",
+         To let it give orders, such as a rollback, run afterwards: baton init MESH --with {name}\n\
+         If the old {name} had a signing key, that key is still valid. Before you make a new one: baton credential revoke {name}",
         permit.unwrap_or_default()
     )
 }

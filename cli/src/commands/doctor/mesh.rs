@@ -22,13 +22,9 @@ pub fn quorum(seen: &Observations) -> Vec<Finding> {
     if status.leader.is_some() && silent.len() <= status.voters_to_spare {
         return Vec::new();
     }
-    let is_alone = seen.health.nodes.len() == 1;
-    let first = if is_alone {
-        "no other server answers, so first run baton nodes on another server. If this one is not listed there, it was removed: \
-         systemctl stop baton && rm -r /var/lib/baton, and add it again. If that server has no quorum either, "
-    } else {
-        ""
-    };
+    // Nobody tells a removed server, and `baton recover` would make a second mesh there.
+    let first = "if this server was down or cut off, first run baton nodes on one that was not. If this one is not listed there, it was \
+        removed: systemctl stop baton && rm -r /var/lib/baton, and add it again.\n    Otherwise, ";
     let (problem, fix) = match silent.as_slice() {
         [] => (
             "no quorum: the voters elect no leader".to_owned(),

@@ -35,8 +35,10 @@ pub fn clocks(seen: &Observations) -> Vec<Finding> {
 pub fn disks(seen: &Observations) -> Vec<Finding> {
     let finding = |node: &NodeHealth| {
         let free = node.disk_free_bytes.filter(|free| *free < DISK_FREE_MIN)?;
-        let problem =
-            format!("the disk of the data directory is nearly full: {} are free", bytes(free));
+        let (free, least) = (bytes(free), bytes(DISK_FREE_MIN));
+        let problem = format!(
+            "the disk of the data directory is nearly full: {free} are free, less than {least}"
+        );
         let fix = format!(
             "on {}: to see what fills it: du -xahd2 $(stat -c %m /var/lib/baton) | sort -h | tail",
             node.node
