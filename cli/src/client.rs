@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
 use crate::commands::daemon;
+use crate::context::DATA_DIR;
 use crate::exit::Failed;
 use crate::remote::RemoteServer;
 
@@ -173,8 +174,14 @@ pub fn lost(error: hyper::Error) -> Failed {
 }
 
 fn unreachable(socket: &Path, error: &io::Error) -> Failed {
+    let has_no_mesh =
+        socket.parent() == Some(Path::new(DATA_DIR)) && !socket.with_file_name("mesh").exists();
     let socket = socket.display();
     Failed::error(match error.kind() {
+        io::ErrorKind::NotFound if has_no_mesh => {
+            "this server is in no mesh yet: baton init NAME founds one; baton join joins one"
+                .to_owned()
+        }
         io::ErrorKind::PermissionDenied => format!(
             "you may not use {socket}: {error}. Run this command as the user of the node, usually root (sudo), or \
              name another node's socket with --socket"

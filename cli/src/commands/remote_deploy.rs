@@ -163,7 +163,7 @@ async fn upload(
             let files = match is_identical {
                 true => "",
                 false => {
-                    ", from another build of this commit; to deploy these files, choose another --version"
+                    ", from another build of this commit, so the new files are not used. To deploy them, choose another version"
                 }
             };
             let text = format!("release {named} is in the mesh already{files}");

@@ -137,7 +137,10 @@ fn follow_index(directory: &Path) -> Result<Saved, String> {
 
 fn only<T>(images: Vec<T>) -> Result<T, String> {
     let refusal = |all: Vec<T>| {
-        format!("holds {} images. Save only one, for the platform of the servers", all.len())
+        format!(
+            "holds {} images. Save only one: name its tag, as in shop:latest, and build it only for the platform of the servers",
+            all.len()
+        )
     };
     <[T; 1]>::try_from(images).map(|[image]| image).map_err(refusal)
 }

@@ -71,7 +71,7 @@ impl Service {
         let persist: Vec<_> = self.unit.persist.iter().map(|it| it.display().to_string()).collect();
         let kept = match persist.as_slice() {
             [] => "nothing in it belongs to the server".to_owned(),
-            paths => format!("{} stay on the server", paths.join(", ")),
+            paths => format!("paths that stay on the server: {}", paths.join(", ")),
         };
         format!(
             "{}: {}, user {}, port {}, {ready}; {kept}",

@@ -8,6 +8,7 @@ use baton_protocol::id::GroupName;
 use super::report::Report;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
+use crate::output::first_line;
 
 /// Interval at which a rollout is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -33,7 +34,7 @@ pub async fn wait(
     let mut report = Report::new(shared.output);
     let mut id = id;
     let (mut blocked_since, mut leaderless_since) = (None, None);
-    let mut seen_at = Instant::now();
+    let (mut seen_at, mut reason) = (Instant::now(), None);
     loop {
         let query = id.as_ref().map(|id| format!("?id={id}")).unwrap_or_default();
         let path = format!("/v1/rollouts/{group}{query}");
@@ -41,6 +42,7 @@ pub async fn wait(
             Ok(view) => {
                 seen_at = Instant::now();
                 report.update(&view);
+                reason = view.reason.as_deref().map(|it| format!(" ({})", first_line(it)));
                 // Keep the id: a later rollout of this group is somebody else's.
                 id.get_or_insert_with(|| view.id.clone());
                 if let Some(exit) = end(&view) {
@@ -63,7 +65,8 @@ pub async fn wait(
         }
         if Instant::now() >= until {
             let text = format!(
-                "the rollout is still in progress. To continue waiting: baton rollout status -g {group} --wait"
+                "the rollout is still in progress{}. To continue waiting: baton rollout status -g {group} --wait",
+                reason.unwrap_or_default()
             );
             return Err(Failed { message: text, exit: Exit::TimedOut });
         }
