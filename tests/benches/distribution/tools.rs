@@ -107,9 +107,13 @@ pub fn start_daemon(site: &mut Site, host: usize) {
     let (home, address) = (site.home(host), ShapedNetwork::address(host));
     let token = home.join("token");
     let zone = if site.work.links()[host].is_remote { "remote" } else { "local" };
+    let limit = site.work.speed.filter(|_| site.work.case == Case::Limited);
+    let limits = limit
+        .map(|it| format!("upload = '{it} Mbit/s'\ndownload = '{it} Mbit/s'\n"))
+        .unwrap_or_default();
     let settings = format!(
         "data_dir = {home:?}\nname = 'n{host}'\nzone = '{zone}'\nlisten = '{address}:7400'\nagent_check = 'off'\n\
-         web_listen = 'off'\ntoken_file = {token:?}\n[groups.bench]\n"
+         web_listen = 'off'\ntoken_file = {token:?}\n[groups.bench]\n[bandwidth]\n{limits}"
     );
     site.write(&format!("{host}.toml"), settings, 0o644);
     let arguments = format!("node --config {host}.toml");

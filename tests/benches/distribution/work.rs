@@ -40,6 +40,8 @@ pub enum Case {
     Update,
     /// The hosts are in two zones.
     Zones,
+    /// The links have no limit, and the speed is set in the daemons' `[bandwidth]`.
+    Limited,
 }
 
 const TWENTY: Work = Work {
@@ -56,7 +58,7 @@ const TWENTY: Work = Work {
 const ONE: Work = Work { receivers: 1, seed_up: None, speed: None, ..TWENTY };
 
 #[rustfmt::skip]
-pub const WORKS: [Work; 15] = [
+pub const WORKS: [Work; 16] = [
     Work { others: &[Aria2], ..TWENTY },
     Work { name: "twenty-fast", file_kib: 128 << 10, others: &[Aria2], ..TWENTY.at(50.0) },
     Work { name: "slow-seed", receivers: 10, seed_up: Some(10.0), others: &[Aria2], ..TWENTY.at(50.0) },
@@ -71,6 +73,7 @@ pub const WORKS: [Work; 15] = [
     Work { name: "corrupt-peer", case: Case::CorruptPeer, ..TWENTY },
     Work { name: "update", files: 2000, file_kib: 64, case: Case::Update, ..TWENTY.at(200.0) },
     Work { name: "zones", case: Case::Zones, ..TWENTY },
+    Work { name: "limited", receivers: 5, case: Case::Limited, ..TWENTY.at(100.0) },
     Work { name: HUGE, file_kib: 20 << 20, ..ONE },
 ];
 
@@ -109,9 +112,10 @@ impl Work {
         let link = |host: usize| {
             let hit = |case| self.case == case && host == self.receivers;
             let share = if hit(Case::SlowReceiver) { 0.1 } else { 1.0 };
-            let speed = self.speed.map(|it| it * share);
+            let shaped = |speed: Option<f64>| speed.filter(|_| self.case != Case::Limited);
+            let speed = shaped(self.speed).map(|it| it * share);
             Link {
-                up: if host == 0 { self.seed_up } else { speed },
+                up: if host == 0 { shaped(self.seed_up) } else { speed },
                 down: speed,
                 loss_percent: if hit(Case::Loss) { 2 } else { 0 },
                 is_remote: self.case == Case::Zones && host % 2 == 1,
