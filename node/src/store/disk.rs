@@ -3,6 +3,7 @@
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::Path;
 
@@ -25,7 +26,7 @@ pub(super) const RELEASE_MODE_BITS: u32 = 0o755;
 const BLOCK: usize = 4096;
 
 /// Smallest write whose writeback starts at once. Smaller ones wait for the sync at the end.
-const WRITEBACK_BYTES_MIN: usize = 16 * 1024;
+pub(super) const WRITEBACK_BYTES_MIN: usize = 16 * 1024;
 
 /// Makes the entries of a directory durable.
 pub(super) fn sync_dir(path: &Path) -> Result<(), StoreError> {
@@ -208,7 +209,8 @@ pub(super) fn write_at(
     }
     file.write_all_at(bytes, offset).at("write", path)?;
     if bytes.len() >= WRITEBACK_BYTES_MIN {
-        start_writeback(file, offset, bytes.len());
+        // If the kernel refuses, only the sync at the end takes longer.
+        let _ = sync_range(file, offset..offset + bytes.len() as u64, libc::SYNC_FILE_RANGE_WRITE);
     }
     Ok(())
 }
@@ -223,16 +225,23 @@ pub(super) fn punch_hole(file: &File, offset: u64, len: usize) -> bool {
     len >= BLOCK && fallocate(file, flags, offset, len as u64).is_ok()
 }
 
-/// Asks the kernel to write a range to the disk now, and does not wait for it. If the kernel refuses, only the
-/// sync at the end takes longer.
-fn start_writeback(file: &File, offset: u64, len: usize) {
+/// Waits until the disk has taken a range. This makes nothing durable. An error must not be dropped: the kernel reports a failed write
+/// only once, so the sync at the end would succeed.
+pub(super) fn await_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
+    match sync_range(file, range, libc::SYNC_FILE_RANGE_WAIT_BEFORE) {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
+        result => result,
+    }
+}
+
+/// Starts or awaits the writeback of a range.
+fn sync_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Result<()> {
     use std::os::fd::AsRawFd;
-    let (Ok(offset), Ok(len)) = (i64::try_from(offset), i64::try_from(len)) else { return };
+    let [start, len] = [range.start, range.end - range.start].map(u64::cast_signed);
     // SAFETY: the descriptor is open as long as `file` is borrowed, and no memory is passed.
     #[allow(unsafe_code)] // rustix has no sync_file_range
-    let _ = unsafe {
-        libc::sync_file_range(file.as_raw_fd(), offset, len, libc::SYNC_FILE_RANGE_WRITE)
-    };
+    let result = unsafe { libc::sync_file_range(file.as_raw_fd(), start, len, flags) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Gives a file a second name; `false` if the file system refuses.

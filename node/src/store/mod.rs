@@ -34,6 +34,7 @@ mod seal;
 mod serve;
 mod tree;
 mod walk;
+mod writeback;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

@@ -11,6 +11,7 @@ use baton_protocol::id::ReleaseId;
 
 use super::error::{At, in_tree};
 use super::files::{Files, Use};
+use super::writeback::Writeback;
 use super::{StoreError, disk};
 
 #[derive(Debug)]
@@ -21,11 +22,12 @@ pub(super) struct Tree {
     pub manifest: Arc<Manifest>,
     /// Places where each of the manifest's distinct chunks belongs. Found when they are first needed.
     places: OnceLock<Vec<Vec<ChunkPlace>>>,
+    writeback: Writeback,
 }
 
 impl Tree {
     pub fn new(release: ReleaseId, dir: PathBuf, manifest: Arc<Manifest>) -> Self {
-        Self { release, dir, manifest, places: OnceLock::new() }
+        Self { release, dir, manifest, places: OnceLock::new(), writeback: Writeback::default() }
     }
 
     /// Returns the chunk of that number, and every place where it belongs.
@@ -70,14 +72,19 @@ impl Tree {
     pub fn write(&self, files: &Files, place: ChunkPlace, bytes: &[u8]) -> Result<(), StoreError> {
         let (path, size) = (self.path(place.entry), self.size(place.entry));
         // A hole would not give the file its length.
-        if size == bytes.len() as u64 && !disk::is_zero(bytes) {
-            return disk::write_at(&disk::open_to_fill(&path)?, &path, 0, bytes);
+        let file = match size == bytes.len() as u64 && !disk::is_zero(bytes) {
+            true => Arc::new(disk::open_to_fill(&path)?),
+            false => files.get((self.release, Use::Fill, place.entry), || {
+                let file = disk::open_to_fill(&path)?;
+                disk::set_len(&file, &path, size).map(|()| file)
+            })?,
+        };
+        disk::write_at(&file, &path, place.offset, bytes)?;
+        if bytes.len() >= disk::WRITEBACK_BYTES_MIN {
+            let range = place.offset..place.offset + bytes.len() as u64;
+            self.writeback.follow(file, range).at("write to", &self.dir)?;
         }
-        let file = files.get((self.release, Use::Fill, place.entry), || {
-            let file = disk::open_to_fill(&path)?;
-            disk::set_len(&file, &path, size).map(|()| file)
-        })?;
-        disk::write_at(&file, &path, place.offset, bytes)
+        Ok(())
     }
 
     fn size(&self, entry: usize) -> u64 {

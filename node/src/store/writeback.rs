@@ -1,0 +1,70 @@
+//! Limit on the bytes that are written but not on the disk yet.
+//!
+//! The kernel would accept gigabytes before it slows a writer down, and the services' own writes would queue behind them. So a writer waits
+//! for its older writes. A chunk counts against the swarm's flow control until it is written, so the requests then follow the disk.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use super::disk;
+use super::partial::locked;
+
+/// Bytes between two writes that are awaited. A disk works roughly in order, so the writes between them need no open file.
+const STEP_BYTES: u64 = 8 * 1024 * 1024;
+
+/// Number of steps that the disk may be behind.
+const STEPS_MAX: usize = 8;
+
+/// File and range of a write.
+type Write = (Arc<File>, Range<u64>);
+
+/// Writes that may not be on the disk yet.
+#[derive(Debug, Default)]
+pub(super) struct Writeback(Mutex<Steps>);
+
+#[derive(Debug, Default)]
+struct Steps {
+    /// Last write of each complete step, the oldest first.
+    ends: VecDeque<Write>,
+    /// Bytes of the present step.
+    bytes: u64,
+}
+
+impl Writeback {
+    /// Records a write, and waits if the disk is too far behind.
+    pub fn follow(&self, file: Arc<File>, range: Range<u64>) -> io::Result<()> {
+        let due = locked(&self.0).add((file, range));
+        due.map_or(Ok(()), |(file, range)| disk::await_writeback(&file, range))
+    }
+}
+
+impl Steps {
+    /// Records a write. Returns an older one that must be on the disk now.
+    fn add(&mut self, write: Write) -> Option<Write> {
+        self.bytes += write.1.end - write.1.start;
+        if self.bytes < STEP_BYTES {
+            return None;
+        }
+        self.bytes = 0;
+        self.ends.push_back(write);
+        if self.ends.len() > STEPS_MAX { self.ends.pop_front() } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_writer_waits_for_what_it_has_written_64_mib_ago() {
+        let (file, mut steps) = (Arc::new(tempfile::tempfile().unwrap()), Steps::default());
+        let write = |mib: u64| {
+            let (_, awaited) = steps.add((Arc::clone(&file), (mib - 1) << 20..mib << 20))?;
+            Some((mib, awaited.end >> 20))
+        };
+        assert_eq!((1..=85).filter_map(write).collect::<Vec<_>>(), [(72, 8), (80, 16)]);
+    }
+}
