@@ -58,7 +58,8 @@ pub enum Command {
     List,
     /// Take all rights from a key.
     ///
-    /// Its releases and new orders are refused. Servers that run one keep running it, and can restart it.
+    /// Its releases and new orders are refused, and so is a rollback to such a release. Servers that run one keep running it, and can
+    /// restart it. `baton credential list` shows the keys. That of the server that founded the mesh is called `founder`.
     ///
     /// Example:  baton credential revoke github
     Revoke {
@@ -177,7 +178,8 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
     };
     announce(shared, SignedCredential::issue(&root, &credential.revocation())).await?;
     let words = format!(
-        "the key {} is revoked; its releases and orders are refused from now on",
+        "the key {} is revoked. Its orders are refused, and nobody can deploy its releases or go back to them; servers keep the one that \
+         their group runs. To make a release valid again: baton seed DIRECTORY --version VERSION",
         view.name
     );
     done(shared.output, json!({"key": view.key, "is_revoked": true}), &words);

@@ -188,7 +188,7 @@ fn next_steps(it: &Replaced) -> String {
     format!(
         "the old {name} is out of the mesh\non the new machine, with name = \"{name}\" in its config: {join}{}\n\
          To let it give orders, such as a rollback, run afterwards: baton init MESH --with {name}\n\
-         If the old {name} had a signing key, that key is still valid. Before you make a new one: baton credential revoke {name}",
+         A signing key of the old {name} is still valid. If others may have its disk, read: baton credential revoke --help",
         permit.unwrap_or_default()
     )
 }

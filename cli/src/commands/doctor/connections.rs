@@ -31,7 +31,7 @@ fn judge(seen: &Observations, name: &str) -> Finding {
         }
         (None, attempts) if attempts.iter().any(|(_, it)| it.failure == DialFailure::Refused) => {
             let why = format!(
-                "on {name}: systemctl restart baton; if it stops again: journalctl -u baton -n 20"
+                "on {name}: systemctl restart baton; if it stops again, as on a full disk: journalctl -u baton -n 20"
             );
             Finding::of(
                 CHECK,

@@ -15,6 +15,9 @@ use crate::exit::Failed;
 const PRIVATE: [&str; 6] =
     ["node.key", "root.key", "signing.key", "signing.old", "mesh", STATE_FILE];
 
+/// Free space below which the daemon may be unable to write its state.
+const FULL_BELOW_BYTES: u64 = 4 * 1024 * 1024;
+
 /// Owner and permissions of a file.
 #[derive(Clone, Copy)]
 struct Access {
@@ -60,6 +63,10 @@ pub fn check_daemon(shared: &Shared) -> Result<Option<Finding>, Failed> {
         return Err(Failed::refused("only the user of the daemon may do this: sudo baton doctor"));
     }
     let (problem, fix) = match shared.data_dir.join("mesh").exists() {
+        true if is_full(&shared.data_dir) => (
+            "the daemon does not run, and the disk of its data directory is full",
+            "make room there; the daemon then starts by itself",
+        ),
         true => (
             "the daemon does not run",
             "systemctl restart baton; if it stops again: journalctl -u baton -n 20",
@@ -67,6 +74,11 @@ pub fn check_daemon(shared: &Shared) -> Result<Option<Finding>, Failed> {
         false => ("is in no mesh yet", "baton init NAME founds one; baton join joins one"),
     };
     Ok(Some(Finding::of("daemon", "this server", problem, fix)))
+}
+
+fn is_full(directory: &Path) -> bool {
+    rustix::fs::statvfs(directory)
+        .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FULL_BELOW_BYTES)
 }
 
 #[cfg(test)]

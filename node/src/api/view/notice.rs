@@ -113,7 +113,7 @@ impl Notices {
         match (&status.node, &status.leader, &status.silent) {
             (None, ..) => self.problem("this server is not a member of a mesh yet: baton status"),
             (_, None, _) => self.problem(
-                "there is no leader, so no permit can be granted: baton doctor. If servers are lost for good: baton recover",
+                "there is no leader, so no permit can be granted. For the cause and the next step: baton doctor",
             ),
             (.., None) => self.problem("the leader does not answer, or runs an older version of baton, so this state may be old: baton doctor"),
             _ => {}
