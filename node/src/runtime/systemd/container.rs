@@ -15,8 +15,8 @@ use crate::container::{Container, Engine};
 /// Script that stops and removes the container `$1` with the client `$0`, and keeps its volumes. It fails if the container
 /// stays, or if the engine does not answer within `$2` seconds.
 ///
-/// The socket of a dead Docker still takes requests, so none may be awaited without a limit. A container may take long to stop:
-/// the script waits for that as long as the engine answers other requests.
+/// The socket of a dead Docker still takes requests, and never answers. But stopping or removing a container may rightly take long. So
+/// the script waits for these two requests only as long as the engine answers others.
 ///
 /// A Docker that dies while it starts a container believes afterward that the container never ran. The processes would keep their
 /// port forever, so the script kills all that remain in the container's control group. A podman that dies while it creates a
@@ -25,11 +25,12 @@ use crate::container::{Container, Engine};
 const REMOVE: &str = "name=$1 within=$2; \
     exists() { all=$(timeout $within $0 ps --all --no-trunc --format={{.Names}}={{.ID}}) || exit; \
     for one in $all; do id=${one##*=}; case ,${one%=*}, in *,$name,*) return 0;; esac; done; return 1; }; \
+    request() { $0 $* >/dev/null & while timeout $within tail --pid=$! -s 0.02 -f /dev/null; [ $? = 124 ]; \
+    do timeout $within $0 ps >/dev/null || exit; done; wait $!; }; \
     exists || { case $name in *[!0-9a-f]*) timeout $within $0 rm --force $name >/dev/null 2>&1;; esac; exit 0; }; \
-    $0 stop $name >/dev/null & \
-    while timeout $within tail --pid=$! -s 0.02 -f /dev/null; [ $? = 124 ]; do timeout $within $0 ps >/dev/null || exit; done; wait; \
+    request stop $name; \
     for process in $(grep -lsF $id /proc/[0-9]*/cgroup | cut -d/ -f3); do kill -9 $process 2>/dev/null; done; \
-    exists || exit 0; timeout $within $0 rm --force $name >/dev/null || ! exists";
+    exists || exit 0; request rm --force $name || ! exists";
 
 /// Time for which a unit that stops waits for the engine. systemd restarts a crashed Docker only after this unit has stopped.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
