@@ -25,6 +25,14 @@ pub enum StoreError {
     /// The data directory is in use.
     #[error("{}: another baton has this data directory open", .0.display())]
     InUse(PathBuf),
+    /// The disk has failed to take bytes that were written earlier. Nobody knows which ones.
+    #[error("{path}: the disk has lost a write: {cause}", path = .path.display())]
+    LostWrite {
+        /// Directory of the release's files.
+        path: PathBuf,
+        /// System error.
+        cause: io::Error,
+    },
     /// The caller has ended the work.
     #[error("interrupted")]
     Interrupted,

@@ -208,7 +208,8 @@ impl Store {
         }
         let manifest = Arc::new(self.assembled(&partial)?);
         let tree = Tree::new(release, partial.dir.join(TREE), manifest);
-        let new = Arc::new(self.fill(tree, &partial.header.service)?);
+        let new = self.fill(tree, &partial.header.service);
+        let new = Arc::new(new.inspect_err(|error| self.discard_if_lost(&partial, error))?);
         Ok(partial.filled.get_or_init(|| new).prepared())
     }
 
@@ -235,7 +236,8 @@ impl Store {
         }
         if !locked(&filled.present).contains(index) {
             for &place in places {
-                filled.tree.write(&self.files, place, bytes)?;
+                let written = filled.tree.write(&self.files, place, bytes);
+                written.inspect_err(|error| self.discard_if_lost(&partial, error))?;
             }
         }
         let mut present = locked(&filled.present);
@@ -244,6 +246,17 @@ impl Store {
             failpoint::reach(Failpoint::HalfFetched);
         }
         Ok(present.is_full())
+    }
+
+    /// Discards a release after a lost write. Hashing would not find the gap, because the kernel still has the bytes in memory.
+    fn discard_if_lost(&self, partial: &Partial, error: &StoreError) {
+        if matches!(error, StoreError::LostWrite { .. }) {
+            self.state().partial.remove(&partial.release);
+            self.files.close(partial.release);
+            if let Err(error) = self.discard(&partial.dir) {
+                tracing::error!(%error, "discarding a release");
+            }
+        }
     }
 
     pub(super) fn partial(&self, release: ReleaseId) -> Result<Arc<Partial>, StoreError> {

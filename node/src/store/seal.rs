@@ -36,6 +36,7 @@ impl Store {
         if missing > 0 {
             return Err(StoreError::NotWhole { release, missing });
         }
+        filled.tree.writeback.close();
         self.stage(&partial.dir, release, &partial.header, &filled.tree.manifest)
     }
 

@@ -22,7 +22,7 @@ pub(super) struct Tree {
     pub manifest: Arc<Manifest>,
     /// Places where each of the manifest's distinct chunks belongs. Found when they are first needed.
     places: OnceLock<Vec<Vec<ChunkPlace>>>,
-    writeback: Writeback,
+    pub writeback: Writeback,
 }
 
 impl Tree {
@@ -82,7 +82,8 @@ impl Tree {
         disk::write_at(&file, &path, place.offset, bytes)?;
         if bytes.len() >= disk::WRITEBACK_BYTES_MIN {
             let range = place.offset..place.offset + bytes.len() as u64;
-            self.writeback.follow(file, range).at("write to", &self.dir)?;
+            let lost = |cause| StoreError::LostWrite { path: self.dir.clone(), cause };
+            self.writeback.follow(file, range).map_err(lost)?;
         }
         Ok(())
     }

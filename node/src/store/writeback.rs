@@ -39,6 +39,11 @@ impl Writeback {
         let due = locked(&self.0).add((file, range));
         due.map_or(Ok(()), |(file, range)| disk::await_writeback(&file, range))
     }
+
+    /// Closes the files of all writes. A program cannot be started while it is open for writing.
+    pub fn close(&self) {
+        locked(&self.0).ends.clear();
+    }
 }
 
 impl Steps {
