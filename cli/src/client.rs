@@ -179,7 +179,8 @@ fn unreachable(socket: &Path, error: &io::Error) -> Failed {
     let socket = socket.display();
     Failed::error(match error.kind() {
         io::ErrorKind::NotFound if has_no_mesh => {
-            "this server is in no mesh yet: baton init NAME founds one; baton join joins one"
+            "this server is in no mesh yet: baton init NAME founds one; baton join joins one. If its node has another data \
+             directory, name it with --data-dir"
                 .to_owned()
         }
         io::ErrorKind::PermissionDenied => format!(

@@ -172,7 +172,7 @@ fn every_node_tells_what_serves_and_what_a_deployment_would_be_refused_for() {
     assert!(old.contains("not newer"), "{old}");
     let good = mesh.release("v3", "");
     let taken = mesh.cli(0, &["plan", &good, "-g", "web", "--version", "v1"]).code(0).stdout;
-    assert!(taken.contains("web v1 exists; other files need another --version"), "{taken}");
+    assert!(taken.contains("web v1 exists; other files of web need another --version"), "{taken}");
     let elsewhere = refused(&mesh, 1, &good);
     assert!(elsewhere.contains("no key to sign releases"), "{elsewhere}");
     std::fs::remove_file(format!("{good}/baton.toml")).unwrap();

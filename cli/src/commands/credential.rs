@@ -59,7 +59,7 @@ pub enum Command {
     /// Take all rights from a key.
     ///
     /// Its releases and new orders are refused, and so is a rollback to such a release. Servers that run one keep running it, and can
-    /// restart it. `baton credential list` shows the keys. That of the server that founded the mesh is called `founder`.
+    /// restart it. `baton credential list` shows the keys. The key of the server that founded the mesh is called `founder`.
     ///
     /// Example:  baton credential revoke github
     Revoke {
@@ -178,8 +178,8 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
     };
     announce(shared, SignedCredential::issue(&root, &credential.revocation())).await?;
     let words = format!(
-        "the key {} is revoked. Its orders are refused, and nobody can deploy its releases or go back to them; servers keep the one that \
-         their group runs. To make a release valid again: baton seed DIRECTORY --version VERSION",
+        "the key {} is revoked. Its orders are refused, and nobody can deploy its releases or go back to them. Each group keeps its \
+         present release. To make a release valid again: baton seed DIRECTORY --version VERSION",
         view.name
     );
     done(shared.output, json!({"key": view.key, "is_revoked": true}), &words);

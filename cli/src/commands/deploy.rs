@@ -178,7 +178,7 @@ async fn taken(client: &Client, version: &Version) -> Result<Vec<String>, Failed
     let releases: Vec<ReleaseView> = client.get("/v1/releases").await?;
     let same = releases.iter().filter(|it| it.version == version.as_str());
     let warning = |it: &ReleaseView| {
-        format!("{} {version} exists; other files need another --version", it.service)
+        format!("{0} {version} exists; other files of {0} need another --version", it.service)
     };
     Ok(same.map(warning).collect())
 }

@@ -75,7 +75,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// Asks for the release again and again, because the node keeps it only that long.
+/// Asks for the release again and again, because the node removes a release that nobody asks for.
 async fn keep(shared: &Shared, request: &FetchRequest) -> Infallible {
     loop {
         tokio::time::sleep(KEEP_EVERY).await;

@@ -187,8 +187,8 @@ fn next_steps(it: &Replaced) -> String {
     });
     format!(
         "the old {name} is out of the mesh\non the new machine, with name = \"{name}\" in its config: {join}{}\n\
-         To let it give orders, such as a rollback, run afterwards: baton init MESH --with {name}\n\
-         A signing key of the old {name} is still valid. If others may have its disk, read: baton credential revoke --help",
+         A signing key of the old {name} is still valid. If others may have its disk, read: baton credential revoke --help\n\
+         To let the new one give orders, such as a rollback, run afterwards: baton init MESH --with {name}",
         permit.unwrap_or_default()
     )
 }

@@ -145,7 +145,7 @@ mod tests {
         seen.health.nodes[1].disk_free_bytes = Some(300 << 20);
         let found = disks(&seen);
         assert_eq!(found.len(), 1, "{found:?}");
-        assert!(found[0].problem.ends_with("300.0 MiB are free"), "{found:?}");
+        assert!(found[0].problem.ends_with("300.0 MiB are free, less than 1.0 GiB"), "{found:?}");
     }
 
     #[test]
