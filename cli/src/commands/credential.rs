@@ -58,8 +58,10 @@ pub enum Command {
     List,
     /// Take all rights from a key.
     ///
-    /// Its releases and new orders are refused, and so is a rollback to such a release. Servers that run one keep running it, and can
-    /// restart it. `baton credential list` shows the keys. The key of the server that founded the mesh is called `founder`.
+    /// The mesh then refuses new orders of the key, and deployments of its releases. Nobody can go back to such a release. Servers
+    /// that run one keep running it, and can restart it.
+    ///
+    /// `baton credential list` shows the keys. The key of the server that founded the mesh is called `founder`.
     ///
     /// Example:  baton credential revoke github
     Revoke {

@@ -50,7 +50,7 @@ fn judge(seen: &Observations, name: &str) -> Finding {
                 name,
                 problem,
                 format!(
-                    "start {name}, or {}\n    If {name} is lost for good: first baton recover, if you ran baton init on {name}. Then, in any case: baton nodes replace {name}",
+                    "start {name}, or {}\n    If {name} is lost for good: first baton recover, if {name} had the mesh's key, as the founding server does. Then, in any case: baton nodes replace {name}",
                     open(name, first)
                 ),
             )

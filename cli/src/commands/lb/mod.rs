@@ -205,7 +205,7 @@ fn report(
     }
     if let Some(tool) = existing::manager(after).filter(|_| before != after) {
         words += &format!(
-            "\nwarning: {tool} seems to manage this file, and would undo the change. Copy the backend {name} into its template"
+            "\nwarning: {tool} seems to manage this file, and would undo the change. Copy the backend {name} into your template"
         );
     }
     if daemon::systemctl(&["is-active", "haproxy"]).is_ok()
