@@ -3,6 +3,7 @@ class PipelineSteps {
     File library
     Map<String, String> env = [:] + System.getenv()
     File temporary = File.createTempDir()
+    Map<String, String> params = [:]
     int code = 0
 
     String pwd(Map options) { assert options == [tmp: true]; temporary.path }
@@ -56,7 +57,7 @@ class PipelineSteps {
 
     /** Compiles a script that can call the methods of this object as steps. */
     Script load(String source) {
-        Script script = new GroovyShell(new Binding(env: env, scm: 'repository')).parse(source)
+        Script script = new GroovyShell(new Binding(env: env, params: params, scm: 'repository')).parse(source)
         PipelineSteps steps = this
         script.metaClass.methodMissing = { String name, arguments -> steps.invokeMethod(name, arguments) }
         script
