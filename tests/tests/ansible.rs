@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
+use baton_node::config::Config;
 use baton_tests::lab::{Lab, Server};
 use baton_tests::package::debian_package;
 use baton_tests::programs::run;
@@ -35,7 +36,7 @@ http = "http://127.0.0.1:${port}/"
 
 /// Lines that an administrator adds to Debian's own haproxy.cfg.
 const FRONTEND: &str = "
-frontend web
+frontend public
     bind :80
     default_backend web
 ";
@@ -84,6 +85,49 @@ fn playbooks_deploy_and_their_second_run_changes_nothing() {
         assert_ne!(lab[name].boot(), boot, "{name} has rebooted");
     }
     controller.assert_served("v1");
+}
+
+#[test]
+fn the_role_writes_every_table_of_the_configuration() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("node.toml");
+    let variables = serde_json::json!({"ansible_managed": "test", "baton_config": {
+        "zone": "rack-1",
+        "name": null,
+        "groups": {"web": {"vars": {"port": 8000}, "user": null}, "jobs": null},
+        "balancer": {"groups": ["web"]},
+        "bandwidth": {"upload": "200 Mbit/s"},
+        "notifications": {"chat": {"slack": "https://hooks.example.org/a"}},
+        "gates": {"errors": {
+            "prometheus": "http://127.0.0.1:9090", "query": "errors", "pass": "< 1", "fail": "> 2", "requests": "all", "min_requests": 100,
+        }},
+    }});
+    let source = Path::new(SCRIPT).with_file_name("roles/server/templates/node.toml.j2");
+    let task = format!("src={} dest={}", source.display(), file.display());
+    let mut render = Command::new(SCRIPT);
+    render.args([
+        "ansible",
+        "localhost",
+        "-m",
+        "template",
+        "-a",
+        &task,
+        "-e",
+        &variables.to_string(),
+    ]);
+    if run(Command::new(SCRIPT).arg("true")).code != 0 {
+        return skip("Ansible cannot be installed");
+    }
+    run(&mut render).code(0);
+    let text = std::fs::read_to_string(&file).unwrap();
+    let config =
+        Config::load(Some(&file), |_| None, |_| None).unwrap_or_else(|why| panic!("{why}\n{text}"));
+    assert_eq!(
+        (config.groups.len(), config.gates.len(), config.notifications.len()),
+        (2, 1, 1),
+        "{text}"
+    );
+    assert!(text.contains("200 Mbit/s") && !text.contains("None"), "{text}");
 }
 
 /// This machine, from which Ansible reaches the servers over ssh.

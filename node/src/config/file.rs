@@ -374,12 +374,13 @@ impl Text<'_> {
         })
     }
 
-    /// Reads a number of at least 1.
+    /// Reads a number of at least 1. Inventories of Ansible give it as a text.
     fn count(&self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<f64, ConfigError> {
         let number = match value.get_ref() {
-            DeValue::Integer(number) => number.as_str().parse::<u32>().ok(),
-            _ => None,
+            DeValue::Integer(number) => Some(number.as_str()),
+            other => other.as_str(),
         };
+        let number = number.and_then(|text| text.parse::<u32>().ok());
         let number = number.filter(|number| *number > 0).map(f64::from);
         number.ok_or_else(|| self.wrong(key, value, "a number of at least 1, such as 100"))
     }
