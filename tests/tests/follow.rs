@@ -13,7 +13,7 @@ use baton_tests::guide::exact_steps;
 use baton_tests::mesh::{Mesh, wait};
 use baton_tests::ports::free_port;
 use baton_tests::prober::probe;
-use baton_tests::programs::{Ended, run, run_with_input};
+use baton_tests::programs::{Ended, baton, run, run_with_input};
 use serde_json::json;
 
 const GUIDE: &str = include_str!("../../docs/guide/releases.md");
@@ -113,6 +113,15 @@ fn runs(mesh: &Mesh, version: &str) {
         let is_there = |port: &u16| probe(*port).as_deref() == Some(version);
         mesh.ports().iter().all(is_there).then_some(())
     });
+}
+
+#[test]
+fn the_port_for_webhooks_in_the_guide_is_not_one_of_the_daemon() {
+    let guide = include_str!("../../docs/guide/releases.md");
+    let port = guide.split_once("--webhook 0.0.0.0:").unwrap().1.split('`').next().unwrap();
+    let mut example = Command::new(baton());
+    let config = run(example.args(["node", "--example-config"])).code(0).stdout;
+    assert!(config.contains(":7403") && !config.contains(&format!(":{port}")), "{port}: {config}");
 }
 
 #[test]

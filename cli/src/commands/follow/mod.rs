@@ -72,7 +72,7 @@ pub struct Arguments {
     /// Time between two checks. At least 3m for releases without --token-file, because GitHub then answers few requests.
     #[arg(long, default_value = "1m", value_parser = parse_duration)]
     every: Duration,
-    /// Address for webhooks, such as 0.0.0.0:7403. Each webhook starts a check at once, whoever sends it and whatever it says.
+    /// Address for webhooks, such as 0.0.0.0:7404. Each webhook starts a check at once, whoever sends it and whatever it says.
     #[arg(long, value_name = "IP:PORT")]
     webhook: Option<SocketAddr>,
     /// File with a GitHub token, to read a private repository and to report the result of each deployment. The token needs the rights
