@@ -7,7 +7,9 @@ use std::process::{Command, Stdio};
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::Version;
 
+use crate::contents::{self, Contents};
 use crate::exit::Failed;
+use crate::output::tell_line;
 
 /// Prefix of a repository on GitHub: `github:OWNER/REPOSITORY@REFERENCE`.
 const GITHUB: &str = "github:";
@@ -29,6 +31,13 @@ const HEAD: &str = "HEAD";
 
 /// Address of github.com for git.
 const GITHUB_URL: &str = "https://github.com/";
+
+/// Options with which git uses Git LFS, even if nobody has run `git lfs install` for this user.
+const LFS_FILTER: [&str; 4] =
+    ["-c", "filter.lfs.process=git-lfs filter-process", "-c", "filter.lfs.required=true"];
+
+/// Pointers about which git is asked, one by one. Any further ones count as files that are missing.
+const POINTERS_ASKED_MAX: usize = 100;
 
 /// Files of a commit.
 #[derive(Debug)]
@@ -154,10 +163,28 @@ impl Repository {
                  a commit. For a private repository: git+ssh://git@HOST/OWNER/REPOSITORY#TAG"
             ))
         })?;
-        run(directory, &["checkout", "--quiet", "--detach", "FETCH_HEAD"])?;
+        // Git LFS fetches its files during the checkout, from the remote.
+        let lfs = if has_lfs() { &LFS_FILTER[..] } else { &[] };
+        let check_out = ["-c", &remote, "checkout", "--quiet", "--detach", "FETCH_HEAD"];
+        run(directory, &[lfs, &check_out].concat())?;
         if directory.join(".gitmodules").exists() {
+            // Submodules inherit `-c`, and Git LFS would ask this remote for their files. So only the first step gets it.
+            run(directory, &["-c", &remote, "submodule", "--quiet", "init"])?;
             let update = ["submodule", "update", "--init", "--recursive", "--depth=1"];
-            run(directory, &[&["-c", &remote], &update[..]].concat())?;
+            run(directory, &[lfs, &update].concat())?;
+        }
+        let pointers = Contents::of(directory).pointers;
+        let missing =
+            if lfs.is_empty() { split_by_lfs(directory, pointers.clone()).0 } else { Vec::new() };
+        if !missing.is_empty() {
+            return Err(Failed::refused(format!(
+                "{address} keeps files in Git LFS ({}), and git-lfs is not installed here: apt install git-lfs",
+                contents::named(&missing)
+            )));
+        }
+        // With Git LFS, the repository has left these out on purpose, for example by `lfs.fetchexclude`.
+        if let Some(warning) = contents::pointer_warning(&pointers) {
+            tell_line(&format!("warning: {warning}"));
         }
         let fetched = std::fs::read_to_string(directory.join(".git/FETCH_HEAD"));
         let is_tag = fetched.is_ok_and(|text| text.contains(&format!("\ttag '{reference}' of ")));
@@ -194,6 +221,44 @@ pub fn origin_of(directory: &Path) -> Option<Origin> {
         .output();
     let is_modified = changed.is_ok_and(|it| !it.stdout.is_empty());
     Some(Origin { repository, commit: commit.to_owned(), author: author.to_owned(), is_modified })
+}
+
+fn has_lfs() -> bool {
+    answer(Path::new("/"), &["lfs", "version"], None).is_some()
+}
+
+/// Splits pointers of Git LFS into those that stand for a missing file, and those that their repository keeps as plain text, such as
+/// the data of a test. Outside of a repository, all are of the first kind.
+pub fn split_by_lfs(directory: &Path, pointers: Vec<PathBuf>) -> (Vec<PathBuf>, Vec<PathBuf>) {
+    let mut asked = 0;
+    pointers.into_iter().partition(|path| {
+        asked += 1;
+        let filter = || answer(directory, &["check-attr", "filter"], Some(path));
+        asked > POINTERS_ASKED_MAX || filter().is_none_or(|it| it.trim_end().ends_with(": lfs"))
+    })
+}
+
+/// Returns whether git tracks a file below `directory`.
+pub fn is_tracked(directory: &Path, path: &Path) -> bool {
+    answer(directory, &["ls-files", "--error-unmatch"], Some(path)).is_some()
+}
+
+/// Returns the commit whose id begins with `text`, in the repository where `directory` is.
+pub fn commit_named(directory: &Path, text: &str) -> Option<String> {
+    text.chars().all(|sign| sign.is_ascii_hexdigit()).then_some(())?;
+    let question = ["rev-parse", "--verify", &format!("{text}^{{commit}}")];
+    Some(answer(directory, &question, None)?.trim().to_owned()).filter(|id| id.starts_with(text))
+}
+
+/// Returns what git prints; `None` if it fails. A question about a file is asked beside that file, which may be in a submodule.
+fn answer(directory: &Path, question: &[&str], file: Option<&Path>) -> Option<String> {
+    let mut git = git(&directory.join(file.and_then(Path::parent).unwrap_or(Path::new(""))));
+    git.args(question).stderr(Stdio::null());
+    if let Some(name) = file.and_then(Path::file_name) {
+        git.arg("--").arg(name);
+    }
+    let output = git.output().ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 impl fmt::Display for Repository {

@@ -6,6 +6,7 @@ mod checksum;
 mod cli;
 mod client;
 mod commands;
+mod contents;
 mod context;
 mod demo;
 mod exit;

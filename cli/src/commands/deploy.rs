@@ -19,6 +19,7 @@ use crate::commands::asset::AssetArguments;
 use crate::commands::build::{self, Built};
 use crate::commands::source::{Source, absolute};
 use crate::commands::{definition, rollout};
+use crate::contents;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::git::Repository;
@@ -124,6 +125,7 @@ pub async fn seed(shared: &Shared, arguments: SeedArguments) -> Outcome {
     };
     let source = Source::find(shared, &source, &asset)?.with_image(shared, &image, None).await?;
     build::refuse(&source)?;
+    source.check(version.as_ref())?;
     let seeded = seed_source(shared, &source, service, version).await?;
     show(shared.output, &seeded, in_words);
     match seeded.obstacle {
@@ -155,10 +157,15 @@ pub async fn plan(shared: &Shared, arguments: PlanArguments) -> Outcome {
             format!("{what} has no baton.toml; baton deploy copies that of release {from}")
         });
     }
+    let contents = directory.as_deref().map_or(Ok(Vec::new()), contents::check);
     let directory = directory.filter(|_| inherited.is_none());
     let request = PlanRequest { group: group.clone(), release, directory };
     let mut plan: Plan = shared.client().post("/v1/plan", &request).await?;
     plan.blocked = plan.blocked.or_else(|| changes::obstacle(shared, group, what));
+    match contents {
+        Ok(warnings) => plan.warnings.extend(warnings),
+        Err(failed) => plan.blocked = plan.blocked.or(Some(failed.message)),
+    }
     if let Some(version) = &arguments.version {
         plan.warnings.extend(taken(&shared.client(), version).await?);
     }
@@ -234,6 +241,7 @@ pub async fn begin(
                 None => Source::find(shared, &arguments.what, &arguments.asset)?,
             };
             let source = source.with_image(shared, &arguments.image, Some(group)).await?;
+            source.check(arguments.version.as_ref())?;
             seed_complete(shared, arguments, source).await?
         }
         false => arguments.what.clone(),

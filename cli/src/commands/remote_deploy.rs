@@ -140,6 +140,7 @@ async fn upload(
         .with_image(shared, &arguments.image, None)
         .await?;
     build::refuse(&source)?;
+    source.check(arguments.version.as_ref())?;
     if source.path.is_file() {
         let file = ReleaseFile::open(&source.path).map_err(Failed::refused)?;
         let header = file.signed.header().map_err(Failed::refused)?;

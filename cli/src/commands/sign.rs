@@ -76,6 +76,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let beside = if beside.as_os_str().is_empty() { Path::new(".") } else { beside };
     let source =
         Source::here(&directory.to_string_lossy())?.with_image(shared, &image, None).await?;
+    source.check(Some(&version))?;
     let (directory, origin) = (source.path.clone(), source.origin.clone());
     check_outside(&directory, beside)?;
     let new = NewRelease { directory, service, version, origin };

@@ -11,10 +11,12 @@ use tempfile::TempDir;
 use crate::commands::asset::AssetArguments;
 use crate::commands::definition;
 use crate::commands::deploy::tell;
+use crate::contents;
 use crate::context::Shared;
 use crate::exit::Failed;
 use crate::git::{self, Checkout, Repository};
 use crate::image::{self, ImageArguments};
+use crate::output::tell_line;
 
 /// Directory of temporary checkouts. The system itself removes what an interrupted command leaves there.
 pub const CHECKOUTS: &str = "/var/tmp";
@@ -89,6 +91,27 @@ impl Source {
             is_commit: false,
             _checkout: Some(directory),
         })
+    }
+
+    /// Refuses a directory with pointers of Git LFS, and warns of other files that nobody means to release as `version`. The files
+    /// of a commit were checked when they were fetched.
+    pub fn check(&self, version: Option<&Version>) -> Result<(), Failed> {
+        if self.is_commit || !self.path.is_dir() {
+            return Ok(());
+        }
+        let mut warnings = contents::check(&self.path)?;
+        let named = version.and_then(|version| git::commit_named(&self.path, version.as_str()));
+        if let (Some(named), Some(origin)) = (named, &self.origin)
+            && named != origin.commit
+        {
+            warnings.push(format!(
+                "the version names the commit {named}, but these files are from {}. To go back to an earlier release, deploy its \
+                 version without a directory",
+                origin.commit
+            ));
+        }
+        warnings.iter().for_each(|warning| tell_line(&format!("warning: {warning}")));
+        Ok(())
     }
 
     /// Fetches a commit, or the asset of a release.

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::store::SERVICE_FILE;
+use crate::store::{HISTORY, SERVICE_FILE};
 
 /// Directories that are the same for nobody: Python writes the time of its sources into them.
 const UNEQUAL: &str = "__pycache__";
@@ -93,7 +93,7 @@ pub(super) fn written_after(
     except: &[PathBuf],
     since: SystemTime,
 ) -> io::Result<Vec<PathBuf>> {
-    let except = [except, &[SERVICE_FILE.into(), ".git".into()]].concat();
+    let except = [except, &[SERVICE_FILE.into()]].concat();
     let is_newer =
         |file: Metadata| !file.is_dir() && file.modified().is_ok_and(|time| time > since);
     let paths = paths(directory, &except)?.into_iter();
@@ -108,7 +108,11 @@ fn paths(directory: &Path, except: &[PathBuf]) -> io::Result<BTreeSet<PathBuf>> 
         for entry in fs::read_dir(directory.join(&parent))? {
             let entry = entry?;
             let path = parent.join(entry.file_name());
-            if entry.file_name() == UNEQUAL || except.contains(&path) {
+            // No release has the data of git, so it is no difference, and `baton unadopt` leaves it in its place.
+            if entry.file_name() == UNEQUAL
+                || entry.file_name() == HISTORY
+                || except.contains(&path)
+            {
                 continue;
             }
             if entry.file_type()?.is_dir() {

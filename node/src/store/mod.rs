@@ -56,6 +56,7 @@ pub use pack::{PackProgress, PackRequest, Packed};
 pub use partial::{Begun, Prepared};
 pub use release_file::ReleaseFile;
 pub use runnable::{SERVICE_FILE, check_runnable, inspect, read_service_file};
+pub use walk::HISTORY;
 
 use crate::private;
 use error::At;

@@ -25,8 +25,8 @@ pub(super) struct Found {
     pub size_bytes: u64,
 }
 
-/// Data of git in the directory of a repository. Nobody wants it on the servers.
-const HISTORY: &str = ".git";
+/// Name of git's data in a repository, also in a clone or submodule further down. Nobody wants it on the servers.
+pub const HISTORY: &str = ".git";
 
 /// Lists `source` without the paths in `except`. If its content cannot be a release, it is refused at once, before anything is copied.
 pub(super) fn walk(source: &Path, except: &[PathBuf]) -> Result<Found, StoreError> {
@@ -37,9 +37,8 @@ pub(super) fn walk(source: &Path, except: &[PathBuf]) -> Result<Found, StoreErro
     let mut dirs = vec![source.to_owned()];
     while let Some(dir) = dirs.pop() {
         for path in entries(&dir)? {
-            let is_left_out = |inside: &Path| {
-                inside == Path::new(HISTORY) || except.iter().any(|it| it == inside)
-            };
+            let is_left_out =
+                |inside: &Path| inside.ends_with(HISTORY) || except.iter().any(|it| it == inside);
             if path.strip_prefix(source).is_ok_and(is_left_out) {
                 continue;
             }
