@@ -80,9 +80,11 @@ impl ContainerConfig {
     /// Returns the port inside the container to which a port of the server leads.
     pub(crate) fn port_inside(&self, port: u16) -> u16 {
         let inside = |published: &String| {
-            let mut parts =
-                published.trim_end_matches("/tcp").rsplit(':').map(|part| part.parse::<u16>().ok());
-            parts.next()?.filter(|_| parts.next() == Some(Some(port)))
+            // Both sides may be ranges, as in 8000-8009:80-89.
+            let mut parts = published.trim_end_matches("/tcp").rsplit(':').map(port_range);
+            let (inside, outside) = (parts.next()??, parts.next()??);
+            let offset = outside.contains(&port).then(|| port - outside.start())?;
+            Some(inside.start().saturating_add(offset).min(*inside.end()))
         };
         self.ports.iter().find_map(inside).unwrap_or(port)
     }
@@ -119,6 +121,12 @@ impl ContainerConfig {
     }
 }
 
+/// Parses a port, or a range such as `80-89`.
+fn port_range(text: &str) -> Option<core::ops::RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Some(first.parse().ok()?..=last.parse().ok()?)
+}
+
 /// Checks the name of a container.
 pub(super) fn name(text: &str) -> Result<String, String> {
     super::unit::credential(text)
@@ -149,5 +157,7 @@ mod tests {
         config.ports =
             ["8001:53/udp", "9000:90", "[::1]:${port}:3000/tcp"].map(String::from).into();
         assert_eq!(config.at_port("8001", None).port_inside(8001), 3000);
+        config.ports = vec!["8000-8009:80-89".to_owned()];
+        assert_eq!(config.port_inside(8001), 81);
     }
 }

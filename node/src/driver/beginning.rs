@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use baton_protocol::fleet::group::Ports;
+use baton_protocol::id::GroupName;
 use baton_protocol::limits::LOG_TAIL_ENTRIES;
 use baton_protocol::membership::Address;
 use baton_protocol::node::{Node, NodeConfig};
@@ -83,7 +84,11 @@ fn node_config(
         addresses,
         voters: identity.mesh.contacts.voters.clone(),
         bootstrap,
-        groups: config.groups.iter().map(|(name, it)| (name.clone(), ports(config, it))).collect(),
+        groups: config
+            .groups
+            .iter()
+            .map(|(name, it)| (name.clone(), ports(config, name, it)))
+            .collect(),
         watches: config.balancer.backends.keys().cloned().collect(),
         gates: config.gates.keys().cloned().collect(),
         hooks: config.groups_with_hooks().cloned().collect(),
@@ -95,9 +100,19 @@ fn node_config(
 }
 
 /// Returns the ports for a balancer. The variable `port` holds the service's own.
-fn ports(config: &Config, group: &GroupConfig) -> Ports {
+fn ports(config: &Config, name: &GroupName, group: &GroupConfig) -> Ports {
+    let written = group.vars.get("port");
+    let service = written.and_then(|port| port.parse().ok());
+    // A release may use the variable for something else, such as `:8000`, so the daemon starts nevertheless.
+    if let (Some(port), None) = (written, service) {
+        tracing::warn!(
+            group = %name,
+            "the variable port is \"{port}\", and not a number from 1 to 65535: no balancer can be configured for this \
+             server, and a drain counts connections only at drain.listen"
+        );
+    }
     Ports {
-        service: group.vars.get("port").and_then(|port| port.parse().ok()),
+        service,
         agent_check: config.agent_check.map(|address| address.port()),
         side_by_side: group.side_by_side(),
     }

@@ -1,10 +1,11 @@
 //! Probe of a service: one request, and the reason if it fails.
 
 use std::ffi::OsString;
+use std::num::NonZeroU16;
 use std::path::Path;
 use std::time::Duration;
 
-use baton_protocol::artifact::service::Probe;
+use baton_protocol::artifact::service::{Probe, http_port};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
@@ -55,8 +56,12 @@ async fn http(address: &str) -> Result<(), String> {
         return Err(format!("{address}: only http:// is probed"));
     }
     let authority = uri.authority().ok_or_else(|| format!("{address}: no host"))?;
-    let target = format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(80));
-    let stream = connect(&target).await?;
+    // Another program may answer at port 80, so only an address that names no port at all goes there.
+    let port = http_port(address).unwrap_or("80");
+    port.parse::<NonZeroU16>().map_err(|_| {
+        format!("{address}: the port \"{port}\" is not a number from 1 to 65535: check ready.http and the variable port")
+    })?;
+    let stream = connect(&format!("{}:{port}", authority.host())).await?;
     let (mut sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(|error| in_full(&error))?;
     let driver = AbortOnDrop(tokio::spawn(connection));
@@ -185,6 +190,14 @@ mod tests {
         assert!(asked_http("hello\r\n").await.unwrap_err().contains("invalid HTTP"));
         let https = Probe::Http("https://127.0.0.1/".into());
         assert!(asked(https).await.unwrap_err().contains("only http://"));
+    }
+
+    #[tokio::test]
+    async fn a_port_that_is_no_number_does_not_become_80() {
+        for port in ["$port", "80000", ""] {
+            let why = asked(Probe::Http(format!("http://127.0.0.1:{port}/"))).await.unwrap_err();
+            assert!(why.contains("is not a number from 1 to 65535"), "{why}");
+        }
     }
 
     #[tokio::test]

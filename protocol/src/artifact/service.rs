@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::container::ContainerSpec;
 use super::path::SafePath;
 pub use super::service_file::{
-    BuildSpec, EXAMPLE, LEAST_FILE, ServiceFile, SpecError, fill, parse, variables,
+    BuildSpec, EXAMPLE, LEAST_FILE, ServiceFile, SpecError, fill, http_port, parse, variables,
 };
 use super::task::{TaskSpec, TaskTitle};
 pub use super::template::TemplateError;
@@ -16,6 +16,9 @@ use crate::id::WorkerName;
 
 /// Number of the signal that usually asks a process to stop.
 const SIGTERM: i32 = 15;
+
+/// Default of `drain.timeout`.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Service definition that a release carries. Texts may contain `${name}`, which each node replaces by the variable in
 /// its own configuration of the group.

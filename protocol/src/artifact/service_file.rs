@@ -1,6 +1,7 @@
 //! Parser for `baton.toml`, the service definition.
 
 use core::net::SocketAddr;
+use core::num::NonZeroU16;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use super::container::{ContainerError, ContainerSpec, check_variable};
 use super::duration::{self, DurationError};
 use super::keys::{self, UnknownKey};
 use super::path::SafePath;
-use super::service::{Drain, Probe, Readiness, Run, ServiceSpec};
+use super::service::{DRAIN_TIMEOUT, Drain, Probe, Readiness, Run, ServiceSpec};
 use super::task::{TaskSpec, TaskTime, TaskTitle};
 use super::template::{self, TemplateError};
 use crate::id::{IdError, ServiceName, WorkerName};
@@ -79,6 +80,18 @@ pub enum SpecError {
         value: String,
         /// Description of a valid value.
         wanted: &'static str,
+    },
+    /// The port in the address of a probe is no port.
+    #[error(
+        "{key}: the port \"{port}\" in {address} is not a number from 1 to 65535. For the group's port, write ${{port}}"
+    )]
+    Port {
+        /// Key of the address.
+        key: &'static str,
+        /// Value of the key.
+        address: String,
+        /// Text in the place of the port.
+        port: String,
     },
     /// The stop signal does not exist.
     #[error(
@@ -373,6 +386,7 @@ fn spec_of(raw: RawFile) -> Result<ServiceSpec, SpecError> {
         assets: assets.collect::<Result<_, _>>()?,
         container: raw.container,
     };
+    // Nodes have the same default. It stays in the manifest, so that the same files give the same release as ever.
     if spec.drain.listen.is_none() && variables(&spec).contains(PORT) {
         spec.drain.listen = Some(format!("0.0.0.0:${{{PORT}}}"));
     }
@@ -439,7 +453,10 @@ fn run_of(raw: RawRun) -> Result<Run, SpecError> {
 
 fn ready_of(raw: RawReady) -> Result<Readiness, SpecError> {
     let probe = match (raw.http, raw.tcp, raw.command) {
-        (Some(url), None, None) => Probe::Http(url),
+        (Some(url), None, None) => {
+            check_port("ready.http", &url, http_port(&url))?;
+            Probe::Http(url)
+        }
         (None, Some(address), None) => Probe::Tcp(host_port("ready.tcp", address)?),
         (None, None, Some(command)) if !command.is_empty() => Probe::Command(command),
         _ => return Err(SpecError::OneProbe),
@@ -455,7 +472,7 @@ fn ready_of(raw: RawReady) -> Result<Readiness, SpecError> {
 fn drain_of(raw: RawDrain) -> Result<Drain, SpecError> {
     Ok(Drain {
         listen: raw.listen.map(ip_port).transpose()?,
-        timeout: span("drain.timeout", raw.timeout, Duration::from_secs(30))?,
+        timeout: span("drain.timeout", raw.timeout, DRAIN_TIMEOUT)?,
         balancer_delay: span("drain.balancer_delay", raw.balancer_delay, Duration::ZERO)?,
     })
 }
@@ -508,8 +525,32 @@ fn check_http(address: &str) -> Result<(), SpecError> {
     Err(SpecError::Address { key: "ready.http", value: address.to_owned(), wanted })
 }
 
+/// Returns the port in an `http://` address as it is written; `None` if the address names none.
+pub fn http_port(address: &str) -> Option<&str> {
+    let authority = address.strip_prefix("http://")?.split(['/', '?']).next()?;
+    port_after_host(authority.rsplit('@').next()?)
+}
+
+/// Returns the text after the host in `host:port`. The colons of an IPv6 address stand in brackets.
+fn port_after_host(address: &str) -> Option<&str> {
+    address.rsplit(']').next()?.split_once(':').map(|(_, port)| port)
+}
+
+/// Refuses a port that is no number. The nodes check a variable when they have filled it in.
+fn check_port(key: &'static str, address: &str, port: Option<&str>) -> Result<(), SpecError> {
+    match port {
+        Some(port) if !port.contains("${") && port.parse::<NonZeroU16>().is_err() => {
+            Err(SpecError::Port { key, address: address.to_owned(), port: port.to_owned() })
+        }
+        _ => Ok(()),
+    }
+}
+
 fn host_port(key: &'static str, value: String) -> Result<String, SpecError> {
     if value.contains(':') || value.contains("${") {
+        // The resolver also takes an IPv6 address without brackets.
+        let port = value.rsplit_once(':').map(|(_, port)| port);
+        check_port(key, &value, port)?;
         return Ok(value);
     }
     Err(SpecError::Address { key, value, wanted: "host:port" })
@@ -615,6 +656,21 @@ mod tests {
         assert_eq!(spec.drain.timeout.as_secs(), 30);
         assert!(spec.drain.balancer_delay.is_zero());
         assert_eq!(parse("service = 'web'").unwrap().spec, None);
+    }
+
+    #[test]
+    fn a_probe_with_a_wrong_port_is_refused() {
+        let with = |probe: &str| parse(&format!("[ready]\n{probe}"));
+        for port in ["$port", "$PORT", "{port}", "80000", "0", "", "8o"] {
+            for probe in [format!("http = 'http://[::1]:{port}/a'"), format!("tcp = 'a:{port}'")] {
+                let why = with(&probe).unwrap_err().to_string();
+                assert!(why.ends_with("write ${port}"), "{probe}: {why}");
+            }
+        }
+        for host in ["a", "a:81", "[::1]", "[::1]:${port}", "ann:pw@a", "${address}", "a?b=c:d"] {
+            with(&format!("http = 'http://{host}/at:noon'")).unwrap();
+        }
+        with("tcp = '::1:80'").unwrap();
     }
 
     #[test]
