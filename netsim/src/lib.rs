@@ -44,7 +44,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 47] = [
+pub const MUTANTS: [Mutant; 48] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -81,6 +81,7 @@ pub const MUTANTS: [Mutant; 47] = [
     Mutant::ShareUnchecked,
     Mutant::ShareUnseen,
     Mutant::CookiesIgnored,
+    Mutant::ConnectionsCutShort,
     Mutant::StopBeforeHook,
     Mutant::CloseBeforeHook,
     Mutant::FreezeIgnored,

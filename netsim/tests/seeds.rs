@@ -133,6 +133,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::ShareUnchecked
         | Mutant::ShareUnseen
         | Mutant::CookiesIgnored
+        | Mutant::ConnectionsCutShort
         | Mutant::StopBeforeHook
         | Mutant::CloseBeforeHook
         | Mutant::FreezeIgnored

@@ -76,6 +76,8 @@ pub enum Mutant {
     ShareUnseen,
     /// A service counts as drained while clients with a cookie still reach it.
     CookiesIgnored,
+    /// A service stops as soon as its balancers send nothing, although its connections have not had their time.
+    ConnectionsCutShort,
     /// A service stops before its hook has taken it out of use.
     StopBeforeHook,
     /// A permit closes before the hook has put the service into use.

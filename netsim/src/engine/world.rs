@@ -78,6 +78,8 @@ impl World {
                 }
                 let mut machine = SimulatedHost::new(config, rng.below(1_000_000_000_000));
                 machine.founds = host == 0;
+                machine.service.has_stream = shape.streams.contains(&host);
+                machine.spare.has_stream = machine.service.has_stream;
                 machine.drift_ppm = shape.drift_ppm.get(host).copied().unwrap_or_default();
                 machine.wall_ahead = shape.wall_ahead.get(host).copied().unwrap_or_default();
                 machine

@@ -170,6 +170,7 @@ impl Balancer {
         } else {
             server.sessions = server.sessions.saturating_sub(1);
         }
+        server.sessions = server.sessions.max(instance.streams());
     }
 
     fn status(&self, now: Instant, hosts: &[SimulatedHost]) -> BalancerStatus {

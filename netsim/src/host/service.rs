@@ -1,7 +1,7 @@
 //! Model of a service and its balancer: what really runs, whatever the nodes believe.
 
 use baton_protocol::agent::controller::{Balance, ServiceAction, TrafficHook};
-use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::agent::service::{Connections, ServiceEvent};
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::ReleaseId;
 use baton_protocol::slot::Slot;
@@ -57,6 +57,10 @@ pub(crate) struct Service {
     pub(crate) weight: Weight,
     /// Hook that has succeeded last.
     pub(crate) last_hook: Option<TrafficHook>,
+    /// Whether a client keeps a connection to each process that has served, until that process ends.
+    pub(crate) has_stream: bool,
+    /// Whether the present process has served.
+    has_served: bool,
     watched: bool,
     pub(crate) starts: u64,
 }
@@ -91,6 +95,8 @@ impl Service {
             answer: AgentAnswer::Nothing,
             weight: Weight::FULL,
             last_hook: None,
+            has_stream: false,
+            has_served: false,
             watched: false,
             starts: 0,
         }
@@ -111,6 +117,13 @@ impl Service {
         self.unseen &= !self.serves();
     }
 
+    /// Returns the number of connections that never end by themselves.
+    pub(crate) fn streams(&self) -> u32 {
+        u32::from(
+            self.has_stream && self.has_served && matches!(self.process, Process::Running { .. }),
+        )
+    }
+
     pub(crate) fn is_watched(&self) -> bool {
         self.watched
     }
@@ -127,7 +140,7 @@ impl Service {
         let follow = match action {
             ServiceAction::Start { release } | ServiceAction::Prepare { release } => {
                 self.is_hidden = matches!(action, ServiceAction::Prepare { .. });
-                self.retires = false;
+                (self.retires, self.has_served) = (false, false);
                 self.number += 1;
                 self.starts += 1;
                 self.unseen = true;
@@ -186,6 +199,7 @@ impl Service {
     fn settle(&mut self) {
         if self.serves() {
             (self.taken, self.stopped) = (false, false);
+            self.has_served |= !self.is_hidden;
         }
     }
 
@@ -208,7 +222,9 @@ impl Service {
             (Step::Dies, Process::Running { .. } | Process::Starting(_) | Process::Ending(_)) => {
                 self.end("by itself")
             }
-            (Step::Drained, _) if self.watched => Some(ServiceEvent::Connections(0)),
+            (Step::Drained, _) if self.watched => {
+                Some(ServiceEvent::Connections(Connections { open: self.streams(), newest: None }))
+            }
             _ => None,
         };
         self.settle();

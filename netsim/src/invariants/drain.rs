@@ -1,5 +1,6 @@
 //! Rule Drain: a service stops only after its balancer has stopped sending to it, also for clients with a cookie. Only a
-//! holder that has heard nothing of the balancer for long may stop without that.
+//! holder that has heard nothing of the balancer for long may stop without that. A connection that stays open first gets the
+//! whole `drain.timeout`.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use baton_protocol::time::Instant;
 
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
-use crate::run::mesh::group;
+use crate::run::mesh::{DRAIN_TIMEOUT, group};
 
 /// Time for which a holder must wait for news of the balancer.
 const BLIND_AFTER: Duration = Duration::from_secs(10);
@@ -63,6 +64,13 @@ impl Drains {
         if stops && is_watched && is_early && is_sent_to {
             return Err(format!(
                 "rule Drain: host {host} stops, and the balancer still sends to it"
+            ));
+        }
+        let waited = self.begun.get(&server).map(|since| now.since(*since));
+        let is_cut_short = waited.is_some_and(|waited| waited < DRAIN_TIMEOUT);
+        if *action == ServiceAction::Stop && is_cut_short && machine.instance(slot).streams() > 0 {
+            return Err(format!(
+                "rule Drain: host {host} stops with an open connection before drain.timeout is over"
             ));
         }
         Ok(())

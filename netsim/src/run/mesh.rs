@@ -36,6 +36,9 @@ const EXPIRES_AFTER: u64 = 43_200;
 /// Time that a balancer takes to send to a service again, if no node reads the balancer.
 pub(crate) const BALANCER_DELAY: Duration = Duration::from_secs(1);
 
+/// Time that open connections get in a drain.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Hosts whose addresses every node knows beside those of the voters: enough that one is always there.
 const BOOTSTRAP: Host = 4;
 
@@ -242,7 +245,7 @@ fn spec(balancer_delay: Duration) -> ServiceSpec {
         },
         drain: Drain {
             listen: Some("127.0.0.1:80".to_owned()),
-            timeout: Duration::from_secs(30),
+            timeout: DRAIN_TIMEOUT,
             balancer_delay,
         },
         tasks: Vec::new(),

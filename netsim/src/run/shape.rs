@@ -48,6 +48,8 @@ pub(crate) struct Shape {
     pub(crate) balancer: Option<Traits>,
     /// Whether hooks take the services out of use and put them back.
     pub(crate) hooks: bool,
+    /// Hosts on which a client keeps a connection for as long as the process lives, as with a WebSocket.
+    pub(crate) streams: Vec<usize>,
     /// Way to the second slot of each host; empty if none has one.
     pub(crate) side_by_side: Vec<Option<SideBySide>>,
     /// Whether releases have static files.
@@ -72,6 +74,7 @@ impl Shape {
             restarted_first: false,
             balancer: None,
             hooks: false,
+            streams: Vec::new(),
             side_by_side: Vec::new(),
             assets: false,
         }
@@ -110,6 +113,7 @@ impl Shape {
             restarted_first: rng.chance(1, 6),
             balancer: None,
             hooks: false,
+            streams: Vec::new(),
             side_by_side: Vec::new(),
             assets: false,
         }
@@ -118,6 +122,7 @@ impl Shape {
     /// Draws hooks, freeze windows, cookies and canaries. They have their own generator, so that runs without them stay the same.
     pub(crate) fn draw_options(&mut self, seed: u64) {
         let mut rng = Rng::new(seed ^ 0x0074_7261_6666_6963);
+        self.draw_streams(seed);
         self.hooks = rng.chance(1, 5);
         self.policy.freeze = rng.chance(1, 4).then(|| vec![name(freeze::WINDOW)]);
         let Some(balancer) = &mut self.balancer else { return };
@@ -130,6 +135,14 @@ impl Shape {
             if rng.chance(1, 4) {
                 balancer.unweighted_until = Instant::ZERO.after(UNWEIGHTED_FOR);
             }
+        }
+    }
+
+    /// Gives up to three hosts of every fourth mesh a stream.
+    fn draw_streams(&mut self, seed: u64) {
+        let mut rng = Rng::new(seed ^ 0x0073_7472_6561_6d73);
+        if rng.chance(1, 4) {
+            self.streams = (0..3).map(|_| rng.below(self.hosts as u64) as usize).collect();
         }
     }
 

@@ -19,7 +19,7 @@ use crate::faults::fault::Fault;
 use crate::faults::plan::Plan;
 use crate::host::store::ReleaseBehavior;
 use crate::report::tally::Tally;
-use crate::run::mesh::{group, name};
+use crate::run::mesh::{DRAIN_TIMEOUT, group, name};
 use crate::run::operators::{ask, deploy_of, set_group};
 use crate::run::seed::{Options, Summary};
 use crate::run::settled::ends;
@@ -191,10 +191,13 @@ impl Director {
     }
 
     /// Returns the time limit for `count` rollouts: in each of them each member restarts twice, forward and back, as
-    /// many at once as the cap allows.
+    /// many at once as the cap allows. A host with a stream waits for the whole timeout of its drain each time.
     fn rollouts_within(&self, world: &World, count: usize) -> Duration {
         let rounds = self.options.hosts.div_ceil(world.judge.limit().max(1) as usize) * count;
-        MEND_WITHIN + RESTART_WITHIN * 2 * u32::try_from(rounds).unwrap_or(u32::MAX)
+        let twice = |times: usize| 2 * u32::try_from(times).unwrap_or(u32::MAX);
+        MEND_WITHIN
+            + RESTART_WITHIN * twice(rounds)
+            + DRAIN_TIMEOUT * twice(self.shape.streams.len() * count)
     }
 
     fn joining(&mut self, world: &mut World) {

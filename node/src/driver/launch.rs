@@ -1,6 +1,6 @@
 //! Instructions for running a release of a group on this node.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -151,7 +151,9 @@ impl Launcher {
         let mut vars = self.config.vars.clone();
         vars.extend(self.port(audience).map(|port| ("port".to_owned(), port)));
         let mut spec = fill(spec, &vars).map_err(|it| it.to_string())?;
+        let port = vars.get("port").and_then(|port| port.parse().ok());
         let listen = spec.drain.address().map_err(|it| it.to_string())?;
+        let listen = listen.or(port.map(|port| (Ipv4Addr::UNSPECIFIED, port).into()));
         let tree = self.store.tree(release).map_err(|it| it.to_string())?;
         let header = self.store.header(release).map_err(|it| it.to_string())?;
         let header = header.header().map_err(|it| it.to_string())?;

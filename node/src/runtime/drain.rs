@@ -1,4 +1,4 @@
-//! Number of connections that a service still has, from the kernel.
+//! Connections that a service still has, from the kernel.
 //!
 //! The kernel lists the established TCP sockets of one local port over netlink (sock_diag(7)). It selects them
 //! itself, so other connections of the host cost nothing. If the kernel has no such interface, `/proc/net/tcp`
@@ -8,7 +8,6 @@
 //! service that forgets to close would never be drained. Connections that wait to be accepted are established
 //! to the kernel, and do count.
 
-use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -18,13 +17,14 @@ use rustix::net::sockopt::set_socket_timeout;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
 use rustix::net::{recv, send, socket_with};
 
+use super::tcp_table;
+
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 const IPPROTO_TCP: u8 = 6;
 
-/// `TCP_ESTABLISHED` of the kernel's `enum`, and its name in `/proc/net/tcp`.
+/// `TCP_ESTABLISHED` of the kernel's `enum`.
 const ESTABLISHED: u8 = 1;
-const ESTABLISHED_HEX: &str = "01";
 
 /// linux/netlink.h and linux/sock_diag.h.
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
@@ -33,10 +33,12 @@ const NLMSG_DONE: u16 = 3;
 const NLM_F_REQUEST_DUMP: u16 = 0x001 | 0x300;
 const HEADER_BYTES: usize = 16;
 
-/// `struct inet_diag_req_v2` with its header, and the offset of the source address in
-/// `struct inet_diag_msg` (linux/inet_diag.h).
+/// `struct inet_diag_req_v2` with its header (linux/inet_diag.h).
 const REQUEST_BYTES: usize = HEADER_BYTES + 56;
-const SOURCE_OFFSET: usize = 8;
+
+/// Offsets of the port and the address of both ends in `struct inet_diag_msg`.
+const LOCAL_END: (usize, usize) = (4, 8);
+const PEER_END: (usize, usize) = (6, 24);
 
 /// Type of the attribute that holds `struct tcp_info`. The kernel appends it to the `struct inet_diag_msg` of
 /// each socket if the bit of this type is set in `idiag_ext`.
@@ -58,14 +60,14 @@ const ANSWERS_MAX: usize = 10_000;
 /// Timeout for one answer of the kernel, which needs microseconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the number of established connections to a service that listens on `listening`. An unspecified
+/// Returns the clients of the established connections to a service that listens on `listening`. An unspecified
 /// address (`0.0.0.0`, `::`) stands for each address of the host, IPv4 and IPv6 alike.
 ///
 /// Blocks for as long as the kernel takes: about a millisecond for a thousand connections.
 ///
 /// # Errors
 /// Neither netlink nor `/proc` gives an answer. The service then does not count as drained.
-pub fn established(listening: SocketAddr) -> io::Result<usize> {
+pub fn established(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
     by_netlink(listening, |_| true).or_else(|_| by_proc(listening))
 }
 
@@ -75,7 +77,7 @@ pub fn established(listening: SocketAddr) -> io::Result<usize> {
 ///
 /// # Errors
 /// As [`established`].
-pub fn unanswered(listening: SocketAddr) -> io::Result<usize> {
+pub fn unanswered(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
     by_netlink(listening, waits_for_answer).or_else(|_| by_proc(listening))
 }
 
@@ -102,28 +104,28 @@ fn tcp_info(message: &[u8]) -> Option<&[u8]> {
     }
 }
 
-fn by_netlink(listening: SocketAddr, counts: fn(&[u8]) -> bool) -> io::Result<usize> {
-    let mut count = 0;
-    for family in [AF_INET, AF_INET6] {
-        count += dump(family, listening, counts)?;
-    }
-    Ok(count)
+fn by_netlink(listening: SocketAddr, counts: fn(&[u8]) -> bool) -> io::Result<Vec<SocketAddr>> {
+    Ok([dump(AF_INET, listening, counts)?, dump(AF_INET6, listening, counts)?].concat())
 }
 
-fn dump(family: u8, listening: SocketAddr, counts: fn(&[u8]) -> bool) -> io::Result<usize> {
+fn dump(
+    family: u8,
+    listening: SocketAddr,
+    counts: fn(&[u8]) -> bool,
+) -> io::Result<Vec<SocketAddr>> {
     let flags = SocketFlags::CLOEXEC;
     let protocol = Some(netlink::SOCK_DIAG);
     let socket = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, protocol)?;
     set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_TIMEOUT))?;
     send(&socket, &request(family, listening.port()), SendFlags::empty())?;
     let mut buffer = vec![0; ANSWER_BYTES];
-    let mut count = 0;
+    let mut peers = Vec::new();
     for _ in 0..ANSWERS_MAX {
         let (size, _) = recv(&socket, buffer.as_mut_slice(), RecvFlags::empty())?;
         let answer = buffer.get(..size).unwrap_or_default();
         match read_answer(answer, family, listening, counts)? {
-            Answer::More(found) => count += found,
-            Answer::Done(found) => return Ok(count + found),
+            Answer::More(found) => peers.extend(found),
+            Answer::Done(found) => return Ok([peers, found].concat()),
         }
     }
     Err(io::Error::other("the kernel's answer has no end"))
@@ -146,8 +148,8 @@ fn request(family: u8, port: u16) -> [u8; REQUEST_BYTES] {
 }
 
 enum Answer {
-    More(usize),
-    Done(usize),
+    More(Vec<SocketAddr>),
+    Done(Vec<SocketAddr>),
 }
 
 fn read_answer(
@@ -156,20 +158,20 @@ fn read_answer(
     listening: SocketAddr,
     counts: fn(&[u8]) -> bool,
 ) -> io::Result<Answer> {
-    let mut count = 0;
+    let mut peers = Vec::new();
     while let Some((kind, body, rest)) = next_message(bytes) {
         match kind {
             SOCK_DIAG_BY_FAMILY => {
-                let ours = source(body, family).is_some_and(|source| belongs(source, listening));
-                count += usize::from(ours && counts(body));
+                let ours = end_of(body, family, LOCAL_END).is_some_and(|it| belongs(it, listening));
+                peers.extend(end_of(body, family, PEER_END).filter(|_| ours && counts(body)));
             }
-            NLMSG_DONE => return Ok(Answer::Done(count)),
+            NLMSG_DONE => return Ok(Answer::Done(peers)),
             NLMSG_ERROR => return Err(io::Error::other("sock_diag is refused")),
             _ => {}
         }
         bytes = rest;
     }
-    Ok(Answer::More(count))
+    Ok(Answer::More(peers))
 }
 
 /// Splits off the first message: its type, its body, and the rest after padding to 4 bytes.
@@ -181,9 +183,10 @@ fn next_message(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
     Some((kind, body, rest))
 }
 
-fn source(body: &[u8], family: u8) -> Option<SocketAddr> {
-    let port = u16::from_be_bytes(*body.get(4..)?.first_chunk()?);
-    let address = body.get(SOURCE_OFFSET..)?;
+/// Reads one end of a connection in a `struct inet_diag_msg`, by the offsets of its port and its address.
+fn end_of(body: &[u8], family: u8, (port, address): (usize, usize)) -> Option<SocketAddr> {
+    let port = u16::from_be_bytes(*body.get(port..)?.first_chunk()?);
+    let address = body.get(address..)?;
     let ip = if family == AF_INET {
         IpAddr::V4(Ipv4Addr::from(*address.first_chunk::<4>()?))
     } else {
@@ -199,43 +202,21 @@ fn belongs(source: SocketAddr, listening: SocketAddr) -> bool {
     source.port() == listening.port() && (any || source.ip().to_canonical() == wanted)
 }
 
-/// Returns the number of established connections to a port in the network of `process`, such as that of a container.
+/// Returns the clients of the established connections to a port in the network of `process`, such as that of a container.
 ///
 /// # Errors
 /// The process has ended.
-pub fn established_in(process: u32, port: u16) -> io::Result<usize> {
-    in_tables(&format!("/proc/{process}/net"), (Ipv4Addr::UNSPECIFIED, port).into())
+pub fn established_in(process: u32, port: u16) -> io::Result<Vec<SocketAddr>> {
+    in_table(process, (Ipv4Addr::UNSPECIFIED, port).into())
 }
 
-fn by_proc(listening: SocketAddr) -> io::Result<usize> {
-    in_tables("/proc/net", listening)
+fn by_proc(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+    in_table(std::process::id(), listening)
 }
 
-fn in_tables(directory: &str, listening: SocketAddr) -> io::Result<usize> {
-    let v4 = fs::read_to_string(format!("{directory}/tcp"))?;
-    // A host without IPv6 has no such file, and no such connections.
-    let v6 = fs::read_to_string(format!("{directory}/tcp6")).unwrap_or_default();
-    let sockets = v4.lines().chain(v6.lines()).filter_map(established_source);
-    Ok(sockets.filter(|source| belongs(*source, listening)).count())
-}
-
-/// Parses the local address in a line of `/proc/net/tcp` or `tcp6` (proc(5)), if it is established. The address
-/// is in hexadecimal words of the host's byte order.
-fn established_source(line: &str) -> Option<SocketAddr> {
-    let mut fields = line.split_ascii_whitespace().skip(1);
-    let (address, port) = fields.next()?.split_once(':')?;
-    let state = fields.nth(1)?;
-    (state == ESTABLISHED_HEX).then_some(())?;
-    let words: Option<Vec<[u8; 4]>> = (0..address.len() / 8)
-        .map(|n| u32::from_str_radix(address.get(n * 8..n * 8 + 8)?, 16).ok())
-        .map(|word| word.map(u32::to_ne_bytes))
-        .collect();
-    let bytes = words?.concat();
-    let ip = match <[u8; 4]>::try_from(bytes.as_slice()) {
-        Ok(v4) => IpAddr::from(v4),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
-    };
-    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
+fn in_table(process: u32, listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+    let all = tcp_table::connections(process)?.into_iter();
+    Ok(all.filter(|it| belongs(it.local, listening)).map(|it| it.peer).collect())
 }
 
 #[cfg(test)]
@@ -250,8 +231,9 @@ mod tests {
     fn assert_count(address: SocketAddr, expected: usize) {
         let deadline = Instant::now() + Duration::from_secs(5);
         loop {
-            let found = (established(address).unwrap(), by_proc(address).unwrap());
-            if found == (expected, expected) {
+            let mut found = [established(address).unwrap(), by_proc(address).unwrap()];
+            found.iter_mut().for_each(|peers| peers.sort());
+            if found[0] == found[1] && found[0].len() == expected {
                 return;
             }
             assert!(Instant::now() < deadline, "{found:?} instead of {expected}");
@@ -290,14 +272,14 @@ mod tests {
             from.write_all(b"x").unwrap();
             to.read_exact(&mut [0]).unwrap();
             std::thread::sleep(Duration::from_millis(30));
-            by_netlink(address, waits_for_answer).unwrap()
+            by_netlink(address, waits_for_answer).unwrap().len()
         };
-        assert_eq!(by_netlink(address, waits_for_answer).unwrap(), 0);
+        assert_eq!(by_netlink(address, waits_for_answer).unwrap().len(), 0);
         for _ in 0..2 {
             assert_eq!(speak(&mut client, &mut server), 1);
             assert_eq!(speak(&mut server, &mut client), 0);
         }
-        assert_eq!(established(address).unwrap(), 1);
+        assert_eq!(established(address).unwrap(), [client.local_addr().unwrap()]);
     }
 
     #[test]
@@ -321,7 +303,7 @@ mod tests {
             .map(|_| (TcpStream::connect(address).unwrap(), listener.accept().unwrap().0))
             .collect();
         let begun = Instant::now();
-        assert_eq!(by_netlink(address, |_| true).unwrap(), pairs.len());
+        assert_eq!(by_netlink(address, |_| true).unwrap().len(), pairs.len());
         assert!(begun.elapsed() < Duration::from_millis(200), "{:?}", begun.elapsed());
     }
 }

@@ -20,3 +20,4 @@ pub mod probe;
 pub(crate) mod program;
 pub mod shim;
 pub mod systemd;
+pub(crate) mod tcp_table;

@@ -98,6 +98,7 @@ impl DesiredState {
             held: held.map(|(permit, step)| held_permit(group, permit, step)),
             watched: !group.watchers.is_empty(),
             has_hooks: false,
+            has_port: false,
             side_by_side: None,
             running: member.running,
             standby: group.standby(),

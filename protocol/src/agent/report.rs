@@ -143,14 +143,41 @@ pub enum Condition {
         /// How to start it again.
         reason: String,
     },
-    /// Being taken out of use for maintenance, for longer than its `drain.timeout`.
+    /// Being taken out of use for maintenance, and still getting new requests after its `drain.timeout`.
     Undrained {
         /// Description of what still uses the service.
         obstacle: String,
     },
 }
 
+/// Words in the step of a drain that has waited for open connections for a while.
+pub const WAITS_FOR_CONNECTIONS: &str = "open connections get up to";
+
+/// Describes the connections that have outlasted a drain.
+pub fn left_open_in_words(count: u32) -> String {
+    let subject = if count == 1 { "connection was" } else { "connections were" };
+    format!("{count} {subject} still open after drain.timeout")
+}
+
 impl Condition {
+    /// Returns a step after a drain that has left this many connections open. The number is part of the text, because every
+    /// released daemon must be able to read the report.
+    pub fn moving(step: &str, left_open: u32) -> Self {
+        let step = match left_open {
+            0 => step.to_owned(),
+            count => format!("{step}; {}", left_open_in_words(count)),
+        };
+        Self::Moving { step }
+    }
+
+    /// Returns the number that was given to [`Condition::moving`], unless it is 0.
+    pub fn left_open(&self) -> Option<u32> {
+        let Self::Moving { step } = self else { return None };
+        let (_, words) = step.rsplit_once("; ")?;
+        let count = words.split(' ').next()?.parse().ok()?;
+        (words == left_open_in_words(count)).then_some(count)
+    }
+
     /// Whether the service is proven to serve.
     pub fn is_available(&self) -> bool {
         matches!(self, Self::Available)

@@ -43,8 +43,8 @@ pub enum ServiceEvent {
     },
     /// Result of one readiness probe; `Err` describes the problem.
     Probed(Result<(), String>),
-    /// Number of established connections to the service while it drains.
-    Connections(u32),
+    /// Established connections to the service while it drains.
+    Connections(Connections),
     /// Names of the settings that the node has changed since the process was started; `None` if there are none.
     Outdated(Option<String>),
     /// Result of the hook that was started last; `Err` describes the problem.
@@ -67,6 +67,15 @@ pub enum ServiceEvent {
     AssetsShared(ReleaseId, Result<(), String>),
     /// State of the service's workers. This comes before each successful probe.
     Workers(WorkerState),
+}
+
+/// Count of the established connections to a service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Connections {
+    /// Number of connections.
+    pub open: u32,
+    /// Age of the newest of them, if that one was opened during the drain.
+    pub newest: Option<Duration>,
 }
 
 /// State of all workers of a service.

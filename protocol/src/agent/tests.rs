@@ -1,3 +1,4 @@
+mod drain;
 mod holder;
 mod maintenance;
 mod permits;
@@ -52,6 +53,7 @@ fn desired(groups: &[GroupName]) -> Input {
         held: None,
         watched: false,
         has_hooks: false,
+        has_port: false,
         canary: None,
         outdated: None,
         side_by_side: None,
@@ -137,6 +139,7 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
         attempt: None,
         watched: false,
         has_hooks: false,
+        has_port: false,
         canary: None,
         outdated: None,
         held: Some(held),

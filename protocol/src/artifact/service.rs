@@ -124,10 +124,9 @@ impl Probe {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
     /// `IP:port` on which the service listens. Drained means that no established connection to it is left. 0.0.0.0
-    /// stands for every address. Default: the variable `port` at every address, if the release uses it. Otherwise only
-    /// the wait for the balancer counts.
+    /// stands for every address. Without this key, each node takes the group's port at every address.
     pub listen: Option<String>,
-    /// Time that running requests have to end. After that the step is aborted, not forced.
+    /// Time that open connections have to end once the balancers have stopped sending. After that the service is stopped.
     pub timeout: Duration,
     /// Time that the balancer may take to notice that the node drains or is back: its check interval times the number
     /// of checks it needs, plus a margin. Zero if there is no balancer.

@@ -10,6 +10,7 @@
 pub mod evidence;
 pub mod gates;
 pub mod judge;
+pub mod left_open;
 pub mod maintenance;
 mod returns;
 pub mod traffic;
@@ -32,6 +33,7 @@ use crate::time::{Instant, earliest};
 
 use evidence::Evidence;
 use judge::{RolloutEvaluation, RolloutProgress};
+use left_open::LeftOpen;
 use voters::{VoterManager, VoterStep};
 
 /// Pause between two questions to all members while a decision depends on the answers.
@@ -91,6 +93,7 @@ pub enum Output {
 #[derive(Debug)]
 pub struct Coordinator {
     evidence: Evidence,
+    left_open: LeftOpen,
     progress: BTreeMap<GroupName, RolloutProgress>,
     in_flight: BTreeMap<GroupName, Instant>,
     /// Time at which a permit for maintenance was proposed that is not in the log yet.
@@ -117,6 +120,7 @@ impl Coordinator {
     pub fn new(now: Instant, term: Term) -> Self {
         Self {
             evidence: Evidence::new(term),
+            left_open: LeftOpen::default(),
             progress: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             granting: None,
@@ -149,6 +153,7 @@ impl Coordinator {
             }
             Input::Report(node, report) => {
                 traffic = !report.balancers.is_empty();
+                self.left_open.take(fleet, node, &report);
                 news = self.evidence.take(now, node, report);
             }
             Input::Decided => {
@@ -169,6 +174,11 @@ impl Coordinator {
             self.judge_all(now, fleet);
         }
         self.manage_voters(now, fleet);
+    }
+
+    /// Returns the connections that drains have left open.
+    pub fn left_open(&self) -> &LeftOpen {
+        &self.left_open
     }
 
     /// Returns the next output.

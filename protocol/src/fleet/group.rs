@@ -216,9 +216,17 @@ impl Group {
     }
 
     /// Returns the release to which a rollback of the last rollout goes. A repeated rollback must not bring back the release
-    /// from which the first one has saved the group.
+    /// from which the first one has saved the group. A restart changes no release, so the rollout before it counts.
     pub fn rollback_target(&self) -> Option<ReleaseId> {
-        let (last, earlier) = self.rollouts.split_last()?;
+        let changes = |it: &Rollout| it.previous.is_some() || !it.phase.is_over();
+        let at = self.rollouts.iter().rposition(changes)?;
+        let (earlier, [last, restarts @ ..]) = self.rollouts.split_at_checked(at)? else {
+            return None;
+        };
+        // After a rollout that was aborted, a restart has brought the previous release back already.
+        if !restarts.is_empty() && last.phase != RolloutPhase::Done {
+            return None;
+        }
         let had_it = |it: &Rollout| it.release == last.release && it.phase == RolloutPhase::Done;
         let has_returned = last.phase.is_over() && earlier.iter().any(had_it);
         last.previous.filter(|_| !last.is_back() && !has_returned)

@@ -289,6 +289,25 @@ fn a_second_rollback_does_not_bring_the_bad_release_back() {
 }
 
 #[test]
+fn a_rollback_after_a_restart_undoes_the_last_deployment() {
+    let mut mesh = Mesh::new(3, "1");
+    let good = mesh.fleet.groups()[&mesh.group].stable;
+    mesh.complete();
+    let (group, person) = (mesh.group.clone(), String::new());
+    let expected = mesh.fleet.groups()[&group].generation;
+    let applied = mesh.say(1, Command::Restart { group, expected, person, only: None });
+    mesh.rollout = RolloutId(applied.index);
+    let release = mesh.fleet.groups()[&mesh.group].stable.unwrap();
+    for number in 1..=3 {
+        mesh.grant(&[number], PermitKind::Restart, &[]).unwrap();
+        mesh.begin(number).unwrap();
+        mesh.close(number, number, CloseProof::Ready { release, rollout: mesh.rollout }).unwrap();
+    }
+    mesh.complete();
+    assert_eq!(mesh.fleet.groups()[&mesh.group].rollback_target(), good);
+}
+
+#[test]
 fn a_decision_is_taken_as_a_whole_or_not_at_all() {
     let mut mesh = Mesh::new(8, "2");
     mesh.prove_release(6);

@@ -119,8 +119,9 @@ impl Node {
             }
             for (name, assignment) in &mut desired.assignments {
                 assignment.has_hooks = self.config.hooks.contains(name);
-                assignment.side_by_side =
-                    self.config.groups.get(name).and_then(|it| it.side_by_side);
+                let ports = self.config.groups.get(name).copied().unwrap_or_default();
+                assignment.has_port = ports.service.is_some();
+                assignment.side_by_side = ports.side_by_side;
             }
             self.agent.handle(now, agent::Input::DesiredState(Box::new(desired)));
         }

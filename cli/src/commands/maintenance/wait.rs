@@ -62,9 +62,10 @@ pub(super) async fn wait(
                         return Ok(End::Interrupted(None));
                     }
                     (Goal::Out, Some(MaintenanceState::Out)) | (Goal::Over, None) => {
+                        view.iter().for_each(|view| tell_left_open(shared.output, view));
                         return Ok(End::Reached);
                     }
-                    // Meanwhile the server holds a place under the cap, perhaps for a connection that never ends.
+                    // Meanwhile the server holds a place under the cap, perhaps for a balancer that never stops sending.
                     (Goal::Out, Some(MaintenanceState::Draining))
                         if view.as_ref().is_some_and(|view| view.overdue) =>
                     {
@@ -101,4 +102,13 @@ fn tell(format: Format, view: &MaintenanceView) {
         Format::Json => serde_json::to_string(view).unwrap_or_default(),
     };
     tell_line(&line);
+}
+
+/// Reports the connections that a server still has when its work begins.
+fn tell_left_open(format: Format, view: &MaintenanceView) {
+    match (format, &view.reason) {
+        (Format::Text, Some(left_open)) => tell_line(&format!("{}: {left_open}", view.node)),
+        (Format::Json, Some(_)) => tell(format, view),
+        (_, None) => {}
+    }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_node::api::view::{
     GateState, GateView, RolloutNode, RolloutState, RolloutView, TaskState, span,
 };
+use baton_protocol::agent::report::{WAITS_FOR_CONNECTIONS, left_open_in_words};
 use baton_protocol::fleet::switch::SwitchStep;
 use indicatif::ProgressBar;
 use serde_json::json;
@@ -20,6 +21,8 @@ pub(super) struct Report {
     last: Option<RolloutView>,
     /// Nodes already reported as staged. The last view is not enough, as the leader's knowledge comes and goes.
     staged: BTreeSet<String>,
+    /// Number of connections that was reported last as left open, by node.
+    left_open: BTreeMap<String, u32>,
     /// Results of gates that were reported last, by gate and server.
     gates: BTreeMap<(String, String), GateState>,
 }
@@ -31,12 +34,15 @@ impl Report {
             bar: bar(format),
             last: None,
             staged: BTreeSet::new(),
+            left_open: BTreeMap::new(),
             gates: BTreeMap::new(),
         }
     }
 
     pub(super) fn update(&mut self, view: &RolloutView) {
+        let left_open = self.newly_left_open(view);
         if let Some(bar) = &self.bar {
+            left_open.iter().for_each(|line| bar.suspend(|| print_line(line)));
             bar.set_length(view.nodes.len() as u64);
             bar.set_position(there(view));
             bar.set_message(in_one_line(&headline(view)).into_owned());
@@ -44,7 +50,7 @@ impl Report {
             let before = self.last.as_ref().map(events);
             let before = before.unwrap_or_default();
             let news = events(view).into_iter().filter(|event| !before.contains(event));
-            let found = [self.newly_staged(view), self.new_results(view)].concat();
+            let found = [self.newly_staged(view), left_open, self.new_results(view)].concat();
             for event in found.into_iter().chain(news) {
                 match self.format {
                     Format::Text => print_line(&event),
@@ -59,6 +65,16 @@ impl Report {
         let staged = view.nodes.iter().filter(|node| node.staged == Some(true) && !view.back);
         let new = staged.filter(|node| self.staged.insert(node.name.clone()));
         new.map(|node| format!("{} has the whole release {}", node.name, view.version)).collect()
+    }
+
+    fn newly_left_open(&mut self, view: &RolloutView) -> Vec<String> {
+        let counts = view.nodes.iter().filter_map(|node| Some((&node.name, node.left_open?)));
+        let new = counts
+            .filter(|(name, count)| self.left_open.insert((*name).clone(), *count) != Some(*count));
+        new.map(|(name, count)| {
+            format!("{name} stops its old process: {}", left_open_in_words(count))
+        })
+        .collect()
     }
 
     /// Returns a line for each gate that has another result than before. Without a result, the reason of the pause says why.
@@ -157,6 +173,9 @@ fn events(view: &RolloutView) -> Vec<String> {
     for node in others.into_iter().chain(holders) {
         if node.permit.is_some() {
             events.push(format!("{} has a permit", node.name));
+            // Otherwise nothing would be printed for the whole `drain.timeout`.
+            let wait = node.condition.as_ref().filter(|it| it.contains(WAITS_FOR_CONNECTIONS));
+            events.extend(wait.map(|step| format!("{} is {step}", node.name)));
         } else if node.prepared && prepares(view) {
             let port = node.instances.get(1).and_then(|green| green.port);
             events.extend(
@@ -221,6 +240,8 @@ pub(super) mod tests {
             fetched,
             permit: None,
             failure: None,
+            left_open: None,
+            ready_in: None,
             prepared: false,
             instances: Vec::new(),
         };

@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use baton_protocol::agent::report::{Condition, ServiceReport};
+use baton_protocol::agent::report::{Condition, ServiceReport, left_open_in_words};
 use baton_protocol::coordinator::Coordinator;
 use baton_protocol::coordinator::maintenance::judge;
 use baton_protocol::fleet::Fleet;
@@ -33,10 +33,11 @@ pub struct MaintenanceView {
     pub reboots: bool,
     /// Current state.
     pub state: MaintenanceState,
-    /// Whether the drain takes longer than the `drain.timeout` of a service.
+    /// Whether a service still gets new requests after its `drain.timeout`.
     #[serde(default)]
     pub overdue: bool,
-    /// Obstacle that the maintenance waits for, or the reason of its failure. Only the leader knows most obstacles.
+    /// Obstacle that the maintenance waits for, connections that its drain has left open, or the reason of its failure. Only the
+    /// leader knows most of these.
     pub reason: Option<String>,
 }
 
@@ -69,12 +70,12 @@ impl fmt::Display for MaintenanceView {
             MaintenanceState::Out if self.reboots => {
                 write!(
                     f,
-                    "{node} reboots for {person}, and returns by itself; if it does not: {end}"
+                    "{node} reboots for {person}{reason}, and returns by itself; if it does not: {end}"
                 )
             }
             MaintenanceState::Out => write!(
                 f,
-                "{node} is out of service for its maintenance by {person} ({work}); when the work is over: {end}"
+                "{node} is out of service for its maintenance by {person} ({work}){reason}; when the work is over: {end}"
             ),
             MaintenanceState::Failed => write!(
                 f,
@@ -139,7 +140,11 @@ fn view(
         WorkState::Succeeded | WorkState::Returned => {
             (MaintenanceState::Returning, leader.and_then(|it| unready(fleet, it, now, node)))
         }
-        WorkState::Open if is_out => (MaintenanceState::Out, None),
+        WorkState::Open if is_out => {
+            let services = report.into_iter().flat_map(|it| it.services.values());
+            let left_open = services.filter_map(|it| it.condition.left_open());
+            (MaintenanceState::Out, left_open.reduce(u32::saturating_add).map(left_open_in_words))
+        }
         WorkState::Open if begun.is_some() => {
             (MaintenanceState::Draining, leader.and_then(|it| unready(fleet, it, now, node)))
         }

@@ -246,6 +246,12 @@ pub struct RolloutNode {
     pub permit: Option<String>,
     /// Reported reason of a failure.
     pub failure: Option<String>,
+    /// Number of connections that were still open when the node's drain ended; known to the leader alone.
+    #[serde(default)]
+    pub left_open: Option<u32>,
+    /// Slot whose instance passes its probe and is meant to get requests; known to the leader alone.
+    #[serde(default)]
+    pub ready_in: Option<Slot>,
     /// Whether the node has proved a green instance ready.
     #[serde(default)]
     pub prepared: bool,
@@ -389,6 +395,12 @@ pub fn rollout(
             fetched: report.and_then(|report| report.fetching.get(&rollout.release).copied()),
             permit: fleet.permit_of(*node).map(|permit| permit.id.to_string()),
             failure: rollout.failed.get(node).cloned(),
+            left_open: this
+                .coordinator()
+                .and_then(|leader| leader.left_open().of(group_name, rollout.id, *node)),
+            ready_in: service
+                .filter(|it| matches!(it.condition, Condition::Available | Condition::Settling))
+                .map(|it| it.slot),
             prepared: member.prepared,
             instances: service.map(|it| instances(fleet, member.ports, it)).unwrap_or_default(),
         }

@@ -1,5 +1,6 @@
 //! Task of one instance on this host, between the node and the service's supervisor.
 
+mod arrivals;
 mod changes;
 mod probes;
 mod traffic;
@@ -27,6 +28,7 @@ use crate::config::Hook;
 use crate::runtime::agent_check::AgentCheck;
 use crate::runtime::shim::message::Start;
 use crate::store::{Store, StoreError};
+use arrivals::Arrivals;
 use probes::WarmUp;
 
 /// Pause between two counts of connections while a service drains.
@@ -60,7 +62,8 @@ struct Service<S> {
     /// Whether the service has been ready since the daemon last started it.
     has_arrived: bool,
     warm_up: WarmUp,
-    counting: bool,
+    /// Connections of the service, while they are counted.
+    arrivals: Option<Arrivals>,
     probing: bool,
     /// Whether the service has passed a probe since the daemon started, or since it was last out of use.
     was_ready: bool,
@@ -102,7 +105,7 @@ async fn run<S: Supervisor>(
         crash: None,
         has_arrived: true,
         warm_up: WarmUp::None,
-        counting: false,
+        arrivals: None,
         probing: false,
         was_ready: false,
         probe_at: Instant::now(),
@@ -132,7 +135,7 @@ async fn run<S: Supervisor>(
             () = sleep_until(service.probe_at) => {
                 service.probe_at = Instant::now() + service.ask();
             }
-            _ = counts.tick(), if service.counting => service.count().await,
+            _ = counts.tick(), if service.arrivals.is_some() => service.count().await,
             _ = comparisons.tick() => { service.compare_settings().await; service.check_memory().await; }
         }
     }
@@ -209,7 +212,7 @@ impl<S: Supervisor> Service<S> {
                 self.become_current().await;
             }
             ServiceAction::RunHook(hook) => self.start_hook(hook.into()),
-            ServiceAction::WatchConnections(on) => self.counting = on,
+            ServiceAction::WatchConnections(on) => self.arrivals = on.then(Arrivals::default),
         }
     }
 

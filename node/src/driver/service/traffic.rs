@@ -8,7 +8,7 @@ use baton_protocol::agent::controller::Balance;
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::failpoint::{self, Failpoint};
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{COUNT_EVERY, Service};
 use crate::config::Hook;
@@ -45,14 +45,19 @@ impl<S: Supervisor> Service<S> {
         }
     }
 
-    pub(super) async fn count(&self) {
-        if let Some(count) = self.connections(drain::established).await {
+    pub(super) async fn count(&mut self) {
+        let clients = self.clients(drain::established).await;
+        if let (Some(clients), Some(arrivals)) = (clients, &mut self.arrivals) {
+            let count = arrivals.count(Instant::now(), &clients);
             self.tell(ServiceEvent::Connections(count)).await;
         }
     }
 
-    /// Returns the number of connections to the service by `count`; `None` if they cannot be counted.
-    async fn connections(&self, count: fn(SocketAddr) -> io::Result<usize>) -> Option<u32> {
+    /// Returns the clients of the service's connections by `count`; `None` if they cannot be counted.
+    async fn clients(
+        &self,
+        count: fn(SocketAddr) -> io::Result<Vec<SocketAddr>>,
+    ) -> Option<Vec<SocketAddr>> {
         let running = self.running.as_ref()?;
         let listen = running.listen?;
         let counted = match running.isolated() {
@@ -65,7 +70,7 @@ impl<S: Supervisor> Service<S> {
             None => spawn_blocking(move || count(listen)).await,
         };
         match counted.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
-            Ok(count) => Some(u32::try_from(count).unwrap_or(u32::MAX)),
+            Ok(clients) => Some(clients),
             Err(error) => {
                 tracing::warn!(%error, "counting connections");
                 None
@@ -98,7 +103,7 @@ impl<S: Supervisor> Service<S> {
 
     /// Returns when no request waits for an answer any more, or when that cannot be found out.
     async fn all_answered(&self) {
-        while self.connections(drain::unanswered).await.is_some_and(|count| count > 0) {
+        while self.clients(drain::unanswered).await.is_some_and(|it| !it.is_empty()) {
             sleep(COUNT_EVERY).await;
         }
     }

@@ -28,6 +28,8 @@ pub struct Assignment {
     pub watched: bool,
     /// Whether the node's configuration has hooks that change the traffic to the service. The log does not know this.
     pub has_hooks: bool,
+    /// Whether the node's configuration gives the service a port, at which its connections can be counted.
+    pub has_port: bool,
     /// Way to the second slot, by the node's present configuration.
     pub side_by_side: Option<SideBySide>,
     /// Release that the log records for this node.

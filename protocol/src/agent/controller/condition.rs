@@ -4,6 +4,7 @@ use crate::agent::report::{Condition, ServiceReport};
 use crate::time::Instant;
 
 use super::ServiceController;
+use super::spare::SpareState;
 use super::state::{AfterRecording, ServiceState};
 use super::withdrawal::Usage;
 
@@ -24,9 +25,9 @@ impl ServiceController {
     }
 
     fn condition(&self, now: Instant) -> Condition {
-        let moving = |step: &str| Condition::Moving { step: step.to_owned() };
+        let moving = |step: &str| Condition::moving(step, self.left_open);
         if self.usage != Usage::InUse {
-            return self.withdrawal_condition(now);
+            return self.withdrawal_condition();
         }
         match &self.state {
             ServiceState::Steady | ServiceState::Asking { .. } if self.is_out() => {
@@ -39,7 +40,7 @@ impl ServiceController {
             ) => self.steady_condition(now),
             ServiceState::Recording(_) => moving("recording"),
             ServiceState::Preparing { .. } => self.steady_condition(now),
-            ServiceState::Draining { .. } => moving("draining"),
+            ServiceState::Draining(drain) => moving(&drain.in_words("draining")),
             ServiceState::Stopping => moving("stopping"),
             ServiceState::Starting => moving("starting"),
             // Reported with the proof, not after it, so that the next permit can follow as soon as the log has it.
@@ -47,9 +48,10 @@ impl ServiceController {
             ServiceState::Probing { .. } if self.waits_for_balancer(now) => {
                 self.hook_condition().unwrap_or(Condition::AwaitsBalancer)
             }
-            ServiceState::Probing { .. } if self.is_spare_leaving() => {
-                moving("retiring the old instance")
-            }
+            ServiceState::Probing { .. } if self.is_spare_leaving() => match self.spare_state {
+                SpareState::Draining(drain) => moving(&drain.in_words("draining the old instance")),
+                _ => moving("retiring the old instance"),
+            },
             ServiceState::Probing { .. } if !self.active.workers.is_proven() => {
                 moving("replacing its workers")
             }

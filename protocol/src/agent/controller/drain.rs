@@ -1,18 +1,21 @@
-//! Draining: the balancers stop sending to the service, and its running requests end.
+//! Draining: the balancers stop sending to an instance, and its open connections get time to end (rule Drain of
+//! `docs/safety.md`).
+//!
+//! A replacement, a withdrawal for maintenance and the spare slot all follow the same [`Drain`].
 
 use core::time::Duration;
 
-use crate::agent::balancer::{AgentLink, Traffic, TrafficUpdate};
-use crate::artifact::service::ServiceSpec;
-use crate::id::Round;
-use crate::limits::EVIDENCE_AGE_MAX;
+use crate::agent::balancer::{AgentLink, Traffic};
+use crate::agent::report::WAITS_FOR_CONNECTIONS;
+use crate::agent::service::Connections;
+use crate::artifact::service::{DRAIN_TIMEOUT, ServiceSpec};
+use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 
 use super::instance::Instance;
-use super::output::{Balance, TrafficHook};
+use super::output::TrafficHook;
 use super::state::ServiceState;
 use super::timing::probe_time;
-use super::withdrawal::Usage;
 use super::{Context, ServiceController};
 
 /// How long a drain waits for a traffic update if a node reads the balancers. The leader asks every second, a reading
@@ -21,97 +24,233 @@ const UPDATE_WITHIN: Duration = Duration::from_secs(10);
 
 /// Pause between two checks of a drain. After a gap longer than `SLEEPS_FROM`, the node has slept in between.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(500);
-pub(super) const SLEEPS_FROM: Duration = Duration::from_secs(1);
+const SLEEPS_FROM: Duration = Duration::from_secs(1);
+
+/// Age up to which an open connection suggests that a balancer still sends. Health checks and probes end at once, so they
+/// leave gaps in which no connection is that young.
+const ARRIVAL_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Time after `drain.timeout` in which a drain waits for such a gap. A single late connection gets old within this time.
+const ARRIVALS_END_WITHIN: Duration = Duration::from_secs(10);
+
+/// Wait for open connections after which the status names it. Ordinary requests end sooner.
+const WAIT_NAMED_AFTER: Duration = Duration::from_secs(3);
 
 pub(super) fn balancer_delay(spec: Option<&ServiceSpec>) -> Duration {
     spec.map_or(Duration::ZERO, |spec| spec.drain.balancer_delay)
 }
 
-pub(super) fn drain_timeout(spec: Option<&ServiceSpec>) -> Duration {
-    spec.map_or(Duration::ZERO, |spec| spec.drain.timeout)
+/// Drain of one instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Drain {
+    /// Start of the wait for the balancers.
+    since: Instant,
+    /// Time of the last check. After a longer gap, the node has slept.
+    awake: Instant,
+    /// Time from which the balancers have sent nothing. `drain.timeout` counts from here.
+    cut_off: Option<Instant>,
+    /// Time at which the balancers were first found to be late.
+    overdue: Option<Instant>,
+    /// Last count since the balancers have stopped sending.
+    connections: Option<Connections>,
+    pub(super) progress: Progress,
+}
+
+/// Result of the last check of a drain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// The balancers may still send.
+    AwaitsBalancers,
+    /// The balancers send nothing, and the open connections have this much time in all.
+    AwaitsConnections(Duration),
+    /// The instance may stop, with this number of connections that have outlasted `drain.timeout`.
+    Ended { left_open: u32 },
+    /// The time is up, and new requests may still reach the instance.
+    Stuck(Obstacle),
+}
+
+/// Reason why new requests may still reach an instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// The hook `before_drain` has not succeeded.
+    Hook,
+    /// A balancer is seen to send.
+    Balancer,
+    /// New connections keep arriving from a balancer that no node reads.
+    Arrivals,
+}
+
+impl Drain {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            since: now,
+            awake: now,
+            cut_off: None,
+            overdue: None,
+            connections: None,
+            progress: Progress::AwaitsBalancers,
+        }
+    }
+
+    /// Records a count of the instance's connections.
+    pub(super) fn count(&mut self, connections: Connections) {
+        self.connections = Some(connections);
+    }
+
+    /// Gives the balancers their time again, because they have got a further instruction.
+    pub(super) fn ask_again(&mut self, now: Instant) {
+        self.since = now;
+    }
+
+    /// Whether the balancers have stopped sending.
+    pub(super) fn is_cut_off(&self) -> bool {
+        !matches!(
+            self.progress,
+            Progress::AwaitsBalancers | Progress::Stuck(Obstacle::Hook | Obstacle::Balancer)
+        )
+    }
+
+    /// Returns the name of a step, with the wait for open connections if that takes long.
+    pub(super) fn in_words(&self, step: &str) -> String {
+        let is_long = self.cut_off.is_some_and(|since| self.awake.since(since) >= WAIT_NAMED_AFTER);
+        match self.progress {
+            Progress::AwaitsConnections(timeout) if is_long => {
+                format!("{step}: {WAITS_FOR_CONNECTIONS} {timeout:?}")
+            }
+            _ => step.to_owned(),
+        }
+    }
+
+    /// Takes the time out for which the node has slept. No balancer could ask it meanwhile, and its service may have slept, too.
+    fn wake(&mut self, now: Instant) {
+        let gap = now.since(self.awake);
+        if gap > SLEEPS_FROM {
+            (self.since, self.overdue) = (now, None);
+            self.cut_off = self.cut_off.map(|since| since.after(gap));
+        }
+        self.awake = now;
+    }
+
+    /// Judges the open connections of an instance to which the balancers have stopped sending. `sessions` is the number of
+    /// requests that the balancers count, if a node reads them.
+    fn judge_connections(
+        &mut self,
+        now: Instant,
+        timeout: Duration,
+        sessions: Option<u32>,
+    ) -> Progress {
+        let until = self.cut_off.get_or_insert(now).after(timeout);
+        // The server also counts connections that a balancer keeps for later requests, so the smaller number is the true one.
+        let open = self.connections.map(|count| count.open).into_iter().chain(sessions).min();
+        let newest = self.connections.and_then(|count| count.newest);
+        let has_arrival = sessions.is_none()
+            && !timeout.is_zero()
+            && newest.is_some_and(|age| age < ARRIVAL_AGE_MAX);
+        if open == Some(0) || mutant::active(Mutant::ConnectionsCutShort) {
+            Progress::Ended { left_open: 0 }
+        } else if now < until || (has_arrival && now < until.after(ARRIVALS_END_WITHIN)) {
+            Progress::AwaitsConnections(timeout)
+        } else if has_arrival {
+            Progress::Stuck(Obstacle::Arrivals)
+        } else {
+            Progress::Ended { left_open: open.unwrap_or_default() }
+        }
+    }
 }
 
 impl ServiceController {
-    pub(super) fn draining(
-        &mut self,
-        at: Context<'_>,
-        since: Instant,
-        awake: Instant,
-        quiet: bool,
-    ) {
-        // While the node slept, no balancer could query it, so that time does not count.
-        let slept = at.now.since(awake) > SLEEPS_FROM;
-        let since = if self.move_sticky_clients(at) || slept { at.now } else { since };
+    pub(super) fn draining(&mut self, at: Context<'_>, mut drain: Drain) {
+        if self.move_sticky_clients(at) {
+            drain.ask_again(at.now);
+        }
         if self.active.process.release().is_none() {
             return self.record_and_start();
         }
-        let spec = self.spec(at.library);
-        let waited = since.after(self.blind_wait(spec));
-        let (settled, idle) = self.drained(&self.active, at, since);
-        // Connections counted before the balancer has reacted to the drain prove nothing.
-        let quiet = quiet && settled;
-        self.enter(ServiceState::Draining { since, awake: at.now, quiet });
-        if settled && (quiet || idle) {
-            return self.stop();
-        }
-        let (timeout, look) = (drain_timeout(spec), probe_time(spec));
-        if self.is_over(at.now, waited.after(timeout), look) {
-            let what = self.drain_obstacle(&self.active, settled);
-            self.give_up(at, format!("not drained within {timeout:?}: {what}"));
+        let drain = self.check_drain(drain, &self.active, at);
+        self.enter(ServiceState::Draining(drain));
+        match drain.progress {
+            Progress::AwaitsBalancers | Progress::AwaitsConnections(_) => {}
+            Progress::Ended { left_open } => {
+                self.left_open = left_open;
+                self.stop();
+            }
+            Progress::Stuck(obstacle) => {
+                let timeout = self.drain_timeout(&self.active, at);
+                let why = self.describe(obstacle, &self.active);
+                self.give_up(at, format!("not drained within {timeout:?}: {why}"));
+            }
         }
     }
 
-    /// Tells the balancers to send clients with a cookie elsewhere, if only these are left. Returns whether they were told
-    /// just now. Other drains do without this step, because HAProxy can be set to cut running requests at it.
-    pub(super) fn move_sticky_clients(&mut self, at: Context<'_>) -> bool {
-        let is_due = self.traffic(&self.active, at.now) == Traffic::Sticky
-            && !self.active.is_told(&Balance::Out);
-        if is_due {
-            self.tell_balancer(at.now, at.round, Balance::Out);
-        }
-        is_due
-    }
-
-    /// Returns whether the balancers no longer send to the running service, by their readings or after enough time
-    /// `since` they were told, and whether no requests are left there.
-    pub(super) fn drained(
+    /// Returns the drain of `instance` with its present progress.
+    pub(super) fn check_drain(
         &self,
+        mut drain: Drain,
         instance: &Instance,
         at: Context<'_>,
-        since: Instant,
-    ) -> (bool, bool) {
-        if self.awaits_hook(instance, TrafficHook::BeforeDrain) {
-            return (false, false);
-        }
-        let since = since.max(instance.told_at);
+    ) -> Drain {
+        drain.wake(at.now);
         let spec = instance.spec(at.library);
-        let counts = spec.is_some_and(|spec| spec.drain.listen.is_some());
-        match self.traffic(instance, at.now) {
-            Traffic::Nowhere { sessions } => (true, sessions == 0),
-            Traffic::Everywhere | Traffic::Somewhere | Traffic::Sticky => (false, false),
-            Traffic::Unknown => (at.now >= since.after(self.blind_wait(spec)), !counts),
-        }
+        let timeout = self.drain_timeout(instance, at);
+        // The delay describes the balancer, so a release that corrects it must not wait for the deployment after its own.
+        let blind_wait = self.blind_wait(spec).max(balancer_delay(self.spec(at.library)));
+        let is_unread_over = at.now >= drain.since.max(instance.told_at).after(blind_wait);
+        let is_counted =
+            self.assignment.has_port || spec.is_some_and(|it| it.drain.listen.is_some());
+        let deadline = drain.since.after(blind_wait + timeout);
+        let mut obstructed = |obstacle| {
+            // Connections that were counted before the balancers reacted prove nothing, and later ones get the whole timeout.
+            (drain.connections, drain.cut_off) = (None, None);
+            // A reload of HAProxy sends for a moment. `overdue` stays set, so that reloads cannot prolong a drain for ever.
+            let overdue = (at.now >= deadline).then(|| *drain.overdue.get_or_insert(at.now));
+            match overdue {
+                Some(since) if at.now >= since.after(probe_time(spec)) => Progress::Stuck(obstacle),
+                _ => Progress::AwaitsBalancers,
+            }
+        };
+        drain.progress = match self.traffic(instance, at.now) {
+            _ if self.awaits_hook(instance, TrafficHook::BeforeDrain) => obstructed(Obstacle::Hook),
+            Traffic::Everywhere | Traffic::Somewhere | Traffic::Sticky => {
+                obstructed(Obstacle::Balancer)
+            }
+            Traffic::Nowhere { sessions } => {
+                drain.judge_connections(at.now, timeout, Some(sessions))
+            }
+            Traffic::Unknown if !is_unread_over => {
+                drain.connections = None;
+                Progress::AwaitsBalancers
+            }
+            Traffic::Unknown if is_counted => drain.judge_connections(at.now, timeout, None),
+            Traffic::Unknown => Progress::Ended { left_open: 0 },
+        };
+        drain
     }
 
-    /// Describes why a drain takes too long, and the remedy.
-    pub(super) fn drain_obstacle(&self, instance: &Instance, settled: bool) -> String {
-        if self.awaits_hook(instance, TrafficHook::BeforeDrain) {
-            return instance
-                .hook_error()
-                .unwrap_or_else(|| "the hook before_drain has not ended".to_owned());
-        }
+    /// Returns the time that the open connections of `instance` get, which its own release sets. A timeout of 0 also counts in the
+    /// release that replaces it: a service whose users connect all the time, without any balancer, could otherwise never be
+    /// replaced.
+    pub(super) fn drain_timeout(&self, instance: &Instance, at: Context<'_>) -> Duration {
+        let skips = self.spec(at.library).filter(|target| target.drain.timeout.is_zero());
+        skips.or(instance.spec(at.library)).map_or(DRAIN_TIMEOUT, |spec| spec.drain.timeout)
+    }
+
+    /// Describes why new requests may still reach `instance`, and the remedy.
+    pub(super) fn describe(&self, obstacle: Obstacle, instance: &Instance) -> String {
         let group = &self.group;
         let agent = self.traffic_update.map(|(_, update)| update.agent).unwrap_or_default();
-        match (settled, agent) {
-            (true, _) if self.assignment.watched => "connections stay open".to_owned(),
-            (true, _) => "connections stay open: a balancer that no node reads still sends, or keeps idle \
-                 connections to this server"
+        match (obstacle, agent) {
+            (Obstacle::Hook, _) => instance
+                .hook_error()
+                .unwrap_or_else(|| "the hook before_drain has not ended".to_owned()),
+            (Obstacle::Arrivals, _) => "new connections keep arriving, so a balancer that no node reads still sends to this \
+                 server. Let it follow the node's health check or hooks. To stop the service regardless, deploy a release \
+                 with timeout = \"0s\" under [drain]"
                 .to_owned(),
-            (false, AgentLink::Works) => "the balancer still sends".to_owned(),
-            (false, AgentLink::Unreachable) => "the balancer still sends, because it cannot connect to the \
+            (Obstacle::Balancer, AgentLink::Works) => "the balancer still sends".to_owned(),
+            (Obstacle::Balancer, AgentLink::Unreachable) => "the balancer still sends, because it cannot connect to the \
                  agent-check of this server: open its port (7401, or `agent_check` in the node's config)"
                 .to_owned(),
-            (false, AgentLink::Missing) => format!(
+            (Obstacle::Balancer, AgentLink::Missing) => format!(
                 "the balancer still sends, because it has no agent-check for this server: on its machine, \
                  run baton lb haproxy -g {group} --apply /etc/haproxy/haproxy.cfg"
             ),
@@ -124,35 +263,8 @@ impl ServiceController {
         balancer_delay(spec).max(update)
     }
 
-    /// Returns the traffic since the last instruction to the balancers; unknown without a recent update.
-    pub(super) fn traffic(&self, instance: &Instance, now: Instant) -> Traffic {
-        let told = instance.balance.as_ref().map(|(_, round)| *round).unwrap_or_default();
-        match self.traffic_update {
-            Some((at, update)) if now.since(at) < EVIDENCE_AGE_MAX && update.round > told => {
-                update.to(instance.slot)
-            }
-            _ => Traffic::Unknown,
-        }
-    }
-
-    /// Handles a traffic update from the leader.
-    pub fn receive_traffic(&mut self, at: Context<'_>, update: TrafficUpdate) {
-        self.traffic_update = Some((at.now, update));
-        self.advance(at);
-    }
-
-    /// Instructs the balancers. During maintenance, they are never told to send.
-    pub(super) fn tell_balancer(&mut self, now: Instant, round: Round, balance: Balance) {
-        let balance = match (self.usage, balance) {
-            (Usage::Undecided, Balance::Up) => return,
-            // A drain would let the clients with a cookie back in.
-            (Usage::Withdrawn, _) | (_, Balance::Drain) if self.active.is_told(&Balance::Out) => {
-                return;
-            }
-            (_, Balance::Out) => Balance::Out,
-            (Usage::Withdrawn, _) => Balance::Drain,
-            (_, balance) => balance,
-        };
-        self.outputs.extend(self.active.tell(now, round, balance));
+    /// Returns when the wait for balancers whose state is unknown ends.
+    pub(super) fn blind_wait_ends(&self, drain: &Drain, at: Context<'_>) -> Instant {
+        drain.since.after(self.blind_wait(self.active.spec(at.library)))
     }
 }

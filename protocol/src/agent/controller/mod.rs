@@ -6,7 +6,8 @@
 //! * `state`: states of the controller, and every transition between them; `timing`: when the clock changes something
 //! * [`assignment`]: the part of the log for the service; [`output`]: outputs of the controller; `condition`: its
 //!   report
-//! * [`withdrawal`]: out of use during maintenance; `weight`: share of the users; `hooks`: commands that change the traffic
+//! * [`withdrawal`]: out of use during maintenance; `traffic`: instructions to the balancers, and their effect;
+//!   `weight`: share of the users; `hooks`: commands that change the traffic
 //! * `supervision`: without a permit; `permit`: from the grant to the first disruptive step; `replacement`: from the
 //!   old release to the new one; `drain`: until no balancer sends to the old one; `readiness`: until the new one is proven
 //!   ready
@@ -28,6 +29,7 @@ mod spare;
 mod state;
 mod supervision;
 pub(super) mod timing;
+mod traffic;
 mod weight;
 pub mod withdrawal;
 mod workers;
@@ -49,12 +51,13 @@ use crate::time::Instant;
 
 use assets::AssetExchange;
 pub use assignment::{Assignment, HeldPermit};
+use drain::Drain;
 use instance::Instance;
 pub use output::{Balance, ControllerOutput, ServiceAction, TrafficHook};
 use permit::ECHO_MAX;
 use spare::SpareState;
 use state::{AfterRecording, ServiceState};
-use withdrawal::{Usage, Withdrawal};
+use withdrawal::Usage;
 
 /// External state that the controller needs.
 #[derive(Clone, Copy, Debug)]
@@ -93,9 +96,12 @@ pub struct ServiceController {
     wake_at: Option<Instant>,
     /// Use of the service that the node's maintenance allows.
     usage: Usage,
-    withdrawal: Option<Withdrawal>,
+    /// Drain for the maintenance.
+    withdrawal: Option<Drain>,
     /// When the deadline of the current step was first seen to have passed.
     overdue: Option<Instant>,
+    /// Connections that were still open when the last drain under the present permit ended.
+    left_open: u32,
     /// Number of journals that are not on disk yet.
     writes: u32,
     /// Nonce of the last request to begin.
@@ -136,6 +142,7 @@ impl ServiceController {
             usage: if usage == Usage::InUse { usage } else { Usage::Undecided },
             withdrawal: None,
             overdue: None,
+            left_open: 0,
             writes: 0,
             nonce,
             outputs: VecDeque::new(),
@@ -185,12 +192,12 @@ impl ServiceController {
                 instance.workers.observe(at.now, state, self.assignment.min_healthy);
             }
             _ if slot != self.active.slot => self.observe_spare(at.now, event),
-            (ServiceState::Draining { quiet, .. }, ServiceEvent::Connections(count)) => {
-                *quiet = *count == 0;
+            (ServiceState::Draining(drain), ServiceEvent::Connections(count)) => {
+                drain.count(*count)
             }
             (_, ServiceEvent::Connections(count)) => {
                 if let Some(withdrawal) = &mut self.withdrawal {
-                    withdrawal.quiet = *count == 0;
+                    withdrawal.count(*count);
                 }
             }
             (state, _) => self.active.observe(at.now, event, state.is_to_run()),
@@ -243,13 +250,9 @@ impl ServiceController {
         self.journal.installed.and_then(|release| self.active.process.ready_since(release))
     }
 
-    /// Returns the definition of the service that drains, or else of the target.
+    /// Returns the definition of the target.
     fn spec<'a>(&self, library: &'a ReleaseManager) -> Option<&'a ServiceSpec> {
-        let release = match self.state {
-            ServiceState::Draining { .. } => self.active.process.release(),
-            _ => self.target,
-        };
-        release.and_then(|release| library.service(release))
+        library.service(self.target?)
     }
 
     fn service(&mut self, action: ServiceAction) {

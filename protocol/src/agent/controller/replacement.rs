@@ -5,6 +5,7 @@ use crate::failpoint::{self, Failpoint};
 use crate::mutant::{self, Mutant};
 
 use super::assignment::HeldPermit;
+use super::drain::Drain;
 use super::output::{Balance, ServiceAction};
 use super::state::{AfterRecording, ServiceState};
 use super::{Context, ServiceController};
@@ -12,7 +13,7 @@ use super::{Context, ServiceController};
 impl ServiceController {
     /// Chooses the next step by the process that is running.
     pub(super) fn move_on(&mut self, at: Context<'_>) {
-        self.overdue = None;
+        (self.overdue, self.left_open) = (None, 0);
         let running = self.active.process.release();
         if running.is_some() && running == self.target && !self.is_to_start_anew() {
             self.enter(ServiceState::Probing { since: at.now, proven: false });
@@ -33,7 +34,7 @@ impl ServiceController {
         } else if running.is_some() && mutant::active(Mutant::DrainLeftOut) {
             self.stop();
         } else if running.is_some() {
-            self.enter(ServiceState::Draining { since: at.now, awake: at.now, quiet: false });
+            self.enter(ServiceState::Draining(Drain::new(at.now)));
             self.tell_balancer(at.now, at.round, Balance::Drain);
             self.service(ServiceAction::WatchConnections(true));
         } else {
@@ -55,7 +56,7 @@ impl ServiceController {
             // Closed by this node's proof or by an operator. A new permit in the same update has not begun.
             failpoint::reach(Failpoint::Closed);
             self.enter(ServiceState::Steady);
-            self.target = None;
+            (self.target, self.left_open) = (None, 0);
             self.active.restart.reset();
             self.service(ServiceAction::WatchConnections(false));
             return;

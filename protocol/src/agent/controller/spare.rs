@@ -13,7 +13,7 @@ use crate::id::ReleaseId;
 use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 
-use super::drain::{CHECK_EVERY, SLEEPS_FROM, drain_timeout};
+use super::drain::{CHECK_EVERY, Drain, Progress};
 use super::output::{Balance, ServiceAction, TrafficHook};
 use super::state::ServiceState;
 use super::withdrawal::Usage;
@@ -25,12 +25,7 @@ pub(super) enum SpareState {
     /// The instance may get requests.
     InUse,
     /// The balancers send no new requests, and running ones end.
-    Draining {
-        since: Instant,
-        /// Time of the last check. After a longer gap, the node has slept.
-        awake: Instant,
-        quiet: bool,
-    },
+    Draining(Drain),
     /// No user depends on the slot. Its instance may start or stop.
     Idle { since: Instant },
     /// The instance stops.
@@ -41,9 +36,7 @@ impl ServiceController {
     pub(super) fn observe_spare(&mut self, now: Instant, event: &ServiceEvent) {
         self.spare.observe(now, event, self.spare_state != SpareState::Retiring);
         match (&mut self.spare_state, event) {
-            (SpareState::Draining { quiet, .. }, ServiceEvent::Connections(count)) => {
-                *quiet = *count == 0
-            }
+            (SpareState::Draining(drain), ServiceEvent::Connections(count)) => drain.count(*count),
             (SpareState::Retiring, ServiceEvent::Retired) => {
                 self.spare_state = SpareState::Idle { since: now };
                 self.record_spare(None);
@@ -60,8 +53,8 @@ impl ServiceController {
         if self.spare_state == SpareState::InUse && self.may_spare_leave(at) {
             self.take_spare_out(at);
         }
-        if let SpareState::Draining { since, awake, quiet } = self.spare_state {
-            self.drain_spare(at, since, awake, quiet);
+        if let SpareState::Draining(drain) = self.spare_state {
+            self.drain_spare(at, drain);
         }
         // A holder changes nothing until it has begun in this incarnation.
         let awaits_begin = self.journal.begun().is_some() && !self.state.is_under_permit();
@@ -109,22 +102,22 @@ impl ServiceController {
             if self.spare.is_told(&Balance::Up) { Balance::Drain } else { Balance::Idle },
         );
         self.outputs.push_back(self.spare.action(ServiceAction::WatchConnections(true)));
-        self.spare_state = SpareState::Draining { since: at.now, awake: at.now, quiet: false };
+        self.spare_state = SpareState::Draining(Drain::new(at.now));
     }
 
-    fn drain_spare(&mut self, at: Context<'_>, since: Instant, awake: Instant, quiet: bool) {
+    fn drain_spare(&mut self, at: Context<'_>, drain: Drain) {
         if self.traffic(&self.spare, at.now) == Traffic::Sticky {
             self.tell_spare(at, Balance::Idle);
         }
-        // While the node slept, no balancer could query it, so that time does not count.
-        let since = if at.now.since(awake) > SLEEPS_FROM { at.now } else { since };
-        let (settled, idle) = self.drained(&self.spare, at, since);
-        let quiet = quiet && settled;
-        self.spare_state = SpareState::Draining { since, awake: at.now, quiet };
+        let drain = self.check_drain(drain, &self.spare, at);
+        self.spare_state = SpareState::Draining(drain);
+        if let Progress::Ended { left_open } = drain.progress {
+            self.left_open = left_open;
+        }
         // A crashed instance is drained as well. Otherwise its successor could get requests that were meant for it.
         let is_stopped = self.spare.process.release().is_none();
-        if (settled && (quiet || idle || is_stopped))
-            || (is_stopped && self.journal.spare.is_none())
+        if matches!(drain.progress, Progress::Ended { .. })
+            || (is_stopped && (drain.is_cut_off() || self.journal.spare.is_none()))
         {
             self.tell_spare(at, Balance::Idle);
             self.outputs.push_back(self.spare.action(ServiceAction::WatchConnections(false)));
@@ -224,16 +217,11 @@ impl ServiceController {
 
     /// Describes why the drain of the spare has taken too long, if it has.
     pub(super) fn spare_obstacle(&self, at: Context<'_>) -> Option<String> {
-        let SpareState::Draining { since, awake, .. } = self.spare_state else { return None };
-        let spec = self.spare_release().and_then(|release| at.library.service(release));
-        let timeout = drain_timeout(spec);
-        (awake.since(since) > self.blind_wait(spec) + timeout + SLEEPS_FROM).then(|| {
-            let (settled, _) = self.drained(&self.spare, at, since);
-            format!(
-                "the old instance is not drained within {timeout:?}: {}",
-                self.drain_obstacle(&self.spare, settled)
-            )
-        })
+        let SpareState::Draining(drain) = self.spare_state else { return None };
+        let Progress::Stuck(obstacle) = drain.progress else { return None };
+        let (timeout, why) =
+            (self.drain_timeout(&self.spare, at), self.describe(obstacle, &self.spare));
+        Some(format!("the old instance is not drained within {timeout:?}: {why}"))
     }
 
     /// Returns when the spare slot must be checked again.

@@ -12,6 +12,7 @@ use crate::backoff::Backoff;
 use crate::id::{Nonce, PermitId};
 use crate::time::Instant;
 
+use super::drain::Drain;
 use super::{Context, ServiceController};
 
 /// Step of a service.
@@ -40,12 +41,7 @@ pub(super) enum ServiceState {
         cleared: bool,
     },
     /// The balancers send no new requests, and running ones end.
-    Draining {
-        since: Instant,
-        /// Time of the last check. After a longer gap, the node has slept.
-        awake: Instant,
-        quiet: bool,
-    },
+    Draining(Drain),
     Stopping,
     Starting,
     /// The target release runs, and has to prove that it is ready.
@@ -170,9 +166,7 @@ impl ServiceController {
                 AfterRecording::Move { .. } | AfterRecording::Start | AfterRecording::Shift,
             ) => {}
             ServiceState::Preparing { since, cleared } => self.preparing(at, since, cleared),
-            ServiceState::Draining { since, awake, quiet } => {
-                self.draining(at, since, awake, quiet)
-            }
+            ServiceState::Draining(drain) => self.draining(at, drain),
             ServiceState::Stopping => self.stopping(),
             ServiceState::Starting => self.starting(at),
             ServiceState::Probing { since, .. } => self.probing(at, since),

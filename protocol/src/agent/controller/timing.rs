@@ -6,7 +6,7 @@ use crate::artifact::service::ServiceSpec;
 use crate::limits::EVIDENCE_AGE_MAX;
 use crate::time::Instant;
 
-use super::drain::{CHECK_EVERY, drain_timeout};
+use super::drain::CHECK_EVERY;
 use super::readiness::start_deadline;
 use super::state::{AfterRecording, ServiceState};
 use super::{Context, ServiceController};
@@ -41,13 +41,9 @@ impl ServiceController {
                 let proven = self.serves_from(at.library).map(|proven| proven.max(self.repeat_at));
                 [Some(*again_at), self.active.restart.due(), proven]
             }
-            ServiceState::Draining { since, .. } => {
-                let settled = since.after(self.blind_wait(spec));
+            ServiceState::Draining(drain) => {
                 let stale = self.traffic_update.map(|(at, _)| at.after(EVIDENCE_AGE_MAX));
-                let over = self.over_at(settled.after(drain_timeout(spec)), probe_time(spec));
-                let look = at.now.after(CHECK_EVERY);
-                let look = if settled > at.now { settled.min(look) } else { look };
-                [Some(look), Some(over), stale]
+                [Some(at.now.after(CHECK_EVERY)), Some(self.blind_wait_ends(drain, at)), stale]
             }
             ServiceState::Probing { since, .. } => {
                 let ready = self.target.and_then(|target| self.active.process.ready_since(target));

@@ -1,13 +1,10 @@
 //! Withdrawal of a service from its balancers for the time of maintenance. The service itself goes on running.
 
-use core::time::Duration;
-
-use crate::agent::balancer::Traffic;
 use crate::agent::report::Condition;
 use crate::fleet::group::Standing;
 use crate::time::Instant;
 
-use super::drain::{CHECK_EVERY, SLEEPS_FROM, drain_timeout};
+use super::drain::{CHECK_EVERY, Drain, Progress};
 use super::output::{Balance, ServiceAction};
 use super::state::{AfterRecording, ServiceState};
 use super::{Context, ServiceController};
@@ -23,20 +20,6 @@ pub enum Usage {
     Withdrawn,
 }
 
-/// Progress of a withdrawal.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Withdrawal {
-    since: Instant,
-    /// Time of the last check. After a longer gap, the node has slept.
-    awake: Instant,
-    /// Whether the last count of connections was 0.
-    pub(super) quiet: bool,
-    /// Whether the balancers have stopped sending and all requests have ended.
-    is_complete: bool,
-    /// Time from which the status of the service names an obstacle.
-    overdue_from: Instant,
-}
-
 impl ServiceController {
     /// Follows a change of the maintenance on this node.
     pub fn set_usage(&mut self, at: Context<'_>, usage: Usage) {
@@ -47,13 +30,7 @@ impl ServiceController {
         let watched = self.withdrawal.take().is_some();
         match usage {
             Usage::Withdrawn => {
-                self.withdrawal = Some(Withdrawal {
-                    since: at.now,
-                    awake: at.now,
-                    quiet: false,
-                    is_complete: false,
-                    overdue_from: at.now.after(self.patience(at)),
-                });
+                self.withdrawal = Some(Drain::new(at.now));
                 self.tell_balancer(at.now, at.round, Balance::Drain);
                 self.service(ServiceAction::WatchConnections(true));
             }
@@ -75,8 +52,7 @@ impl ServiceController {
 
     /// Returns whether nobody uses the service any more.
     pub fn is_withdrawn(&self) -> bool {
-        self.withdrawal.is_some_and(|withdrawal| withdrawal.is_complete)
-            && !self.is_spare_balanced()
+        self.withdrawal.is_some() && self.open_withdrawal().is_none() && !self.is_spare_balanced()
     }
 
     /// Returns whether the service is proven ready, and used by its balancers again. A service that does not count for
@@ -92,46 +68,43 @@ impl ServiceController {
         self.assignment.standing != Standing::Counted || (proven && is_used)
     }
 
+    /// Returns the drain for maintenance, unless it has ended.
+    fn open_withdrawal(&self) -> Option<Drain> {
+        self.withdrawal.filter(|drain| !matches!(drain.progress, Progress::Ended { .. }))
+    }
+
     pub(super) fn follow_withdrawal(&mut self, at: Context<'_>) {
-        let Some(withdrawal) = self.withdrawal.filter(|it| !it.is_complete) else { return };
-        // While the node slept, no balancer could query it, so that time does not count.
-        let slept = at.now.since(withdrawal.awake) > SLEEPS_FROM;
-        let since = if self.move_sticky_clients(at) || slept { at.now } else { withdrawal.since };
-        let (settled, idle) = self.drained(&self.active, at, since);
-        let quiet = withdrawal.quiet && settled;
-        let is_complete = self.active.process.release().is_none() || (settled && (quiet || idle));
-        if is_complete {
-            self.service(ServiceAction::WatchConnections(false));
+        let Some(mut drain) = self.open_withdrawal() else { return };
+        if self.move_sticky_clients(at) {
+            drain.ask_again(at.now);
         }
-        self.withdrawal =
-            Some(Withdrawal { since, awake: at.now, quiet, is_complete, ..withdrawal });
-        if is_complete {
+        drain = self.check_drain(drain, &self.active, at);
+        if self.active.process.release().is_none() {
+            drain.progress = Progress::Ended { left_open: 0 };
+        }
+        self.withdrawal = Some(drain);
+        if self.open_withdrawal().is_none() {
+            self.service(ServiceAction::WatchConnections(false));
             self.tell_balancer(at.now, at.round, Balance::Out);
         }
     }
 
     /// Returns when a withdrawal must be checked again.
     pub(super) fn withdrawal_due(&self, now: Instant) -> Option<Instant> {
-        self.withdrawal.filter(|it| !it.is_complete).map(|_| now.after(CHECK_EVERY))
+        self.open_withdrawal().map(|_| now.after(CHECK_EVERY))
     }
 
     /// Returns the status of the service during maintenance.
-    pub(super) fn withdrawal_condition(&self, now: Instant) -> Condition {
-        match self.withdrawal.filter(|it| !it.is_complete) {
-            None => Condition::Moving { step: "in maintenance".to_owned() },
-            Some(withdrawal) if now < withdrawal.overdue_from => {
-                Condition::Moving { step: "draining for maintenance".to_owned() }
+    pub(super) fn withdrawal_condition(&self) -> Condition {
+        let Some(drain) = self.withdrawal else { return Condition::moving("in maintenance", 0) };
+        match drain.progress {
+            Progress::Ended { left_open } => Condition::moving("in maintenance", left_open),
+            Progress::AwaitsBalancers | Progress::AwaitsConnections(_) => {
+                Condition::moving(&drain.in_words("draining for maintenance"), 0)
             }
-            Some(_) => {
-                let is_settled = matches!(self.traffic(&self.active, now), Traffic::Nowhere { .. });
-                Condition::Undrained { obstacle: self.drain_obstacle(&self.active, is_settled) }
+            Progress::Stuck(obstacle) => {
+                Condition::Undrained { obstacle: self.describe(obstacle, &self.active) }
             }
         }
-    }
-
-    /// Returns how long a withdrawal may take before its status names an obstacle.
-    fn patience(&self, at: Context<'_>) -> Duration {
-        let spec = self.active.spec(at.library);
-        self.blind_wait(spec) + drain_timeout(spec)
     }
 }

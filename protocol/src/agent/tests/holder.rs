@@ -11,7 +11,7 @@ use crate::agent::journal::{Journal, JournalStep};
 use crate::agent::maintenance::HeldMaintenance;
 use crate::agent::releases::{Contents, StoreCommand, StoreEvent};
 use crate::agent::report::Condition;
-use crate::agent::service::ServiceEvent;
+use crate::agent::service::{Connections, ServiceEvent};
 use crate::agent::{Agent, Input, Output};
 use crate::artifact::header::{ChunkRef, Header, SignedHeader};
 use crate::artifact::service::ServiceSpec;
@@ -136,6 +136,7 @@ impl Holder {
                 held: None,
                 watched: false,
                 has_hooks: false,
+                has_port: false,
                 canary: None,
                 outdated: None,
                 side_by_side: None,
@@ -248,6 +249,12 @@ impl Holder {
 
     pub(super) fn probed(&mut self) {
         self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(Ok(()))));
+    }
+
+    /// Reports open connections. The newest one may have come this many seconds ago, during the drain.
+    pub(super) fn counts(&mut self, open: u32, newest: Option<u64>) {
+        let count = Connections { open, newest: newest.map(Duration::from_secs) };
+        self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Connections(count)));
     }
 
     pub(super) fn condition(&self) -> Option<Condition> {

@@ -107,8 +107,8 @@ fn a_permit_that_may_not_begin_is_handed_back() {
     assert!(!holder.drains(), "the promise stays true");
 }
 
-#[test]
-fn a_drain_that_takes_too_long_is_reported_with_its_obstacle() {
+/// Creates a server whose drain for maintenance has begun, with a timeout of 5 s.
+fn draining() -> Holder {
     let text = "[run]\ncommand = ['./web']\n[ready]\ntcp = '127.0.0.1:80'\n\
                 [drain]\nlisten = '127.0.0.1:80'\ntimeout = '5s'";
     let mut holder = Holder::of(None, parse(text).unwrap().spec.as_ref());
@@ -117,11 +117,28 @@ fn a_drain_that_takes_too_long_is_reported_with_its_obstacle() {
     holder.permitted(PermitPhase::Granted, WorkState::Open);
     holder.may_begin();
     holder.is_synced();
-    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Connections(1)));
-    holder.passes(1);
+    holder
+}
+
+#[test]
+fn maintenance_begins_after_the_timeout_and_counts_the_open_connections() {
+    let mut holder = draining();
+    holder.counts(2, None);
+    holder.passes(4);
+    assert!(!holder.is_out());
+    holder.passes(2);
+    assert!(holder.is_out());
+    assert_eq!(holder.condition().unwrap().left_open(), Some(2));
+}
+
+#[test]
+fn maintenance_does_not_begin_while_connections_keep_arriving() {
+    let mut holder = draining();
+    holder.counts(1, Some(0));
+    holder.passes(6);
     assert!(matches!(holder.condition(), Some(Condition::Moving { .. })));
-    holder.passes(5);
-    assert!(matches!(holder.condition(), Some(Condition::Undrained { .. })));
+    holder.passes(10);
+    assert!(matches!(holder.condition(), Some(Condition::Undrained { .. })) && !holder.is_out());
 }
 
 #[test]

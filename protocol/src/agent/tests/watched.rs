@@ -44,7 +44,7 @@ fn hears(holder: &mut Holder, asked: u64, traffic: Traffic) {
 fn failure(agent: AgentLink) -> String {
     let mut holder = draining();
     let word = TrafficUpdate { traffic: [Traffic::Everywhere; 2], round: round(6), agent };
-    for _ in 0..20 {
+    for _ in 0..45 {
         holder.take(Input::TrafficUpdate(Some(PERMIT), web(), word));
         holder.passes(1);
     }

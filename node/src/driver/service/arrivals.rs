@@ -1,0 +1,44 @@
+//! Times at which the connections of a draining service were first seen.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+
+use baton_protocol::agent::service::Connections;
+use tokio::time::Instant;
+
+/// Connections of the last count, by client. Those of the first count have no time, because they are older than the drain.
+#[derive(Debug, Default)]
+pub(super) struct Arrivals(Option<HashMap<SocketAddr, Option<Instant>>>);
+
+impl Arrivals {
+    /// Takes the clients that are connected `now`.
+    pub(super) fn count(&mut self, now: Instant, clients: &[SocketAddr]) -> Connections {
+        let since = |client| self.0.as_ref()?.get(client).copied().unwrap_or(Some(now));
+        let seen: HashMap<_, _> = clients.iter().map(|client| (*client, since(client))).collect();
+        let newest = seen.values().flatten().max().map(|since| now - *since);
+        self.0 = Some(seen);
+        Connections { open: u32::try_from(clients.len()).unwrap_or(u32::MAX), newest }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn only_open_connections_from_after_the_first_count_have_an_age() {
+        let (mut arrivals, start) = (Arrivals::default(), Instant::now());
+        let mut count = |second, ports: &[u16]| {
+            let clients: Vec<_> = ports.iter().map(|port| ([10, 0, 0, 1], *port).into()).collect();
+            let count = arrivals.count(start + Duration::from_secs(second), &clients);
+            (count.open, count.newest.map(|age| age.as_secs()))
+        };
+        assert_eq!(count(0, &[1]), (1, None));
+        assert_eq!(count(1, &[1, 2]), (2, Some(0)));
+        assert_eq!(count(3, &[1, 2, 3]), (3, Some(0)));
+        assert_eq!(count(4, &[1, 2]), (2, Some(3)));
+        assert_eq!(count(5, &[1]), (1, None));
+    }
+}

@@ -1,0 +1,48 @@
+//! Established TCP connections, as `/proc/net/tcp` and `tcp6` list them (proc(5)).
+
+use std::fs;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+/// `TCP_ESTABLISHED` in the column `st`.
+const ESTABLISHED: &str = "01";
+
+/// Established connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Connection {
+    pub(crate) local: SocketAddr,
+    pub(crate) peer: SocketAddr,
+    /// Inode of the socket, which the descriptors of its owner name.
+    pub(crate) inode: u64,
+}
+
+/// Returns the connections in the network of a process, such as that of a container.
+pub(crate) fn connections(process: u32) -> io::Result<Vec<Connection>> {
+    let v4 = fs::read_to_string(format!("/proc/{process}/net/tcp"))?;
+    // A host without IPv6 has no such file, and no such connections.
+    let v6 = fs::read_to_string(format!("/proc/{process}/net/tcp6")).unwrap_or_default();
+    Ok(v4.lines().chain(v6.lines()).filter_map(connection).collect())
+}
+
+fn connection(line: &str) -> Option<Connection> {
+    let mut fields = line.split_ascii_whitespace().skip(1);
+    let (local, peer) = (fields.next()?, fields.next()?);
+    (fields.next()? == ESTABLISHED).then_some(())?;
+    let inode = fields.nth(5)?.parse().ok()?;
+    Some(Connection { local: address(local)?, peer: address(peer)?, inode })
+}
+
+/// Parses an address, which is in hexadecimal words of the host's byte order.
+fn address(text: &str) -> Option<SocketAddr> {
+    let (address, port) = text.split_once(':')?;
+    let words: Option<Vec<[u8; 4]>> = (0..address.len() / 8)
+        .map(|n| u32::from_str_radix(address.get(n * 8..n * 8 + 8)?, 16).ok())
+        .map(|word| word.map(u32::to_ne_bytes))
+        .collect();
+    let bytes = words?.concat();
+    let ip = match <[u8; 4]>::try_from(bytes.as_slice()) {
+        Ok(v4) => IpAddr::from(v4),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
+    };
+    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
+}
