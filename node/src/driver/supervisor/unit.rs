@@ -61,6 +61,8 @@ pub(in crate::driver) struct UnitSupervisor {
     /// State that was reported last.
     seen: Option<UnitState>,
     workers: Workers,
+    /// Whether a unit file may still have the lines that stop a process of the previous release.
+    has_old_stop: bool,
 }
 
 impl UnitSupervisor {
@@ -77,6 +79,7 @@ impl UnitSupervisor {
             looks,
             seen: None,
             workers: Workers::default(),
+            has_old_stop: true,
         }
     }
 
@@ -215,7 +218,7 @@ impl UnitSupervisor {
                 let path = drop_in::path(&self.unit);
                 changed.map_err(|error| format!("{}: {error}", path.display()))?
             }
-            (UnitOrigin::Generated { .. }, Some(release)) => self.write_unit(release)?,
+            (UnitOrigin::Generated { .. }, Some(release)) => self.write_unit(release).await?,
             (UnitOrigin::Generated { .. }, None) => self.watch_container()?,
         };
         // An earlier reload may have failed, or its daemon may have been killed before it.
@@ -360,6 +363,9 @@ impl Supervisor for UnitSupervisor {
     }
 
     async fn tend_workers(&mut self, launch: &Launch, is_in_use: bool) -> WorkerState {
+        if let Err(error) = self.drop_old_stops().await {
+            tracing::warn!(group = %self.launcher.group, %error, "a unit keeps the stop settings of the previous release");
+        }
         self.follow_with_workers(launch, is_in_use).await.unwrap_or_else(WorkerState::Failed)
     }
 

@@ -71,6 +71,11 @@ pub fn watcher_text(
     Ok(frame(unit, &format!("container {name}"), data_dir, needs(engine), &lines))
 }
 
+/// Whether the text of a unit file runs or watches a container.
+pub fn is_in_unit(text: &str) -> bool {
+    text.contains("\nUnsetEnvironment=INVOCATION_ID\n")
+}
+
 fn needs(engine: Engine) -> &'static str {
     match engine {
         Engine::Docker => "docker.service",

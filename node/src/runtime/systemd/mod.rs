@@ -12,6 +12,7 @@ pub mod environment;
 mod inherited;
 pub mod mounts;
 pub mod socket;
+pub mod stop;
 pub mod task;
 pub mod unit_file;
 pub mod user;
@@ -100,6 +101,16 @@ pub enum UnitState {
     },
     /// The service was stopped, or has not been started.
     Inactive,
+}
+
+impl UnitState {
+    /// Returns the id of the start whose processes may still exist.
+    pub fn living_start(&self) -> Option<&str> {
+        match self {
+            Self::Running { invocation, .. } | Self::Ended { invocation } => Some(invocation),
+            Self::Starting | Self::Failed { .. } | Self::Inactive => None,
+        }
+    }
 }
 
 /// Settings of a unit that matter when its service is adopted.

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::artifact::service::Run;
 
+use super::stop::Stop;
 use super::{UNITS, environment, quoted};
 use crate::config::UnitConfig;
 use crate::store::write_atomically;
@@ -60,11 +61,10 @@ pub fn check(unit: &UnitConfig, run: &Run) -> Result<(), String> {
 pub fn text(unit: &UnitConfig, program: &Program<'_>) -> String {
     let Program { title, tree, run, data_dir, .. } = program;
     let lines = format!(
-        "{}ExecStart={}\nKillSignal={}\nTimeoutStopSec={}ms\n",
+        "{}ExecStart={}\n{}",
         settings(unit, program),
         command(tree, &unit.directory, &run.command),
-        run.signal(),
-        run.stop_timeout.as_millis(),
+        Stop::of(run).lines(),
     );
     frame(unit, title, data_dir, "", &lines)
 }

@@ -12,7 +12,8 @@ use crate::config::UnitConfig;
 use crate::container::Container;
 use crate::driver::launch::Launch;
 use crate::driver::settings::SETTINGS_FILE;
-use crate::runtime::systemd::{container, unit_file};
+use crate::runtime::systemd::stop::{self, Stop};
+use crate::runtime::systemd::{SystemdError, container, unit_file};
 use crate::store::write_atomically;
 
 /// Name of the file with the environment variables of a release.
@@ -29,21 +30,60 @@ pub(super) struct Process<'a> {
 
 impl UnitSupervisor {
     /// Writes the unit file that runs a release. Returns whether it has changed.
-    pub(super) fn write_unit(&self, release: ReleaseId) -> Result<bool, String> {
+    pub(super) async fn write_unit(&mut self, release: ReleaseId) -> Result<bool, String> {
         let launch = self.launcher.load_for(release, self.audience())?;
         if launch.spec.needs_own_unit() {
             return Err(
                 "its baton.toml has no [run], and node.toml names no unit for the group".to_owned()
             );
         }
+        let unit = &self.unit.clone();
         let process = Process {
-            unit: &self.unit,
+            unit,
             run: &launch.spec.run,
             container: launch.container.as_ref(),
             variables: VARIABLES,
         };
-        self.put_unit(self.unit_text(&launch, &process)?)
-            .map_err(failed_at(&unit_file::path(&self.unit)))
+        let text = self.with_socket(self.unit_text(&launch, &process)?);
+        let text = text + &self.old_stop(&process).await?;
+        self.put_unit(&text).map_err(failed_at(&unit_file::path(unit)))
+    }
+
+    /// Returns the lines with which the unit of `next` stops its present process, if that has other settings.
+    pub(super) async fn old_stop(&mut self, next: &Process<'_>) -> Result<String, String> {
+        let Ok(present) = std::fs::read_to_string(unit_file::path(next.unit)) else {
+            return Ok(String::new());
+        };
+        let state = self.systemd.state(&next.unit.name).await.map_err(|it| it.to_string())?;
+        let Some(invocation) = state.living_start() else { return Ok(String::new()) };
+        let settings = next.container.is_none().then(|| Stop::of(next.run));
+        let lines = stop::for_old_process(&present, invocation, settings);
+        self.has_old_stop |= !lines.is_empty();
+        Ok(lines)
+    }
+
+    /// Removes these lines from each unit whose old process has ended.
+    pub(super) async fn drop_old_stops(&mut self) -> Result<(), SystemdError> {
+        if !self.has_old_stop || self.unit.is_adopted() {
+            return Ok(());
+        }
+        let mut is_left = false;
+        for unit in self.written_workers().into_iter().chain([self.unit.clone()]) {
+            let path = unit_file::path(&unit);
+            let text = std::fs::read_to_string(&path).unwrap_or_default();
+            if !stop::has_old_process(&text) {
+                continue;
+            }
+            let state = self.systemd.state(&unit.name).await?;
+            let Some(own) = stop::without_old_process(&text, state.living_start()) else {
+                is_left = true;
+                continue;
+            };
+            unit_file::put(&unit, own).map_err(|error| SystemdError::File(path, error))?;
+            self.systemd.reload().await?;
+        }
+        self.has_old_stop = is_left;
+        Ok(())
     }
 
     /// Writes the unit file that watches an adopted container. Returns whether it has changed.
@@ -54,7 +94,7 @@ impl UnitSupervisor {
             return Ok(false);
         };
         let text = container::watcher_text(&self.unit, engine, name, &self.data_dir)?;
-        self.put_unit(text).map_err(failed_at(&unit_file::path(&self.unit)))
+        self.put_unit(&text).map_err(failed_at(&unit_file::path(&self.unit)))
     }
 
     /// Writes the variables of a process, and returns the text of its unit.
@@ -128,7 +168,7 @@ impl UnitSupervisor {
     ) -> Result<(), String> {
         let present = std::fs::read_to_string(unit_file::path(unit)).unwrap_or_default();
         let is_known = next.is_some_and(|next| present.contains(&container::removal(next)));
-        if unit.is_adopted() || is_known || !present.contains("\nExecStop=") {
+        if unit.is_adopted() || is_known || !container::is_in_unit(&present) {
             return Ok(());
         }
         // With this file, the next daemon would think that a person has stopped the service.

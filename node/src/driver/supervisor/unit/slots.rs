@@ -42,17 +42,18 @@ impl UnitSupervisor {
         })
     }
 
+    /// Adds the lines for the socket to the text of the unit, if the instances share one.
+    pub(super) fn with_socket(&self, text: String) -> String {
+        text + &self.socket().map(|socket| socket.lines()).unwrap_or_default()
+    }
+
     /// Writes the unit file with all that it refers to. Returns whether anything has changed.
-    pub(super) fn put_unit(&self, text: String) -> io::Result<bool> {
+    pub(super) fn put_unit(&self, text: &str) -> io::Result<bool> {
         if self.launcher.slot == Slot::Second {
             unit_file::share_drop_ins(&self.launcher.config.unit, &self.unit)?;
         }
-        match self.socket() {
-            Some(socket) => {
-                Ok(socket.put()? | unit_file::put(&self.unit, &(text + &socket.lines()))?)
-            }
-            None => unit_file::put(&self.unit, &text),
-        }
+        let has_socket_changed = self.socket().map_or(Ok(false), |socket| socket.put())?;
+        Ok(has_socket_changed | unit_file::put(&self.unit, text)?)
     }
 
     /// Points an adopted unit at its group's link again, after the group has gone back to one slot.

@@ -111,7 +111,7 @@ impl UnitSupervisor {
     }
 
     async fn write_workers(&mut self, launch: &Launch, units: &[UnitConfig]) -> Result<(), String> {
-        // Before the files change, so that each worker gets the signal of its own release.
+        // Also the workers that the new release does not have.
         for old in self.written_workers() {
             self.systemd.order_stop(&old.name).await.map_err(|it| it.to_string())?;
         }
@@ -124,8 +124,8 @@ impl UnitSupervisor {
                 variables: &format!("variables-{name}"),
             };
             self.stop_other_container(unit, process.container).await?;
-            unit_file::put(unit, &self.unit_text(launch, &process)?)
-                .map_err(failed_at(&unit_file::path(unit)))?;
+            let text = self.unit_text(launch, &process)? + &self.old_stop(&process).await?;
+            unit_file::put(unit, &text).map_err(failed_at(&unit_file::path(unit)))?;
         }
         Ok(())
     }
@@ -154,7 +154,7 @@ impl UnitSupervisor {
         Ok(true)
     }
 
-    fn written_workers(&self) -> Vec<UnitConfig> {
+    pub(super) fn written_workers(&self) -> Vec<UnitConfig> {
         let main = &self.launcher.config.unit;
         let files = std::fs::read_dir(UNITS).into_iter().flatten().flatten();
         let names = files.filter_map(|file| file.file_name().into_string().ok());

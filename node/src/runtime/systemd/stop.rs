@@ -1,0 +1,99 @@
+//! Lines of a unit file that stop a service: first its main process, then the remaining ones, and at last by force.
+//!
+//! No `KillMode` of systemd does this. `control-group` signals all processes at once, which ends the jobs that a main process would
+//! wait for. `mixed` kills the remaining processes as soon as the main one has ended, which hits a server behind a wrapper script.
+
+use std::time::Duration;
+
+use baton_protocol::artifact::service::Run;
+
+use super::quoted;
+
+/// Script that sends the signal `$0` to the main process, and waits for its end. systemd then signals the remaining processes. The
+/// script runs as the service's user, because the variables of the release reach it.
+const SCRIPT: &str = "exec 2>/dev/null; kill -$0 $MAINPID && kill -CONT $MAINPID; \
+    while kill -0 $MAINPID; do /bin/sleep 0.05; done";
+
+/// Beginning of the lines for an old process, which stand at the end of a file. The id of that process's start follows.
+const OLD_PROCESS: &str = "\n# Until it has ended, the process of the previous release keeps its own settings. Its start: ";
+
+/// Settings with which a unit stops its processes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stop {
+    signal: i32,
+    timeout_ms: u128,
+}
+
+impl Stop {
+    /// Returns the settings of a release's process.
+    pub fn of(run: &Run) -> Self {
+        // To systemd, a timeout of 0 means that there is none.
+        let timeout_ms = run.stop_timeout.max(Duration::from_millis(1)).as_millis();
+        Self { signal: run.signal(), timeout_ms }
+    }
+
+    /// Returns the settings that apply in the text of a unit file; `None` for a container, which has its own.
+    fn in_unit(text: &str) -> Option<Self> {
+        let last = |key| text.lines().rev().find_map(|line| line.strip_prefix(key));
+        let signal = last("KillSignal=")?.parse().ok()?;
+        Some(Self {
+            signal,
+            timeout_ms: last("TimeoutStopSec=")?.strip_suffix("ms")?.parse().ok()?,
+        })
+    }
+
+    /// Returns the lines for the section `[Service]`. Without `TimeoutStopFailureMode`, a main process that ignores the signal
+    /// would get the time twice.
+    pub fn lines(self) -> String {
+        let Self { signal, timeout_ms } = self;
+        format!(
+            "ExecStop=-:/bin/sh -c {} {signal}\nKillSignal={signal}\nTimeoutStopSec={timeout_ms}ms\nTimeoutStopFailureMode=kill\n",
+            quoted(SCRIPT)
+        )
+    }
+}
+
+/// Returns the lines to append to the next text of a unit, so that the process of the start `invocation` is stopped as the
+/// `present` text says. systemd would use the `next` settings for it, even if it is stopping already.
+pub fn for_old_process(present: &str, invocation: &str, next: Option<Stop>) -> String {
+    let present = without_old_process(present, Some(invocation)).unwrap_or(present);
+    match Stop::in_unit(present) {
+        Some(old) if Some(old) != next => {
+            format!("{OLD_PROCESS}{invocation}\n[Service]\nExecStop=\n{}", old.lines())
+        }
+        _ => String::new(),
+    }
+}
+
+/// Whether the text of a unit has lines for an old process.
+pub fn has_old_process(text: &str) -> bool {
+    text.contains(OLD_PROCESS)
+}
+
+/// Returns the text of a unit without the lines for an old process; `None` if there are none, or if that process is the one of the
+/// unit's present start, `invocation`.
+pub fn without_old_process<'a>(text: &'a str, invocation: Option<&str>) -> Option<&'a str> {
+    let (own, old) = text.split_once(OLD_PROCESS)?;
+    (old.lines().next() != invocation).then_some(own)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_keeps_its_settings_however_often_the_unit_is_written() {
+        let [old, new, newer] = [(3, 60_000), (15, 1_000), (2, 5)]
+            .map(|(signal, timeout_ms)| Stop { signal, timeout_ms });
+        let write = |present: &str, invocation, next: Stop| {
+            next.lines() + &for_old_process(present, invocation, Some(next))
+        };
+        assert_eq!(write(&old.lines(), "a", old), old.lines());
+        let first = write(&old.lines(), "a", new);
+        assert_eq!(Stop::in_unit(&first), Some(old));
+        assert_eq!(Stop::in_unit(&write(&first, "a", newer)), Some(old));
+        assert_eq!(Stop::in_unit(&write(&first, "b", newer)), Some(new));
+        assert_eq!(without_old_process(&first, Some("a")), None);
+        assert_eq!(without_old_process(&first, Some("b")), Some(new.lines().as_str()));
+    }
+}
