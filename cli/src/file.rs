@@ -2,9 +2,10 @@
 
 use std::ffi::OsString;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Writes the new text of `file` beside it, durably and with the same permissions. Returns the path of the new file, which
+/// Writes the new text of `file` beside it, durably and with the same owner and permissions. Returns the path of the new file, which
 /// the caller renames or removes.
 pub fn prepare(file: &Path, text: &str) -> io::Result<PathBuf> {
     let mut new = OsString::from(file);
@@ -12,6 +13,8 @@ pub fn prepare(file: &Path, text: &str) -> io::Result<PathBuf> {
     let new = PathBuf::from(new);
     std::fs::write(&new, text)?;
     if let Ok(old) = std::fs::metadata(file) {
+        // A service may read its file by its group. Only root can give a file away, so for other users this is an attempt.
+        let _ = std::os::unix::fs::chown(&new, Some(old.uid()), Some(old.gid()));
         std::fs::set_permissions(&new, old.permissions())?;
     }
     std::fs::File::open(&new)?.sync_all()?;

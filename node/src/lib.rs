@@ -2,7 +2,7 @@
 
 pub mod adoption;
 pub mod api;
-mod balancer;
+pub mod balancer;
 mod clock;
 pub mod config;
 pub mod container;

@@ -131,12 +131,14 @@ fn the_configuration_is_compared_and_applied_in_its_place_alone() {
     let Some((mesh, balancer)) = mesh_behind(2, "1", |text| text) else { return };
     let file = balancer.haproxy.config.to_str().unwrap();
     let before = std::fs::read_to_string(file).unwrap();
-    assert!(before.contains("option httpchk GET /ready"), "as the release says: {before}");
+    assert!(
+        !before.contains("httpchk"),
+        "only the agent says whether a service is ready: {before}"
+    );
     let same = mesh.cli(0, &["lb", "haproxy", "-g", "web", "--diff", file]).code(0);
     assert_eq!(same.stdout.trim(), "");
     let other = ["lb", "haproxy", "-g", "web", "--httpchk", "/health", "--diff", file];
     let other = mesh.cli(0, &other).code(0).stdout;
-    assert!(other.contains("-    option httpchk GET /ready"), "{other}");
     assert!(other.contains("+    option httpchk GET /health"), "{other}");
     let apply = |path: &str, reload: &str| {
         let words = ["lb", "haproxy", "-g", "web", "--httpchk", path, "--reload", reload];
@@ -145,9 +147,13 @@ fn the_configuration_is_compared_and_applied_in_its_place_alone() {
     let bad = apply("/a \"b", "true").code(2);
     assert!(bad.stderr.contains("HAProxy refuses the new configuration"), "{}", bad.stderr);
     assert_eq!(std::fs::read_to_string(file).unwrap(), before, "nothing was changed");
-    apply("/health", "true").code(0);
+    let unloaded = apply("/health", "true").code(0).stdout;
+    assert!(unloaded.contains("was written\n") && unloaded.contains("not tried"), "{unloaded}");
     let after = std::fs::read_to_string(file).unwrap();
-    assert_eq!(after, before.replace("GET /ready", "GET /health"));
+    let check = "    option httpchk GET /health\n    http-check expect rstatus ^2\n";
+    assert_eq!(after, before.replace("    default-server", &format!("{check}    default-server")));
+    let kept = mesh.cli(0, &["lb", "haproxy", "-g", "web", "--diff", file]).code(0);
+    assert_eq!(kept.stdout.trim(), "", "a check that a person has chosen stays");
     let failed = apply("/ready", "false").code(1);
     assert!(failed.stderr.contains("not loaded"), "{}", failed.stderr);
 }

@@ -3,23 +3,30 @@
 //! HAProxy reports its state on its stats socket (management guide, section 9.3, "show stat"). A connection
 //! takes one command, so each reading opens its own.
 
-mod state_file;
+pub mod checks;
+pub mod processes;
+pub mod state_file;
 mod stats;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_protocol::agent::balancer::BalancerStatus;
+use baton_protocol::agent::balancer::{BalancerStatus, Server};
 use baton_protocol::id::GroupName;
+use baton_protocol::slot::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use processes::OldProcesses;
 use state_file::StateFile;
 use stats::ConfiguredWeights;
+pub use stats::FAILS_CHECK;
 
 /// Pause between two readings.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -37,6 +44,9 @@ const STATISTICS: &str = "show stat -1 6 -1\n";
 /// Requests the configured weights, which are not in the statistics, and other data.
 const SERVERS_STATE: &str = "show servers state\n";
 
+/// Requests facts about the process, among them its id.
+const INFO: &str = "show info\n";
+
 /// Stats socket of one HAProxy, and the backend that holds the servers of each group.
 #[derive(Clone, Debug)]
 pub(crate) struct HaProxy {
@@ -50,32 +60,75 @@ struct Answers {
     states: String,
 }
 
-/// Returns the path of a group's server-state file. It lies beside HAProxy's socket, where HAProxy may read it.
-pub(crate) fn state_file_path(socket: &Path, group: &GroupName) -> PathBuf {
-    socket.with_file_name(format!("baton-{group}.state"))
-}
-
 impl HaProxy {
     /// Reads the balancer again and again, until the receiver is dropped.
     pub(crate) async fn watch(self, tell: mpsc::Sender<(GroupName, BalancerStatus)>) {
         let mut looks = interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let file = |group| StateFile::new(state_file_path(&self.socket, group));
+        let file = |group| StateFile::new(state_file::path(&self.socket, group));
         let mut files: Vec<_> = self.backends.keys().map(file).collect();
+        let mut old = OldProcesses::default();
         loop {
             looks.tick().await;
             let answers = self.read().await;
             for ((group, backend), file) in self.backends.iter().zip(&mut files) {
-                let (status, _) = status_of(backend, &answers);
+                let (mut status, _) = status_of(backend, &answers);
+                if let (Ok(answers), BalancerStatus::Seen(servers)) = (&answers, &mut status)
+                    && let Err(reason) =
+                        self.add_old_requests(&mut old, answers, backend, servers).await
+                {
+                    status = BalancerStatus::Unreadable { reason };
+                }
                 // The file comes first: once the leader knows of a drain, a restart of HAProxy must not undo it.
-                if let (Ok(answers), BalancerStatus::Seen(servers)) = (&answers, &status) {
-                    file.update(&answers.states, backend, servers);
+                match (&answers, &status) {
+                    (Ok(answers), BalancerStatus::Seen(servers)) => {
+                        file.update(&answers.states, backend, servers);
+                    }
+                    _ => file.keep(),
                 }
                 if tell.send((group.clone(), status)).await.is_err() {
                     return;
                 }
             }
         }
+    }
+
+    /// Adds the requests that old processes still have on the servers that get no new ones.
+    async fn add_old_requests(
+        &self,
+        old: &mut OldProcesses,
+        answers: &Answers,
+        backend: &str,
+        servers: &mut BTreeMap<ServerName, Server>,
+    ) -> Result<(), String> {
+        if servers.values().all(|server| server.sends) {
+            return Ok(());
+        }
+        let addresses = stats::addresses(&answers.states);
+        let mut drained: Vec<(SocketAddr, &mut Server)> = servers
+            .iter_mut()
+            .filter(|(_, server)| !server.sends)
+            .filter_map(|(name, it)| {
+                Some((*addresses.get(&(backend.to_owned(), name.clone()))?, it))
+            })
+            .collect();
+        let wanted: HashSet<_> = drained.iter().map(|(address, _)| *address).collect();
+        // Asked after the statistics: a reload in between then counts requests twice, instead of not at all.
+        let (answering, mut known) = (self.process().await?, core::mem::take(old));
+        let counting = spawn_blocking(move || (known.connections(answering, &wanted), known));
+        let counts;
+        (counts, *old) = counting.await.map_err(|error| error.to_string())?;
+        for (address, server) in &mut drained {
+            server.sessions = server.sessions.saturating_add(*counts.get(address).unwrap_or(&0));
+        }
+        Ok(())
+    }
+
+    /// Returns the id of the process that answers.
+    async fn process(&self) -> Result<u32, String> {
+        let info = self.look(INFO).await?;
+        let id = info.lines().find_map(|line| line.strip_prefix("Pid: ")?.parse().ok());
+        id.ok_or_else(|| format!("{} names no process", self.socket.display()))
     }
 
     /// Returns the servers of a group's backend, and the configured weight of each.

@@ -1,13 +1,15 @@
 //! Server-state file, which HAProxy loads at its start (configuration manual, "load-server-state-from-file").
 //!
-//! Without the file, HAProxy gives every server its full weight until the server's agent has answered.
+//! Without the file, HAProxy gives every server its full weight until the server's agent has answered. HAProxy 2
+//! also warns if the file is missing, and then does not start with `zero-warning`. So the file always exists, if only empty.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use baton_protocol::agent::balancer::Server;
+use baton_protocol::id::GroupName;
 use baton_protocol::slot::ServerName;
 
 /// First line of the file: the version of its format.
@@ -23,7 +25,45 @@ const CONFIGURED_WEIGHT: usize = 8;
 /// Number of fields that HAProxy requires. The further ones would override settings for TLS and for checks.
 const FIELDS: usize = 20;
 
-/// File for one backend. It is deleted with this value, because a file that nobody updates does harm.
+/// Directory of the rules by which systemd creates files at boot, before it starts any service (tmpfiles.d(5)).
+const BOOT_RULES: &str = "/etc/tmpfiles.d";
+
+/// Returns the path of a group's file. It lies beside HAProxy's socket, where HAProxy may read it.
+pub fn path(socket: &Path, group: &GroupName) -> PathBuf {
+    socket.with_file_name(format!("baton-{group}.state"))
+}
+
+/// Creates a file without any server, unless the file exists.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn create(path: &Path) -> io::Result<()> {
+    match fs::File::create_new(path) {
+        Ok(mut file) => writeln!(file, "{VERSION}"),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Lets systemd do so at each boot, which empties `/run`. HAProxy may start before the daemon, or without it.
+///
+/// # Errors
+/// The rule cannot be written.
+pub fn create_at_boot(path: &Path, group: &GroupName) -> io::Result<()> {
+    let rules = Path::new(BOOT_RULES).join(format!("baton-{group}.conf"));
+    let path = crate::runtime::systemd::quoted(&path.to_string_lossy());
+    let text = format!(
+        "# Written by baton. With zero-warning, HAProxy does not start without its server-state file.\n\
+         f {path} 0644 - - - {VERSION}\\n\n"
+    );
+    if fs::read_to_string(&rules).is_ok_and(|present| present == text) {
+        return Ok(());
+    }
+    fs::create_dir_all(BOOT_RULES)?;
+    crate::store::write_atomically(&rules, text.as_bytes()).map_err(io::Error::other)
+}
+
+/// File for one backend. It is emptied when this value is dropped, because states that nobody updates do harm.
 pub(super) struct StateFile {
     path: PathBuf,
     /// Content that was written last.
@@ -55,6 +95,11 @@ impl StateFile {
         (self.written, self.has_failed) = (text, result.is_err());
     }
 
+    /// Makes sure that the file exists while HAProxy does not answer. Its directory may not exist either then.
+    pub(super) fn keep(&self) {
+        let _ = create(&self.path);
+    }
+
     fn replace(&self, text: &str) -> io::Result<()> {
         // The directory belongs to HAProxy's user. Only a new file is sure not to be a link to some other file.
         let new = self.path.with_extension("new");
@@ -66,7 +111,7 @@ impl StateFile {
 
 impl Drop for StateFile {
     fn drop(&mut self) {
-        let _ = fs::remove_file(&self.path);
+        let _ = self.replace(&format!("{VERSION}\n"));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Parser of HAProxy's statistics in CSV (management guide, section 9.1).
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use baton_protocol::agent::balancer::{AgentLink, Server, Weighting};
 use baton_protocol::fleet::canary::Weight;
@@ -9,6 +10,9 @@ use baton_protocol::slot::ServerName;
 
 /// Weight of each server in HAProxy's configuration.
 pub(super) type ConfiguredWeights = BTreeMap<ServerName, u32>;
+
+/// Words after the state of a server that HAProxy's own check has taken down. The result of that check follows.
+pub const FAILS_CHECK: &str = ", by its check: ";
 
 /// Positions of the fields that are needed. HAProxy adds new fields only at the end.
 struct Columns {
@@ -20,6 +24,8 @@ struct Columns {
     weight: usize,
     agent: usize,
     check: Option<usize>,
+    check_code: Option<usize>,
+    check_text: Option<usize>,
     cookie: usize,
     algorithm: usize,
 }
@@ -46,6 +52,8 @@ impl Columns {
             weight: place("weight")?,
             agent: place("agent_status")?,
             check: place("check_status"),
+            check_code: place("check_code"),
+            check_text: place("check_desc"),
             cookie: place("cookie")?,
             algorithm: place("algo")?,
         })
@@ -65,14 +73,21 @@ impl Columns {
         let under_way = count(self.sessions).unwrap_or_default();
         let sessions = under_way.saturating_add(count(self.queued).unwrap_or_default());
         let up = is_up(status);
-        let state =
-            if up && weight == 0 { format!("{status}, weight 0") } else { status.to_owned() };
+        let fails_check = self.check.and_then(field).is_some_and(has_failed);
+        let state = if up && weight == 0 {
+            format!("{status}, weight 0")
+        } else if status == "DOWN" && fails_check {
+            let words = [self.check_text.or(self.check), self.check_code];
+            let words: Vec<_> = words.into_iter().filter_map(|place| field(place?)).collect();
+            format!("{status}{FAILS_CHECK}{}", words.join(" ").trim())
+        } else {
+            status.to_owned()
+        };
         let agent = agent_link(field(self.agent)?);
         let drains = status.starts_with("DRAIN") || status.starts_with("NOLB");
         let sticky = (up || drains) && field(self.cookie).is_some_and(|it| !it.is_empty());
         let weighting = weighting(algorithm, configured.get(&name).copied(), weight);
         let (sends, state) = (up && weight > 0, cut(state));
-        let fails_check = self.check.and_then(field).is_some_and(has_failed);
         Some((name, Server { sends, sticky, fails_check, weighting, sessions, state, agent }))
     }
 }
@@ -126,10 +141,7 @@ pub(super) fn read(
     backend: &str,
     configured: &ConfiguredWeights,
 ) -> Result<BTreeMap<ServerName, Server>, String> {
-    let (head, lines) = answer.split_once('\n').unwrap_or((answer, ""));
-    let columns = head.strip_prefix("# ").and_then(Columns::of);
-    let columns =
-        columns.ok_or_else(|| format!("HAProxy says: {}", cut(head.trim().to_owned())))?;
+    let (columns, lines) = table(answer)?;
     let is_own = |line: &&str| fields(line).nth(columns.backend) == Some(backend);
     let is_summary = |line: &&str| fields(line).nth(columns.name) == Some("BACKEND");
     let (summary, own): (Vec<_>, Vec<_>) = lines.lines().filter(is_own).partition(is_summary);
@@ -148,21 +160,53 @@ pub(super) fn read(
     Ok(servers)
 }
 
-/// Returns the configured weight of each server of a backend from an answer to `show servers state` (management
-/// guide, section 9.3).
+/// Returns the backend, name and state of every server in an answer to `show stat` whose name could be a node's.
+pub(super) fn all(
+    answer: &str,
+) -> Result<impl Iterator<Item = (String, ServerName, Server)>, String> {
+    let (columns, lines) = table(answer)?;
+    Ok(lines.lines().filter_map(move |line| {
+        let (name, server) = columns.server(line, "", &ConfiguredWeights::new())?;
+        Some((fields(line).nth(columns.backend)?.to_owned(), name, server))
+    }))
+}
+
+/// Splits an answer to `show stat` into its head and its other lines. The error quotes other answers.
+fn table(answer: &str) -> Result<(Columns, &str), String> {
+    let (head, lines) = answer.split_once('\n').unwrap_or((answer, ""));
+    let columns = head.strip_prefix("# ").and_then(Columns::of);
+    Ok((columns.ok_or_else(|| format!("HAProxy says: {}", cut(head.trim().to_owned())))?, lines))
+}
+
+/// Returns the configured weight of each server of a backend from an answer to `show servers state`.
 pub(super) fn weights(answer: &str, backend: &str) -> ConfiguredWeights {
+    let own =
+        states(answer, ["be_name", "srv_name", "srv_iweight"]).filter(|[it, ..]| *it == backend);
+    own.filter_map(|[_, name, weight]| Some((name.parse().ok()?, weight.parse().ok()?))).collect()
+}
+
+/// Returns the address of each server, by its backend and name, from an answer to `show servers state`.
+pub(super) fn addresses(answer: &str) -> BTreeMap<(String, ServerName), SocketAddr> {
+    let address = |[backend, name, ip, port]: [&str; 4]| {
+        let address = SocketAddr::new(ip.parse().ok()?, port.parse().ok()?);
+        Some(((backend.to_owned(), name.parse().ok()?), address))
+    };
+    states(answer, ["be_name", "srv_name", "srv_addr", "srv_port"]).filter_map(address).collect()
+}
+
+/// Returns these columns of each complete line in an answer to `show servers state` (management guide, section 9.3).
+fn states<'a, const N: usize>(
+    answer: &'a str,
+    columns: [&str; N],
+) -> impl Iterator<Item = [&'a str; N]> {
     let mut lines = answer.lines().skip_while(|line| !line.starts_with("# "));
     let head: Vec<_> = lines.next().into_iter().flat_map(|it| it.split(' ').skip(1)).collect();
-    let place = |field| head.iter().position(|it| *it == field);
-    let columns = (place("be_name"), place("srv_name"), place("srv_iweight"));
-    let (Some(proxy), Some(name), Some(weight)) = columns else { return BTreeMap::new() };
-    let server = |line: &str| {
+    let places = columns.map(|column| head.iter().position(|it| *it == column));
+    lines.filter_map(move |line| {
         let fields: Vec<_> = line.split(' ').collect();
-        let is_own = *fields.get(proxy)? == backend;
-        let server = (fields.get(name)?.parse().ok()?, fields.get(weight)?.parse().ok()?);
-        is_own.then_some(server)
-    };
-    lines.filter_map(server).collect()
+        let wanted: Option<Vec<_>> = places.iter().map(|at| fields.get((*at)?).copied()).collect();
+        wanted?.try_into().ok()
+    })
 }
 
 #[cfg(test)]

@@ -114,18 +114,32 @@ pub fn without_group(text: &str, group: &GroupName) -> Result<String, TomlError>
     Ok(document.to_string())
 }
 
-/// Returns the text of a config file whose node reads the backend of a group in HAProxy.
+/// Returns the text of a config file whose node reads the backend of a group in HAProxy, at another stats `socket` if one is
+/// given.
 ///
 /// # Errors
 /// The text is not TOML.
-pub fn with_balancer(text: &str, group: &GroupName, backend: &str) -> Result<String, TomlError> {
-    changed(text, |document| put_balancer(document, group, backend))
+pub fn with_balancer(
+    text: &str,
+    group: &GroupName,
+    backend: &str,
+    socket: Option<&Path>,
+) -> Result<String, TomlError> {
+    changed(text, |document| put_balancer(document, group, backend, socket))
 }
 
-fn put_balancer(document: &mut DocumentMut, group: &GroupName, backend: &str) {
+fn put_balancer(
+    document: &mut DocumentMut,
+    group: &GroupName,
+    backend: &str,
+    socket: Option<&Path>,
+) {
     let new = || Item::Table(Table::new());
     let balancer = document.entry("balancer").or_insert_with(new);
     let Some(balancer) = balancer.as_table_like_mut() else { return };
+    if let Some(socket) = socket {
+        balancer.insert("haproxy", value(&socket.display().to_string()));
+    }
     let groups =
         balancer.entry("groups").or_insert_with(|| Item::Value(Value::Array(Array::new())));
     let Some(groups) = groups.as_array_mut() else { return };
@@ -166,10 +180,13 @@ mod tests {
     #[test]
     fn a_group_has_one_backend() {
         let web: GroupName = "web".parse().unwrap();
-        let text = with_balancer("# mine\n", &web, "web").unwrap();
+        let text = with_balancer("# mine\n", &web, "web", None).unwrap();
         assert_eq!(text, "# mine\n\n[balancer]\ngroups = [\"web\"]\n");
         let text = text.replace("[\"web\"]", "[\"api\", \"web\"]");
-        let text = with_balancer(&text, &web, "shop").unwrap();
-        assert!(text.contains("groups = [\"api\", \"web=shop\"]"), "{text}");
+        let text = with_balancer(&text, &web, "shop", Some(Path::new("/run/lb.sock"))).unwrap();
+        assert!(
+            text.contains("groups = [\"api\", \"web=shop\"]\nhaproxy = \"/run/lb.sock\""),
+            "{text}"
+        );
     }
 }

@@ -70,7 +70,7 @@ use baton_protocol::trust::credential::Signer;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::balancer::HaProxy;
+use crate::balancer::{HaProxy, state_file};
 use crate::config::{BalancerConfig, Config};
 use crate::container::Engines;
 use crate::events::EventLog;
@@ -184,7 +184,7 @@ pub async fn start(
     let (tell_task, tasks) = mpsc::channel(TASKS_MAX);
     let (tell_gate, gates) = mpsc::channel(GATES_MAX);
     let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone());
-    let readings = read_balancer(&config.balancer);
+    let readings = read_balancer(&config.balancer, by_systemd);
     let driver = Driver {
         config,
         node,
@@ -258,9 +258,18 @@ async fn listen_for_agent_checks(config: &Config) -> Result<Option<Arc<AgentChec
 }
 
 /// Starts to read the balancer beside this node, if there is one.
-fn read_balancer(config: &BalancerConfig) -> mpsc::Receiver<(GroupName, BalancerStatus)> {
+fn read_balancer(
+    config: &BalancerConfig,
+    by_systemd: bool,
+) -> mpsc::Receiver<(GroupName, BalancerStatus)> {
     let (tell, readings) = mpsc::channel(READINGS_MAX);
     let haproxy = HaProxy { socket: config.haproxy.clone(), backends: config.backends.clone() };
+    for group in haproxy.backends.keys().filter(|_| by_systemd) {
+        let file = state_file::path(&haproxy.socket, group);
+        if let Err(error) = state_file::create_at_boot(&file, group) {
+            tracing::warn!(%error, "with zero-warning, HAProxy may not start after a boot");
+        }
+    }
     if !haproxy.backends.is_empty() {
         tokio::spawn(haproxy.watch(tell));
     }

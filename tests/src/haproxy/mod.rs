@@ -23,6 +23,8 @@ pub struct Haproxy {
     dir: PathBuf,
     log: log::Log,
     process: Option<Child>,
+    /// Processes from before a reload, which finish their requests.
+    old: Vec<Child>,
 }
 
 /// Returns the path of HAProxy. Skips the calling test if it is not installed.
@@ -53,7 +55,7 @@ impl Haproxy {
         std::fs::create_dir(&dir).unwrap();
         let (front, log, config) = (free_port(), log::Log::open(), dir.join("haproxy.cfg"));
         std::fs::write(&config, frame(front, &log, &dir.join("haproxy.sock"))).unwrap();
-        Self { front, config, dir, log, process: None }
+        Self { front, config, dir, log, process: None, old: Vec::new() }
     }
 
     /// Writes the backend by `baton lb`. Then `change` may adapt the configuration.
@@ -68,8 +70,6 @@ impl Haproxy {
         let apply = ["lb", "haproxy", "-g", "web", "--reload", "true", "--apply", config];
         mesh.cli(0, &apply).code(0);
         let text = std::fs::read_to_string(&self.config).unwrap();
-        // The node that wrote the backend is not the one beside HAProxy, and assumed the usual directory.
-        let text = text.replace("/run/haproxy", self.dir.to_str().unwrap());
         std::fs::write(&self.config, change(text)).unwrap();
     }
 
@@ -78,8 +78,16 @@ impl Haproxy {
         let out = std::fs::File::create(self.dir.join("haproxy.log")).unwrap();
         let mut command = Command::new(program);
         command.arg("-db").arg("-f").arg(&self.config);
+        command.args(self.process.iter().flat_map(|old| ["-sf".to_owned(), old.id().to_string()]));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(out);
-        self.process = Some(command.spawn().unwrap());
+        self.old.extend(self.process.replace(command.spawn().unwrap()));
+    }
+
+    /// Starts `program` with the current configuration, and lets the old process finish its requests.
+    pub fn reload(&mut self, program: &Path) {
+        self.run(program);
+        let own = format!("Pid: {}\n", self.process.as_ref().unwrap().id());
+        wait("the new process answers", || self.ask("show info").contains(&own).then_some(()));
     }
 
     /// Stops HAProxy, and starts `program` with the current configuration.
@@ -140,10 +148,19 @@ impl Haproxy {
 
     /// Returns a server's state and weight, such as `UP 100`.
     pub fn state(&self, server: &str) -> String {
+        self.columns(server, [17, 18]).join(" ")
+    }
+
+    /// Returns the number of requests that run on a server.
+    pub fn sessions(&self, server: &str) -> u32 {
+        self.columns(server, [4])[0].parse().unwrap()
+    }
+
+    fn columns<const N: usize>(&self, server: &str, places: [usize; N]) -> [String; N] {
         let table = self.ask("show stat web 4 -1");
         let line = table.lines().find(|line| line.split(',').nth(1) == Some(server));
         let fields: Vec<_> = line.unwrap_or_default().split(',').collect();
-        [17, 18].map(|at| fields.get(at).copied().unwrap_or_default()).join(" ")
+        places.map(|at| fields.get(at).copied().unwrap_or_default().to_owned())
     }
 
     /// Waits until no more log lines come, and returns their summary since the last call.
@@ -154,7 +171,7 @@ impl Haproxy {
 
 impl Drop for Haproxy {
     fn drop(&mut self) {
-        if let Some(mut process) = self.process.take() {
+        for process in self.old.iter_mut().chain(&mut self.process) {
             let _ = process.kill();
             let _ = process.wait();
         }

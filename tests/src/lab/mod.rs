@@ -158,7 +158,7 @@ impl Lab {
     pub fn start_balancer(&self) {
         let balancer = &self["lb1"];
         balancer.shell("systemctl enable --now haproxy").code(0);
-        balancer.shell(r"printf 'frontend web\n bind :80\n default_backend web\n' >>/etc/haproxy/haproxy.cfg").code(0);
+        balancer.shell(r"printf 'frontend public\n bind :80\n default_backend web\n' >>/etc/haproxy/haproxy.cfg").code(0);
         balancer.shell("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg").code(0);
     }
 

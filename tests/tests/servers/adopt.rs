@@ -71,7 +71,7 @@ fn answer(version: &str) -> String {
 }
 
 /// HAProxy as it was before baton came.
-const HAPROXY: &str = "\nfrontend web\n    bind :80\n    default_backend shop\n\
+const HAPROXY: &str = "\nfrontend public\n    bind :80\n    default_backend shop\n\
     backend shop\n    server web1 web1:8080 check\n    server web2 web2:8080 check\n";
 
 /// Prepares servers as they were before baton came, and forms a mesh from one shell on `web1`.

@@ -69,7 +69,7 @@ fn a_service_gets_a_user_and_secrets_and_a_changed_secret_fails_no_request() {
     let balancer = &lab["lb1"];
     balancer.shell("systemctl enable --now haproxy").code(0);
     // HAProxy reads this once `baton lb` has added the backend.
-    balancer.put_file("/tmp/web.cfg", "\nfrontend web\n    bind :80\n    default_backend web\n");
+    balancer.put_file("/tmp/web.cfg", "\nfrontend public\n    bind :80\n    default_backend web\n");
     balancer.shell("cat /tmp/web.cfg >>/etc/haproxy/haproxy.cfg").code(0);
     lab.form_mesh();
     step("the mesh has formed");

@@ -21,7 +21,7 @@ const RELEASE: &str = "service = \"shop\"\n\
     [run]\ncommand = [\"gunicorn\", \"--bind\", \"0.0.0.0:${port}\", \"shop\"]\n\
     [ready]\nhttp = \"http://127.0.0.1:${port}/\"\n";
 
-const FRONTEND: &str = "\nfrontend web\n    bind :80\n    default_backend web\n";
+const FRONTEND: &str = "\nfrontend public\n    bind :80\n    default_backend web\n";
 
 /// Unit that the package's timer starts.
 const REBOOT: &str = include_str!("../../../debian/baton-reboot.service");

@@ -26,7 +26,7 @@ WantedBy=multi-user.target
 
 /// Lines that an administrator adds to Debian's own haproxy.cfg.
 const BALANCER: &str = "
-frontend web
+frontend public
     bind :80
     default_backend shop
 backend shop

@@ -147,7 +147,7 @@ fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
 
     add_to_haproxy(
         &lab,
-        "frontend web\n bind :80\n default_backend web\nfrontend api\n bind :81\n default_backend api\n",
+        "frontend public\n bind :80\n default_backend web\nfrontend api\n bind :81\n default_backend api\n",
     );
     steps(OPERATION, "Add a server").iter().for_each(|step| step.follow(&lab, 0));
     balancer.output("baton lb haproxy -g api --apply /etc/haproxy/haproxy.cfg");

@@ -1,64 +1,323 @@
-//! Changes the configuration of a running HAProxy.
+//! `--apply`: changes the configuration of a running HAProxy, and takes the change back if it harms the service.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use baton_node::api::view::{BalancerView, Status};
-use baton_node::config::edit;
-use baton_protocol::id::GroupName;
+use baton_node::balancer::checks::Checks;
+use baton_node::balancer::state_file;
+use baton_protocol::agent::balancer::AgentLink;
 
-use crate::client::Client;
+use super::installation::Installation;
+use super::trial::{LOADS_WITHIN, Trial, Verdict};
+use super::{Arguments, existing, reader, section, settings};
+use crate::commands::daemon;
+use crate::commands::deploy::tell;
 use crate::commands::node::DEFAULT_CONFIG;
-use crate::commands::{daemon, join};
 use crate::context::Shared;
-use crate::exit::{Exit, Failed};
-use crate::file::{prepare, replace};
-use crate::haproxy;
+use crate::exit::{Exit, Failed, Outcome};
+use crate::output::done;
 
-/// Time limit until HAProxy reports every server. Each one needs a check and an agent's answer, and there may be
-/// many.
-const SEEN_WITHIN: Duration = Duration::from_secs(60);
+/// Default of `--reload`. It starts no HAProxy that is stopped: another program may be the balancer here.
+pub const RELOAD: &str = "systemctl try-reload-or-restart haproxy";
 
-/// Time in which the leader has asked a node for its first reading, and has got it.
-const REPORTED_WITHIN: Duration = Duration::from_secs(5);
+/// Times that the backend is written if the group changes meanwhile, as just after a restart of its daemons.
+const ATTEMPTS_MAX: usize = 3;
 
-/// Poll interval, the same as that at which the node reads HAProxy.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-
-/// Replaces the configuration file if HAProxy accepts the new text. Otherwise changes nothing.
-pub fn write(file: &Path, text: &str) -> Result<(), Failed> {
-    let failed = |error| Failed::error(format!("{} cannot be written: {error}", file.display()));
-    let new = prepare(file, text).map_err(failed)?;
-    let done = check(&new).and_then(|()| std::fs::rename(&new, file).map_err(failed));
-    if done.is_err() {
-        let _ = std::fs::remove_file(&new); // the error says more
-    }
-    done
+/// Change of one file.
+struct Change<'a> {
+    shared: &'a Shared,
+    arguments: &'a Arguments,
+    haproxy: Installation,
+    /// Text of the file, and state of HAProxy, before the change.
+    original: String,
+    before: Option<Checks>,
+    socket: Option<PathBuf>,
+    /// Whether HAProxy was seen to load the new text.
+    is_loaded: bool,
+    warnings: Vec<String>,
 }
 
-fn check(file: &Path) -> Result<(), Failed> {
-    let program = haproxy::find().ok_or_else(|| Failed::error("haproxy is not installed here"))?;
-    let output = Command::new(program).arg("-c").arg("-f").arg(file).output();
-    let output = output.map_err(|error| Failed::error(format!("haproxy: {error}")))?;
-    if output.status.success() {
+/// Writes the backend into the file, lets HAProxy load it, and lets the node read HAProxy.
+pub async fn run(shared: &Shared, arguments: &Arguments, file: &Path) -> Outcome {
+    let (client, group, haproxy) = (shared.client(), &arguments.group, Installation::of(file)?);
+    let original = haproxy.read()?;
+    let (mut view, socket) = arguments.view_for(shared, &haproxy, &original).await?;
+    let (was_read, reads) = (view.read_here, view.read_here || reader::can_let_node_read(shared));
+    let other_socket = socket.clone().filter(|socket| *socket != view.socket);
+    if reads {
+        check_socket(shared, &haproxy, &view, socket.as_deref()).await?;
+    }
+    let before = look(socket.as_deref()).await;
+    let (is_loaded, warnings) = (false, Vec::new());
+    let mut change =
+        Change { shared, arguments, haproxy, original, before, socket, is_loaded, warnings };
+    for _ in 0..ATTEMPTS_MAX {
+        let present = change.haproxy.read()?;
+        let (name, after) = arguments.changed(&change.haproxy, &present, &view)?;
+        let after = change.with_other_groups(after).await?;
+        change.load(&view, &name, &present, &after).await?;
+        if reads {
+            // A node that reads a silent HAProxy would block all rollouts of the group.
+            change.check_answers(&view).await?;
+            reader::let_node_read(shared, group, &name, other_socket.as_deref()).await?;
+            reader::wait_until_seen(&client, &view).await?;
+            reader::wait_until_reported(&client, group).await?;
+        }
+        (view, _) = arguments.view_for(shared, &change.haproxy, &after).await?;
+        if arguments.changed(&change.haproxy, &after, &view)?.1 == after {
+            change.report(file, &name, &after, reads && !was_read);
+            return Ok(Exit::Done);
+        }
+    }
+    Err(Failed::error(format!("the servers of {group} are still changing: repeat this command")))
+}
+
+async fn look(socket: Option<&Path>) -> Option<Checks> {
+    Checks::read(socket?).await.ok()
+}
+
+/// Refuses a configuration whose HAProxy the node could not read.
+async fn check_socket(
+    shared: &Shared,
+    haproxy: &Installation,
+    view: &BalancerView,
+    socket: Option<&Path>,
+) -> Result<(), Failed> {
+    let (file, own) = (haproxy.file.display(), view.socket.display());
+    let Some(socket) = socket else {
+        return Err(Failed::refused(format!(
+            "{file} has no stats socket with a path, and baton reads HAProxy there. Nothing was changed. Add this line to its \
+             section global, and repeat this command: stats socket /run/haproxy.sock mode 600 level operator"
+        )));
+    };
+    if socket == view.socket {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(Failed::refused(format!(
-        "HAProxy refuses the new configuration, so nothing was changed: {}",
-        said.trim()
-    )))
+    let status: Status = shared.client().get("/v1/status").await?;
+    let reads_any = status
+        .groups
+        .iter()
+        .any(|it| it.watchers.iter().any(|it| Some(it) == status.node.as_ref()));
+    let process = async |socket| look(Some(socket)).await.map(|checks| checks.process);
+    let (known, new) = (process(&view.socket).await, process(socket).await);
+    let socket = socket.display();
+    match known {
+        Some(_) if known == new => Ok(()),
+        Some(_) if reads_any => Err(Failed::refused(format!(
+            "this node reads the HAProxy at {own}, and {file} is for another one, at {socket}. A node reads only one \
+             HAProxy. Nothing was changed"
+        ))),
+        _ if reader::can_let_node_read(shared) => Ok(()),
+        _ => Err(Failed::refused(format!(
+            "this node looks for HAProxy at {own}, but its stats socket is {socket}. Nothing was changed. Write haproxy = \
+             \"{socket}\" under [balancer] in the node's configuration, restart the node, and repeat this command"
+        ))),
+    }
+}
+
+impl Change<'_> {
+    /// Writes the new text, and tries it.
+    async fn load(
+        &mut self,
+        view: &BalancerView,
+        backend: &str,
+        present: &str,
+        after: &str,
+    ) -> Result<(), Failed> {
+        let running = look(self.socket.as_deref()).await;
+        if present != after {
+            self.provide_state_file(view, after)?;
+            self.haproxy.write(after)?;
+        } else if !running.as_ref().is_some_and(|running| lacks_servers(running, backend, view)) {
+            return Ok(());
+        }
+        reload(&self.arguments.reload)?;
+        self.warnings.clear();
+        let Some(socket) =
+            self.socket.as_deref().filter(|_| running.is_some() || self.haproxy.runs())
+        else {
+            self.warnings.push(
+                "baton sees no HAProxy with a stats socket here, so the new backend was not tried"
+                    .to_owned(),
+            );
+            return Ok(());
+        };
+        let (client, before) = (&self.shared.client(), self.before.as_ref());
+        let trial = Trial { client, view, socket, backend, before };
+        let checks_take = settings::time_of_checks(&self.haproxy.whole(after), backend);
+        tell(self.shared, || format!("waiting {checks_take:?} for HAProxy's checks"));
+        match trial.run(running.map(|it| it.process), checks_take).await {
+            Verdict::Passes(warnings) => (self.is_loaded, self.warnings) = (true, warnings),
+            Verdict::Harms(harm) => return Err(self.restore(&trial, after, &harm).await),
+            Verdict::NotLoaded => {
+                let why = format!("no new process of HAProxy has answered within {LOADS_WITHIN:?}");
+                if self.arguments.reload == RELOAD {
+                    return Err(not_loaded(&format!(
+                        "{why}; for the cause: journalctl -u haproxy"
+                    )));
+                }
+                // A person's own command may leave the reload to something else.
+                self.warnings.push(format!("{why}, so the new backend was not tried"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts the old text back after the new one has taken a healthy server down. Returns the error of the command.
+    async fn restore(&self, trial: &Trial<'_>, tried: &str, harm: &str) -> Failed {
+        let (file, backend) = (self.haproxy.file.display(), trial.backend);
+        let cause = format!(
+            "{harm}, although its service is ready and HAProxy had it up before. The backend {backend} probably has a check that \
+             the service does not pass, such as one without its host name. Correct or remove that check, or --httpchk"
+        );
+        if tried == self.original {
+            return Failed::error(format!(
+                "{cause}. {file} had this text already, so there is no old one to restore"
+            ));
+        }
+        let running = look(Some(trial.socket)).await.map(|checks| checks.process);
+        if let Err(failed) =
+            self.haproxy.write(&self.original).and_then(|()| reload(&self.arguments.reload))
+        {
+            return Failed::error(format!(
+                "{cause}. The old {file} could not be restored: {}",
+                failed.message
+            ));
+        }
+        let checks_take = settings::time_of_checks(&self.haproxy.whole(&self.original), backend);
+        match trial.run(running, checks_take).await {
+            Verdict::Passes(_) => {
+                Failed::refused(format!("{cause}. The old {file} is restored and loaded"))
+            }
+            Verdict::Harms(harm) => Failed::error(format!(
+                "{cause}. The old {file} is restored, but with it {harm}, too: it has changes that HAProxy had not loaded yet"
+            )),
+            Verdict::NotLoaded => Failed::error(format!(
+                "{cause}. The old {file} is restored, but HAProxy has not loaded it: reload HAProxy now"
+            )),
+        }
+    }
+
+    /// Creates the server-state file if the text names it. With `zero-warning`, HAProxy refuses the text otherwise.
+    fn provide_state_file(&self, view: &BalancerView, text: &str) -> Result<(), Failed> {
+        let path = &view.state_file;
+        if self.socket.is_none() || !text.contains(&*path.to_string_lossy()) {
+            return Ok(());
+        }
+        let failed =
+            |error| Failed::error(format!("{} cannot be provided: {error}", path.display()));
+        if path.parent().is_some_and(Path::is_dir) {
+            state_file::create(path).map_err(failed)?;
+        }
+        if reader::can_let_node_read(self.shared) {
+            state_file::create_at_boot(path, &self.arguments.group).map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    async fn check_answers(&self, view: &BalancerView) -> Result<(), Failed> {
+        let answer = Checks::read(self.socket.as_ref().unwrap_or(&view.socket)).await;
+        answer.map(drop).map_err(|why| not_loaded(&format!("HAProxy does not answer: {why}")))
+    }
+
+    /// Adds an empty backend for each other group that a frontend names. HAProxy would refuse the whole file without it.
+    async fn with_other_groups(&self, mut config: String) -> Result<String, Failed> {
+        let status: Status = self.shared.client().get("/v1/status").await?;
+        for name in status.groups.iter().map(|group| &group.name) {
+            let whole = self.haproxy.whole(&config);
+            if existing::is_used(&whole, name) && !existing::has_backend(&whole, name) {
+                config = section::placed(&config, name, &format!("backend {name}"))
+                    .map_err(Failed::refused)?;
+                tell(self.shared, || {
+                    format!(
+                        "backend {name} has no servers yet: baton lb haproxy -g {name} --apply {}",
+                        self.haproxy.file.display()
+                    )
+                });
+            }
+        }
+        Ok(config)
+    }
+
+    fn report(&self, file: &Path, name: &str, after: &str, begins_to_read: bool) {
+        let (before, whole) = (self.original.as_str(), self.haproxy.whole(after));
+        let state = match (before == after, self.is_loaded) {
+            (true, false) => "is unchanged",
+            (true, true) => "is unchanged, and was loaded",
+            (false, false) => "was written",
+            (false, true) => "was written and loaded",
+        };
+        let mut words = format!("{}: backend {name} {state}", file.display());
+        if begins_to_read {
+            words += &format!(
+                "; from now on, baton reads this HAProxy ([balancer] in {DEFAULT_CONFIG})"
+            );
+        }
+        for (old, new) in existing::renamed(before, after, name) {
+            words += &format!("\nserver {old} is now called {new}, like its node");
+        }
+        let warnings = [self.warnings.clone(), warnings(&whole, name, [before, after])].concat();
+        words.extend(warnings.iter().map(|warning| format!("\nwarning: {warning}")));
+        let (changed, used) = (before != after, existing::is_used(&whole, name));
+        let result = serde_json::json!({"backend": name, "changed": changed, "used": used, "warnings": warnings});
+        done(self.shared.output, result, &words);
+    }
+}
+
+/// Returns whether HAProxy runs without a server or an agent that its file has, as after a reload that failed.
+fn lacks_servers(running: &Checks, backend: &str, view: &BalancerView) -> bool {
+    !view.servers.iter().all(|server| {
+        running.servers.iter().any(|it| {
+            let has_agent = it.seen.agent != AgentLink::Missing || server.agent_port.is_none();
+            it.backend == backend && it.name.to_string() == server.name && has_agent
+        })
+    })
+}
+
+/// Returns the problems that the configuration shows by itself.
+fn warnings(whole: &str, name: &str, [before, after]: [&str; 2]) -> Vec<String> {
+    let undrained = existing::list_undrained(after, name).into_iter().map(|server| {
+        format!("server {server} has no agent-check. If it is a node of the group, its requests fail during restarts")
+    });
+    let mut warnings: Vec<_> = undrained.collect();
+    if let Some(tool) = existing::manager(after).filter(|_| before != after) {
+        warnings.push(format!(
+            "{tool} seems to manage this file, and would undo the change. Copy the backend {name} into your template"
+        ));
+    }
+    if daemon::systemctl(&["is-active", "haproxy"]).is_ok()
+        && daemon::systemctl(&["is-enabled", "haproxy"]).is_err()
+    {
+        warnings.push("HAProxy does not start at boot: systemctl enable haproxy".to_owned());
+    }
+    if whole.lines().any(|line| existing::words(line).take(2).eq(["frontend", name])) {
+        warnings.push(format!(
+            "the frontend {name} has the name of the backend, which HAProxy refuses from version 3.3 on. Rename the frontend"
+        ));
+    }
+    if !existing::is_used(whole, name) {
+        warnings.push(format!(
+            "no frontend names this backend, and baton drains no other: requests through another one will fail. Add to \
+             your frontend: default_backend {name}"
+        ));
+    }
+    warnings
+}
+
+fn not_loaded(why: &str) -> Failed {
+    Failed::error(format!(
+        "the configuration was written but not loaded: {why}\nStart or reload HAProxy yourself, and repeat this command. If \
+         HAProxy does not run as haproxy.service here, name the command that reloads it with --reload"
+    ))
 }
 
 /// Runs the command that makes HAProxy load its configuration, without a shell.
-pub fn reload(command: &str) -> Result<(), Failed> {
-    let failed = |why: String| {
-        Failed::error(format!(
-            "the configuration was written but not loaded: {command}: {why}\nStart or reload HAProxy yourself, and \
-             repeat this command. For later changes, name the command that reloads HAProxy here with --reload"
-        ))
-    };
+fn reload(command: &str) -> Result<(), Failed> {
+    if command == RELOAD && daemon::systemctl(&["is-active", "haproxy"]).is_err() {
+        return Err(not_loaded("haproxy.service does not run, and baton does not start it"));
+    }
+    let failed = |why: String| not_loaded(&format!("{command}: {why}"));
     let mut words = command.split_whitespace();
     let program = words.next().ok_or_else(|| failed("an empty command".to_owned()))?;
     let output = Command::new(program).args(words).output();
@@ -68,67 +327,4 @@ pub fn reload(command: &str) -> Result<(), Failed> {
     }
     let said = String::from_utf8_lossy(&output.stderr);
     Err(failed(format!("{} {}", output.status, said.trim())))
-}
-
-/// Returns whether [`let_node_read`] can change the configuration of the node on this machine.
-pub fn can_let_node_read(shared: &Shared) -> bool {
-    Path::new(DEFAULT_CONFIG).exists() && daemon::is_installed(shared)
-}
-
-/// Makes the node on this machine read HAProxy, where the package's unit runs it. Returns whether it does.
-pub async fn let_node_read(
-    shared: &Shared,
-    group: &GroupName,
-    backend: &str,
-) -> Result<bool, Failed> {
-    let file = Path::new(DEFAULT_CONFIG);
-    let failed =
-        |error: &dyn std::fmt::Display| Failed::error(format!("{}: {error}", file.display()));
-    if !can_let_node_read(shared) {
-        return Ok(false);
-    }
-    let before = std::fs::read_to_string(file).map_err(|error| failed(&error))?;
-    let after = edit::with_balancer(&before, group, backend).map_err(|error| failed(&error))?;
-    if before != after {
-        replace(file, &after).map_err(|error| failed(&error))?;
-        daemon::restart(shared)?;
-        join::admitted(shared).await?;
-    }
-    Ok(true)
-}
-
-/// Waits until the node has read each server from HAProxy, and the whole mesh knows that this node reads it. A rollout that
-/// began earlier would restart servers without waiting for HAProxy.
-pub async fn wait_until_seen(client: &Client, written: &BalancerView) -> Result<(), Failed> {
-    let until = Instant::now() + SEEN_WITHIN;
-    loop {
-        let view: BalancerView = client.get(&format!("/v1/balancers/{}", written.group)).await?;
-        let is_written = |name: &str| written.servers.iter().any(|server| server.name == name);
-        let unseen =
-            view.servers.iter().find(|server| server.state.is_none() && is_written(&server.name));
-        let missing = match unseen {
-            None if view.read_here => return Ok(()),
-            None => "the mesh does not know yet that this server reads HAProxy".to_owned(),
-            Some(unseen) => format!("HAProxy has reported no state of {}", unseen.name),
-        };
-        if Instant::now() >= until {
-            let message = format!("not within {SEEN_WITHIN:?}: {missing}");
-            return Err(Failed { message, exit: Exit::TimedOut });
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-}
-
-/// Gives the leader time to get the first reading. A deployment before that would call the balancer silent and all servers
-/// down. Servers that are really down are no failure of this command.
-pub async fn wait_until_reported(client: &Client, group: &GroupName) -> Result<(), Failed> {
-    let until = Instant::now() + REPORTED_WITHIN;
-    loop {
-        let status: Status = client.get("/v1/status").await?;
-        let group = status.group(group);
-        if group.is_some_and(|it| it.serving == Some(it.counted)) || Instant::now() >= until {
-            return Ok(());
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
 }

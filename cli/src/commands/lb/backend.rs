@@ -2,6 +2,8 @@
 
 use baton_node::api::view::{BalancerServer, BalancerView};
 
+use super::health_check::HealthCheck;
+
 /// Returns the backend `name` with the group's servers.
 ///
 /// Where no node reads HAProxy, a drain waits until the service has no connections. HAProxy would keep a connection
@@ -11,29 +13,24 @@ use baton_node::api::view::{BalancerServer, BalancerView};
 /// restarting at that moment. `redispatch` sends a request whose connection is refused to another server at once.
 ///
 /// The agent's percentages refer to the weight of 100. HAProxy does not treat an unreachable agent as an error, so
-/// the service has a health check as well.
+/// each server has a check as well, which notices a dead machine.
 ///
 /// # Errors
 /// Fails if a member does not say where its service is.
-pub fn text(name: &str, view: &BalancerView, check_path: Option<&str>) -> Result<String, String> {
+pub fn text(name: &str, view: &BalancerView, check: &HealthCheck<'_>) -> Result<String, String> {
     let mut lines = vec![format!("backend {name}"), "    balance roundrobin".to_owned()];
     lines.push("    option redispatch 1".to_owned());
-    if let Some(path) = check_path {
-        // The option may name the method as well, as in HAProxy's own syntax.
-        let request = if path.contains(' ') { path.to_owned() } else { format!("GET {path}") };
-        lines.push(format!("    option httpchk {request}"));
-        lines.push("    http-check expect status 200".to_owned());
-    }
+    lines.extend(check.lines().iter().map(|line| format!("    {line}")));
     if !view.watched {
         lines.push("    # no node of the mesh reads this HAProxy".to_owned());
         lines.push("    option http-server-close".to_owned());
     }
-    lines.push(
+    lines.push(check.with_options(
         "    default-server weight 100 inter 1s fall 3 rise 2 agent-inter 1s init-addr last,libc,none"
             .to_owned(),
-    );
+    ));
     for server in &view.servers {
-        lines.push(line(server, &view.group)?);
+        lines.push(check.with_options(line(server, &view.group)?));
     }
     Ok(lines.join("\n") + "\n")
 }
@@ -45,7 +42,7 @@ fn line(server: &BalancerServer, group: &str) -> Result<String, String> {
     })?;
     let port = server.port.ok_or_else(|| {
         format!(
-            "{name} does not say where its service answers: give it a variable `port` in its config \
+            "{name} does not say where its service answers: give it a variable `port` with a number in its config \
              ([groups.{group}], vars = {{ port = \"8080\" }})"
         )
     })?;
@@ -76,17 +73,11 @@ mod tests {
 
     #[test]
     fn each_member_is_a_server_with_a_check_and_its_agent() {
-        let text = text("shop", &view(Some(8080), Some(7401)), Some("/ready")).unwrap();
+        let text = text("shop", &view(Some(8080), Some(7401)), &HealthCheck::default()).unwrap();
         assert!(text.starts_with("backend shop\n"), "{text}");
-        assert!(text.contains("option httpchk GET /ready\n"), "{text}");
+        assert!(!text.contains("http"), "{text}");
         let line = "    server web1 10.0.0.1:8080 check agent-check agent-port 7401 agent-send \"web\\n\"\n";
         assert!(text.ends_with(line), "{text}");
-    }
-
-    #[test]
-    fn a_check_may_name_its_method() {
-        let text = text("web", &view(Some(8080), None), Some("HEAD /ready")).unwrap();
-        assert!(text.contains("option httpchk HEAD /ready\n"), "{text}");
     }
 
     #[test]
@@ -94,13 +85,13 @@ mod tests {
         let option = "    option http-server-close\n";
         let watched = view(Some(8080), Some(7401));
         let unread = BalancerView { watched: false, ..watched.clone() };
-        assert!(!text("web", &watched, None).unwrap().contains(option));
-        assert!(text("web", &unread, None).unwrap().contains(option));
+        assert!(!text("web", &watched, &HealthCheck::default()).unwrap().contains(option));
+        assert!(text("web", &unread, &HealthCheck::default()).unwrap().contains(option));
     }
 
     #[test]
     fn a_member_without_an_agent_is_only_checked_and_one_without_a_port_is_named() {
-        let text_of = |port, agent| text("web", &view(port, agent), None);
+        let text_of = |port, agent| text("web", &view(port, agent), &HealthCheck::default());
         assert!(text_of(Some(80), None).unwrap().ends_with("server web1 10.0.0.1:80 check\n"));
         assert!(text_of(None, None).unwrap_err().starts_with("web1 does not say where"));
     }

@@ -4,7 +4,8 @@ use baton_node::api::view::BalancerView;
 use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::slot::Slot;
 
-use super::existing::{begins_section, lines_of};
+use super::existing::lines_of;
+use super::settings::defaults;
 
 /// Comment that marks these lines, so that they can be replaced in a backend that somebody else wrote.
 const MARK: &str = " # added by baton";
@@ -21,11 +22,8 @@ pub fn placed(config: &str, name: &str, view: &BalancerView, with_cookie: bool) 
     let mut wanted = Vec::new();
     let has_canaries = view.strategy == Strategy::Canary;
     if has_canaries || view.servers.iter().any(|server| server.slot == Slot::Second) {
-        // A backend inherits the settings of the last `defaults` before it.
-        let defaults = lines.iter().take(section.start).rposition(|it| keyword(it) == "defaults");
-        let defaults = lines.iter().skip(defaults.map_or(usize::MAX, |at| at + 1));
-        let defaults = defaults.take_while(|it| !begins_section(it));
-        let all: Vec<_> = defaults.chain(&backend).collect();
+        let defaults = defaults(&lines, section.start);
+        let all: Vec<_> = defaults.iter().chain(&backend).collect();
         let mode = all
             .iter()
             .rfind(|it| keyword(it) == "mode")

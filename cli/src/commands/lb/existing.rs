@@ -72,7 +72,7 @@ pub fn with_agents(
 /// Returns whether a frontend sends requests to a backend of this name.
 pub fn is_used(config: &str, name: &str) -> bool {
     config.lines().any(|line| {
-        let mut words = line.split_whitespace();
+        let mut words = words(line);
         matches!(words.next(), Some("default_backend" | "use_backend" | "listen"))
             && words.next() == Some(name)
     })
@@ -132,6 +132,11 @@ pub fn begins_section(line: &str) -> bool {
     SECTIONS.contains(&line.split_whitespace().next().unwrap_or_default())
 }
 
+/// Returns whether the configuration has a backend of this name.
+pub fn has_backend(config: &str, name: &str) -> bool {
+    config.lines().any(|line| backend_name(line) == Some(name))
+}
+
 /// Returns the lines of the backend `name`, whoever has written it.
 pub fn lines_of(lines: &[&str], name: &str) -> Option<Range<usize>> {
     sections(lines)
@@ -140,13 +145,13 @@ pub fn lines_of(lines: &[&str], name: &str) -> Option<Range<usize>> {
 }
 
 /// Returns the name of the section that a line begins, if it can have servers.
-fn backend_name(line: &str) -> Option<&str> {
-    let mut words = line.split_whitespace();
+pub fn backend_name(line: &str) -> Option<&str> {
+    let mut words = words(line);
     matches!(words.next(), Some("backend" | "listen")).then(|| words.next())?
 }
 
 /// Returns the lines of each section.
-fn sections(lines: &[&str]) -> Vec<Range<usize>> {
+pub fn sections(lines: &[&str]) -> Vec<Range<usize>> {
     let starts =
         lines.iter().enumerate().filter(|(_, line)| begins_section(line)).map(|(at, _)| at);
     let starts: Vec<_> = starts.chain([lines.len()]).collect();
@@ -266,6 +271,11 @@ fn completed(section: &[&str], view: &BalancerView) -> Vec<String> {
         with_words(line, &missing)
     };
     section.iter().map(complete).collect()
+}
+
+/// Returns the words of a line, without its comment and without the quotes around a word.
+pub fn words(line: &str) -> impl Iterator<Item = &str> {
+    split_comment(line).0.split_whitespace().map(|word| word.trim_matches(['"', '\'']))
 }
 
 fn has_word(line: &str, wanted: &str) -> bool {

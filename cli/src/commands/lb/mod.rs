@@ -4,21 +4,25 @@ mod apply;
 mod backend;
 mod canary;
 mod existing;
+mod health_check;
+mod installation;
+mod reader;
 mod section;
+mod settings;
+mod socket;
+mod trial;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use baton_node::api::view::{BalancerView, Status};
+use baton_node::api::view::BalancerView;
+use baton_node::balancer::state_file;
 use baton_protocol::id::GroupName;
 
-use crate::commands::daemon;
-use crate::commands::deploy::tell;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{done, print_line};
-
-/// Times that the backend is written if the group changes meanwhile, as just after a restart of its daemons.
-const ATTEMPTS_MAX: usize = 3;
+use crate::output::print_line;
+use health_check::{HealthCheck, chooses_kind};
+use installation::Installation;
 
 /// Supported load balancers.
 #[derive(Debug, clap::Subcommand)]
@@ -40,8 +44,8 @@ pub struct Arguments {
     /// Name of the backend [default: the backend that has the group's servers, or else the name of the group].
     #[arg(long)]
     backend: Option<String>,
-    /// Path, or method and path, of HAProxy's health check [default: the release's `ready.http`; without it,
-    /// HAProxy only tries to connect].
+    /// Path, or method and path, for an HTTP check in a backend that baton writes [default: the check that the backend has.
+    /// In a new one, HAProxy only tries to connect, and baton's agent says whether the service is ready].
     #[arg(long)]
     httpchk: Option<String>,
     /// Set no cookie in a group with canaries. Each request may then reach either version.
@@ -51,15 +55,11 @@ pub struct Arguments {
     #[arg(long, value_name = "FILE")]
     diff: Option<PathBuf>,
     /// Write the backend into this configuration file. HAProxy checks the file before it is replaced, and then
-    /// loads it. The node on this machine reads HAProxy from then on.
+    /// loads it. If its checks then take a healthy server down, the old file is restored. The node on this machine reads HAProxy from then on.
     #[arg(long, value_name = "FILE", conflicts_with = "diff")]
     apply: Option<PathBuf>,
     /// Command that makes HAProxy load its configuration.
-    #[arg(
-        long,
-        env = "BATON_HAPROXY_RELOAD",
-        default_value = "systemctl reload-or-restart haproxy"
-    )]
+    #[arg(long, env = "BATON_HAPROXY_RELOAD", default_value = apply::RELOAD)]
     reload: String,
 }
 
@@ -67,21 +67,19 @@ pub struct Arguments {
 pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let Command::Haproxy(arguments) = command;
     if let Some(file) = &arguments.apply {
-        return apply_to(shared, &arguments, file).await;
+        return apply::run(shared, &arguments, file).await;
     }
-    let view = arguments.view(shared).await?;
     if let Some(file) = &arguments.diff {
-        let before = read(file)?;
-        print_line(&section::difference(&before, &arguments.changed(&before, &view)?.1));
+        let haproxy = Installation::of(file)?;
+        let before = haproxy.read()?;
+        let (view, _) = arguments.view_for(shared, &haproxy, &before).await?;
+        print_line(&section::difference(&before, &arguments.changed(&haproxy, &before, &view)?.1));
     } else {
+        let view = arguments.view(shared).await?;
+        let check = HealthCheck { asked: arguments.httpchk.as_deref(), ..HealthCheck::default() };
+        let backend = backend::text(arguments.name(), &view, &check).map_err(Failed::refused)?;
         print_line(
-            canary::placed(
-                &arguments.own_backend(&view)?,
-                arguments.name(),
-                &view,
-                !arguments.no_cookie,
-            )
-            .trim_end(),
+            canary::placed(&backend, arguments.name(), &view, !arguments.no_cookie).trim_end(),
         );
     }
     Ok(Exit::Done)
@@ -95,23 +93,44 @@ impl Arguments {
     async fn view(&self, shared: &Shared) -> Result<BalancerView, Failed> {
         let mut view: BalancerView =
             shared.client().get(&format!("/v1/balancers/{}", self.group)).await?;
-        view.watched |= self.apply.is_some() && apply::can_let_node_read(shared);
+        view.watched |= self.apply.is_some() && reader::can_let_node_read(shared);
         Ok(view)
     }
 
-    fn own_backend(&self, view: &BalancerView) -> Result<String, Failed> {
-        let check_path = self.httpchk.as_deref().or(view.check_path.as_deref());
-        backend::text(self.name(), view, check_path).map_err(Failed::refused)
+    /// Returns the group as this HAProxy is to know it, and its stats socket. `own` is the text of its file.
+    async fn view_for(
+        &self,
+        shared: &Shared,
+        haproxy: &Installation,
+        own: &str,
+    ) -> Result<(BalancerView, Option<PathBuf>), Failed> {
+        let mut view = self.view(shared).await?;
+        let socket = socket::choose(haproxy, own, &view).await;
+        // A node that reads HAProxy, and whose configuration stays, keeps the file beside its own socket.
+        if let Some(socket) =
+            socket.as_ref().filter(|_| !view.read_here || reader::can_let_node_read(shared))
+        {
+            view.state_file = state_file::path(socket, &self.group);
+        }
+        Ok((view, socket))
     }
 
-    /// Returns the name of the group's backend, and the configuration with it.
-    fn changed(&self, before: &str, view: &BalancerView) -> Result<(String, String), Failed> {
-        let (name, own) = (self.name(), self.own_backend(view)?);
+    /// Returns the name of the group's backend, and the text of the file with it.
+    fn changed(
+        &self,
+        haproxy: &Installation,
+        before: &str,
+        view: &BalancerView,
+    ) -> Result<(String, String), Failed> {
+        let name = self.name();
+        // This refuses a group whose servers have no port, also for a backend that somebody else wrote.
+        backend::text(name, view, &HealthCheck::default()).map_err(Failed::refused)?;
+        let is_used = existing::is_used(&haproxy.whole(before), name);
         // Another backend may have the same servers, such as one for administrators.
-        let is_own = section::exists(before, name) && existing::is_used(before, name);
+        let is_own = section::exists(before, name) && is_used;
         let wanted = if is_own { Some(name) } else { self.backend.as_deref() };
         let existing = existing::with_agents(before, wanted, view).map_err(Failed::refused)?;
-        let is_meant = self.backend.is_some() || existing::is_used(before, name);
+        let is_meant = self.backend.is_some() || is_used;
         let (name, after) = match (existing, existing::find_partial(before, view)) {
             (Some(found), _) => found,
             (None, Some(other)) if !is_meant || other == name => {
@@ -121,113 +140,59 @@ impl Arguments {
                 )));
             }
             (None, _) => {
-                (name.to_owned(), section::placed(before, name, &own).map_err(Failed::refused)?)
+                self.check_other_files(haproxy, view, is_meant)?;
+                let after = self.with_own_backend(haproxy, before, view);
+                (name.to_owned(), after.map_err(Failed::refused)?)
             }
         };
         existing::check_references(before, &after, &name).map_err(Failed::refused)?;
         let after = canary::placed(&after, &name, view, !self.no_cookie);
         Ok((name, after))
     }
-}
 
-async fn apply_to(shared: &Shared, arguments: &Arguments, file: &Path) -> Outcome {
-    let (client, original) = (shared.client(), read(file)?);
-    let mut view = arguments.view(shared).await?;
-    let was_read = view.read_here;
-    for _ in 0..ATTEMPTS_MAX {
-        let before = read(file)?;
-        let (name, after) = arguments.changed(&before, &view)?;
-        let after = with_other_groups(shared, after, file).await?;
-        if before != after {
-            apply::write(file, &after)?;
-            apply::reload(&arguments.reload)?;
+    /// Refuses to add a backend if another file has one of its name, or the one that is meant.
+    fn check_other_files(
+        &self,
+        haproxy: &Installation,
+        view: &BalancerView,
+        is_meant: bool,
+    ) -> Result<(), Failed> {
+        for (path, text) in haproxy.others() {
+            let named = existing::has_backend(text, self.name()).then(|| self.name().to_owned());
+            if let Some(name) = named.or(existing::find_partial(text, view).filter(|_| !is_meant)) {
+                return Err(Failed::refused(format!(
+                    "the backend {name} is in {}, which HAProxy loads, too. Repeat this command with that file",
+                    path.display()
+                )));
+            }
         }
-        let reads = apply::let_node_read(shared, &arguments.group, &name).await? || view.read_here;
-        if reads {
-            apply::wait_until_seen(&client, &view).await?;
-            apply::wait_until_reported(&client, &arguments.group).await?;
-        }
-        view = arguments.view(shared).await?;
-        if arguments.changed(&after, &view)?.1 == after {
-            report(shared, file, &name, [&original, &after], reads && !was_read);
-            return Ok(Exit::Done);
-        }
+        Ok(())
     }
-    Err(Failed::error(format!(
-        "the servers of {} are still changing: repeat this command",
-        arguments.group
-    )))
-}
 
-/// Adds an empty backend for each other group that a frontend names. HAProxy would refuse the whole file without it.
-async fn with_other_groups(
-    shared: &Shared,
-    mut config: String,
-    file: &Path,
-) -> Result<String, Failed> {
-    let status: Status = shared.client().get("/v1/status").await?;
-    for name in status.groups.iter().map(|group| &group.name) {
-        if existing::is_used(&config, name)
-            && existing::lines_of(&config.lines().collect::<Vec<_>>(), name).is_none()
-        {
-            config = section::placed(&config, name, &format!("backend {name}"))
-                .map_err(Failed::refused)?;
-            tell(shared, || {
-                format!(
-                    "backend {name} has no servers yet: baton lb haproxy -g {name} --apply {}",
-                    file.display()
-                )
-            });
+    /// Returns the text of the file with the backend that baton writes.
+    fn with_own_backend(
+        &self,
+        haproxy: &Installation,
+        before: &str,
+        view: &BalancerView,
+    ) -> Result<String, String> {
+        let (name, head) = (self.name(), format!("backend {}\n", self.name()));
+        // An empty backend shows which settings the real one would inherit at its place.
+        let empty = haproxy.whole(&section::placed(before, name, &head)?);
+        let (lines, present): (Vec<_>, Vec<_>) =
+            (empty.lines().collect(), before.lines().collect());
+        let place = existing::lines_of(&lines, name).unwrap_or_default().start;
+        let own = existing::lines_of(&present, name).and_then(|own| present.get(own));
+        let check = HealthCheck {
+            asked: self.httpchk.as_deref(),
+            present: section::inside(own.unwrap_or_default(), name),
+            ready_path: view.check_path.as_deref(),
+            is_inherited: settings::defaults(&lines, place).into_iter().any(chooses_kind),
+        };
+        let mut text = backend::text(name, view, &check)?;
+        if settings::lacks_http_mode(&empty, name) {
+            text.insert_str(head.len(), "    mode http\n");
         }
+        section::placed(before, name, &text)
     }
-    Ok(config)
-}
-
-fn report(
-    shared: &Shared,
-    file: &Path,
-    name: &str,
-    [before, after]: [&str; 2],
-    begins_to_read: bool,
-) {
-    let state = if before == after { "is unchanged" } else { "was written and loaded" };
-    let mut words = format!("{}: backend {name} {state}", file.display());
-    if begins_to_read {
-        words += "; from now on, baton reads this HAProxy ([balancer] in /etc/baton/node.toml)";
-    }
-    for (old, new) in existing::renamed(before, after, name) {
-        words += &format!("\nserver {old} is now called {new}, like its node");
-    }
-    for server in existing::list_undrained(after, name) {
-        words += &format!(
-            "\nwarning: server {server} has no agent-check. If it is a node of the group, its requests fail during restarts"
-        );
-    }
-    if let Some(tool) = existing::manager(after).filter(|_| before != after) {
-        words += &format!(
-            "\nwarning: {tool} seems to manage this file, and would undo the change. Copy the backend {name} into your template"
-        );
-    }
-    if daemon::systemctl(&["is-active", "haproxy"]).is_ok()
-        && daemon::systemctl(&["is-enabled", "haproxy"]).is_err()
-    {
-        words += "\nwarning: HAProxy does not start at boot: systemctl enable haproxy";
-    }
-    let is_used = existing::is_used(after, name);
-    if !is_used {
-        words += &format!(
-            "\nwarning: no frontend names this backend, and baton drains no other: requests through another one will fail. Add to \
-             your frontend: default_backend {name}"
-        );
-    }
-    done(
-        shared.output,
-        serde_json::json!({"backend": name, "changed": before != after, "used": is_used}),
-        &words,
-    );
-}
-
-fn read(file: &Path) -> Result<String, Failed> {
-    let failed = |error| Failed::refused(format!("{} cannot be read: {error}", file.display()));
-    std::fs::read_to_string(file).map_err(failed)
 }

@@ -1,5 +1,7 @@
 //! Edits baton's part of a configuration file. It lies between two marker lines, and nothing outside them changes.
 
+use super::existing::backend_name;
+
 fn marks(name: &str) -> [String; 2] {
     ["begin", "end"].map(|word| format!("# baton: {word} of backend {name}"))
 }
@@ -8,6 +10,12 @@ fn marks(name: &str) -> [String; 2] {
 pub fn exists(config: &str, name: &str) -> bool {
     let [begin, _] = marks(name);
     config.lines().any(|line| line.trim() == begin)
+}
+
+/// Returns those lines of a backend that stand before its second marker.
+pub fn inside<'a>(lines: &[&'a str], name: &str) -> Vec<&'a str> {
+    let [_, end] = marks(name);
+    lines.iter().copied().take_while(|line| line.trim() != end).collect()
 }
 
 /// Returns the file with `text` between the markers of this backend. Replaces the old part, or appends a new one.
@@ -29,7 +37,7 @@ pub fn placed(before: &str, name: &str, text: &str) -> Result<String, String> {
     };
     let tail = tail.iter().skip_while(|line| line.trim() != end).skip(1).copied();
     let outside: Vec<_> = head.iter().copied().chain(tail.clone()).collect();
-    if outside.iter().any(|line| line.split_whitespace().eq(["backend", name])) {
+    if outside.iter().any(|line| backend_name(line) == Some(name)) {
         return Err(format!(
             "there is a backend {name} that baton has not written: remove it, or put it between the \
              lines \"{begin}\" and \"{end}\""
@@ -75,6 +83,9 @@ mod tests {
     fn what_others_wrote_is_not_touched() {
         let theirs = format!("{FILE}backend web\n  server c\n");
         assert!(placed(&theirs, "web", "backend web\n").unwrap_err().contains("not written"));
+        for head in ["backend web # ours", "listen web", "backend \"web\""] {
+            assert!(placed(&format!("{FILE}{head}\n"), "web", "backend web\n").is_err(), "{head}");
+        }
         assert!(placed(&theirs, "shop", "backend shop\n").unwrap().starts_with(&theirs));
         let torn = format!("{FILE}# baton: begin of backend web\n");
         assert!(placed(&torn, "web", "backend web\n").is_err());

@@ -21,8 +21,8 @@ pub(crate) async fn balancer(
     Path(group): Path<String>,
 ) -> Reply<view::BalancerView> {
     let name: GroupName = parsed(&group)?;
-    let state_file = crate::balancer::state_file_path(&node.haproxy_socket, &name);
-    let viewed = look(&node, move |this, now| view::balancer(this, now, &name, state_file));
+    let socket = node.haproxy_socket.clone();
+    let viewed = look(&node, move |this, now| view::balancer(this, now, &name, socket));
     let found = viewed.await?.0;
     found.map(Json).ok_or_else(|| Problem::unknown(format!("there is no group {group}")))
 }

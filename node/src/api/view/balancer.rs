@@ -13,6 +13,8 @@ use baton_protocol::time::Instant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::balancer::state_file;
+
 /// Group, as a load balancer in front of it needs to know it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct BalancerView {
@@ -27,6 +29,9 @@ pub struct BalancerView {
     pub watched: bool,
     /// Strategy of the group's rollouts.
     pub strategy: Strategy,
+    /// Stats socket at which this node expects HAProxy.
+    #[serde(default)]
+    pub socket: PathBuf,
     /// Server-state file that this node keeps for HAProxy.
     pub state_file: PathBuf,
     /// Members of the group.
@@ -55,7 +60,7 @@ pub fn balancer(
     this: &Node,
     now: Instant,
     name: &GroupName,
-    state_file: PathBuf,
+    socket: PathBuf,
 ) -> Option<BalancerView> {
     let fleet = this.fleet();
     let group = fleet.groups().get(name)?;
@@ -75,7 +80,8 @@ pub fn balancer(
         watched: !group.watchers.is_empty(),
         read_here: group.watchers.contains(&this.id()),
         strategy: group.policy.strategy,
-        state_file,
+        state_file: state_file::path(&socket, name),
+        socket,
         servers,
     })
 }

@@ -1,0 +1,53 @@
+//! Results of HAProxy's checks of all its servers, for the command that changes its configuration.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use baton_protocol::agent::balancer::Server;
+use baton_protocol::slot::ServerName;
+
+use super::{HaProxy, stats};
+
+/// State of a running HAProxy.
+#[derive(Clone, Debug)]
+pub struct Checks {
+    /// Id of the process that has answered. A reload changes it.
+    pub process: u32,
+    /// Servers of all backends.
+    pub servers: Vec<CheckedServer>,
+}
+
+/// Server in a backend.
+#[derive(Clone, Debug)]
+pub struct CheckedServer {
+    /// Name of the backend.
+    pub backend: String,
+    /// Name of the server.
+    pub name: ServerName,
+    /// Address to which HAProxy sends, if it knows one.
+    pub address: Option<SocketAddr>,
+    /// State, with the reason if a check has taken the server down.
+    pub seen: Server,
+}
+
+impl Checks {
+    /// Asks HAProxy at a stats socket.
+    ///
+    /// # Errors
+    /// HAProxy does not answer, for the returned reason.
+    pub async fn read(socket: &Path) -> Result<Self, String> {
+        let haproxy = HaProxy { socket: socket.to_owned(), backends: [].into() };
+        // If the same process answers before and after, the statistics are its own.
+        let process = haproxy.process().await?;
+        let answers = haproxy.read().await?;
+        if haproxy.process().await? != process {
+            return Err("HAProxy is reloading".to_owned());
+        }
+        let addresses = stats::addresses(&answers.states);
+        let server = |(backend, name, seen): (String, ServerName, Server)| {
+            let address = addresses.get(&(backend.clone(), name.clone())).copied();
+            CheckedServer { backend, name, address, seen }
+        };
+        Ok(Self { process, servers: stats::all(&answers.statistics)?.map(server).collect() })
+    }
+}

@@ -1,0 +1,76 @@
+//! Processes of HAProxy on this machine.
+//!
+//! After a reload, the old process finishes its requests, and the stats socket shows only the new one. So the requests of old
+//! processes are counted by their connections, or a drain would not wait for them.
+
+use std::collections::{BTreeMap, HashSet};
+use std::fs;
+use std::net::SocketAddr;
+
+use crate::runtime::tcp_table;
+
+/// Returns the ids of all processes of HAProxy, also of those in containers.
+pub fn all() -> Vec<u32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    ids.filter(|id| is_haproxy(*id)).collect()
+}
+
+fn is_haproxy(process: u32) -> bool {
+    fs::read_to_string(format!("/proc/{process}/comm")).is_ok_and(|it| it.starts_with("haproxy"))
+}
+
+/// Returns the numbers in a line of `/proc/PID/status`, such as `Uid`.
+pub fn status(process: u32, key: &str) -> Vec<u32> {
+    let text = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    let line = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
+    line.unwrap_or_default().split_whitespace().filter_map(|it| it.parse().ok()).collect()
+}
+
+/// Returns the inodes of the sockets of a process; `None` if the daemon may not look at them.
+fn sockets(process: u32) -> Option<HashSet<u64>> {
+    let descriptors = fs::read_dir(format!("/proc/{process}/fd")).ok()?.flatten();
+    let inode = |link: std::path::PathBuf| {
+        link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+    };
+    Some(descriptors.filter_map(|it| inode(fs::read_link(it.path()).ok()?)).collect())
+}
+
+/// Processes of HAProxy beside the one that answers at the stats socket.
+#[derive(Debug, Default)]
+pub(super) struct OldProcesses {
+    /// Id of the process that has answered last. Only a reload changes it, and makes a process old.
+    answering: Option<u32>,
+    others: Vec<u32>,
+}
+
+impl OldProcesses {
+    /// Returns how many connections the old processes have to each of these servers. Blocks.
+    pub(super) fn connections(
+        &mut self,
+        answering: u32,
+        servers: &HashSet<SocketAddr>,
+    ) -> BTreeMap<SocketAddr, u32> {
+        if self.answering.replace(answering) != Some(answering) {
+            // In a container, a process knows itself by another id.
+            let answers = |id: &u32| *status(*id, "NSpid").last().unwrap_or(id) == answering;
+            let (present, others): (Vec<_>, Vec<_>) = all().into_iter().partition(answers);
+            // The master process has no requests. Without it, nothing is read between reloads.
+            let masters: Vec<_> = present.iter().flat_map(|id| status(*id, "PPid")).collect();
+            self.others = others.into_iter().filter(|id| !masters.contains(id)).collect();
+        }
+        self.others.retain(|process| is_haproxy(*process));
+        let mut counts = BTreeMap::new();
+        for process in self.others.iter().filter(|_| !servers.is_empty()) {
+            let own = sockets(*process);
+            // A process that has ended meanwhile has no connections.
+            let all = tcp_table::connections(*process).unwrap_or_default().into_iter();
+            // Without the right to see the owner, each connection to the server counts. A drain then takes longer at worst.
+            let all = all.filter(|it| own.as_ref().is_none_or(|own| own.contains(&it.inode)));
+            for connection in all.filter(|it| servers.contains(&it.peer)) {
+                *counts.entry(connection.peer).or_default() += 1;
+            }
+        }
+        counts
+    }
+}
