@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use super::Driver;
 use super::launch::{Launch, Launcher};
 use super::tasks::TaskRunner;
+use crate::runtime::systemd::environment::RUN_PREFIX;
 
 /// Name of the file with the environment variables of such a command. The one of the service may have other variables
 /// already, for its next start.
@@ -71,7 +72,7 @@ async fn environment(
     match runner {
         TaskRunner::Unit(mut unit) => {
             // No two commands may share the file into which secrets are printed.
-            let name = format!("baton-run-{}.service", crate::clock::wall_ms());
+            let name = format!("{RUN_PREFIX}{}.service", crate::clock::wall_ms());
             if let Some(launch @ Launch { container: Some(service), .. }) = &launch {
                 launch.load_image().await?;
                 return unit.container_environment(&name, launch, service, RUN_VARIABLES);

@@ -250,7 +250,7 @@ impl NodeHandle {
     pub fn tail(&self, group: &GroupName, lines: u32) -> Vec<String> {
         let lines = lines as usize;
         if let Some(units) = self.units.get(group) {
-            return systemd::tail(units.unit_patterns().iter().map(String::as_str), lines);
+            return systemd::journal::tail(units.unit_patterns().iter().map(String::as_str), lines);
         }
         // A shim writes to its directory at each start.
         let mut dirs = Slot::BOTH.map(|slot| state_dir(&self.run_dir, &slot.of(group)));

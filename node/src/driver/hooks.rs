@@ -10,6 +10,7 @@ use tracing::Instrument as _;
 
 use super::launch::{Audience, Launch, Launcher};
 use crate::config::{Hook, HooksConfig};
+use crate::runtime::secrets::Secrets;
 use crate::runtime::{command, program};
 
 /// Hooks of one service.
@@ -18,13 +19,15 @@ pub(super) struct Hooks {
     node: NodeName,
     group: GroupName,
     port: Option<String>,
+    secrets: Secrets,
     turn: Arc<Mutex<()>>,
 }
 
 impl Hooks {
     pub(super) fn new(launcher: &Launcher, node: NodeName) -> Self {
         let (config, group) = (launcher.config.hooks.clone(), launcher.group.clone());
-        Self { config, node, group, port: launcher.port(Audience::Users), turn: Arc::default() }
+        let (port, secrets) = (launcher.port(Audience::Users), launcher.secrets.clone());
+        Self { config, node, group, port, secrets, turn: Arc::default() }
     }
 
     /// Runs a hook for the release that runs, or is about to. A hook without a command succeeds.
@@ -34,7 +37,7 @@ impl Hooks {
         launch: Option<&Launch>,
     ) -> impl Future<Output = Result<(), String>> + use<> {
         let (command, limit) = (self.command(hook, launch), self.config.timeout);
-        let turn = Arc::clone(&self.turn);
+        let (turn, secrets) = (Arc::clone(&self.turn), self.secrets.clone());
         let run = async move {
             let Some(command) = command else { return Ok(()) };
             let _turn = turn.lock().await;
@@ -44,7 +47,7 @@ impl Hooks {
                     tracing::info!("succeeded");
                     return Ok(());
                 }
-                Ok(Ok(ended)) => ended.to_string(),
+                Ok(Ok(ended)) => ended.without(&secrets),
                 Ok(Err(error)) => format!("{program}: {error}"),
                 Err(_) => format!("killed after {limit:?}"),
             };

@@ -14,6 +14,7 @@ use baton_protocol::slot::{InstanceName, Slot};
 use crate::config::{GroupConfig, SecondSlot};
 use crate::container::Container;
 use crate::container::image::{self, ImageName};
+use crate::runtime::secrets::Secrets;
 use crate::store::Store;
 
 /// Source of the instructions: the releases on the disk, and this node's variables.
@@ -23,6 +24,7 @@ pub(super) struct Launcher {
     pub(super) slot: Slot,
     pub(super) config: GroupConfig,
     pub(super) store: Arc<Store>,
+    pub(super) secrets: Secrets,
 }
 
 /// Clients that may reach an instance.

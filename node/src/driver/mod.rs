@@ -78,6 +78,7 @@ use crate::net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
 use crate::notifications::Notifier;
 use crate::runtime::agent_check::AgentCheck;
 use crate::runtime::exec::ShimProgram;
+use crate::runtime::secrets::Secrets;
 use crate::runtime::systemd;
 use crate::store::Store;
 use crate::web::Access;
@@ -185,6 +186,7 @@ pub async fn start(
     let (tell_gate, gates) = mpsc::channel(GATES_MAX);
     let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone());
     let readings = read_balancer(&config.balancer, by_systemd);
+    let secrets = Secrets::of(config.groups.values().map(|group| &group.unit.environment));
     let driver = Driver {
         config,
         node,
@@ -197,6 +199,7 @@ pub async fn start(
             shim,
             by_systemd,
             settings_key,
+            secrets,
             shutdown,
             answer_query,
         },
@@ -300,6 +303,7 @@ struct Means {
     /// Whether systemd runs the services, and not only the adopted ones.
     by_systemd: bool,
     settings_key: SettingsKey,
+    secrets: Secrets,
     shutdown: Shutdown,
     answer_query: AnswerQuery,
 }
@@ -515,7 +519,8 @@ impl Driver {
     fn launcher(&self, instance: &InstanceName) -> Option<Launcher> {
         let InstanceName { name: group, slot } = instance.clone();
         let config = self.config.groups.get(&group)?.clone();
-        Some(Launcher { group, slot, config, store: Arc::clone(&self.means.store) })
+        let (store, secrets) = (Arc::clone(&self.means.store), self.means.secrets.clone());
+        Some(Launcher { group, slot, config, store, secrets })
     }
 
     /// Returns the task of an instance; `None` if the config no longer has the group. The node is then about to

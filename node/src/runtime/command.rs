@@ -11,8 +11,13 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::Instrument as _;
 
-/// Bytes of a line of output that are kept.
+use super::secrets::Secrets;
+
+/// Characters of a line of output that a report or the log quotes.
 const SHOWN: usize = 200;
+
+/// Bytes of a line of output that are kept. Secrets must be found in it before it is shortened.
+const LINE_BYTES_MAX: usize = 16 * 1024;
 
 /// Lines of each output stream that [`run_logged`] writes to the daemon's log.
 const LOGGED_MAX: usize = 100;
@@ -29,13 +34,25 @@ pub(crate) struct Ended {
     pub(crate) line: Option<String>,
 }
 
+impl Ended {
+    /// Describes the end without the secrets in the command's output.
+    pub(crate) fn without(self, secrets: &Secrets) -> String {
+        Self { line: self.line.map(|line| secrets.hide(&line)), ..self }.to_string()
+    }
+}
+
+/// Returns the beginning of a line, as far as reports quote it.
+pub(crate) fn shortened(line: &str) -> String {
+    line.chars().take(SHOWN).collect()
+}
+
 impl fmt::Display for Ended {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.status.code() {
             Some(code) => write!(f, "exit code {code}")?,
             None => write!(f, "{}", self.status)?,
         }
-        self.line.iter().try_for_each(|line| write!(f, ": {line}"))
+        self.line.iter().try_for_each(|line| write!(f, ": {}", shortened(line)))
     }
 }
 
@@ -79,7 +96,7 @@ async fn last_line_of(
         let output = text(line)?;
         if lines_to_log > 0 {
             lines_to_log -= 1;
-            tracing::info!(output);
+            tracing::info!(output = shortened(&output));
         }
         Some(output)
     };
@@ -91,7 +108,7 @@ async fn last_line_of(
             if *byte == b'\n' {
                 last = finish(&current).or(last);
                 current.clear();
-            } else if current.len() < SHOWN {
+            } else if current.len() < LINE_BYTES_MAX {
                 current.push(*byte);
             }
         }

@@ -4,7 +4,8 @@
 //! * [`exec`]: the daemon's handle on that shim
 //! * [`systemd`]: services in an adopted unit, or in one that baton writes
 //! * [`probe`]: whether a service answers
-//! * [`drain`]: how many connections it still has, from the kernel
+//! * [`drain`]: the connections that it still has, from the kernel; `tcp_table`: those of any process
+//! * [`secrets`]: values that no report may quote
 //! * [`agent_check`]: answers to HAProxy; `http_check`: answers to other balancers
 //! * [`logs`]: its output; `command`: a short command whose end is waited for
 
@@ -18,6 +19,7 @@ pub mod logs;
 pub mod memory;
 pub mod probe;
 pub(crate) mod program;
+pub mod secrets;
 pub mod shim;
 pub mod systemd;
 pub(crate) mod tcp_table;

@@ -16,16 +16,15 @@ use tokio::process::Command;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::secrets::Secrets;
 use super::systemd::user::ProcessUser;
 use super::{command, program};
-
-/// Characters of a body that a reason quotes.
-const SHOWN: usize = 200;
 
 /// Bytes of a body in which its first line is looked for.
 const BODY_BYTES_MAX: usize = 4 * 1024;
 
 /// Probes a service once. `tree` is the release's directory. A command runs there as `user`, or else as the daemon's user.
+/// A failure quotes none of the `secrets`.
 ///
 /// # Errors
 /// Description of the failure, for people: `connection refused`, `status 503: <first line of the body>`, `exit
@@ -35,12 +34,13 @@ pub async fn probe(
     tree: &Path,
     user: Option<ProcessUser>,
     within: Duration,
+    secrets: &Secrets,
 ) -> Result<(), String> {
     let asked = async {
         match probe {
-            Probe::Http(address) => http(address).await,
+            Probe::Http(address) => http(address, secrets).await,
             Probe::Tcp(address) => connect(address).await.map(drop),
-            Probe::Command(command) => run(command, tree, user).await,
+            Probe::Command(command) => run(command, tree, user, secrets).await,
         }
     };
     timeout(within, asked).await.unwrap_or_else(|_| Err(format!("no answer in {within:?}")))
@@ -50,7 +50,7 @@ async fn connect(address: &str) -> Result<TcpStream, String> {
     TcpStream::connect(address).await.map_err(|error| said(&error))
 }
 
-async fn http(address: &str) -> Result<(), String> {
+async fn http(address: &str, secrets: &Secrets) -> Result<(), String> {
     let uri: Uri = address.parse().map_err(|error| format!("{address}: {error}"))?;
     if uri.scheme_str() != Some("http") {
         return Err(format!("{address}: only http:// is probed"));
@@ -76,19 +76,19 @@ async fn http(address: &str) -> Result<(), String> {
         // An engine accepts connections to a published port, even if nothing in the container listens there.
         format!("{address} closes the connection without an answer; does the service listen on another port? ({})", in_full(&error))
     })?;
-    let verdict = judge(response).await;
+    let verdict = judge(response, secrets).await;
     drop(driver);
     verdict
 }
 
-async fn judge(response: Response<Incoming>) -> Result<(), String> {
+async fn judge(response: Response<Incoming>, secrets: &Secrets) -> Result<(), String> {
     let status = response.status();
     if status.is_success() {
         return Ok(());
     }
-    let body = beginning(response.into_body()).await;
+    let body = secrets.hide(&beginning(response.into_body()).await);
     match body.lines().map(str::trim).find(|line| !line.is_empty()) {
-        Some(line) => Err(format!("status {}: {}", status.as_u16(), shortened(line))),
+        Some(line) => Err(format!("status {}: {}", status.as_u16(), command::shortened(line))),
         None => Err(format!("status {}", status.as_u16())),
     }
 }
@@ -102,7 +102,12 @@ async fn beginning(mut body: Incoming) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-async fn run(command: &[String], tree: &Path, user: Option<ProcessUser>) -> Result<(), String> {
+async fn run(
+    command: &[String],
+    tree: &Path,
+    user: Option<ProcessUser>,
+    secrets: &Secrets,
+) -> Result<(), String> {
     let (program, arguments) = command.split_first().ok_or("the command is empty")?;
     let prefix = user.iter().flat_map(ProcessUser::prefix).map(OsString::from);
     let mut words = prefix.chain([program::resolve(tree, program).into()]);
@@ -111,11 +116,7 @@ async fn run(command: &[String], tree: &Path, user: Option<ProcessUser>) -> Resu
     command.env_clear().envs(program::environment());
     let ended = command::run(command).await;
     let ended = ended.map_err(|error| format!("{program}: {}", said(&error)))?;
-    if ended.status.success() { Ok(()) } else { Err(ended.to_string()) }
-}
-
-fn shortened(line: &str) -> String {
-    line.chars().take(SHOWN).collect()
+    if ended.status.success() { Ok(()) } else { Err(ended.without(secrets)) }
 }
 
 /// Returns an error of the operating system in plain words, without its number.
@@ -156,7 +157,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     async fn asked(question: Probe) -> Result<(), String> {
-        probe(&question, Path::new("/"), None, 5 * SECOND).await
+        probe(&question, Path::new("/"), None, 5 * SECOND, &Secrets::default()).await
     }
 
     /// Answers each connection with `answer`, whatever the request. Returns the address.
@@ -216,7 +217,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}/", listener.local_addr().unwrap());
         let within = Duration::from_millis(100);
-        let answer = probe(&Probe::Http(address), Path::new("/"), None, within).await;
+        let answer =
+            probe(&Probe::Http(address), Path::new("/"), None, within, &Secrets::default()).await;
         assert_eq!(answer, Err("no answer in 100ms".into()));
     }
 
@@ -228,7 +230,9 @@ mod tests {
     async fn a_command_runs_in_the_tree_and_its_last_line_is_told() {
         let tree = tempfile::tempdir().unwrap();
         fs::write(tree.path().join("check"), "").unwrap();
-        let there = probe(&shell("test -f check"), tree.path(), None, 5 * SECOND).await;
+        let there =
+            probe(&shell("test -f check"), tree.path(), None, 5 * SECOND, &Secrets::default())
+                .await;
         assert_eq!(there, Ok(()));
         let failed = asked(shell("seq 1 100000; echo 'queue is full' >&2; exit 3")).await;
         assert_eq!(failed, Err("exit code 3: queue is full".into()));
@@ -241,7 +245,7 @@ mod tests {
         let tree = tempfile::tempdir().unwrap();
         let script = shell("sleep 60 & echo $! >pid; wait");
         let begun = Instant::now();
-        let answer = probe(&script, tree.path(), None, SECOND / 2).await;
+        let answer = probe(&script, tree.path(), None, SECOND / 2, &Secrets::default()).await;
         assert_eq!(answer, Err("no answer in 500ms".into()));
         assert!(begun.elapsed() < 5 * SECOND);
         let pid = fs::read_to_string(tree.path().join("pid")).unwrap();

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use baton_node::config::UnitConfig;
 use baton_node::runtime::probe::probe;
+use baton_node::runtime::secrets::Secrets;
 use baton_node::runtime::systemd::{Systemd, UnitSettings, UnitState};
 use baton_protocol::artifact::service::Probe;
 
@@ -234,16 +235,18 @@ fn listening(table: &str, sockets: &BTreeSet<String>) -> Vec<u16> {
 pub(super) async fn readiness(path: Option<&str>, port: u16) -> Result<Probe, Failed> {
     let paths = path.map_or_else(|| READY_PATHS.to_vec(), |path| vec![path]);
     let at = |path| Probe::Http(format!("http://127.0.0.1:{port}{path}"));
+    // Only root on this server sees the answers.
+    let secrets = Secrets::default();
     // A service that answers at every path has no path of its own for this, and its next version may refuse a guessed one.
     if path.is_none()
-        && probe(&at(UNKNOWN_PATH), Path::new("/"), None, ANSWERS_WITHIN).await.is_ok()
+        && probe(&at(UNKNOWN_PATH), Path::new("/"), None, ANSWERS_WITHIN, &secrets).await.is_ok()
     {
         return Ok(at("/"));
     }
     let mut seen = String::new();
     for path in paths {
         let ready = at(path);
-        match probe(&ready, Path::new("/"), None, ANSWERS_WITHIN).await {
+        match probe(&ready, Path::new("/"), None, ANSWERS_WITHIN, &secrets).await {
             Ok(()) => return Ok(ready),
             Err(error) => seen = error,
         }

@@ -8,8 +8,9 @@ use std::pin::pin;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use baton_node::runtime::systemd::journal::last_lines;
 use baton_node::runtime::systemd::task::TaskState;
-use baton_node::runtime::systemd::{Systemd, last_lines, user};
+use baton_node::runtime::systemd::{Systemd, user};
 use baton_protocol::artifact::service::BuildSpec;
 use baton_protocol::id::GroupName;
 use tokio::io::{

@@ -18,6 +18,8 @@ impl<S: Supervisor> Service<S> {
     /// Returns the settings with which the service would be started now; `None` if they cannot be found out.
     async fn present_settings(&mut self) -> Option<Settings> {
         let files = self.supervisor.settings_files().await?;
+        // A process keeps the values that it was started with, also after their files have changed.
+        self.setup.launcher.secrets.learn(files.variables.clone());
         let run = &self.running.as_ref()?.spec.run;
         Some(Settings::now(&self.setup.settings_key, run, &files))
     }

@@ -402,6 +402,7 @@ mod tests {
             slot: Default::default(),
             config,
             store: Arc::new(Store::open(&dir.path().join("data")).unwrap()),
+            secrets: Default::default(),
         };
         let setup = Setup {
             group: group.clone(),

@@ -32,14 +32,14 @@ impl<S: Supervisor> Service<S> {
             self.probing = true;
             let (what, tree): (Probe, _) = (ready.probe.clone(), running.tree.clone());
             let (within, release) = (ready.timeout, running.release);
-            let answers = self.probed.clone();
+            let (answers, secrets) = (self.probed.clone(), self.setup.launcher.secrets.clone());
             let user = match what {
                 Probe::Command(_) => self.supervisor.process_user(),
                 Probe::Http(_) | Probe::Tcp(_) => Ok(None),
             };
             tokio::spawn(async move {
                 let answer = match user {
-                    Ok(user) => probe(&what, &tree, user, within).await,
+                    Ok(user) => probe(&what, &tree, user, within, &secrets).await,
                     Err(reason) => Err(reason),
                 };
                 let _ = answers.send((release, answer)).await;

@@ -2,9 +2,10 @@
 //!
 //! An adopted unit keeps its own user, limits, environment and log. baton writes the units of all other services. Tasks of
 //! releases run in units of their own (`task`). `slots` has what two instances side by side need. `generated` writes units, and
-//! `workers` replaces the further processes of a release.
+//! `workers` replaces the further processes of a release. `last_lines` quotes a unit that has failed.
 
 mod generated;
+mod last_lines;
 mod slots;
 mod task;
 mod workers;
@@ -19,8 +20,7 @@ use baton_protocol::agent::service::WorkerState;
 use baton_protocol::artifact::service::Run;
 use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::id::ReleaseId;
-use baton_protocol::limits::REASON_BYTES_MAX;
-use baton_protocol::text;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 
 use super::{ProcessState, Supervisor};
@@ -31,7 +31,7 @@ use crate::driver::launch::{Audience, Launch, Launcher};
 use crate::driver::settings::{SETTINGS_FILE, SettingsFiles};
 use crate::runtime::shim::message::Start;
 use crate::runtime::systemd::{
-    JOB_LOOK_EVERY, Systemd, UnitState, drop_in, environment, last_lines, mounts, unit_file, user,
+    JOB_LOOK_EVERY, Systemd, UnitState, drop_in, environment, mounts, unit_file, user,
 };
 use crate::store::release_of_tree;
 use workers::Workers;
@@ -46,9 +46,6 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(10);
 /// Time limit for a comparison of settings, which holds up the supervision of the service.
 const SETTINGS_WITHIN: Duration = Duration::from_secs(1);
 
-/// Last lines of the service's output in the reason of a failure.
-const LINES: usize = 10;
-
 /// Service that systemd runs.
 pub(in crate::driver) struct UnitSupervisor {
     launcher: Launcher,
@@ -60,6 +57,8 @@ pub(in crate::driver) struct UnitSupervisor {
     looks: Interval,
     /// State that was reported last.
     seen: Option<UnitState>,
+    /// Last lines that are being read, with the id of their start.
+    reading: Option<(String, JoinHandle<Vec<String>>)>,
     workers: Workers,
     /// Whether a unit file may still have the lines that stop a process of the previous release.
     has_old_stop: bool,
@@ -78,6 +77,7 @@ impl UnitSupervisor {
             systemd: Systemd::default(),
             looks,
             seen: None,
+            reading: None,
             workers: Workers::default(),
             has_old_stop: true,
         }
@@ -112,16 +112,19 @@ impl UnitSupervisor {
         has_run || (self.launcher.config.second.is_none() && OwnFiles::load(&self.dir).is_some())
     }
 
-    async fn state_of(&self, unit: &UnitState) -> Result<ProcessState, String> {
-        let name = &self.unit.name;
+    async fn state_of(&mut self, unit: &UnitState) -> Result<ProcessState, String> {
+        let name = &self.unit.name.clone();
+        if *unit == UnitState::Inactive {
+            environment::forget(name);
+        }
         Ok(match unit {
             UnitState::Running { process, .. } => ProcessState::Running(self.release_of(*process)?),
             UnitState::Starting => ProcessState::Restarting(format!("{name} is starting")),
             UnitState::Ended { invocation } => {
-                ProcessState::Restarting(said("the service has ended", invocation).await)
+                ProcessState::Restarting(self.said(name, "the service has ended", invocation).await)
             }
             UnitState::Failed { invocation, result } => ProcessState::GivenUp(
-                said(&format!("{name} has failed ({result})"), invocation).await,
+                self.said(name, &format!("{name} has failed ({result})"), invocation).await,
             ),
             UnitState::Inactive if !self.was_started() => ProcessState::Ended(None),
             UnitState::Inactive => ProcessState::SwitchedOff(format!(
@@ -345,11 +348,9 @@ impl Supervisor for UnitSupervisor {
     async fn settings_files(&mut self) -> Option<SettingsFiles> {
         let asked = self.systemd.environment_files(&self.unit.name);
         let files = timeout(SETTINGS_WITHIN, asked).await.ok()?.ok()?;
-        // Those that are written for each start are not settings of their own.
-        let is_source =
-            |path: &PathBuf| !environment::is_printed(path) && !path.starts_with(&self.dir);
         let settings = &self.unit.environment;
-        let variables = files.into_iter().filter(is_source).chain(settings.file.clone());
+        let variables =
+            files.into_iter().filter(|path| self.is_source(path)).chain(settings.file.clone());
         let variables: BTreeSet<_> = variables.collect();
         Some(SettingsFiles {
             variables: variables.into_iter().collect(),
@@ -400,14 +401,6 @@ impl Supervisor for UnitSupervisor {
             }
         }
     }
-}
-
-/// Adds what a start of the unit has written last to `text`.
-async fn said(text: &str, invocation: &str) -> String {
-    let lines = last_lines(invocation, LINES).await;
-    let text =
-        if lines.is_empty() { text.to_owned() } else { format!("{text}\n{}", lines.join("\n")) };
-    text::shorten(&text, REASON_BYTES_MAX)
 }
 
 /// Makes a directory of the server in which the service keeps data, unless the path exists. A name with a dot is that of a

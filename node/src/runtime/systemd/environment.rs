@@ -9,12 +9,20 @@ use super::quoted;
 use crate::config::{Environment, UnitConfig};
 
 /// Directory for the output of the commands that print settings. It is in memory, and only root can open it.
-const PRINTED: &str = "/run/baton-env";
+pub(crate) const PRINTED: &str = "/run/baton-env";
 
 /// Script that writes the output of the command in its arguments to the file `$0`. It runs as root, so the variables of the
 /// release must not reach the command.
-const SCRIPT: &str = "umask 077; /bin/mkdir -p \"${0%/*}\" && exec /usr/bin/env -i HOME=/root \
+const SCRIPT: &str = "umask 077; /bin/mkdir -p \"${0%/*}\" && /usr/bin/env -i HOME=/root \
     PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \"$@\" >\"$0\"";
+
+/// End of that script. It keeps the output for the last two starts, because the daemon must hide these values in the last lines
+/// of a process that has ended, and systemd may have started the next one by then.
+const KEEP: &str =
+    " || exit; /bin/mv -f \"$0.last\" \"$0.earlier\" 2>/dev/null; exec /bin/cp \"$0\" \"$0.last\"";
+
+/// Beginning of the names of the units that run a person's command. No report quotes them.
+pub const RUN_PREFIX: &str = "baton-run-";
 
 /// Returns the lines for the section `[Service]` of a unit file.
 pub(super) fn lines(unit: &UnitConfig) -> String {
@@ -38,7 +46,8 @@ pub(super) fn printing(unit: &UnitConfig) -> String {
     if command.is_empty() {
         return String::new();
     }
-    let words = ["-c", SCRIPT, &printed].into_iter().chain(command.iter().map(String::as_str));
+    let script = [SCRIPT, if unit.name.starts_with(RUN_PREFIX) { "" } else { KEEP }].concat();
+    let words = ["-c", &script, &printed].into_iter().chain(command.iter().map(String::as_str));
     let words: Vec<_> = words.map(quoted).collect();
     // `+` runs as root and `:` leaves `$` to the shell. Commands that reload or stop the service need the file, too.
     format!("ExecStartPre=+:/bin/sh {}\nExecStopPost=+-/bin/rm -f {printed}\n", words.join(" "))
@@ -49,7 +58,7 @@ pub(super) fn printing(unit: &UnitConfig) -> String {
 pub fn deletion(unit: &UnitConfig) -> String {
     match unit.environment.command.is_empty() {
         true => String::new(),
-        false => format!("ExecStartPost=+-/bin/rm -f {}\n", printed(unit).display()),
+        false => format!("ExecStartPost=+-/bin/rm -f {0} {0}.last\n", printed(unit).display()),
     }
 }
 
@@ -58,8 +67,20 @@ pub fn is_printed(path: &Path) -> bool {
     path.starts_with(PRINTED)
 }
 
+/// Deletes the output that was kept for a unit, once no report can quote that unit any more.
+pub fn forget(unit: &str) {
+    for ending in ["env.last", "env.earlier"] {
+        // Most units have no such file.
+        let _ = std::fs::remove_file(file_of(unit).with_extension(ending));
+    }
+}
+
 pub(super) fn printed(unit: &UnitConfig) -> PathBuf {
-    Path::new(PRINTED).join(unit.name.replace(".service", ".env"))
+    file_of(&unit.name)
+}
+
+fn file_of(unit: &str) -> PathBuf {
+    Path::new(PRINTED).join(unit.replace(".service", ".env"))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //!
 //! * `drop_in`: file that shows the processes of an adopted unit the files of a release
 //! * `unit_file`: unit of a service that has none of its own; `user`: the user that it runs as; `container`: lines for an image
+//! * `stop`: lines that stop such a service; `journal`: the last lines of a unit
 //! * `environment`: settings and secrets that the server gives to a service
 //! * `task`: unit that runs one task of a release; `inherited`: settings of the service that it shares
 //! * `mounts`: files that a process sees; `socket`: listening socket that two instances share
@@ -10,6 +11,7 @@ pub mod container;
 pub mod drop_in;
 pub mod environment;
 mod inherited;
+pub mod journal;
 pub mod mounts;
 pub mod socket;
 pub mod stop;
@@ -19,7 +21,6 @@ pub mod user;
 
 use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -44,12 +45,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval at which the end of a job is looked for.
 pub const JOB_LOOK_EVERY: Duration = Duration::from_millis(50);
-
-/// Pause that the journal gets to take a service's last lines.
-const JOURNAL_LAG: Duration = Duration::from_millis(200);
-
-/// Lines about its own events that podman may write after the last line of a container.
-const PODMAN_EVENTS_MAX: usize = 16;
 
 /// Reason why systemd did not do what was asked.
 #[derive(Debug, thiserror::Error)]
@@ -363,41 +358,4 @@ pub fn quoted(word: &str) -> String {
         }
     }
     quoted + "\""
-}
-
-/// Returns the last lines that the processes of one start of a unit have written to the journal. If there are none,
-/// systemd's own lines say why no process was started.
-pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
-    tokio::time::sleep(JOURNAL_LAG).await;
-    let of_processes = format!("_SYSTEMD_INVOCATION_ID={invocation}");
-    let of_systemd = format!("INVOCATION_ID={invocation}");
-    let read = tokio::task::spawn_blocking(move || {
-        let mut said = journal(&[&of_processes], lines + PODMAN_EVENTS_MAX);
-        said.retain(|line| !is_event_of_podman(line));
-        match said.split_off(said.len().saturating_sub(lines)) {
-            said if said.is_empty() => journal(&[&of_systemd, "_PID=1"], lines),
-            said => said,
-        }
-    });
-    read.await.unwrap_or_default()
-}
-
-/// Recognizes lines such as `2026-12-25 20:12:11.56 +0000 UTC m=+1.27 container died f7e2… (image=…)`. podman writes them
-/// from inside the unit, and they are so long that they would push the service's own error out of a report.
-fn is_event_of_podman(line: &str) -> bool {
-    let subject = line.split_once(" m=+").and_then(|(_, event)| event.split(' ').nth(1));
-    matches!(subject, Some("container" | "image" | "volume"))
-}
-
-/// Returns the last lines in the journal about some units, the oldest first. Blocks.
-pub fn tail<'a>(units: impl Iterator<Item = &'a str>, lines: usize) -> Vec<String> {
-    journal(&units.flat_map(|unit| ["--unit", unit]).collect::<Vec<_>>(), lines)
-}
-
-fn journal(filters: &[&str], lines: usize) -> Vec<String> {
-    let lines = format!("--lines={lines}");
-    let mut command = Command::new("journalctl");
-    command.args(["--quiet", "--output=cat", &lines]).args(filters).stdin(Stdio::null());
-    let output = command.output().map(|output| output.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&output).lines().map(str::to_owned).collect()
 }

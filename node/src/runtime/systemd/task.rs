@@ -11,7 +11,7 @@ use baton_protocol::id::PermitId;
 use tokio::time::sleep;
 use zbus::zvariant::OwnedObjectPath;
 
-use super::{MANAGER, MANAGER_PATH, SERVICE, Systemd, SystemdError, UNIT};
+use super::{MANAGER, MANAGER_PATH, SERVICE, Systemd, SystemdError, UNIT, environment};
 use crate::store::write_atomically;
 
 /// Directory of unit files that a boot deletes.
@@ -123,6 +123,7 @@ impl Systemd {
                 continue;
             }
             self.clear(&name).await?;
+            environment::forget(&name);
             let deleted = std::fs::remove_file(entry.path());
             deleted.map_err(|error| SystemdError::File(entry.path(), error))?;
         }

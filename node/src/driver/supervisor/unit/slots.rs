@@ -9,7 +9,7 @@ use crate::driver::attempts::Attempts;
 use crate::driver::launch::{Audience, slot_link};
 use crate::driver::settings::SETTINGS_FILE;
 use crate::runtime::systemd::socket::Socket;
-use crate::runtime::systemd::{SystemdError, UnitState, drop_in, unit_file};
+use crate::runtime::systemd::{SystemdError, UnitState, drop_in, environment, unit_file};
 use crate::store::write_atomically;
 
 /// Name of the file that exists while the unit may run on the socket for trials.
@@ -101,6 +101,7 @@ impl UnitSupervisor {
             self.systemd.set_enabled(&self.unit.name, false).await?;
         }
         self.systemd.stop(&self.unit.name).await?;
+        environment::forget(&self.unit.name);
         self.remove_adopted_container().await;
         self.remove(TRIAL)
     }

@@ -4,7 +4,7 @@ use baton_protocol::artifact::service::Run;
 use baton_protocol::fleet::task::TaskOutcome;
 use tokio::time::sleep;
 
-use super::{LOOK_EVERY, UnitSupervisor, said};
+use super::{LOOK_EVERY, UnitSupervisor};
 use crate::container::Container;
 use crate::driver::environment::{ServiceEnvironment, lines};
 use crate::driver::launch::{Launch, TaskLaunch};
@@ -45,12 +45,13 @@ impl UnitSupervisor {
                         0 => "the env_command in node.toml has failed".to_owned(),
                         code => format!("exit code {code}"),
                     };
-                    let reason = said(&what, &invocation).await;
+                    let reason = self.said(&name, &what, &invocation).await;
                     return TaskOutcome::Failed { reason };
                 }
                 Ok(TaskState::Interrupted { invocation, result }) => {
-                    let reason =
-                        said(&format!("{name} has ended with {result}"), &invocation).await;
+                    let reason = self
+                        .said(&name, &format!("{name} has ended with {result}"), &invocation)
+                        .await;
                     return TaskOutcome::Unknown { reason };
                 }
                 Ok(TaskState::Unknown) => return TaskOutcome::Unknown { reason: lost() },

@@ -8,12 +8,12 @@ use std::path::Path;
 
 use baton_protocol::agent::service::WorkerState;
 
+use super::UnitSupervisor;
 use super::generated::{Process, failed_at};
-use super::{UnitSupervisor, said};
 use crate::adoption::{OwnFiles, WORKERS_LINK};
 use crate::config::UnitConfig;
 use crate::driver::launch::Launch;
-use crate::runtime::systemd::{SystemdError, UNITS, UnitState, drop_in, unit_file};
+use crate::runtime::systemd::{SystemdError, UNITS, UnitState, drop_in, environment, unit_file};
 use crate::store::write_atomically;
 
 /// Name of the file with the release of the workers, in the directory of the first slot.
@@ -148,6 +148,7 @@ impl UnitSupervisor {
                 return Ok(false);
             }
             self.systemd.stop(&old.name).await?; // a boot starts it again
+            environment::forget(&old.name);
             unit_file::remove(old)
                 .map_err(|error| SystemdError::File(unit_file::path(old), error))?;
         }
@@ -194,7 +195,7 @@ impl UnitSupervisor {
             };
             if let Some(invocation) = ended {
                 return Ok(WorkerState::Failed(
-                    said(&format!("the worker {name} has ended"), &invocation).await,
+                    self.said(name, &format!("the worker {name} has ended"), &invocation).await,
                 ));
             }
         }

@@ -1,0 +1,197 @@
+//! Secrets of this server's services, so that no report quotes them.
+//!
+//! Reports reach every server, the audit log, the web page and notifications. The values stay in the daemon's memory.
+
+mod env_file;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::systemd::environment::PRINTED;
+use crate::config::Environment;
+
+/// Length from which a value is hidden. Shorter ones, such as `true` or `8000`, are parts of ordinary text.
+const VALUE_BYTES_MIN: usize = 6;
+
+/// Characters by which the beginning of a longer value is recognized, because a program may have cut it.
+const BEGINNING_CHARS: usize = 32;
+
+/// Bytes of a file that are read. systemd takes no larger credential.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Number of values above which those that no file has any more are forgotten.
+const REMEMBERED_MAX: usize = 20_000;
+
+/// Secrets of all services of a server. Clones share them.
+#[derive(Clone, Default)]
+pub struct Secrets(Arc<Mutex<Known>>);
+
+#[derive(Default)]
+struct Known {
+    /// Files with lines `NAME=value`, and directories of such files.
+    variables: BTreeSet<PathBuf>,
+    /// Credentials, by name and path.
+    credentials: BTreeSet<(String, PathBuf)>,
+    /// Name of each value. A process still has its values after their file has changed, so earlier ones stay.
+    names: BTreeMap<String, String>,
+}
+
+impl Secrets {
+    /// Returns the secrets that these settings name.
+    pub fn of<'a>(environments: impl Iterator<Item = &'a Environment>) -> Self {
+        let mut known = Known::default();
+        for Environment { file, command, credentials } in environments {
+            known.variables.extend(file.clone());
+            known.variables.extend((!command.is_empty()).then(|| PRINTED.into()));
+            known.credentials.extend(credentials.clone());
+        }
+        Self(Arc::new(Mutex::new(known)))
+    }
+
+    /// Adds files with lines `NAME=value`, and remembers the values that all files have now.
+    pub fn learn(&self, files: impl IntoIterator<Item = PathBuf>) {
+        let mut known = self.locked();
+        known.variables.extend(files);
+        known.read();
+    }
+
+    /// Replaces each secret in a text by its name, such as `${STRIPE_KEY}`. Shorten the text only afterward.
+    pub fn hide(&self, text: &str) -> String {
+        let mut known = self.locked();
+        known.read();
+        let places = |(value, name)| places(text, value).into_iter().map(move |it| (it, name));
+        let mut found: Vec<(Range<usize>, &String)> = known
+            .names
+            .iter()
+            .map(|(value, name)| (value.as_str(), name))
+            .flat_map(places)
+            .collect();
+        found.sort_by_key(|(place, _)| (place.start, core::cmp::Reverse(place.end)));
+        let (mut hidden, mut done) = (String::new(), 0);
+        for (place, name) in found {
+            if place.end > done {
+                // Of two values that overlap, nothing stands between.
+                hidden.extend([text.get(done..place.start).unwrap_or_default(), "${", name, "}"]);
+                done = place.end;
+            }
+        }
+        hidden + text.get(done..).unwrap_or_default()
+    }
+
+    /// A panic leaves the values usable, because each of them is added in one step.
+    fn locked(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Known {
+    fn read(&mut self) {
+        if self.names.len() > REMEMBERED_MAX {
+            self.names.clear();
+        }
+        let variables = self.variables.iter().flat_map(|path| texts(path));
+        let credentials = self
+            .credentials
+            .iter()
+            .flat_map(|(name, path)| texts(path).into_iter().map(move |text| (name.clone(), text)));
+        for (name, value) in variables.flat_map(|it| env_file::readings(&it)).chain(credentials) {
+            // A report may have only the last lines of a key. Logs in JSON, and most languages, print escapes.
+            let json = serde_json::Value::from(value.trim()).to_string();
+            let escaped = json.get(1..json.len() - 1).unwrap_or_default();
+            let forms = value.lines().chain([value.as_str(), escaped]).map(str::trim);
+            for form in forms.filter(|form| form.len() >= VALUE_BYTES_MIN) {
+                self.names.entry(form.to_owned()).or_insert_with(|| name.clone());
+            }
+        }
+    }
+}
+
+/// Returns the text of a file, or of each file in a directory. A service cannot have got what the daemon cannot read.
+fn texts(path: &Path) -> Vec<String> {
+    let files: Vec<_> = match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
+        Err(_) => vec![path.to_owned()],
+    };
+    let text = |file: &PathBuf| {
+        let mut bytes = Vec::new();
+        File::open(file).ok()?.take(FILE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+        Some(String::from_utf8_lossy(&bytes).into_owned())
+    };
+    // Opening a pipe would block.
+    files.iter().filter(|file| file.is_file()).filter_map(text).collect()
+}
+
+/// Returns the places at which a text has a value, or a long beginning of it.
+fn places(text: &str, value: &str) -> Vec<Range<usize>> {
+    let beginning: String = value.chars().take(BEGINNING_CHARS).collect();
+    let (mut places, mut from) = (Vec::new(), 0);
+    while let Some(start) = text.get(from..).and_then(|rest| Some(from + rest.find(&beginning)?)) {
+        let same = text.get(start..).unwrap_or_default().chars().zip(value.chars());
+        let bytes: usize = same.take_while(|(a, b)| a == b).map(|(a, _)| a.len_utf8()).sum();
+        places.push(start..start + bytes);
+        // The whole value may begin inside of a part that only looks like its beginning.
+        let first = value.chars().next().map_or(1, char::len_utf8);
+        from = start + if bytes == value.len() { bytes } else { first };
+    }
+    places
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn secrets(dir: &Path, variables: &str, credential: &str) -> Secrets {
+        let (file, key) = (dir.join("shop.env"), dir.join("tls.key"));
+        fs::write(&file, variables).unwrap();
+        fs::write(&key, credential).unwrap();
+        let credentials = [("tls-key".to_owned(), key)].into();
+        Secrets::of([Environment { file: Some(file), command: Vec::new(), credentials }].iter())
+    }
+
+    #[test]
+    fn a_value_is_hidden_however_its_file_spells_it() {
+        let dir = tempfile::tempdir().unwrap();
+        for (line, printed) in [
+            ("KEY=hunter2", "hunter2"),
+            ("\u{feff}export KEY='hunter2'\r", "hunter2"),
+            (" KEY = \"hunter2\" # note", "hunter2"),
+            ("KEY=\"hunter2\" # note", "hunter2# note"),
+            ("# it's=odd\nA=it's\nKEY=\"hun\\\"ter2\"", "hun\"ter2"),
+            ("KEY=hun\"ter2", "hun\\\"ter2"),
+            ("KEY=hun\\ter2", "hunter2"),
+            ("KEY=hun\\ter2", "hun\\ter2"),
+            ("KEY=hun\\\nter2", "hunter2"),
+            ("KEY=\"first line\nsecond line\"", "second line"),
+            ("KEY=pässwörd", "pässwörd"),
+        ] {
+            let secrets = secrets(dir.path(), &format!("{line}\nDEBUG=false\n"), "");
+            let hidden = secrets.hide(&format!("<{printed}> is false"));
+            assert_eq!(hidden, "<${KEY}> is false", "{line:?}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_left_of_values_that_overlap_or_were_cut() {
+        let dir = tempfile::tempdir().unwrap();
+        let long = format!("{}-the-end-of-it", "x".repeat(40));
+        let variables = format!("A=secret\nURL=db://ann:secret@host\nB=cret-two\nLONG={long}\n");
+        let secrets = secrets(dir.path(), &variables, "-----BEGIN-----\nq83vEjRWeJCrze8=\n");
+        assert_eq!(secrets.hide("db://ann:secret@host, secret-two"), "${URL}, ${A}${B}");
+        assert_eq!(secrets.hide(&format!("{}...", &long[..44])), "${LONG}...");
+        assert!(!secrets.hide(&format!("x{long}")).contains("end"));
+        assert_eq!(secrets.hide("bad key q83vEjRWeJCrze8="), "bad key ${tls-key}");
+    }
+
+    #[test]
+    fn a_value_stays_hidden_after_its_file_has_changed() {
+        let dir = tempfile::tempdir().unwrap();
+        let secrets = secrets(dir.path(), "KEY=the-old-one", "");
+        secrets.learn([]);
+        fs::write(dir.path().join("shop.env"), "KEY=the-new-one").unwrap();
+        assert_eq!(secrets.hide("the-old-one the-new-one"), "${KEY} ${KEY}");
+    }
+}

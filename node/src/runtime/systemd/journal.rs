@@ -1,0 +1,73 @@
+//! Last lines of a unit, from the journal.
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use serde_json::Value;
+
+/// Pause that the journal gets to take a service's last lines.
+const JOURNAL_LAG: Duration = Duration::from_millis(200);
+
+/// Lines about its own events that podman may write after the last line of a container.
+const PODMAN_EVENTS_MAX: usize = 16;
+
+/// Messages of systemd that are read for one report. Each line of an `env_file` may cause one that is left out.
+const SYSTEMD_MESSAGES_MAX: usize = 200;
+
+/// Returns the last lines that the processes of one start of a unit have written to the journal. If there are none,
+/// systemd's own lines say why no process was started.
+pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
+    tokio::time::sleep(JOURNAL_LAG).await;
+    let of_processes = format!("_SYSTEMD_INVOCATION_ID={invocation}");
+    let of_systemd = format!("INVOCATION_ID={invocation}");
+    let read = tokio::task::spawn_blocking(move || {
+        let mut said = journal(&[&of_processes], lines + PODMAN_EVENTS_MAX);
+        said.retain(|line| !is_event_of_podman(line) && !quotes_assignment(line));
+        match said.split_off(said.len().saturating_sub(lines)) {
+            said if said.is_empty() => lines_of_systemd(&of_systemd, lines),
+            said => said,
+        }
+    });
+    read.await.unwrap_or_default()
+}
+
+/// Returns systemd's own last messages about one start of a unit. A message that quotes an assignment may have several lines, so
+/// the messages are read one by one.
+fn lines_of_systemd(invocation: &str, lines: usize) -> Vec<String> {
+    let entries = journal(&["--output=json", invocation, "_PID=1"], SYSTEMD_MESSAGES_MAX);
+    let message = |entry: &String| {
+        // A message with bytes that are not text is no JSON string. It quotes something, too.
+        Some(serde_json::from_str::<Value>(entry).ok()?.get("MESSAGE")?.as_str()?.to_owned())
+    };
+    let mut messages: Vec<_> = entries.iter().filter_map(message).collect();
+    messages.retain(|message| !quotes_assignment(message));
+    messages.split_off(messages.len().saturating_sub(lines))
+}
+
+/// Recognizes systemd's complaints about a line of an `EnvironmentFile`. They contain the value, however short it is.
+fn quotes_assignment(message: &str) -> bool {
+    let message = message.to_lowercase();
+    ["invalid environment assignment", "invalid utf-8 value for key", "invalid utf-8 in key"]
+        .iter()
+        .any(|complaint| message.contains(complaint))
+}
+
+/// Recognizes lines such as `2026-12-25 20:12:11.56 +0000 UTC m=+1.27 container died f7e2… (image=…)`. podman writes them
+/// from inside the unit, and they are so long that they would push the service's own error out of a report.
+fn is_event_of_podman(line: &str) -> bool {
+    let subject = line.split_once(" m=+").and_then(|(_, event)| event.split(' ').nth(1));
+    matches!(subject, Some("container" | "image" | "volume"))
+}
+
+/// Returns the last lines in the journal about some units, the oldest first. Blocks.
+pub fn tail<'a>(units: impl Iterator<Item = &'a str>, lines: usize) -> Vec<String> {
+    journal(&units.flat_map(|unit| ["--unit", unit]).collect::<Vec<_>>(), lines)
+}
+
+fn journal(filters: &[&str], lines: usize) -> Vec<String> {
+    let lines = format!("--lines={lines}");
+    let mut command = Command::new("journalctl");
+    command.args(["--quiet", "--output=cat", &lines]).args(filters).stdin(Stdio::null());
+    let output = command.output().map(|output| output.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&output).lines().map(str::to_owned).collect()
+}
