@@ -1,6 +1,7 @@
 //! Output of the commands: text for people, JSON for scripts.
 
 use std::borrow::Cow;
+use std::io::IsTerminal;
 
 use clap::ValueEnum;
 use jiff::Timestamp;
@@ -47,15 +48,26 @@ pub fn tell_line(line: &str) {
 
 /// Asks a person at a terminal whether to go on. Scripts always do.
 pub fn is_confirmed(question: &str) -> bool {
-    use std::io::{IsTerminal as _, Write as _};
-    if !std::io::stdin().is_terminal() || !std::io::stdout().is_terminal() {
+    ask(std::io::stdout(), &format!("{question} [Y/n] "), true)
+}
+
+/// Like [`is_confirmed`], for a step that does harm: only "yes" goes on. The question stands beside the warning, on standard error.
+pub fn is_insisted_on(question: &str) -> bool {
+    ask(std::io::stderr(), &format!("{question} [y/N] "), false)
+}
+
+fn ask(mut terminal: impl std::io::Write + IsTerminal, question: &str, by_default: bool) -> bool {
+    if !std::io::stdin().is_terminal() || !terminal.is_terminal() {
         return true;
     }
-    let _ = write!(std::io::stdout(), "{question} [Y/n] ");
-    let _ = std::io::stdout().flush();
+    let _ = write!(terminal, "{question}");
+    let _ = terminal.flush();
     let mut answer = String::new();
-    let read = std::io::stdin().read_line(&mut answer);
-    read.is_ok_and(|bytes| bytes > 0) && matches!(answer.trim(), "" | "y" | "Y" | "yes")
+    let is_read = std::io::stdin().read_line(&mut answer).is_ok_and(|bytes| bytes > 0);
+    match answer.trim().to_lowercase().as_str() {
+        "" => is_read && by_default,
+        answer => matches!(answer, "y" | "yes"),
+    }
 }
 
 /// Escapes control characters, except for line ends and tabs. Much of the output comes from services and other

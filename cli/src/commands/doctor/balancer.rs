@@ -1,5 +1,7 @@
 //! Check of the HAProxy beside a node.
 
+use baton_node::api::view::GroupView;
+use baton_node::balancer::FAILS_CHECK;
 use baton_node::health::{BalancerFault, BalancerProblem};
 
 use super::{Finding, Observations};
@@ -10,6 +12,40 @@ pub fn check(seen: &Observations) -> Vec<Finding> {
     let problems = nodes.flat_map(|node| node.balancer.iter().map(|it| (node.node.as_str(), it)));
     let findings = problems.filter(|(_, it)| !is_silent(seen, it));
     findings.map(|(node, problem)| judge(node, problem)).collect()
+}
+
+/// Names servers whose service is ready, and that HAProxy's own check has taken down.
+pub fn failed_checks(seen: &Observations) -> Vec<Finding> {
+    let finding = |group: &GroupView, server: &str, reason: &str| {
+        let fix = format!(
+            "on {}: correct the check in haproxy.cfg, or remove it. If HAProxy cannot connect: open the service's port on {server}, or, \
+             after a change of its address, baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg",
+            group.watchers.join(", "),
+            group.name
+        );
+        Finding::of("balancer", server, format!("the service is ready, but {reason}"), fix)
+    };
+    let all = seen
+        .status
+        .groups
+        .iter()
+        .flat_map(|group| group.unavailable.iter().map(move |it| (group, it)));
+    let failed = all.filter(|(_, (_, reason))| reason.contains(FAILS_CHECK));
+    failed.map(|(group, (server, reason))| finding(group, server, reason)).collect()
+}
+
+/// Names the only load balancer of a group if a timer reboots it.
+pub fn reboots(seen: &Observations) -> Vec<Finding> {
+    let finding = |node: &str| {
+        let outage = seen.status.outage_without(node)?;
+        let problem = format!("baton-reboot.timer reboots this server at night. {outage}");
+        let fix = format!(
+            "on {node}: systemctl disable --now baton-reboot.timer, and reboot it at a time of your choice. Or add a second balancer"
+        );
+        Some(Finding::of("reboots", node, problem, fix))
+    };
+    let nodes = seen.health.nodes.iter().filter(|node| node.reboots_by_timer);
+    nodes.filter_map(|node| finding(&node.node)).collect()
 }
 
 /// Returns whether the fault only follows from a daemon that does not run.

@@ -99,6 +99,8 @@ fn judge(seen: &Observations) -> Vec<Finding> {
         servers::versions,
         mesh::rollouts,
         balancer::check,
+        balancer::failed_checks,
+        balancer::reboots,
     ];
     checks.into_iter().flat_map(|check| check(seen)).collect()
 }

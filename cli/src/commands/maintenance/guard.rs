@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use super::wait::{End, Goal, wait};
-use super::{check_services, reboot, report, request};
+use super::{by_hand, check_services, reboot, report, request};
 use crate::commands::adopt::changes;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, code_of};
@@ -55,7 +55,8 @@ pub struct Arguments {
     /// How long to wait for the permit. After this time, the request is withdrawn.
     #[arg(long, default_value = "1h", value_parser = parse_duration)]
     timeout: Duration,
-    /// Reboot this server. It returns after its next boot, when all its services are ready.
+    /// Reboot this server. It returns after its next boot, when all its services are ready. On the only load balancer of a group,
+    /// this warns, and asks first if there is a terminal.
     #[arg(long, conflicts_with = "command")]
     reboot: bool,
     /// Do nothing if no installed update needs a reboot.
@@ -73,7 +74,7 @@ impl Arguments {
             return "reboot".to_owned();
         }
         let words: Vec<_> = self.command.iter().map(|word| word.to_string_lossy()).collect();
-        text::shorten(&words.join(" "), WORK_BYTES_MAX)
+        by_hand(text::shorten(&words.join(" "), WORK_BYTES_MAX))
     }
 }
 
@@ -86,8 +87,12 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
         tell_line("no update needs a reboot");
         return Ok(Exit::Done.into());
     }
-    let mut signals = Signals::catch()?;
     let server = this_server(shared, arguments.group.as_ref()).await?;
+    if arguments.reboot {
+        reboot::confirm(shared, &server).await?;
+    }
+    // Only now, so that Ctrl-C ends the question.
+    let mut signals = Signals::catch()?;
     changes::describe_hidden(shared, arguments.group.as_ref())
         .iter()
         .for_each(|warning| tell_line(warning));

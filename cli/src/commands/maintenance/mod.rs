@@ -11,7 +11,7 @@ mod wait;
 
 use baton_node::api::request::{Accepted, MaintenanceRequest, WorkReport};
 use baton_node::api::view::{PermitView, Status};
-use baton_protocol::fleet::maintenance::WorkState;
+use baton_protocol::fleet::maintenance::{UPGRADE, WorkState};
 use baton_protocol::id::{MaintenanceId, NodeName};
 
 use crate::client::Client;
@@ -39,6 +39,11 @@ async fn request(
         _ => failed,
     })?;
     accepted.maintenance.ok_or_else(|| Failed::error("the daemon names no maintenance"))
+}
+
+/// Returns a person's description of the work in words that no daemon takes for an upgrade of baton, which drains nothing.
+fn by_hand(work: String) -> String {
+    if work.starts_with(UPGRADE) { format!("manual {work}") } else { work }
 }
 
 /// Checks that all services of a server are in use after its maintenance. The permit may have closed without them.

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use baton_node::api::view::Status;
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::MaintenanceId;
 use tokio::process::Command;
@@ -10,7 +11,7 @@ use tokio::process::Command;
 use super::guard::report_surely;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed};
-use crate::output::tell_line;
+use crate::output::{is_insisted_on, tell_line};
 
 /// File that the packages of Debian and Ubuntu create if an update needs a reboot.
 const REQUIRED: &str = "/run/reboot-required";
@@ -18,6 +19,17 @@ const REQUIRED: &str = "/run/reboot-required";
 /// Returns whether an update needs a reboot.
 pub(super) fn is_required() -> bool {
     Path::new(REQUIRED).exists()
+}
+
+/// Warns if the reboot takes a site down, which no permit can prevent, and asks a person at a terminal.
+pub(super) async fn confirm(shared: &Shared, server: &str) -> Result<(), Failed> {
+    let status: Status = shared.client().get("/v1/status").await?;
+    let Some(outage) = status.outage_without(server) else { return Ok(()) };
+    tell_line(&format!("warning: {outage}"));
+    match is_insisted_on(&format!("Reboot {server} nevertheless?")) {
+        true => Ok(()),
+        false => Err(Failed::refused(format!("{server} is not rebooted"))),
+    }
 }
 
 /// Orders the reboot. The daemon returns the server after its next boot.

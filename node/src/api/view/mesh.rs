@@ -84,6 +84,18 @@ pub struct Status {
 }
 
 impl Status {
+    /// Describes the outage that a reboot of `node` causes, if no other node reads a balancer of some group.
+    pub fn outage_without(&self, node: &str) -> Option<String> {
+        let groups = self.groups.iter().filter(|group| group.watchers == [node]);
+        let names: Vec<_> = groups.map(|group| group.name.as_str()).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "{node} is the only load balancer of {} that baton knows, so all requests fail until {node} has booted",
+                names.join(", ")
+            )
+        })
+    }
+
     /// Returns the group with this name.
     pub fn group(&self, name: &GroupName) -> Option<&GroupView> {
         self.groups.iter().find(|group| group.name == name.as_str())
