@@ -12,11 +12,12 @@ use super::slot::HOME;
 /// Packages of every server, besides the essential ones.
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,procps,curl,git,\
                         ca-certificates,less,haproxy,gunicorn,nodejs,openssh-server,sudo,python3-apt,\
-                        docker.io,podman,runc,busybox-static";
+                        docker.io,podman,runc,busybox-static,node-ws,python3-django,python3-celery,\
+                        python3-redis,redis-server";
 
 /// Units that do not start at boot.
 const DISABLED: &str = "haproxy ssh containerd docker docker.socket podman podman.socket podman-restart \
-                        podman-auto-update podman-auto-update.timer";
+                        podman-auto-update podman-auto-update.timer redis-server";
 
 /// Returns the root directory of the system, which must not be changed. Builds the system if it is missing, which
 /// takes some 30 s on two idle cores.

@@ -1,0 +1,69 @@
+//! Reports of failures quote services, probes, hooks and tasks, but none of their secrets.
+
+use super::{allow_quick_restarts, deploy, mesh_of};
+
+const SETTINGS: &str = r#"
+env_file = "/etc/shop.env"
+env_command = ["sh", "-c", "echo LEASE=s3cr3t-$(date +%N)"]
+credentials = { tls-key = "/etc/shop.key" }
+[groups.web.hooks]
+before_start = ["sh", "-c", "! grep -q hook $BATON_RELEASE_DIR/VERSION || { grep STRIPE /etc/shop.env; exit 1; }"]
+"#;
+
+/// systemd ignores the first two lines, and quotes them. The second value is too short to be replaced.
+const VARIABLES: &str = "export TOKEN=s3cr3t-token\nexport PIN=s3cr3\nSTRIPE_KEY='s3cr3t stripe'\n";
+
+/// Prints all secrets. Reports shorten a probe's line in the middle of the first one.
+const LEAK: &str =
+    "printf '%0190d %s %s ' 0 \"$STRIPE_KEY\" $LEASE; cat $CREDENTIALS_DIRECTORY/tls-key";
+
+/// Service that answers each request with an error that has the secrets.
+const ERRORS: &str = r#"
+import http.server, subprocess
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(500); self.end_headers(); self.wfile.write(subprocess.check_output(["sh", "leak"]))
+http.server.HTTPServer(("", 8000), Handler).serve_forever()
+"#;
+
+#[test]
+fn no_report_quotes_a_secret() {
+    let Some(lab) = mesh_of(&["web1"], SETTINGS) else { return };
+    let server = &lab["web1"];
+    allow_quick_restarts(server);
+    server.put_file("/etc/shop.env", VARIABLES);
+    server.put_file("/etc/shop.key", "-----BEGIN KEY-----\ns3cr3t-line-of-a-key\n");
+    server.put_file("/root/build/leak", LEAK);
+    server.put_file("/root/build/errors.py", ERRORS);
+    let fails = |version: &str, script: &str, more: &str, code: i32, expected: &[&str]| {
+        let ready =
+            "[ready]\nhttp = 'http://127.0.0.1:${port}/'\ninterval = '200ms'\ndeadline = '5s'";
+        let text =
+            format!("service = 'shop'\n[run]\ncommand = ['sh', '-c', '{script}']\n{ready}\n{more}");
+        server.put_file("/root/build/baton.toml", text);
+        let said = deploy(server, version, code);
+        assert!(!said.contains("s3cr3"), "{said}");
+        assert!(expected.iter().all(|words| said.contains(words)), "{said}");
+    };
+    let (good, all) =
+        ("exec python3 -m http.server 8000", ["${STRIPE_KEY} ${LEASE}", "${tls-key}"]);
+    fails("good", good, "", 0, &["done"]);
+    fails("silent", "sleep 1; exit 1", "", 3, &["the service has ended"]);
+    // The journal cannot assign the output of a process that has ended already.
+    fails("loud", ". ./leak; sleep 1; exit 1", "", 3, &all);
+    fails("probe", "exec python3 errors.py", "", 3, &["status 500", "0 ${STRIPE_"]);
+    fails("hook", good, "", 3, &["STRIPE_KEY=${STRIPE_KEY}"]);
+    let task = "[[task]]\nname = 'migrate'\ncommand = ['sh', '-c', '. ./leak; sleep 1; exit 1']";
+    fails("task", good, task, 4, &all);
+
+    let everything = "baton audit; baton status; baton rollout list -g web -o json; baton doctor; \
+                      curl --silent localhost:7403/ localhost:7403/groups/web; cat /var/lib/baton/events/*";
+    let shown = server.shell(everything).stdout;
+    assert!(shown.contains("${STRIPE_KEY}") && !shown.contains("s3cr3"), "{shown}");
+    server.shell("grep -c s3cr3 /var/lib/baton/state.redb").code(1);
+    assert!(server.output("baton logs -g web --lines 300").contains("s3cr3t stripe"));
+
+    // What the command has printed is not kept for a service that is stopped.
+    server.output("systemctl stop baton-web");
+    server.wait_for("! ls /run/baton-env/baton-web*");
+}
