@@ -5,7 +5,7 @@ mod follower;
 mod reach;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use baton_protocol::agent::report::{Condition, ServiceReport};
 use baton_protocol::fleet::group::{Group, Standing};
@@ -30,9 +30,6 @@ use reach::Target;
 
 /// Query by which a node asks another one for its self-check. All other queries are JSON for the leader.
 pub(crate) const QUESTION: &[u8] = b"health";
-
-/// Link that exists while the package's timer for reboots is enabled.
-const REBOOT_TIMER: &str = "/etc/systemd/system/timers.target.wants/baton-reboot.timer";
 
 /// Self-checks of all nodes that were asked.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -67,9 +64,6 @@ pub struct NodeHealth {
     /// Destinations to which this node fails to send notifications, each with the error.
     #[serde(default)]
     pub undelivered: Vec<String>,
-    /// Whether `baton-reboot.timer` is enabled.
-    #[serde(default)]
-    pub reboots_by_timer: bool,
 }
 
 /// Service that is not ready.
@@ -178,7 +172,6 @@ impl SelfCheck {
             followers: FollowerState::load(&self.data_dir, &self.all_groups),
             version: crate::VERSION.to_owned(),
             undelivered: self.undelivered,
-            reboots_by_timer: Path::new(REBOOT_TIMER).is_symlink(),
         };
         serde_json::to_vec(&Sent { at_ms: wall_ms(), health }).unwrap_or_default()
     }

@@ -34,18 +34,15 @@ pub fn failed_checks(seen: &Observations) -> Vec<Finding> {
     failed.map(|(group, (server, reason))| finding(group, server, reason)).collect()
 }
 
-/// Names the only load balancer of a group if a timer reboots it.
+/// Names this server if it is the only load balancer of a group, and a timer reboots it.
 pub fn reboots(seen: &Observations) -> Vec<Finding> {
-    let finding = |node: &str| {
+    let finding = |node: &String| {
         let outage = seen.status.outage_without(node)?;
         let problem = format!("baton-reboot.timer reboots this server at night. {outage}");
-        let fix = format!(
-            "on {node}: systemctl disable --now baton-reboot.timer, and reboot it at a time of your choice. Or add a second balancer"
-        );
+        let fix = "systemctl disable --now baton-reboot.timer, and reboot it at a time of your choice. Or add a second balancer";
         Some(Finding::of("reboots", node, problem, fix))
     };
-    let nodes = seen.health.nodes.iter().filter(|node| node.reboots_by_timer);
-    nodes.filter_map(|node| finding(&node.node)).collect()
+    seen.status.node.iter().filter(|_| seen.reboots_by_timer).filter_map(finding).collect()
 }
 
 /// Returns whether the fault only follows from a daemon that does not run.

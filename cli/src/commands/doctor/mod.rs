@@ -6,6 +6,8 @@ mod files;
 mod mesh;
 mod servers;
 
+use std::path::Path;
+
 use baton_node::api::view::Status;
 use baton_node::health::MeshHealth;
 use serde::Serialize;
@@ -45,10 +47,15 @@ impl Finding {
     }
 }
 
+/// Link that exists while the package's timer for reboots is enabled.
+const REBOOT_TIMER: &str = "/etc/systemd/system/timers.target.wants/baton-reboot.timer";
+
 /// State of the mesh that the checks judge.
 pub struct Observations {
     pub status: Status,
     pub health: MeshHealth,
+    /// Whether the package's timer for reboots is enabled on this server.
+    pub reboots_by_timer: bool,
 }
 
 impl Observations {
@@ -56,7 +63,7 @@ impl Observations {
     pub async fn collect(client: &Client) -> Result<Self, Failed> {
         let status = client.get("/v1/status").await?;
         let health = client.get("/v1/health").await?;
-        Ok(Self { status, health })
+        Ok(Self { status, health, reboots_by_timer: Path::new(REBOOT_TIMER).is_symlink() })
     }
 }
 
@@ -128,6 +135,7 @@ mod tests {
         });
         let node = |name: &str| NodeHealth { node: name.to_owned(), ..NodeHealth::default() };
         Observations {
+            reboots_by_timer: false,
             status: serde_json::from_value(status).unwrap(),
             health: MeshHealth { nodes: names.map(node).into(), silent: Vec::new() },
         }
