@@ -132,20 +132,20 @@ impl Drain {
     }
 
     /// Judges the open connections of an instance to which the balancers have stopped sending. `sessions` is the number of
-    /// requests that the balancers count, if a node reads them.
+    /// requests that the balancers count, if a node reads them. With `counts_arrivals`, new connections are taken for
+    /// those of a balancer.
     fn judge_connections(
         &mut self,
         now: Instant,
         timeout: Duration,
         sessions: Option<u32>,
+        counts_arrivals: bool,
     ) -> Progress {
         let until = self.cut_off.get_or_insert(now).after(timeout);
         // The server also counts connections that a balancer keeps for later requests, so the smaller number is the true one.
         let open = self.connections.map(|count| count.open).into_iter().chain(sessions).min();
         let newest = self.connections.and_then(|count| count.newest);
-        let has_arrival = sessions.is_none()
-            && !timeout.is_zero()
-            && newest.is_some_and(|age| age < ARRIVAL_AGE_MAX);
+        let has_arrival = counts_arrivals && newest.is_some_and(|age| age < ARRIVAL_AGE_MAX);
         if open == Some(0) || mutant::active(Mutant::ConnectionsCutShort) {
             Progress::Ended { left_open: 0 }
         } else if now < until || (has_arrival && now < until.after(ARRIVALS_END_WITHIN)) {
@@ -214,13 +214,17 @@ impl ServiceController {
                 obstructed(Obstacle::Balancer)
             }
             Traffic::Nowhere { sessions } => {
-                drain.judge_connections(at.now, timeout, Some(sessions))
+                drain.judge_connections(at.now, timeout, Some(sessions), false)
             }
             Traffic::Unknown if !is_unread_over => {
                 drain.connections = None;
                 Progress::AwaitsBalancers
             }
-            Traffic::Unknown if is_counted => drain.judge_connections(at.now, timeout, None),
+            Traffic::Unknown if is_counted => {
+                // The probes and health checks of a service that hangs stay open, and must not keep it from being replaced.
+                let counts_arrivals = !timeout.is_zero() && !instance.process.is_failing();
+                drain.judge_connections(at.now, timeout, None, counts_arrivals)
+            }
             Traffic::Unknown => Progress::Ended { left_open: 0 },
         };
         drain

@@ -110,6 +110,17 @@ fn connections_that_keep_arriving_from_an_unread_balancer_fail_the_drain() {
 }
 
 #[test]
+fn the_open_probes_of_a_service_that_hangs_do_not_fail_its_drain() {
+    let mut holder = draining(false, "");
+    for _ in 0..32 {
+        holder.probe_failed();
+        holder.counts(1, Some(1));
+        holder.passes(1);
+    }
+    assert!(stops(&holder) && !holder.failed());
+}
+
+#[test]
 fn a_timeout_of_zero_waits_for_no_connection() {
     assert!(stops(&draining(false, "timeout = '0s'")));
 }

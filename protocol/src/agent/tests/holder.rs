@@ -251,6 +251,11 @@ impl Holder {
         self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(Ok(()))));
     }
 
+    pub(super) fn probe_failed(&mut self) {
+        let failure = ServiceEvent::Probed(Err("no answer in 2s".to_owned()));
+        self.take(Input::Service(Slot::First.of(&web()), failure));
+    }
+
     /// Reports open connections. The newest one may have come this many seconds ago, during the drain.
     pub(super) fn counts(&mut self, open: u32, newest: Option<u64>) {
         let count = Connections { open, newest: newest.map(Duration::from_secs) };
