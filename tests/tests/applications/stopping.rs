@@ -101,16 +101,20 @@ fn each_process_gets_the_signal_and_the_time_of_its_own_release() {
     deploy_with(server, "v2", 4, "exec CMD", "stop_signal = 'USR1'\nstop_timeout = '20s'");
     assert_events(server, "v1", &["started", "SIGTERM", "finished"]);
 
-    deploy_with(server, "v3", 600, "exec CMD", "stop_timeout = '2s'");
+    // This script outlives its signal, and does not pass it on.
+    deploy_with(server, "v3", 0, "trap true TERM; CMD; true", "stop_timeout = '2s'");
     assert_events(server, "v2", &["started", "SIGUSR1", "finished"]);
+
+    deploy_with(server, "v4", 600, "exec CMD", "stop_timeout = '3s'");
+    assert_events(server, "v3", &["started", "SIGTERM", "finished"]);
 
     // The units have the settings of their own release again, also for a stop that is not baton's.
     for unit in ["baton-web", "baton-web:worker-jobs"] {
-        server.wait_for(&format!("systemctl show --property=TimeoutStopUSec {unit} | grep =2s"));
+        server.wait_for(&format!("systemctl show --property=TimeoutStopUSec {unit} | grep =3s"));
     }
     let begun = Instant::now();
     server.output("systemctl stop baton-web baton-web:worker-jobs");
-    assert!(begun.elapsed() >= Duration::from_secs(2), "killed after {:?}", begun.elapsed());
-    assert_events(server, "v3", &["started", "SIGTERM"]);
+    assert!(begun.elapsed() >= Duration::from_secs(3), "killed after {:?}", begun.elapsed());
+    assert_events(server, "v4", &["started", "SIGTERM", "SIGTERM"]);
     server.shell("pgrep --full 'process[.]py'").code(1);
 }

@@ -42,27 +42,35 @@ impl Stop {
         })
     }
 
-    /// Returns the lines for the section `[Service]`. Without `TimeoutStopFailureMode`, a main process that ignores the signal
-    /// would get the time twice.
+    /// Returns the lines for the section `[Service]`. A main process that outlasts the timeout is not killed at once, because it may
+    /// be a script that ignores the signal. All processes then get the signal, and the time once more.
     pub fn lines(self) -> String {
         let Self { signal, timeout_ms } = self;
         format!(
-            "ExecStop=-:/bin/sh -c {} {signal}\nKillSignal={signal}\nTimeoutStopSec={timeout_ms}ms\nTimeoutStopFailureMode=kill\n",
+            "ExecStop=-:/bin/sh -c {} {signal}\nKillSignal={signal}\nTimeoutStopSec={timeout_ms}ms\n",
             quoted(SCRIPT)
         )
     }
 }
 
-/// Returns the lines to append to the next text of a unit, so that the process of the start `invocation` is stopped as the
-/// `present` text says. systemd would use the `next` settings for it, even if it is stopping already.
-pub fn for_old_process(present: &str, invocation: &str, next: Option<Stop>) -> String {
+/// Returns the time limit for the stop in the text of a container's unit. The container itself knows its signal and its timeout.
+fn time_of_container(text: &str) -> Option<&str> {
+    let mut lines = text.lines().rev();
+    lines.find_map(|it| it.strip_prefix("TimeoutStopSec=").or(it.strip_prefix("TimeoutSec=")))
+}
+
+/// Returns the lines to append to the `next` text of a unit, so that the process of the start `invocation` is stopped as the
+/// `present` text says. systemd would use the next settings for it, even if it is stopping already.
+pub fn for_old_process(present: &str, invocation: &str, next: &str) -> String {
     let present = without_old_process(present, Some(invocation)).unwrap_or(present);
-    match Stop::in_unit(present) {
-        Some(old) if Some(old) != next => {
-            format!("{OLD_PROCESS}{invocation}\n[Service]\nExecStop=\n{}", old.lines())
-        }
-        _ => String::new(),
-    }
+    let lines = match Stop::in_unit(present) {
+        Some(old) if Some(old) == Stop::in_unit(next) => None,
+        Some(old) => Some(format!("ExecStop=\n{}", old.lines())),
+        None => time_of_container(present)
+            .filter(|old| Some(*old) != time_of_container(next))
+            .map(|old| format!("TimeoutStopSec={old}\n")),
+    };
+    lines.map(|lines| format!("{OLD_PROCESS}{invocation}\n[Service]\n{lines}")).unwrap_or_default()
 }
 
 /// Whether the text of a unit has lines for an old process.
@@ -86,7 +94,7 @@ mod tests {
         let [old, new, newer] = [(3, 60_000), (15, 1_000), (2, 5)]
             .map(|(signal, timeout_ms)| Stop { signal, timeout_ms });
         let write = |present: &str, invocation, next: Stop| {
-            next.lines() + &for_old_process(present, invocation, Some(next))
+            next.lines() + &for_old_process(present, invocation, &next.lines())
         };
         assert_eq!(write(&old.lines(), "a", old), old.lines());
         let first = write(&old.lines(), "a", new);
@@ -95,5 +103,15 @@ mod tests {
         assert_eq!(Stop::in_unit(&write(&first, "b", newer)), Some(new));
         assert_eq!(without_old_process(&first, Some("a")), None);
         assert_eq!(without_old_process(&first, Some("b")), Some(new.lines().as_str()));
+    }
+
+    #[test]
+    fn a_container_keeps_its_time() {
+        let (old, new) = ("TimeoutSec=660000ms\n", "TimeoutSec=70000ms\n");
+        assert_eq!(for_old_process(old, "a", old), "");
+        let first = new.to_owned() + &for_old_process(old, "a", new);
+        assert!(first.ends_with("[Service]\nTimeoutStopSec=660000ms\n"), "{first}");
+        assert_eq!(new.to_owned() + &for_old_process(&first, "a", new), first);
+        assert_eq!(for_old_process(&first, "b", new), "");
     }
 }

@@ -12,7 +12,7 @@ use crate::config::UnitConfig;
 use crate::container::Container;
 use crate::driver::launch::Launch;
 use crate::driver::settings::SETTINGS_FILE;
-use crate::runtime::systemd::stop::{self, Stop};
+use crate::runtime::systemd::stop;
 use crate::runtime::systemd::{SystemdError, container, unit_file};
 use crate::store::write_atomically;
 
@@ -45,21 +45,22 @@ impl UnitSupervisor {
             variables: VARIABLES,
         };
         let text = self.with_socket(self.unit_text(&launch, &process)?);
-        let text = text + &self.old_stop(&process).await?;
+        let text = self.with_old_stop(unit, text).await?;
         self.put_unit(&text).map_err(failed_at(&unit_file::path(unit)))
     }
 
-    /// Returns the lines with which the unit of `next` stops its present process, if that has other settings.
-    pub(super) async fn old_stop(&mut self, next: &Process<'_>) -> Result<String, String> {
-        let Ok(present) = std::fs::read_to_string(unit_file::path(next.unit)) else {
-            return Ok(String::new());
-        };
-        let state = self.systemd.state(&next.unit.name).await.map_err(|it| it.to_string())?;
-        let Some(invocation) = state.living_start() else { return Ok(String::new()) };
-        let settings = next.container.is_none().then(|| Stop::of(next.run));
-        let lines = stop::for_old_process(&present, invocation, settings);
+    /// Adds the lines with which a unit stops its present process to its next text, if that process has other settings.
+    pub(super) async fn with_old_stop(
+        &mut self,
+        unit: &UnitConfig,
+        text: String,
+    ) -> Result<String, String> {
+        let Ok(present) = std::fs::read_to_string(unit_file::path(unit)) else { return Ok(text) };
+        let state = self.systemd.state(&unit.name).await.map_err(|it| it.to_string())?;
+        let Some(invocation) = state.living_start() else { return Ok(text) };
+        let lines = stop::for_old_process(&present, invocation, &text);
         self.has_old_stop |= !lines.is_empty();
-        Ok(lines)
+        Ok(text + &lines)
     }
 
     /// Removes these lines from each unit whose old process has ended.

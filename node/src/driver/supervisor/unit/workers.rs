@@ -111,8 +111,9 @@ impl UnitSupervisor {
     }
 
     async fn write_workers(&mut self, launch: &Launch, units: &[UnitConfig]) -> Result<(), String> {
-        // Also the workers that the new release does not have.
-        for old in self.written_workers() {
+        // The other workers stop with their restart, when systemd has their new files. An older baton wrote none of the lines
+        // that let a job finish.
+        for old in self.written_workers().iter().filter(|unit| !units.contains(unit)) {
             self.systemd.order_stop(&old.name).await.map_err(|it| it.to_string())?;
         }
         for (unit, (name, run)) in units.iter().zip(&launch.spec.workers) {
@@ -124,7 +125,7 @@ impl UnitSupervisor {
                 variables: &format!("variables-{name}"),
             };
             self.stop_other_container(unit, process.container).await?;
-            let text = self.unit_text(launch, &process)? + &self.old_stop(&process).await?;
+            let text = self.with_old_stop(unit, self.unit_text(launch, &process)?).await?;
             unit_file::put(unit, &text).map_err(failed_at(&unit_file::path(unit)))?;
         }
         Ok(())
