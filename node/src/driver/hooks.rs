@@ -42,7 +42,7 @@ impl Hooks {
             let Some(command) = command else { return Ok(()) };
             let _turn = turn.lock().await;
             let program = command.as_std().get_program().display().to_string();
-            let error = match timeout(limit, command::run_logged(command)).await {
+            let error = match timeout(limit, command::run_logged(command, &secrets)).await {
                 Ok(Ok(ended)) if ended.status.success() => {
                     tracing::info!("succeeded");
                     return Ok(());

@@ -11,6 +11,7 @@ use super::message::Message;
 use crate::config::{Channel, EmailConfig, WebhookFormat};
 use crate::curl::CurlOptions;
 use crate::runtime::command;
+use crate::runtime::secrets::Secrets;
 
 /// Delivers a message. Dropping the future stops the attempt.
 pub(super) async fn send(channel: &Channel, message: &Message<'_>) -> Result<(), String> {
@@ -76,8 +77,9 @@ async fn run(words: &[String], message: &Message<'_>) -> Result<(), String> {
         .env("BATON_SUMMARY", message.title())
         .env("BATON_DETAIL", detail)
         .env("BATON_JSON", message.json(WebhookFormat::Event).to_string());
-    let ended =
-        command::run_logged(command).await.map_err(|error| format!("{program}: {error}"))?;
+    let ended = command::run_logged(command, &Secrets::default())
+        .await
+        .map_err(|error| format!("{program}: {error}"))?;
     // Everybody in the mesh can read the error, and the output may contain a secret.
     let failed = || {
         format!("{program} has ended with {}; its output is in journalctl -u baton", ended.status)

@@ -58,21 +58,26 @@ impl fmt::Display for Ended {
 
 /// Runs a command to its end. Dropping the future kills it.
 pub(crate) async fn run(command: Command) -> std::io::Result<Ended> {
-    run_with(command, 0).await
+    run_with(command, None).await
 }
 
-/// Runs a command like [`run`], and writes the first lines of its output to the daemon's log.
-pub(crate) async fn run_logged(command: Command) -> std::io::Result<Ended> {
-    run_with(command, LOGGED_MAX).await
+/// Runs a command like [`run`], and writes the first lines of its output to the daemon's log, without the `secrets`.
+pub(crate) async fn run_logged(command: Command, secrets: &Secrets) -> std::io::Result<Ended> {
+    run_with(command, Some(secrets)).await
 }
 
-async fn run_with(mut command: Command, lines_to_log: usize) -> std::io::Result<Ended> {
+async fn run_with(
+    mut command: Command,
+    logged_without: Option<&Secrets>,
+) -> std::io::Result<Ended> {
     command.process_group(0).kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
     let group = KillGroupOnDrop::of(&child);
-    let output = tokio::spawn(last_line_of(child.stdout.take(), lines_to_log).in_current_span());
-    let errors = tokio::spawn(last_line_of(child.stderr.take(), lines_to_log).in_current_span());
+    let output =
+        tokio::spawn(last_line_of(child.stdout.take(), logged_without.cloned()).in_current_span());
+    let errors =
+        tokio::spawn(last_line_of(child.stderr.take(), logged_without.cloned()).in_current_span());
     let status = child.wait().await?;
     let (errors, output) = (line(errors).await, line(output).await);
     drop(group);
@@ -90,13 +95,14 @@ async fn line(reader: JoinHandle<Option<String>>) -> Option<String> {
 /// but keeps no more than one line.
 async fn last_line_of(
     reader: Option<impl AsyncRead + Unpin>,
-    mut lines_to_log: usize,
+    logged_without: Option<Secrets>,
 ) -> Option<String> {
+    let mut lines_to_log = LOGGED_MAX;
     let mut finish = |line: &[u8]| {
         let output = text(line)?;
-        if lines_to_log > 0 {
+        if let Some(secrets) = logged_without.as_ref().filter(|_| lines_to_log > 0) {
             lines_to_log -= 1;
-            tracing::info!(output = shortened(&output));
+            tracing::info!(output = shortened(&secrets.hide(&output)));
         }
         Some(output)
     };
