@@ -22,7 +22,8 @@ const NAMED_MAX: usize = 3;
 /// Endings of files that show which variables to set, and hold no values.
 const TEMPLATES: [&str; 5] = ["example", "sample", "template", "dist", "defaults"];
 
-/// Directories with other people's packages. Their `.env` files hold no secrets of this project.
+/// Directories with other people's packages. Their `.env` files hold no secrets of this project, and their pointers are none
+/// that its checkout could fetch.
 const PACKAGES: [&str; 3] = ["node_modules", "vendor", "site-packages"];
 
 /// Suspicious paths below a directory.
@@ -71,7 +72,11 @@ fn holds_settings(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     (name.ends_with(".env") || name.starts_with(".env."))
         && !name.split('.').any(|part| TEMPLATES.contains(&part))
-        && !path.iter().any(|part| PACKAGES.iter().any(|it| part == *it))
+        && !is_in_package(path)
+}
+
+fn is_in_package(path: &Path) -> bool {
+    path.iter().any(|part| PACKAGES.iter().any(|it| part == *it))
 }
 
 /// Returns the warnings about a directory that is to be released as it is.
@@ -80,7 +85,8 @@ fn holds_settings(path: &Path) -> bool {
 /// The directory has pointers of Git LFS in place of files.
 pub fn check(directory: &Path) -> Result<Vec<String>, Failed> {
     let Contents { pointers, mut settings, histories } = Contents::of(directory);
-    let (missing, plain) = git::split_by_lfs(directory, pointers);
+    let (foreign, own): (Vec<_>, _) = pointers.into_iter().partition(|path| is_in_package(path));
+    let (missing, plain) = git::split_by_lfs(directory, own);
     if !missing.is_empty() {
         return Err(Failed::refused(format!(
             "the directory has pointers of Git LFS in place of the real files: {}. Run git lfs pull in the checkout, and build again. In GitHub Actions, give \
@@ -89,7 +95,7 @@ pub fn check(directory: &Path) -> Result<Vec<String>, Failed> {
         )));
     }
     settings.retain(|path| !git::is_tracked(directory, path));
-    let mut warnings = Vec::from_iter(pointer_warning(&plain));
+    let mut warnings = Vec::from_iter(pointer_warning(&[plain, foreign].concat()));
     if !settings.is_empty() {
         warnings.push(format!(
             "the release contains {}, which git does not track. Every server of the mesh gets these files, and the service may \

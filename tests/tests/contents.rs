@@ -37,6 +37,10 @@ fn files_in_git_lfs_are_fetched_or_refused() {
     let warning = shell(&mesh, text).code(0).stderr;
     assert!(warning.contains("pointers of Git LFS, and not their files: pointer.txt"), "{warning}");
 
+    let package =
+        "cd checkout; mkdir vendor; mv pointer.txt vendor/logo.png; baton seed . --version v5";
+    assert!(shell(&mesh, package).code(0).stderr.contains("not their files: vendor/logo.png"));
+
     mesh.put_program("git-lfs", "#!/bin/sh\nexit 127\n");
     let why = shell(&mesh, &seed("v4")).code(2).stderr;
     assert!(
