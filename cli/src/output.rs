@@ -2,6 +2,9 @@
 
 use std::borrow::Cow;
 use std::io::IsTerminal;
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use clap::ValueEnum;
 use jiff::Timestamp;
@@ -48,20 +51,39 @@ pub fn tell_line(line: &str) {
 
 /// Asks a person at a terminal whether to go on. Scripts always do.
 pub fn is_confirmed(question: &str) -> bool {
-    ask(std::io::stdout(), &format!("{question} [Y/n] "), true)
+    ask(std::io::stdout(), &format!("{question} [Y/n] "), true, None)
 }
 
 /// Like [`is_confirmed`], for a step that does harm: only "yes" goes on. The question stands beside the warning, on standard error.
+/// Ansible and `ssh -t` give a script a terminal at which nobody answers, so silence goes on, too.
 pub fn is_insisted_on(question: &str) -> bool {
-    ask(std::io::stderr(), &format!("{question} [y/N] "), false)
+    let question = format!("{question} Without an answer in {ANSWER_WITHIN:?}, it goes on. [y/N] ");
+    ask(std::io::stderr(), &question, false, Some(ANSWER_WITHIN))
 }
 
-fn ask(mut terminal: impl std::io::Write + IsTerminal, question: &str, by_default: bool) -> bool {
+/// Time after which a question about a harmful step counts as one that nobody reads.
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+
+fn is_silent_for(time: Duration) -> bool {
+    let (input, time) = (std::io::stdin(), Timespec::try_from(time).ok());
+    poll(&mut [PollFd::new(&input, PollFlags::IN)], time.as_ref()) == Ok(0)
+}
+
+fn ask(
+    mut terminal: impl std::io::Write + IsTerminal,
+    question: &str,
+    by_default: bool,
+    within: Option<Duration>,
+) -> bool {
     if !std::io::stdin().is_terminal() || !terminal.is_terminal() {
         return true;
     }
     let _ = write!(terminal, "{question}");
     let _ = terminal.flush();
+    if within.is_some_and(is_silent_for) {
+        let _ = writeln!(terminal);
+        return true;
+    }
     let mut answer = String::new();
     let is_read = std::io::stdin().read_line(&mut answer).is_ok_and(|bytes| bytes > 0);
     match answer.trim().to_lowercase().as_str() {
