@@ -7,6 +7,7 @@ use super::{deploy, mesh_of};
 
 const CONFIG: &str = "/etc/haproxy/haproxy.cfg";
 const APPLY: &str = "baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg";
+const DIFF: &str = "baton lb haproxy -g web --diff /etc/haproxy/haproxy.cfg";
 
 /// Django answers 400 to a request without one of these two names.
 const DJANGO: &str = r#"set -e
@@ -87,6 +88,18 @@ fn django_stays_up_through_apply_and_a_check_that_takes_it_down_is_taken_back() 
     assert_eq!(balancer.output(&format!("cat {CONFIG}")), before);
     assert_up(balancer, "");
 
+    // The running HAProxy has a backend that the file no longer has, so the old file cannot be loaded.
+    balancer.output(&format!("sed -i '/# baton: begin/,/# baton: end/d' {CONFIG}"));
+    let why = balancer.shell(&format!("{APPLY} --httpchk /healthz")).code(2).stderr;
+    assert!(why.contains("is written without --httpchk and loaded"), "{why}");
+    assert_up(balancer, "");
+
+    // A frontend names the group, and another backend has its servers.
+    let rename = format!("sed -i '/# baton: /d; s/^backend web$/backend old/' {CONFIG}");
+    assert!(balancer.output(&format!("{rename} && {DIFF}")).contains("backend web"));
+    assert!(balancer.output(APPLY).contains("backend web was written and loaded"));
+    assert_up(balancer, "");
+
     // The same check by hand.
     let break_it = format!("sed -i 's|^backend web$|&\\n    option httpchk|' {CONFIG}");
     balancer.output(&format!("{break_it} && systemctl reload haproxy"));
@@ -155,17 +168,23 @@ fn warns_of_the_reboot(lab: &Lab) {
     let timer = include_str!("../../../debian/baton-reboot.timer");
     balancer.put_file("/etc/systemd/system/baton-reboot.timer", timer);
     balancer.output("systemctl enable baton-reboot.timer");
-    lab["web1"].wait_for(&format!("baton doctor | grep 'baton-reboot.timer .*{outage}'"));
-    balancer.output("systemctl disable baton-reboot.timer baton");
+    balancer.wait_for(&format!("baton doctor | grep 'baton-reboot.timer .*{outage}'"));
+    balancer.output("systemctl disable baton-reboot.timer");
 
-    let boot = balancer.boot();
-    let asked =
-        balancer.shell("echo | script --quiet --return --command 'baton guard --reboot' /dev/null");
+    let at_terminal = "script --quiet --return --command 'baton guard --reboot' /dev/null";
+    let asked = balancer.shell(&format!("echo | {at_terminal}"));
     assert!(asked.stdout.contains(outage) && asked.stdout.contains("[y/N]"), "{asked:?}");
     asked.code(2);
-    let said = balancer.shell("baton guard --reboot").stderr;
-    assert!(said.contains(outage), "{said}");
-    baton_tests::mesh::wait("it boots", || balancer.boot().filter(|new| Some(*new) != boot));
-    balancer.power_on();
+    let reboot_by = |command: &str| {
+        let (boot, said) = (balancer.boot(), balancer.shell(command));
+        assert!((said.stdout + &said.stderr).contains(outage));
+        baton_tests::mesh::wait("it boots", || balancer.boot().filter(|new| Some(*new) != boot));
+        balancer.power_on();
+    };
+    // Ansible gives its commands a terminal at which nobody answers.
+    reboot_by(&format!("sleep 40 | {at_terminal}"));
+    balancer.wait_for("baton status | grep 'All is well'");
+    balancer.output("systemctl disable baton");
+    reboot_by("baton guard --reboot");
     balancer.output("systemctl is-active haproxy && systemctl start baton");
 }

@@ -177,26 +177,46 @@ impl Change<'_> {
             ));
         }
         let running = look(Some(trial.socket)).await.map(|checks| checks.process);
-        if let Err(failed) =
-            self.haproxy.write(&self.original).and_then(|()| reload(&self.arguments.reload))
-        {
-            return Failed::error(format!(
-                "{cause}. The old {file} could not be restored: {}",
-                failed.message
-            ));
-        }
-        let checks_take = settings::time_of_checks(&self.haproxy.whole(&self.original), backend);
-        match trial.run(running, checks_take).await {
-            Verdict::Passes(_) => {
-                Failed::refused(format!("{cause}. The old {file} is restored and loaded"))
+        let (text, outcome) = match self.load_earlier(trial.view, tried).await {
+            Ok(text) if text == self.original => (text, format!("The old {file} is restored")),
+            Ok(text) => (
+                text,
+                format!(
+                    "HAProxy refuses the old {file}, so the backend is written without --httpchk"
+                ),
+            ),
+            Err(failed) => {
+                return Failed::error(format!(
+                    "{cause}. The old {file} could not be restored, so that check is still in use: {}",
+                    failed.message
+                ));
             }
+        };
+        let checks_take = settings::time_of_checks(&self.haproxy.whole(&text), backend);
+        match trial.run(running, checks_take).await {
+            Verdict::Passes(_) => Failed::refused(format!("{cause}. {outcome} and loaded")),
             Verdict::Harms(harm) => Failed::error(format!(
-                "{cause}. The old {file} is restored, but with it {harm}, too: it has changes that HAProxy had not loaded yet"
+                "{cause}. {outcome}, but with it {harm}, too: the file has changes that HAProxy had not loaded yet"
             )),
             Verdict::NotLoaded => Failed::error(format!(
-                "{cause}. The old {file} is restored, but HAProxy has not loaded it: reload HAProxy now"
+                "{cause}. {outcome}, but HAProxy has not loaded it: reload HAProxy now"
             )),
         }
+    }
+
+    /// Writes and loads the old text, and returns it. If a person has deleted the backend that a frontend names, that text is not
+    /// valid by itself. The new backend without `--httpchk` then takes its place.
+    async fn load_earlier(&self, view: &BalancerView, tried: &str) -> Result<String, Failed> {
+        let mut text = self.original.clone();
+        if let Err(refusal) = self.haproxy.write(&text) {
+            let plain = Arguments { httpchk: None, ..self.arguments.clone() };
+            text = self.with_other_groups(plain.changed(&self.haproxy, &text, view)?.1).await?;
+            if text == tried {
+                return Err(refusal);
+            }
+            self.haproxy.write(&text)?;
+        }
+        reload(&self.arguments.reload).map(|()| text)
     }
 
     /// Creates the server-state file if the text names it. With `zero-warning`, HAProxy refuses the text otherwise.
@@ -227,8 +247,15 @@ impl Change<'_> {
         for name in status.groups.iter().map(|group| &group.name) {
             let whole = self.haproxy.whole(&config);
             if existing::is_used(&whole, name) && !existing::has_backend(&whole, name) {
-                config = section::placed(&config, name, &format!("backend {name}"))
-                    .map_err(Failed::refused)?;
+                let placed =
+                    |text: &str| section::placed(&config, name, text).map_err(Failed::refused);
+                let head = format!("backend {name}");
+                config = match placed(&head)? {
+                    empty if settings::lacks_http_mode(&self.haproxy.whole(&empty), name) => {
+                        placed(&format!("{head}\n    mode http"))?
+                    }
+                    empty => empty,
+                };
                 tell(self.shared, || {
                     format!(
                         "backend {name} has no servers yet: baton lb haproxy -g {name} --apply {}",

@@ -67,11 +67,13 @@ impl HealthCheck<'_> {
             .filter(|it| belongs_to_check(it) && *it != CONNECTS)
             .map(str::to_owned)
             .collect();
-        // Nobody has chosen these two lines: older versions of baton copied them from the release.
-        let copied = |path| {
-            [format!("option httpchk GET {path}"), "http-check expect status 200".to_owned()]
+        // Nobody has chosen these two lines: older versions of baton copied them from the release, or from the option.
+        let is_copy_of = |path: &str| {
+            let request = if path.contains(' ') { path.to_owned() } else { format!("GET {path}") };
+            lines
+                == [format!("option httpchk {request}"), "http-check expect status 200".to_owned()]
         };
-        if self.ready_path.is_some_and(|path| lines == copied(path)) {
+        if self.ready_path.into_iter().chain(self.asked).any(is_copy_of) {
             lines.clear();
         }
         if let Some(asked) = self.asked {
@@ -141,6 +143,8 @@ mod tests {
         let asked = lines(COPIED, Some("/up"));
         assert_eq!(asked, "option httpchk GET /up\nhttp-check expect rstatus ^2");
         assert_eq!(lines(&asked, None), asked);
+        let other = lines(&COPIED.replace("/up", "/a"), Some("/a"));
+        assert_eq!(other, asked.replace("/up", "/a"));
     }
 
     #[test]

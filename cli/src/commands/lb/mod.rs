@@ -36,7 +36,7 @@ pub enum Command {
 }
 
 /// Arguments of `baton lb haproxy`.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Arguments {
     /// Group whose servers the backend contains.
     #[arg(short, long)]
@@ -125,9 +125,11 @@ impl Arguments {
         let name = self.name();
         // This refuses a group whose servers have no port, also for a backend that somebody else wrote.
         backend::text(name, view, &HealthCheck::default()).map_err(Failed::refused)?;
-        let is_used = existing::is_used(&haproxy.whole(before), name);
+        let whole = haproxy.whole(before);
+        let is_used = existing::is_used(&whole, name);
         // Another backend may have the same servers, such as one for administrators.
-        let is_own = section::exists(before, name) && is_used;
+        let is_own =
+            is_used && (section::exists(before, name) || !existing::has_backend(&whole, name));
         let wanted = if is_own { Some(name) } else { self.backend.as_deref() };
         let existing = existing::with_agents(before, wanted, view).map_err(Failed::refused)?;
         let is_meant = self.backend.is_some() || is_used;

@@ -41,11 +41,16 @@ pub fn lacks_http_mode(config: &str, backend: &str) -> bool {
         && sections(&lines).into_iter().filter(sends).any(|it| mode(&lines, it) == "http")
 }
 
-/// Returns the time in which HAProxy checks each server of a backend `fall` times.
+/// Returns the time in which HAProxy checks each server of a backend `fall` times, and in which a check that hangs has ended.
 pub fn time_of_checks(config: &str, backend: &str) -> Duration {
     let lines: Vec<_> = config.lines().collect();
     let all = with_defaults(&lines, lines_of(&lines, backend).unwrap_or_default());
     let (mut common, mut longest) = ((INTER, FALL), Duration::ZERO);
+    let timeout = |line: &&str| match words(line).collect::<Vec<_>>()[..] {
+        ["timeout", "check", value] => time(value),
+        _ => None,
+    };
+    let timeout = all.iter().rev().find_map(timeout);
     for line in all {
         let (mut inter, mut fall) = common;
         for (option, value) in words(line).zip(words(line).skip(1)) {
@@ -57,7 +62,11 @@ pub fn time_of_checks(config: &str, backend: &str) -> Duration {
         }
         match words(line).next() {
             Some("default-server") => common = (inter, fall),
-            Some("server") => longest = longest.max(inter.saturating_mul(fall)),
+            Some("server") => {
+                // The first check begins within `inter`, may take as long to connect, and then has `timeout check`.
+                let first = timeout.map(|it| inter.saturating_mul(2).saturating_add(it));
+                longest = longest.max(inter.saturating_mul(fall)).max(first.unwrap_or_default());
+            }
             _ => {}
         }
     }
@@ -91,6 +100,7 @@ mod tests {
         let config = "defaults\n default-server inter 5s\nbackend web\n default-server fall 2\n server a a:80\n";
         assert_eq!(seconds(config), 10);
         assert_eq!(seconds(&format!("{config} server b b:80 inter 7000 # fall 9\n")), 14);
+        assert_eq!(seconds("defaults\n timeout check 10s\nbackend web\n server a a:80\n"), 14);
     }
 
     #[test]
