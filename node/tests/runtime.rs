@@ -455,11 +455,14 @@ async fn a_shim_whose_socket_is_gone_makes_it_anew() {
 /// process group.
 #[tokio::test]
 async fn a_killed_daemon_takes_nothing_along() {
+    if let Some(dir) = std::env::var_os("BENCH") {
+        return start_a_service_as_daemon(dir.into()).await;
+    }
     let mut bench = Bench::new();
     let script = bench.service("exec sleep 60\n");
     drop(script);
     let mut daemon = std::process::Command::new(std::env::current_exe().unwrap());
-    daemon.args(["--exact", "daemon_that_starts_a_service", "--nocapture"]);
+    daemon.args(["--exact", "a_killed_daemon_takes_nothing_along", "--nocapture"]);
     daemon.env("BENCH", bench.dir.path());
     std::os::unix::process::CommandExt::process_group(&mut daemon, 0);
     let mut daemon = daemon.stdin(std::process::Stdio::piped()).spawn().unwrap();
@@ -473,10 +476,8 @@ async fn a_killed_daemon_takes_nothing_along() {
     assert!(!running.adopted, "the shim did not survive either");
 }
 
-/// Not a test: the process that the test above starts.
-#[tokio::test]
-async fn daemon_that_starts_a_service() {
-    let Some(dir) = std::env::var_os("BENCH").map(PathBuf::from) else { return };
+/// Plays the daemon that the test above kills.
+async fn start_a_service_as_daemon(dir: PathBuf) {
     let shim = ShimProgram { program: shim_program(), options: Vec::new() };
     let handle = ServiceHandle::new(dir.join("shim"), shim);
     let start = Start {
