@@ -176,15 +176,18 @@ fn warns_of_the_reboot(lab: &Lab) {
     assert!(asked.stdout.contains(outage) && asked.stdout.contains("[y/N]"), "{asked:?}");
     asked.code(2);
     let reboot_by = |command: &str| {
-        let (boot, said) = (balancer.boot(), balancer.shell(command));
-        assert!((said.stdout + &said.stderr).contains(outage));
-        baton_tests::mesh::wait("it boots", || balancer.boot().filter(|new| Some(*new) != boot));
+        let (boot, said) = (balancer.boot(), balancer.shell(command).stderr);
+        baton_tests::mesh::wait(&format!("it boots after: {said}"), || {
+            balancer.boot().filter(|new| Some(*new) != boot)
+        });
         balancer.power_on();
+        said
     };
     // Ansible gives its commands a terminal at which nobody answers.
-    reboot_by(&format!("sleep 40 | {at_terminal}"));
-    balancer.wait_for("baton status | grep 'All is well'");
+    reboot_by(&format!("systemd-run sh -c \"sleep 50 | {at_terminal}\""));
+    // This is refused until the server has returned from its reboot.
+    balancer.wait_for("baton guard --timeout 20s -- true");
     balancer.output("systemctl disable baton");
-    reboot_by("baton guard --reboot");
+    assert!(reboot_by("baton guard --reboot").contains(outage));
     balancer.output("systemctl is-active haproxy && systemctl start baton");
 }
