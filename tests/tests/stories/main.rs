@@ -145,6 +145,7 @@ fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
     // The guide's command looks only once a minute.
     web.output(&format!("{follow} -g web"));
 
+    balancer.output("systemctl enable --now haproxy");
     add_to_haproxy(
         &lab,
         "frontend public\n bind :80\n default_backend web\nfrontend api\n bind :81\n default_backend api\n",
