@@ -105,6 +105,9 @@ enum Command {
     Run {
         /// Scenario file to run.
         scenario: PathBuf,
+        /// Seed for everything that the scenario leaves open
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
         /// Faults of the scenario to leave out, for example `0.1,0.3`.
         #[arg(long, value_delimiter = ',')]
         without: Vec<Item>,
@@ -148,11 +151,11 @@ fn main() -> anyhow::Result<()> {
                 nodes.into_iter().map(|nodes| Large { nodes, seed, full, threads, rollout_for });
             measure(meshes, args.output)
         }
-        Command::Run { scenario, without, picture } => {
+        Command::Run { scenario, seed, without, picture } => {
             let story = Story::open(&scenario)
                 .with_context(|| format!("{} cannot be read", scenario.display()))?;
             println!("{}", story.about);
-            let (seed, options) = (story.seed, Options::of(story));
+            let options = Options::of(story);
             let (without, picture_too) = (BTreeSet::from_iter(without), picture.is_some());
             let options = Options { loud: true, without, picture: picture_too, ..options };
             match show_run(seed, options, picture.as_deref())? {

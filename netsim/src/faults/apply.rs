@@ -79,6 +79,11 @@ impl World {
                 self.after(age, Event::Restore { host, disk });
                 Effect::Later
             }
+            Fault::RestoreNonVoter { age } => {
+                let fits = |host: &Host| self.may_restore(*host, &self.hosts[*host].disk);
+                let host = (0..self.hosts.len()).find(fits);
+                host.map_or(Effect::InVain, |host| self.strike(Fault::Restore { host, age }))
+            }
             Fault::Sleep { host, by } => self.sleep(host, by).into(),
             Fault::WallClock { host, by_seconds, wait } => {
                 self.set_clock(host, by_seconds, wait).into()

@@ -64,6 +64,11 @@ pub(crate) enum Fault {
         #[serde(with = "seconds")]
         age: Duration,
     },
+    /// Does that to a daemon that does not vote, whichever that is.
+    RestoreNonVoter {
+        #[serde(with = "seconds")]
+        age: Duration,
+    },
     /// Advances the steady clock of a machine, as if it had slept.
     Sleep {
         host: Host,
@@ -207,7 +212,7 @@ impl Fault {
             Self::Lose { .. } => "machine lost for ever",
             Self::LoseHolder => "a permit's holder lost for ever",
             Self::Wipe { .. } => "disk wiped",
-            Self::Restore { .. } => RESTORED,
+            Self::Restore { .. } | Self::RestoreNonVoter { .. } => RESTORED,
             Self::Sleep { .. } => "clock jumps",
             Self::WallClock { .. } => "wall clock set",
             Self::LeaderClock { .. } => "wall clock of the leader set",
@@ -253,6 +258,7 @@ impl Fault {
             | Self::Pause { wait, .. }
             | Self::Wipe { wait, .. }
             | Self::Restore { age: wait, .. }
+            | Self::RestoreNonVoter { age: wait }
             | Self::WallClock { wait, .. }
             | Self::LeaderClock { wait, .. }
             | Self::Partition { wait, .. }
@@ -319,6 +325,7 @@ impl Fault {
             Self::CrashLeader { .. }
             | Self::CrashHolder { .. }
             | Self::LoseHolder
+            | Self::RestoreNonVoter { .. }
             | Self::LeaderClock { .. }
             | Self::Breaks { .. }
             | Self::Deploy { .. }

@@ -99,7 +99,7 @@ impl Plan {
         }
     }
 
-    fn set(&mut self, world: &mut World, triggered: TriggeredAction) {
+    pub(crate) fn set(&mut self, world: &mut World, triggered: TriggeredAction) {
         if self.takes(|| format!("{triggered:?}")) {
             self.last = self.last.max(triggered.until.after(Action::LASTS_MAX));
             world.triggered_actions.push(triggered);

@@ -14,7 +14,9 @@ impl Failure {
         let Options { hosts, faults, two_slots, mutant, without, story, .. } = &*self.options;
         let mut words = vec!["cargo run --release --bin netsim --".to_owned()];
         match story {
-            Some(story) => words.push(format!("run {}", story.file().display())),
+            Some(story) => {
+                words.push(format!("run {} --seed {}", story.file().display(), self.seed))
+            }
             None => {
                 words.push(format!("replay {}", self.seed));
                 words.extend(

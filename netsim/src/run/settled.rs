@@ -50,6 +50,10 @@ impl Director {
             world.judge.fail(&text);
         }
         // A scenario whose faults have no effect does not show what it says.
+        let sprung: u64 = world.tally.triggered_actions.values().sum();
+        if sprung < story.traps.len() as u64 {
+            world.judge.fail(&format!("scenario: only {sprung} of its traps have sprung"));
+        }
         if !world.tally.in_vain.is_empty() {
             let text = format!("scenario: nobody feels some faults: {:?}", world.tally.in_vain);
             world.judge.fail(&text);

@@ -17,6 +17,7 @@ use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::faults::fault::Fault;
 use crate::faults::plan::Plan;
+use crate::faults::triggered_actions::TriggeredAction;
 use crate::host::store::ReleaseBehavior;
 use crate::report::tally::Tally;
 use crate::run::mesh::{DRAIN_TIMEOUT, group, name};
@@ -24,7 +25,10 @@ use crate::run::operators::{ask, deploy_of, set_group};
 use crate::run::seed::{Options, Summary};
 use crate::run::settled::ends;
 use crate::run::shape::Shape;
-use crate::run::story::Story;
+use crate::run::story::{Story, Trap};
+
+/// Time in which the traps of a scenario must spring.
+const TRAPS_WITHIN: Duration = Duration::from_secs(300);
 
 /// Interval at which the scenario checks its world.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -244,7 +248,8 @@ impl Director {
 
     /// Seeds the next release somewhere, and orders its rollout a little later.
     fn deploy(&mut self, world: &mut World, behavior: ReleaseBehavior) -> ReleaseId {
-        let host = self.anybody(world);
+        let origin = self.options.story.as_ref().and_then(|story| story.origin);
+        let host = origin.unwrap_or_else(|| self.anybody(world));
         let mut rng = world.rng.fork();
         self.sequence += 1;
         let tasks = if self.is_drawn() { tasks(&mut rng) } else { Vec::new() };
@@ -306,6 +311,10 @@ impl Director {
         }
         for planned in &story.faults {
             self.plan.add(world, planned.at, planned.fault.clone());
+        }
+        let until = world.now.after(TRAPS_WITHIN);
+        for Trap { when: trigger, skip, action } in story.traps.iter().cloned() {
+            self.plan.set(world, TriggeredAction { trigger, skip, action, until });
         }
     }
 

@@ -1,4 +1,4 @@
-//! Scenarios that people write: releases, faults, and the required end.
+//! Scenarios that people write: releases, faults, and the required end. A scenario must hold with every seed.
 
 use core::fmt;
 use core::time::Duration;
@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use crate::engine::event::Host;
 use crate::faults::fault::{Fault, seconds};
+use crate::faults::triggered_actions::{Action, Trigger};
 use crate::host::store::ReleaseBehavior;
 use crate::run::shape::{Shape, capped};
 
@@ -24,20 +25,22 @@ const HOSTS_MAX: usize = 250;
 pub struct Story {
     /// Sentence that says what the scenario shows.
     pub about: String,
-    /// Seed for everything that the file leaves open.
-    pub seed: u64,
     /// Number of hosts. The first one founds the mesh.
     pub hosts: usize,
     #[serde(default)]
     witness: bool,
     /// Number of nodes that may be out of service at once.
     cap: u32,
+    /// Host on which the releases are seeded; any one by default.
+    pub(crate) origin: Option<Host>,
     /// Releases after the first one, each rolled out when the one before is over.
     pub(crate) releases: Vec<ReleaseBehavior>,
     /// Required end of the last rollout.
     pub(crate) ends: End,
     #[serde(default, rename = "fault")]
     pub(crate) faults: Vec<Planned>,
+    #[serde(default, rename = "trap")]
+    pub(crate) traps: Vec<Trap>,
     /// Path of the file.
     #[serde(skip)]
     file: PathBuf,
@@ -50,6 +53,17 @@ pub(crate) struct Planned {
     pub(crate) at: Duration,
     #[serde(flatten)]
     pub(crate) fault: Fault,
+}
+
+/// Fault at a step of a rollout, whenever that happens.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Trap {
+    pub(crate) when: Trigger,
+    /// Number of such steps that pass first.
+    #[serde(default)]
+    pub(crate) skip: u64,
+    pub(crate) action: Action,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -95,7 +109,7 @@ pub enum StoryError {
     Cap,
     /// The scenario rolls nothing out.
     NoReleases,
-    /// A fault names a host that does not exist: kind, host, and number of hosts.
+    /// A fault or the origin names a host that does not exist: which of them, the host, and number of hosts.
     NoHost(&'static str, Host, usize),
 }
 
@@ -107,7 +121,7 @@ impl fmt::Display for StoryError {
             Self::Cap => f.write_str("cap = 0: nothing could ever be rolled out"),
             Self::NoReleases => f.write_str("releases = []: nothing would be rolled out"),
             Self::NoHost(kind, host, hosts) => {
-                write!(f, "fault \"{kind}\": no host {host}; they are 0 to {}", hosts - 1)
+                write!(f, "{kind}: no host {host}; they are 0 to {}", hosts - 1)
             }
         }
     }
@@ -149,6 +163,9 @@ impl Story {
         if self.releases.is_empty() {
             return Err(StoryError::NoReleases);
         }
+        if let Some(origin) = self.origin.filter(|origin| *origin >= self.hosts) {
+            return Err(StoryError::NoHost("origin", origin, self.hosts));
+        }
         for Planned { fault, .. } in &self.faults {
             if let Some(host) = fault.hosts().into_iter().find(|host| *host >= self.hosts) {
                 return Err(StoryError::NoHost(fault.kind(), host, self.hosts));
@@ -168,7 +185,7 @@ impl Story {
 mod tests {
     use super::*;
 
-    const GOOD: &str = "about = \"x\"\nseed = 1\nhosts = 3\ncap = 1\nreleases = [\"good\"]\n\
+    const GOOD: &str = "about = \"x\"\nhosts = 3\ncap = 1\nreleases = [\"good\"]\n\
                         ends = \"rolled back\"\n[[fault]]\nat = 1.0\nkind = \"partition\"\n\
                         ways = [[0, 2]]\nwait = 2.0\n";
 
@@ -180,7 +197,7 @@ mod tests {
     fn what_cannot_be_run_is_refused_with_what_is_wrong() {
         assert_eq!(Story::read(GOOD).unwrap().ends, End::RolledBack);
         let text = refused("[0, 2]", "[0, 3]");
-        assert_eq!(text, "fault \"partition\": no host 3; they are 0 to 2");
+        assert_eq!(text, "partition: no host 3; they are 0 to 2");
         assert!(refused("[\"good\"]", "[]").starts_with("releases = []"));
         assert!(refused("hosts = 3", "hosts = 0").starts_with("hosts = 0"));
         assert!(refused("cap = 1", "cap = 0").starts_with("cap = 0"));

@@ -22,7 +22,7 @@ use baton_protocol::trust::credential::{Rights, Signer};
 use baton_protocol::trust::key::SecretKey;
 use baton_protocol::trust::token::{Contacts, JoinToken, Terms};
 
-use crate::state::HOLDERS;
+use super::state::HOLDERS;
 
 /// Names that commands need.
 #[derive(Clone)]

@@ -8,8 +8,6 @@
 //! * `state`: types of the model; `founding`: initial mesh; `log`: results of logs; `moves`: possible actions, and the
 //!   properties that must hold
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
 mod founding;
 mod log;
 mod moves;

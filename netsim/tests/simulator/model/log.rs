@@ -8,8 +8,8 @@ use baton_protocol::fleet::command::{CloseProof, Command, Decision};
 use baton_protocol::fleet::permit::{PermitKind, PermitPhase};
 use baton_protocol::id::{Incarnation, LogIndex, Nonce, PermitId};
 
-use crate::founding::{Setting, founded, node, say};
-use crate::state::{Bounds, HOLDERS, Held, Mistake, Place, Said};
+use super::founding::{Setting, founded, node, say};
+use super::state::{Bounds, HOLDERS, Held, Mistake, Place, Said};
 
 pub(crate) struct Grants {
     pub(crate) bounds: Bounds,

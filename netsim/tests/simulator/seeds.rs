@@ -1,7 +1,5 @@
 //! Tests for every change: seeds with faults, the deliberate mistakes, and the same result in another process.
 
-#![allow(clippy::unwrap_used)]
-
 use std::process::Command;
 
 use baton_netsim::{MUTANTS, Options, Restart, Summary, options_for, run};
@@ -55,23 +53,6 @@ fn every_property_holds_under_faults_with_two_slots() {
 #[test]
 fn every_property_holds_under_faults_in_a_large_mesh() {
     hold_in(70, 1..=SEEDS.div_ceil(20));
-}
-
-/// Seeds that failed once. Others of twenty hosts, 4, 5, 15 and 40, are among those above. Any change gives a seed
-/// another run, so each problem found in `protocol` also has a test of its own there.
-#[test]
-fn seeds_that_failed_once_hold() {
-    hold([44, 59, 60, 65, 90, 105, 129, 160, 532, 1124, 1495, 1650, 5013].into_iter());
-    hold_in(3, [113, 207, 642].into_iter());
-    hold_in(4, [98, 99, 1168].into_iter());
-    hold_in(5, [19, 174, 570, 812, 888].into_iter());
-    hold_in(7, [35, 104, 105].into_iter());
-    hold_in(8, [639, 1832].into_iter());
-    hold_in(10, [17, 82, 100].into_iter());
-    hold_with(
-        &Options { hosts: 7, two_slots: true, ..Options::default() },
-        [684, 1371].into_iter(),
-    );
 }
 
 fn calm(hosts: usize) -> Summary {

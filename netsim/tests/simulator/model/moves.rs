@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use stateright::{Model, Property};
 
-use crate::log::Grants;
-use crate::state::{Action, HOLDERS, Held, Holder, Mistake, Said, State, VOTERS, Voter};
+use super::log::Grants;
+use super::state::{Action, HOLDERS, Held, Holder, Mistake, Said, State, VOTERS, Voter};
 
 impl Grants {
     fn voter_actions(&self, state: &State, at: usize, actions: &mut Vec<Action>) {

@@ -1,7 +1,5 @@
 //! Test of a mesh without faults, as `netsim scale` measures larger ones.
 
-#![allow(clippy::unwrap_used)]
-
 use baton_netsim::{Large, scale};
 
 /// More nodes than each has neighbors; a debug build is about ten times slower.

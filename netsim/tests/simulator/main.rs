@@ -1,0 +1,8 @@
+//! Runs of the simulator, and the exhaustive model of permits.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod model;
+mod scale;
+mod scenarios;
+mod seeds;
