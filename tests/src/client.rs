@@ -74,6 +74,7 @@ impl Client {
     }
 
     fn send(front: SocketAddr, per_second: u32, request: fn(u64) -> Request) -> Self {
+        crate::alone::assert_alone();
         let shared = Arc::new(Shared {
             begun: Instant::now(),
             front,

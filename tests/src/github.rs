@@ -30,6 +30,7 @@ pub struct Github {
 
 #[derive(Default)]
 struct State {
+    looks: usize,
     reports: usize,
     reported: Vec<(String, Value)>,
     releases: Vec<Release>,
@@ -100,6 +101,11 @@ impl Github {
             let text = |key: &str| last[key].as_str().unwrap().to_owned();
             (last["state"] != "pending").then(|| (text("state"), text("description")))
         })
+    }
+
+    /// Returns the number of requests to the API that only read.
+    pub fn looks(&self) -> usize {
+        self.state.lock().unwrap().looks
     }
 
     /// Returns the number of deployments that were reported.
@@ -192,6 +198,7 @@ impl State {
         if request.head.starts_with("POST ") {
             return self.receive(request);
         }
+        self.looks += 1;
         let path = public.or(request.path.strip_prefix(REPOSITORY)).unwrap_or_default();
         if let Some(id) = path.strip_prefix("releases/assets/") {
             assert!(request.head.contains("application/octet-stream"), "{}", request.head);

@@ -24,6 +24,7 @@
 // All code here serves tests, so errors must fail loudly.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod alone;
 pub mod api;
 pub mod blue_green;
 pub mod canary;

@@ -4,7 +4,6 @@ use std::io::Write as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -19,14 +18,6 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Line of each configuration. All nodes would want the same port for their web page.
 const NO_PAGE: &str = "web_listen = \"off\"\n";
-
-/// Lock that allows one mesh at a time: two cores carry no more.
-static TURN: Mutex<()> = Mutex::new(());
-
-/// Waits for the lock that a test with many processes needs.
-pub fn turn() -> MutexGuard<'static, ()> {
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Settings of a mesh.
 #[derive(Clone, Copy, Debug)]
@@ -131,7 +122,6 @@ pub struct Mesh {
     /// Recovery key that the founder has shown.
     pub recovery_key: String,
     dir: tempfile::TempDir,
-    _turn: MutexGuard<'static, ()>,
 }
 
 /// Calls `look` until it returns a value. Panics after [`PATIENCE`].
@@ -164,7 +154,7 @@ impl Mesh {
 
     /// Starts a mesh with these settings, and waits until all nodes have joined and enough of them vote.
     pub fn start_as(plan: Plan<'_>) -> Self {
-        let (turn, count) = (turn(), plan.nodes);
+        let count = plan.nodes;
         let dir = tempfile::Builder::new().prefix("bt-").tempdir_in("/tmp").unwrap();
         let mut mesh = Self {
             nodes: Vec::new(),
@@ -177,7 +167,6 @@ impl Mesh {
             operator_key: String::new(),
             recovery_key: String::new(),
             dir,
-            _turn: turn,
         };
         let founder_port = free_port();
         let founder_dir = mesh.dir.path().join("n1");

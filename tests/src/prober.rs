@@ -22,17 +22,20 @@ const SAID_WITHIN: Duration = Duration::from_secs(5);
 
 /// Returns the body of a 200 from `/ready`; `None` if the service is down.
 pub fn probe(port: u16) -> Option<String> {
-    ask(port, "/ready", SAID_WITHIN)
+    ask(local(port), "/ready", SAID_WITHIN)
+}
+
+fn local(port: u16) -> SocketAddr {
+    ([127, 0, 0, 1], port).into()
 }
 
 /// Returns the id of the process that serves on a port, as the service reports it.
 pub fn pid(port: u16) -> Option<u32> {
-    ask(port, "/pid", SAID_WITHIN)?.parse().ok()
+    ask(local(port), "/pid", SAID_WITHIN)?.parse().ok()
 }
 
 /// Returns the body of a 200; `None` if it is not complete in time.
-fn ask(port: u16, path: &str, within: Duration) -> Option<String> {
-    let address = SocketAddr::from(([127, 0, 0, 1], port));
+fn ask(address: SocketAddr, path: &str, within: Duration) -> Option<String> {
     let mut stream = TcpStream::connect_timeout(&address, within).ok()?;
     stream.set_read_timeout(Some(SLICE)).ok()?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
@@ -89,17 +92,22 @@ pub struct Seen {
 }
 
 impl Prober {
-    /// Starts to probe. Every port counts as up until a probe fails.
+    /// Starts to probe ports of this host. Every port counts as up until a probe fails.
     pub fn start(ports: &[u16]) -> Self {
+        Self::start_at(&ports.iter().copied().map(local).collect::<Vec<_>>())
+    }
+
+    /// Starts to probe ports of any hosts.
+    pub fn start_at(addresses: &[SocketAddr]) -> Self {
         let (stop, log) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
         let begun = Instant::now();
-        let watch = |(port, number): (usize, u16)| {
+        let watch = |(port, address): (usize, SocketAddr)| {
             let (stop, log) = (Arc::clone(&stop), Arc::clone(&log));
             std::thread::spawn(move || {
                 let mut up = true;
                 while !stop.load(Ordering::Relaxed) {
                     let began = Instant::now();
-                    let now_up = ask(number, "/ready", WITHIN).is_some();
+                    let now_up = ask(address, "/ready", WITHIN).is_some();
                     if now_up != up {
                         up = now_up;
                         let seen = Instant::now();
@@ -109,8 +117,8 @@ impl Prober {
                 }
             })
         };
-        let watchers = ports.iter().copied().enumerate().map(watch).collect();
-        Self { stop, watchers, log, ports: ports.to_owned(), begun }
+        let watchers = addresses.iter().copied().enumerate().map(watch).collect();
+        Self { stop, watchers, log, ports: addresses.iter().map(SocketAddr::port).collect(), begun }
     }
 
     /// Stops, and returns the results.
@@ -190,7 +198,7 @@ mod tests {
             }
         });
         let begun = Instant::now();
-        assert_eq!(ask(port, "/ready", WITHIN), None);
+        assert_eq!(ask(local(port), "/ready", WITHIN), None);
         assert!(begun.elapsed() < 2 * WITHIN, "{:?}", begun.elapsed());
         trickle.join().unwrap();
     }

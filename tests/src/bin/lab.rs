@@ -17,6 +17,8 @@ enum Command {
         #[arg(required = true)]
         names: Vec<String>,
     },
+    /// Build the Debian system from which servers start
+    Prepare,
     /// Open a shell on a server, or run a command there
     Shell {
         /// Name of the server
@@ -44,6 +46,7 @@ fn main() -> Result<(), String> {
     match Command::parse() {
         Command::Up { names } => up(kept, &names),
         Command::Shell { name, command } => shell(&kept.ok_or(none)?, &name, &command),
+        Command::Prepare => Lab::prepare(),
         Command::List => {
             list(&kept.ok_or(none)?);
             Ok(())

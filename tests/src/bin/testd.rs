@@ -1,4 +1,4 @@
-//! Service of the tests, run as `testd PORT` in the release's directory. It answers `/ready` with the release's
+//! Service of the tests, run as `testd PORT [--in-lab]` in the release's directory. It answers `/ready` with the release's
 //! `VERSION`, depending on its `MODE`, `/pid` with its process id, and `/` with an error in the mode `errors`, or not at all in the mode `mute`. On SIGTERM, it finishes open requests.
 //! After a request for `/flap`, it is not ready for eight of every sixteen seconds.
 
@@ -76,10 +76,12 @@ async fn main() {
         .route("/slow", get(slow))
         .route("/echo", post(async |body: Bytes| body));
     let mut ended = signal(SignalKind::terminate()).unwrap();
-    // Every loopback address reaches the service, and no other.
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();
-    socket.bind_device(Some(b"lo")).unwrap();
+    // Outside of a lab, every loopback address reaches the service, and no other.
+    if std::env::args().nth(2).as_deref() != Some("--in-lab") {
+        socket.bind_device(Some(b"lo")).unwrap();
+    }
     socket.bind((Ipv4Addr::UNSPECIFIED, port).into()).unwrap();
     let listener = socket.listen(1024).unwrap();
     if mode == "leak" {

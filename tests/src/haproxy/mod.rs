@@ -23,8 +23,6 @@ pub struct Haproxy {
     dir: PathBuf,
     log: log::Log,
     process: Option<Child>,
-    /// Processes from before a reload, which finish their requests.
-    old: Vec<Child>,
 }
 
 /// Returns the path of HAProxy. Skips the calling test if it is not installed.
@@ -55,7 +53,7 @@ impl Haproxy {
         std::fs::create_dir(&dir).unwrap();
         let (front, log, config) = (free_port(), log::Log::open(), dir.join("haproxy.cfg"));
         std::fs::write(&config, frame(front, &log, &dir.join("haproxy.sock"))).unwrap();
-        Self { front, config, dir, log, process: None, old: Vec::new() }
+        Self { front, config, dir, log, process: None }
     }
 
     /// Writes the backend by `baton lb`. Then `change` may adapt the configuration.
@@ -78,16 +76,8 @@ impl Haproxy {
         let out = std::fs::File::create(self.dir.join("haproxy.log")).unwrap();
         let mut command = Command::new(program);
         command.arg("-db").arg("-f").arg(&self.config);
-        command.args(self.process.iter().flat_map(|old| ["-sf".to_owned(), old.id().to_string()]));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(out);
-        self.old.extend(self.process.replace(command.spawn().unwrap()));
-    }
-
-    /// Starts `program` with the current configuration, and lets the old process finish its requests.
-    pub fn reload(&mut self, program: &Path) {
-        self.run(program);
-        let own = format!("Pid: {}\n", self.process.as_ref().unwrap().id());
-        wait("the new process answers", || self.ask("show info").contains(&own).then_some(()));
+        self.process = Some(command.spawn().unwrap());
     }
 
     /// Stops HAProxy, and starts `program` with the current configuration.
@@ -151,11 +141,6 @@ impl Haproxy {
         self.columns(server, [17, 18]).join(" ")
     }
 
-    /// Returns the number of requests that run on a server.
-    pub fn sessions(&self, server: &str) -> u32 {
-        self.columns(server, [4])[0].parse().unwrap()
-    }
-
     fn columns<const N: usize>(&self, server: &str, places: [usize; N]) -> [String; N] {
         let table = self.ask("show stat web 4 -1");
         let line = table.lines().find(|line| line.split(',').nth(1) == Some(server));
@@ -171,7 +156,7 @@ impl Haproxy {
 
 impl Drop for Haproxy {
     fn drop(&mut self) {
-        for process in self.old.iter_mut().chain(&mut self.process) {
+        if let Some(process) = &mut self.process {
             let _ = process.kill();
             let _ = process.wait();
         }

@@ -15,12 +15,15 @@ const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables
                         docker.io,podman,runc,busybox-static,node-ws,python3-django,python3-celery,\
                         python3-redis,redis-server";
 
+/// Releases that `BATON_LAB_DEBIAN` can name: the number, the code name, and packages that only this one needs.
+const RELEASES: [(&str, &str, &str); 3] =
+    [("11", "bullseye", ""), ("12", "bookworm", ""), ("13", "trixie", ",docker-cli")];
+
 /// Units that do not start at boot.
 const DISABLED: &str = "haproxy ssh containerd docker docker.socket podman podman.socket podman-restart \
                         podman-auto-update podman-auto-update.timer redis-server";
 
-/// Returns the root directory of the system, which must not be changed. Builds the system if it is missing, which
-/// takes some 30 s on two idle cores.
+/// Returns the root directory of the system, which must not be changed. Builds the system if it is missing.
 pub(super) fn root() -> Result<PathBuf, String> {
     let failed = |error: std::io::Error| format!("{HOME}: {error}");
     std::fs::create_dir_all(HOME).map_err(failed)?;
@@ -30,23 +33,25 @@ pub(super) fn root() -> Result<PathBuf, String> {
     lock.lock().map_err(failed)?;
 
     let codename = codename()?;
+    let own = RELEASES.iter().find(|(_, name, _)| *name == codename).map(|(.., own)| *own);
+    let packages = format!("{PACKAGES}{}", own.unwrap_or_default());
     let mut hasher = DefaultHasher::new();
-    PACKAGES.hash(&mut hasher);
+    packages.hash(&mut hasher);
     let root = Path::new(HOME).join(format!("{codename}-{:016x}", hasher.finish()));
     if !root.exists() {
         let unfinished = root.with_extension("unfinished");
         let _ = std::fs::remove_dir_all(&unfinished);
-        build(&codename, &unfinished)?;
+        build(&codename, &packages, &unfinished)?;
         std::fs::rename(&unfinished, &root).map_err(failed)?;
     }
     Ok(root)
 }
 
-fn build(codename: &str, root: &Path) -> Result<(), String> {
+fn build(codename: &str, packages: &str, root: &Path) -> Result<(), String> {
     let sources = sources(codename)?;
     let mut build = Command::new("mmdebstrap")
         .args(["--quiet", "--variant=minbase", "--dpkgopt=force-unsafe-io"])
-        .arg(format!("--include={PACKAGES}"))
+        .arg(format!("--include={packages}"))
         // Each test starts the services that it needs.
         .arg(format!("--customize-hook=systemctl --root=\"$1\" disable {DISABLED}"))
         .arg(codename)
@@ -66,9 +71,16 @@ fn build(codename: &str, root: &Path) -> Result<(), String> {
     Err(format!("no Debian system: {}", String::from_utf8_lossy(&output.stderr).trim()))
 }
 
-/// Returns the code name of the host's release. The servers use the same one, so that programs built here run
-/// there.
+/// Returns the code name of the servers' release: the one that `BATON_LAB_DEBIAN` names, or else the host's.
 fn codename() -> Result<String, String> {
+    let Ok(wanted) = std::env::var("BATON_LAB_DEBIAN") else { return codename_of_host() };
+    let known =
+        RELEASES.iter().find(|(number, name, _)| [*number, *name].contains(&wanted.as_str()));
+    let known = known.ok_or(format!("BATON_LAB_DEBIAN is {wanted:?}, and must be 11, 12 or 13"))?;
+    Ok(known.1.to_owned())
+}
+
+fn codename_of_host() -> Result<String, String> {
     let text = std::fs::read_to_string("/etc/os-release").map_err(|error| error.to_string())?;
     let value = |key| text.lines().find_map(|line: &str| line.strip_prefix(key));
     match (value("ID="), value("VERSION_CODENAME=")) {
@@ -77,8 +89,10 @@ fn codename() -> Result<String, String> {
     }
 }
 
-/// Returns the host's own sources of Debian packages, one per line, without those of other vendors.
+/// Returns the host's own sources of Debian packages, one per line, without those of other vendors. Another release than
+/// the host's comes from the same mirror, without its updates.
 fn sources(codename: &str) -> Result<String, String> {
+    let host = codename_of_host()?;
     // Only downloaded lists name the vendor of a source. If apt cannot download them, older ones may exist.
     let _ = Command::new("apt-get").args(["update", "-qq"]).output();
     let format = "$(ORIGIN)|$(CODENAME)|deb $(REPO_URI) $(RELEASE) $(COMPONENT)";
@@ -90,12 +104,14 @@ fn sources(codename: &str) -> Result<String, String> {
     let of_debian = |line: &str| {
         let (origin, rest) = line.split_once('|')?;
         let (release, source) = rest.split_once('|')?;
-        (origin == "Debian" && release.starts_with(codename) && !release.contains("backports"))
-            .then(|| format!("{source}\n"))
+        let is_update = release.starts_with(&host) && !release.contains("backports");
+        (origin == "Debian" && (release == host || (is_update && codename == host))).then(|| {
+            format!("{}\n", source.replace(&format!(" {host} "), &format!(" {codename} ")))
+        })
     };
     let sources: BTreeSet<_> = text.lines().filter_map(of_debian).collect();
     if sources.is_empty() {
-        return Err(format!("apt has no source of Debian {codename}"));
+        return Err(format!("apt has no source of Debian {host}"));
     }
     Ok(sources.into_iter().collect())
 }

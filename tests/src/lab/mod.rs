@@ -16,7 +16,6 @@ mod debian;
 mod engine;
 mod network;
 mod server;
-mod shared;
 mod slot;
 
 use std::io::Write as _;
@@ -28,7 +27,6 @@ use crate::mesh::wait;
 use crate::programs::{baton, run};
 use crate::skip::skip;
 pub use server::Server;
-pub use shared::SharedLab;
 use slot::Slot;
 
 /// Last part of the first server's address.
@@ -58,6 +56,16 @@ impl Lab {
     /// Starts servers with these names. Where that is not possible, the calling test is skipped.
     pub fn start<'a>(names: impl IntoIterator<Item = &'a str>) -> Option<Self> {
         Self::try_start(names).map_err(|why| skip(&format!("no lab can run: {why}"))).ok()
+    }
+
+    /// Starts `web1` and `web2` for a service, and `lb1` for its balancer.
+    pub fn of_three() -> Option<Self> {
+        Self::start(["web1", "web2", "lb1"])
+    }
+
+    /// Builds the system from which servers start, unless it is there. The first start does that, too.
+    pub fn prepare() -> Result<(), String> {
+        debian::root().map(drop)
     }
 
     /// Starts servers with these names, or says why that is not possible.
@@ -95,13 +103,6 @@ impl Lab {
         self.write_hosts();
         self.servers[old..].iter().for_each(Server::launch);
         self.servers[old..].iter().try_for_each(Server::wait_for_boot)
-    }
-
-    /// Replaces all servers by new ones with the same names and addresses, whatever has happened to them.
-    pub fn renew(&mut self) -> Result<(), String> {
-        let old = std::mem::take(&mut self.servers);
-        old.iter().try_for_each(Server::remove)?;
-        self.add(old.iter().map(|server| server.name.as_str()))
     }
 
     fn write_hosts(&self) {

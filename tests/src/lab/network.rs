@@ -28,23 +28,13 @@ pub(super) fn create(slot: Slot) -> Result<(), String> {
 pub(super) fn connect(slot: Slot, server: &str, address: Ipv4Addr) -> Result<(), String> {
     let (lab, router) = (slot.name(), slot.address(ROUTER));
     let inside = format!("{lab}-{server}");
-    let [a, b, c, d] = address.octets();
-    // A new server with an old address is the same one to the others, which remember its hardware address for a while.
-    let hardware = format!("02:00:{a:02x}:{b:02x}:{c:02x}:{d:02x}");
     ip(&format!("netns add {inside}"))?;
     ip(&format!("-n {lab} link add {server} type veth peer name eth0 netns {inside}"))?;
-    ip(&format!("-n {inside} link set eth0 address {hardware}"))?;
     ip(&format!("-n {inside} link set lo up"))?;
     ip(&format!("-n {inside} addr add {address}/24 dev eth0"))?;
     ip(&format!("-n {inside} link set eth0 up"))?;
     ip(&format!("-n {inside} route add default via {router}"))?;
     plug(slot, server)
-}
-
-/// Removes the network namespace of a server, and so its port of the switch.
-pub(super) fn disconnect(slot: Slot, server: &str) -> Result<(), String> {
-    ip(&format!("-n {} link delete {server}", slot.name()))?;
-    ip(&format!("netns delete {}-{server}", slot.name()))
 }
 
 /// Connects a server to the switch again.

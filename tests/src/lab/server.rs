@@ -50,19 +50,6 @@ impl Server {
         Ok(this)
     }
 
-    /// Removes the server with its disk and its network.
-    pub(super) fn remove(&self) -> Result<(), String> {
-        if self.is_on() {
-            self.cut_power();
-        }
-        network::disconnect(self.slot, &self.name)?;
-        let unmounted = run(Command::new("umount").arg("--lazy").arg(self.disk()));
-        if unmounted.code != 0 {
-            return Err(unmounted.stderr);
-        }
-        std::fs::remove_dir_all(self.directory()).map_err(|error| error.to_string())
-    }
-
     /// Returns a server that runs already.
     pub(super) fn attach(slot: Slot, name: &str, address: Ipv4Addr) -> Self {
         Self { name: name.to_owned(), address, slot }

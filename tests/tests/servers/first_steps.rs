@@ -10,7 +10,7 @@ use crate::TROUBLESHOOTING;
 
 #[test]
 fn each_server_takes_one_command_and_a_closed_port_is_named() {
-    let Some(lab) = Lab::shared() else { return };
+    let Some(lab) = Lab::of_three() else { return };
     lab.install_baton();
     let (web1, web2) = (&lab["web1"], &lab["web2"]);
     let [init, make_token, join, join_as_witness] =
@@ -41,7 +41,7 @@ fn each_server_takes_one_command_and_a_closed_port_is_named() {
 /// systemd waits 90 s for processes that ignore the shutdown.
 #[test]
 fn a_server_with_a_running_service_shuts_down_within_ten_seconds() {
-    let Some(lab) = Lab::shared() else { return };
+    let Some(lab) = Lab::of_three() else { return };
     lab.install_baton();
     let web1 = &lab["web1"];
     web1.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = \"8000\" }\n");

@@ -55,7 +55,7 @@ const SEARCH: &str = "find / -xdev -type f -exec grep -lE 's3cr[3]t' {} +; \
 #[test]
 fn a_service_gets_a_user_and_secrets_and_a_changed_secret_fails_no_request() {
     let begun = Instant::now();
-    let Some(lab) = Lab::shared() else { return };
+    let Some(lab) = Lab::of_three() else { return };
     let step = |name: &str| eprintln!("{:.1} s: {name}", begun.elapsed().as_secs_f32());
     lab.install_baton();
     let web = ["web1", "web2"].map(|name| &lab[name]);

@@ -1,13 +1,19 @@
-//! Tests on booted servers, one after the other. They share `web1`, `web2` and `lb1`, and each finds them as new.
+//! Tests on booted servers, whose services run under systemd. Each test has servers of its own.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod adopt;
+mod ansible;
+mod applications;
+mod containers;
 mod first_steps;
 mod generated_units;
 mod maintenance;
 mod readme;
+mod service;
 mod setup;
+mod stories;
+mod strategy_guides;
 mod systems;
 
 const TROUBLESHOOTING: &str = include_str!("../../../docs/guide/troubleshooting.md");

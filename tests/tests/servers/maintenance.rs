@@ -78,7 +78,7 @@ fn guarded(lab: &Lab, server: &str, script: &str) -> Span {
 #[test]
 fn servers_and_their_witness_are_out_one_at_a_time_and_no_request_fails() {
     let Some(prometheus) = prometheus::find() else { return };
-    let Some(lab) = Lab::shared() else { return };
+    let Some(lab) = Lab::of_three() else { return };
     set_up(&lab);
     add_gate(&lab, &prometheus);
     commands_at_once(&lab);

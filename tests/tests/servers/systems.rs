@@ -39,7 +39,7 @@ backend shop
 #[test]
 fn servers_behave_like_real_ones() {
     let begun = Instant::now();
-    let Some(lab) = Lab::shared() else { return };
+    let Some(lab) = Lab::of_three() else { return };
     let step = |name: &str, run: fn(&Lab)| {
         run(&lab);
         eprintln!("{:.1} s: {name}", begun.elapsed().as_secs_f32());
@@ -117,7 +117,7 @@ fn no_request_fails(lab: &Lab) {
     lab["lb1"].shell("systemctl enable --now haproxy").code(0);
 
     let client = Client::browse((lab["lb1"].address, 80).into(), 250);
-    std::thread::sleep(Duration::from_secs(2));
+    wait("requests before the reload", || (client.requests() > 500).then_some(()));
     lab["lb1"].shell("systemctl reload haproxy").code(0);
     wait("enough requests", || (client.requests() > 1_000).then_some(()));
     let served = client.finish();

@@ -1,0 +1,6 @@
+//! Parts of the daemon with real sockets and processes.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod net;
+mod runtime;

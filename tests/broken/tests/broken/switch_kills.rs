@@ -1,0 +1,135 @@
+//! Processes that are killed at the steps of a blue-green rollout: no user reaches green before its gate, and the rollout ends.
+//!
+//! Each test kills at one step. With `BATON_ALL_STEPS=1`, it kills at each.
+
+use baton_tests::blue_green::versions_during;
+use baton_tests::haproxy;
+use baton_tests::mesh::{Plan, wait};
+use baton_tests::prober::{pid, probe};
+use baton_tests::processes::kill_all;
+use baton_tests::trial::Trial;
+
+/// Steps of one server, from its permit until blue has stopped.
+const STEPS: [&str; 10] = [
+    "Granted",
+    "Begun",
+    "BegunRecorded",
+    "Started",
+    "Prepared",
+    "Closed",
+    "Shifted",
+    "Draining",
+    "Drained",
+    "Stopped",
+];
+
+/// Node that stands still at the step.
+const NODE: usize = 2;
+
+/// Calls `kill` at a step of one rollout after the other, with the version of green.
+fn kill_at(step: &str, kill: impl Fn(&mut Trial, &str)) {
+    let Some(program) = haproxy::find() else { return };
+    let mut trial =
+        Trial::start(&program, Plan { nodes: 3, side_by_side: true, ..Plan::default() });
+    let (dir, front) = (trial.mesh.dir().to_owned(), trial.balancer.haproxy.front);
+    trial.mesh.add_config(
+        1,
+        &format!(
+            "[gates.mark]\ncommand = ['sh', '-c', 'touch {}/$BATON_VERSION']\n",
+            dir.display()
+        ),
+    );
+    trial.mesh.order("group set web --strategy blue-green --gates mark --keep 0s", 0);
+    let steps = if std::env::var_os("BATON_ALL_STEPS").is_some() { &STEPS[..] } else { &[step] };
+    for step in steps {
+        let is_unproven = |version: &str| version != "v1" && !dir.join(version).exists();
+        let unproven = versions_during(front, is_unproven, || roll_out(&mut trial, step, &kill));
+        assert!(unproven.is_empty(), "users have reached {unproven:?}");
+    }
+}
+
+/// Rolls out a version that is named after the step.
+fn roll_out(trial: &mut Trial, step: &str, kill: impl Fn(&mut Trial, &str)) {
+    let mesh = &mut trial.mesh;
+    mesh.kill(NODE);
+    mesh.up_until(NODE, step);
+    mesh.settle();
+    mesh.order(&format!("deploy {} -g web --version {step} --no-wait", mesh.release(step, "")), 0);
+    wait(step, || mesh.is_frozen(NODE).then_some(()));
+    kill(trial, step);
+    let mesh = &trial.mesh;
+    mesh.thaw(NODE);
+    let view = wait("the rollout ends", || {
+        mesh.json(0, "rollout status -g web")
+            .filter(|view| view["over"] == true && view["version"] == step)
+    });
+    eprintln!("{step}: {}", view["phase"]);
+    let version =
+        view[if view["phase"] == "done" { "version" } else { "previous" }].as_str().unwrap();
+    wait("one instance is left on each server", || {
+        mesh.nodes.iter().all(|node| node.versions() == [version]).then_some(())
+    });
+}
+
+fn kill_daemon(trial: &mut Trial, at: usize) {
+    trial.mesh.kill(at);
+    trial.mesh.up(at);
+}
+
+/// Kills the instance of the node whose version `is_chosen` accepts. At the steps in `absent_at`, there is none.
+fn kill_instance(
+    trial: &Trial,
+    step: &str,
+    absent_at: &[&str],
+    is_chosen: impl Fn(String) -> bool,
+) {
+    if absent_at.contains(&step) {
+        return;
+    }
+    // An instance that has just started does not listen yet.
+    let victim = wait("the instance answers", || {
+        let mut ports = trial.mesh.nodes[NODE].ports();
+        pid(ports.find(|port| probe(*port).is_some_and(&is_chosen))?)
+    });
+    kill_all(&[victim]);
+}
+
+#[test]
+fn the_daemon_is_killed() {
+    kill_at("Shifted", |trial, _| kill_daemon(trial, NODE));
+}
+
+#[test]
+fn the_leader_is_killed() {
+    kill_at("Shifted", |trial, _| {
+        let leader = wait("a leader", || {
+            trial.mesh.json(0, "status")?["leader"].as_str().map(str::to_owned)
+        });
+        match trial.mesh.nodes.iter().position(|node| node.name == leader) {
+            Some(at) => kill_daemon(trial, at),
+            None => {
+                trial.balancer.kill_witness();
+                trial.balancer.up();
+            }
+        }
+    });
+}
+
+#[test]
+fn haproxy_is_killed() {
+    kill_at("Prepared", |trial, _| trial.balancer.haproxy.restart(&haproxy::find().unwrap()));
+}
+
+#[test]
+fn green_is_killed() {
+    kill_at("Shifted", |trial, green| {
+        kill_instance(trial, green, &STEPS[..3], |version| version == green)
+    });
+}
+
+#[test]
+fn blue_is_killed() {
+    kill_at("Prepared", |trial, green| {
+        kill_instance(trial, green, &["Stopped"], |version| version != green)
+    });
+}

@@ -1,0 +1,11 @@
+//! Tests that count failed requests have the processors to themselves: on a busy machine, a request could fail by chance.
+
+/// Asserts that cargo-nextest runs no other test beside the calling one. Other runners do not say what they run.
+#[track_caller]
+pub fn assert_alone() {
+    let group = std::env::var("NEXTEST_TEST_GROUP");
+    assert!(
+        cfg!(test) || group.is_err() || group.is_ok_and(|it| it == "alone"),
+        "this test counts failed requests: add it to the group `alone` in .config/nextest.toml"
+    );
+}

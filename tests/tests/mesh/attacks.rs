@@ -1,0 +1,293 @@
+//! Attacks on running daemons, by a peer that speaks the mesh's protocol over real sockets and follows none of its rules.
+
+use std::time::Duration;
+
+use baton_node::keys::{self, KeyFile, MeshFile};
+use baton_node::net::{Net, NetConfig, NetEvent, OPEN_WITHIN};
+use baton_protocol::artifact::header::{ChunkRef, Header, SignedHeader};
+use baton_protocol::codec;
+use baton_protocol::consensus::{CommittedEntry, VoterSet};
+use baton_protocol::fleet::command::{Candidate, Command};
+use baton_protocol::fleet::policy::PolicyChange;
+use baton_protocol::fleet::signed_command::{Author, SignedCommand, Statement};
+use baton_protocol::id::{Incarnation, LogIndex, MeshId, NodeId, Round, Sequence, Term};
+use baton_protocol::replica::LogMessage;
+use baton_protocol::time::UnixTime;
+use baton_protocol::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_protocol::trust::credential::{Rights, Signer};
+use baton_protocol::trust::key::SecretKey;
+use baton_protocol::trust::token::{Contacts, JoinToken, Terms};
+use baton_protocol::wire::Message;
+use baton_tests::mesh::{Mesh, PATIENCE, wait};
+use tokio::runtime::Runtime;
+
+/// In a mesh of two nodes, the first one is the only voter.
+const LEADER: usize = 0;
+const FOLLOWER: usize = 1;
+
+const PAST: UnixTime = UnixTime(1);
+const FUTURE: UnixTime = UnixTime(u32::MAX as u64);
+
+fn key(number: u8) -> SecretKey {
+    SecretKey::from_seed([number; 32])
+}
+
+fn root(mesh: &Mesh) -> SecretKey {
+    keys::load(mesh.data_dir(LEADER), KeyFile::Root).unwrap().unwrap()
+}
+
+/// Returns a token for one server.
+fn token(root: &SecretKey, secret: u8, expires: UnixTime) -> JoinToken {
+    let terms = Terms { expires, uses: 1, role: MemberRole::Member, rights: ServerRights::all() };
+    JoinToken::issue(root, "test".parse().unwrap(), [secret; 32], terms, Contacts::default())
+}
+
+fn signer(root: &SecretKey, number: u8, expires: Option<UnixTime>) -> Signer {
+    Signer::appoint(
+        root,
+        key(number),
+        format!("key{number}").parse().unwrap(),
+        Rights::all(),
+        expires,
+    )
+}
+
+fn header(version: &str, sequence: u64) -> Header {
+    Header {
+        service: "web".parse().unwrap(),
+        version: version.parse().unwrap(),
+        sequence: Sequence(sequence),
+        expires: None,
+        manifest: vec![ChunkRef::of(version.as_bytes())],
+        size_bytes: 7,
+        files: 1,
+        ready_path: None,
+        has_assets: false,
+        tasks: Vec::new(),
+        origin: None,
+    }
+}
+
+fn set_soak(seconds: u64) -> Command {
+    let change =
+        PolicyChange { soak: Some(Duration::from_secs(seconds)), ..PolicyChange::default() };
+    Command::SetGroup { group: "web".parse().unwrap(), change, person: String::new() }
+}
+
+fn soak(mesh: &Mesh) -> u64 {
+    mesh.json(LEADER, "group list").unwrap()[0]["policy"]["soak_ms"].as_u64().unwrap() / 1000
+}
+
+/// Peer with a connection to one node.
+struct Intruder<'a> {
+    mesh: &'a Mesh,
+    number: u8,
+    victim: NodeId,
+    net: Net,
+    runtime: Runtime,
+}
+
+impl<'a> Intruder<'a> {
+    /// Connects to a node, with the key of this number.
+    fn connect(mesh: &'a Mesh, at: usize, number: u8) -> Self {
+        let (runtime, listen) = (Runtime::new().unwrap(), vec!["127.0.0.1:0".parse().unwrap()]);
+        let config = NetConfig { key_seed: [number; 32], listen, open_within: OPEN_WITHIN };
+        let mut net = runtime.block_on(Net::start(config)).unwrap();
+        net.handle.dial(mesh.address(at), None);
+        let event = net.events.blocking_recv();
+        let Some(NetEvent::Connected { node: victim, .. }) = event else { panic!("{event:?}") };
+        net.handle.admit(victim);
+        Self { mesh, number, victim, net, runtime }
+    }
+
+    /// Returns a member, as after a break-in: it has the key of a server, and no other.
+    fn member(mesh: &'a Mesh, at: usize) -> Self {
+        let mut this = Self::connect(mesh, at, 1);
+        this.join(&token(&root(mesh), 1, FUTURE)).unwrap();
+        this
+    }
+
+    fn certificate(&self, token: &JoinToken) -> Certificate {
+        token.certify(NodeId(key(self.number).public()), MemberRole::Member).unwrap()
+    }
+
+    fn join(&mut self, token: &JoinToken) -> Result<(), String> {
+        let (certificate, name) =
+            (self.certificate(token), format!("x{}", self.number).parse().unwrap());
+        self.send(&Message::Proof(certificate.clone()));
+        let (addresses, incarnation) = (Vec::new(), Incarnation(1));
+        self.send(&Message::Apply(Candidate {
+            certificate,
+            name,
+            zone: None,
+            addresses,
+            incarnation,
+        }));
+        match self.receive(|message| matches!(message, Message::Verdict(_))) {
+            Some(Message::Verdict(verdict)) => verdict,
+            _ => Err("cut off".to_owned()),
+        }
+    }
+
+    fn send(&self, message: &Message) {
+        self.net.handle.send_control(self.victim, codec::encode(message));
+    }
+
+    /// Waits for a message; `None` if the node closes the connection first.
+    fn receive(&mut self, is_wanted: fn(&Message) -> bool) -> Option<Message> {
+        let events = &mut self.net.events;
+        let next = async {
+            while let NetEvent::Control { bytes, .. } = events.recv().await? {
+                if let Some(message) = codec::decode(&bytes).ok().filter(is_wanted) {
+                    return Some(message);
+                }
+            }
+            None
+        };
+        self.runtime.block_on(async { tokio::time::timeout(PATIENCE, next).await.unwrap() })
+    }
+
+    /// Returns whether the node answers a question, as it does for members. It has then read all earlier messages.
+    fn is_answered(&mut self) -> bool {
+        self.send(&Message::Query(1, Vec::new()));
+        self.receive(|message| matches!(message, Message::QueryAnswer(..))).is_some()
+    }
+
+    fn sign(&self, operator: Option<&Signer>, command: Command) -> SignedCommand {
+        let author =
+            Author { mesh: MeshId(root(self.mesh).public()), key: &key(self.number), operator };
+        SignedCommand::sign(author, 1, LogIndex(1), command)
+    }
+
+    /// Proposes a command, and waits until the leader has applied or refused it.
+    fn propose(&mut self, signed: SignedCommand) {
+        self.send(&Message::Propose(signed));
+        self.is_answered();
+        self.mesh.cli(LEADER, &["group", "set", "web"]).code(0); // a later entry of the log
+    }
+}
+
+#[test]
+fn a_stranger_gets_no_answer() {
+    let mesh = Mesh::start(2, "1");
+    assert!(Intruder::member(&mesh, LEADER).is_answered());
+    assert!(!Intruder::connect(&mesh, LEADER, 2).is_answered());
+}
+
+#[test]
+fn an_expired_used_up_withdrawn_or_foreign_token_admits_nobody() {
+    let mesh = Mesh::start(2, "1");
+    let used = token(&root(&mesh), 1, FUTURE);
+    Intruder::connect(&mesh, LEADER, 1).join(&used).unwrap();
+    let withdrawn: JoinToken =
+        mesh.cli(LEADER, &["token", "--uses", "7"]).code(0).stdout.trim().parse().unwrap();
+    let tokens = mesh.json(LEADER, "token list").unwrap();
+    let listed = tokens.as_array().unwrap().iter().find(|it| it["uses"] == 7).unwrap();
+    mesh.cli(LEADER, &["token", "withdraw", listed["token"].as_str().unwrap()]).code(0);
+    for (number, token, reason) in [
+        (2, token(&root(&mesh), 2, PAST), "has expired"),
+        (3, used, "has been used"),
+        (4, withdrawn, "was withdrawn"),
+        (5, token(&key(99), 5, FUTURE), "cut off"),
+    ] {
+        let refusal = Intruder::connect(&mesh, LEADER, number).join(&token).expect_err(reason);
+        assert!(refusal.contains(reason), "{refusal}");
+    }
+}
+
+#[test]
+fn a_member_cannot_pose_as_a_voter() {
+    let mesh = Mesh::start(2, "1");
+    let mut intruder = Intruder::member(&mesh, FOLLOWER);
+    intruder.send(&Message::Ask(Round { term: Term(u64::MAX), number: 1 }));
+    for first in (1..100).map(LogIndex) {
+        let entries = vec![CommittedEntry::Voters(VoterSet::default())];
+        intruder.send(&Message::Log(LogMessage::Entries { first, entries }));
+    }
+    assert!(intruder.is_answered());
+    let status = mesh.json(FOLLOWER, "status").unwrap();
+    assert!(
+        status["leader"] == "n1" && status["voters"].as_array().unwrap().contains(&"n1".into()),
+        "{status}"
+    );
+}
+
+#[test]
+fn an_order_needs_an_operator_of_this_mesh_and_its_copy_changes_nothing() {
+    let mesh = Mesh::start(2, "1");
+    let mut intruder = Intruder::member(&mesh, LEADER);
+    let order = intruder.sign(Some(&signer(&root(&mesh), 2, None)), set_soak(5));
+    intruder.propose(order.clone());
+    assert_eq!(soak(&mesh), 5);
+    mesh.cli(LEADER, &["group", "set", "web", "--soak", "6s"]).code(0);
+    for (what, attack) in [
+        ("a copy", order),
+        ("no operator", intruder.sign(None, set_soak(7))),
+        ("a self-made operator", intruder.sign(Some(&signer(&key(1), 3, None)), set_soak(8))),
+    ] {
+        intruder.propose(attack);
+        assert_eq!(soak(&mesh), 6, "{what}");
+    }
+}
+
+#[test]
+fn a_member_cannot_pose_as_another_one() {
+    let mesh = Mesh::start(2, "1");
+    let other =
+        NodeId(keys::load(mesh.data_dir(FOLLOWER), KeyFile::Node).unwrap().unwrap().public());
+    let mut intruder = Intruder::member(&mesh, LEADER);
+    let (group, incarnation, person) = ("web".parse().unwrap(), Incarnation(1), String::new());
+    let mut forged = intruder.sign(None, Command::LeaveGroup { group, incarnation, person });
+    forged.bytes = codec::encode(&Statement { by: other, ..forged.statement().unwrap() });
+    intruder.propose(forged);
+    let audit = mesh.cli(LEADER, &["audit"]).code(0).stdout;
+    assert!(!audit.contains("leave group"), "{audit}");
+
+    let mut stranger = Intruder::connect(&mesh, LEADER, 2);
+    stranger.send(&Message::Proof(
+        MeshFile::load(mesh.data_dir(FOLLOWER), other).unwrap().unwrap().certificate,
+    ));
+    assert!(!stranger.is_answered());
+}
+
+#[test]
+fn no_unsigned_foreign_revoked_expired_or_older_release_is_rolled_out() {
+    let mesh = Mesh::start(2, "1");
+    mesh.deploy("v1");
+    let revoked = mesh.cli(LEADER, &["credential", "new", "ci", "--service", "web"]).code(0).stdout;
+    let revoked: Signer = revoked.trim().parse().unwrap();
+    mesh.cli(LEADER, &["credential", "revoke", "ci"]).code(0);
+    let sequence = mesh.json(LEADER, "releases").unwrap()[0]["sequence"].as_u64().unwrap();
+    let (publisher, new) = (signer(&root(&mesh), 2, None), |version| header(version, sequence + 1));
+    let good = publisher.sign(&new("good"));
+    let mut intruder = Intruder::member(&mesh, LEADER);
+    for (header, code) in [
+        (SignedHeader { signatures: Vec::new(), ..publisher.sign(&new("unsigned")) }, 2),
+        (SignedHeader { signatures: good.signatures.clone(), ..publisher.sign(&new("forged")) }, 2),
+        (signer(&key(1), 1, None).sign(&new("self-made-publisher")), 2),
+        (signer(&key(99), 3, None).sign(&new("foreign")), 2),
+        (revoked.sign(&new("revoked")), 2),
+        (signer(&root(&mesh), 4, Some(PAST)).sign(&new("expired-key")), 2),
+        (publisher.sign(&Header { expires: Some(PAST), ..new("expired") }), 2),
+        (publisher.sign(&header("older", sequence - 1)), 2),
+        (good, 0),
+    ] {
+        let version = header.header().unwrap().version.to_string();
+        intruder.propose(intruder.sign(None, Command::Register { header }));
+        let deployed = mesh.cli(LEADER, &["deploy", &version, "-g", "web", "--no-wait"]);
+        assert_eq!(deployed.code, code, "{version}: {deployed:?}");
+    }
+}
+
+#[test]
+fn a_removed_server_is_cut_off_and_stays_out() {
+    let mesh = Mesh::start(2, "1");
+    let mut intruder = Intruder::member(&mesh, LEADER);
+    wait("it is removed", || {
+        (mesh.cli(LEADER, &["nodes", "remove", "x1"]).code == 0).then_some(())
+    });
+    assert!(!intruder.is_answered());
+    drop(intruder);
+    let again = Intruder::connect(&mesh, LEADER, 1).join(&token(&root(&mesh), 2, FUTURE));
+    assert_eq!(again.unwrap_err(), "cut off");
+}

@@ -1,0 +1,157 @@
+//! Permits with a real HAProxy, configured by `baton lb haproxy`, which tries each request once.
+
+use std::time::{Duration, Instant};
+
+use baton_tests::haproxy;
+use baton_tests::mesh::{Balancer, Mesh, Plan, wait};
+use baton_tests::prober::{Prober, probe};
+use baton_tests::watched::Watched;
+
+/// Starts a mesh on its first version, with HAProxy in front of it.
+fn mesh_behind(count: usize, cap: &str, change: fn(String) -> String) -> Option<(Mesh, Watched)> {
+    let program = haproxy::find()?;
+    let plan =
+        Plan { nodes: count, max_unavailable: cap, balancer: Balancer::Read, ..Plan::default() };
+    let mesh = Mesh::start_as(plan);
+    mesh.deploy("v1");
+    let balancer = Watched::start(&program, &mesh, change);
+    Some((mesh, balancer))
+}
+
+fn roll_out(mesh: &Mesh, version: &str) {
+    let source = mesh.release(version, "");
+    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", version, "--no-wait"]).code(0);
+}
+
+fn wait_for_the_end(mesh: &Mesh) {
+    let waits = ["rollout", "status", "-g", "web", "--wait", "--timeout", "120s"];
+    // The command also ends when the rollout is blocked, so repeat it.
+    wait("the rollout ends", || (mesh.cli(0, &waits).code == 0).then_some(()));
+}
+
+#[test]
+fn a_permit_closes_only_when_the_balancer_is_seen_to_send_again() {
+    // HAProxy learns of the service's return long after the service has been ready for `min_healthy`.
+    let slow = |text: String| text.replace("agent-inter 1s", "agent-inter 5s");
+    let Some((mesh, balancer)) = mesh_behind(2, "1", slow) else { return };
+    roll_out(&mesh, "v2");
+    let mut waited = Duration::ZERO;
+    for _ in 0..2 {
+        let holder = mesh.nodes[mesh.holder(0)].name.clone();
+        let port = mesh.nodes.iter().find(|node| node.name == holder).unwrap().service_port;
+        wait("it runs the new version", || (probe(port)? == "v2").then_some(()));
+        let ready = Instant::now();
+        wait("its permit closes", || {
+            let permits = mesh.json(0, "permits")?;
+            let held = permits.as_array()?.iter().any(|it| it["node"] == *holder);
+            (!held).then_some(())
+        });
+        assert_eq!(balancer.haproxy.state(&holder), "UP 100", "{holder}");
+        waited = waited.max(ready.elapsed());
+    }
+    assert!(
+        waited > Duration::from_secs(2),
+        "min_healthy is 1 s, and no permit waited: {waited:?}"
+    );
+    wait_for_the_end(&mesh);
+}
+
+#[test]
+fn a_server_in_maintenance_counts_as_down_and_stays_there() {
+    let Some((mesh, balancer)) = mesh_behind(5, "2", |text| text) else { return };
+    balancer.haproxy.ask("set server web/n2 state maint");
+    // Otherwise n2 could still be the first server of the rollout, which goes alone.
+    wait("the leader knows that n2 is in MAINT", || {
+        let status = mesh.json(mesh.leader(), "status")?;
+        // Until HAProxy has been read for the first time, every server is unavailable for another reason.
+        status["groups"][0]["unavailable"]["n2"].as_str()?.contains("MAINT").then_some(())
+    });
+    let prober = Prober::start(&mesh.ports());
+    roll_out(&mesh, "v2");
+    let reason = mesh.obstacle(0);
+    assert!(reason.contains("lb's balancer has n2 in MAINT"), "{reason}");
+    assert_eq!(balancer.haproxy.state("n2").split(' ').next(), Some("MAINT"));
+    let seen = prober.finish();
+    assert!(seen.most_down <= 2, "2 may be down, and n2 is: {seen:?}");
+    wait("n2 holds up no other server", || {
+        let updated = |port: &u16| probe(*port).as_deref() == Some("v2");
+        (mesh.ports().iter().filter(|port| updated(port)).count() >= 4).then_some(())
+    });
+    balancer.haproxy.ask("set server web/n2 state ready");
+    wait_for_the_end(&mesh);
+    mesh.assert_version("v2");
+}
+
+#[test]
+fn a_server_that_the_balancer_lacks_gets_no_permit_until_the_named_command_has_added_it() {
+    let Some((mesh, mut balancer)) = mesh_behind(3, "1", |text| text) else { return };
+    let (program, file) = (haproxy::find().unwrap(), balancer.haproxy.config.clone());
+    let text = std::fs::read_to_string(&file).unwrap();
+    let others: Vec<_> = text.lines().filter(|line| !line.contains("server n3 ")).collect();
+    std::fs::write(&file, others.join("\n") + "\n").unwrap();
+    balancer.haproxy.restart(&program);
+    roll_out(&mesh, "v2");
+    let reason = mesh.obstacle(0);
+    assert!(reason.contains("no server n3; to add it, on lb: baton lb haproxy -g web"), "{reason}");
+    assert_eq!(mesh.json(0, "permits").unwrap().as_array().unwrap().len(), 0);
+    let apply = ["lb", "haproxy", "-g", "web", "--reload", "true", "--apply"];
+    mesh.cli(0, &[&apply[..], &[file.to_str().unwrap()]].concat()).code(0);
+    balancer.haproxy.restart(&program);
+    wait_for_the_end(&mesh);
+    mesh.assert_version("v2");
+}
+
+#[test]
+fn without_the_node_beside_the_balancer_no_permit_closes() {
+    let Some((mesh, mut balancer)) = mesh_behind(3, "1", |text| text) else { return };
+    roll_out(&mesh, "v2");
+    let holder = wait("a permit that has begun", || {
+        let permits = mesh.json(0, "permits")?;
+        let begun = permits.as_array()?.iter().find(|it| it["begun"] == true)?;
+        begun["node"].as_str().map(str::to_owned)
+    });
+    balancer.kill_witness();
+    let reason = mesh.obstacle(0);
+    assert!(reason.contains("lb, which watches the balancer of web, is silent"), "{reason}");
+    let permits = mesh.json(0, "permits").unwrap();
+    let holders: Vec<_> = permits.as_array().unwrap().iter().map(|it| &it["node"]).collect();
+    assert_eq!(holders, [&holder]);
+    // An operator must be able to add servers to the balancer while a rollout waits for that.
+    let file = balancer.haproxy.config.to_str().unwrap();
+    mesh.cli(0, &["lb", "haproxy", "-g", "web", "--reload", "true", "--apply", file]).code(0);
+    balancer.up();
+    wait_for_the_end(&mesh);
+    mesh.assert_version("v2");
+}
+
+#[test]
+fn the_configuration_is_compared_and_applied_in_its_place_alone() {
+    let Some((mesh, balancer)) = mesh_behind(2, "1", |text| text) else { return };
+    let file = balancer.haproxy.config.to_str().unwrap();
+    let before = std::fs::read_to_string(file).unwrap();
+    assert!(
+        !before.contains("httpchk"),
+        "only the agent says whether a service is ready: {before}"
+    );
+    let same = mesh.cli(0, &["lb", "haproxy", "-g", "web", "--diff", file]).code(0);
+    assert_eq!(same.stdout.trim(), "");
+    let other = ["lb", "haproxy", "-g", "web", "--httpchk", "/health", "--diff", file];
+    let other = mesh.cli(0, &other).code(0).stdout;
+    assert!(other.contains("+    option httpchk GET /health"), "{other}");
+    let apply = |path: &str, reload: &str| {
+        let words = ["lb", "haproxy", "-g", "web", "--httpchk", path, "--reload", reload];
+        balancer.cli(&[&words[..], &["--apply", file]].concat())
+    };
+    let bad = apply("/a \"b", "true").code(2);
+    assert!(bad.stderr.contains("HAProxy refuses the new configuration"), "{}", bad.stderr);
+    assert_eq!(std::fs::read_to_string(file).unwrap(), before, "nothing was changed");
+    let unloaded = apply("/health", "true").code(0).stdout;
+    assert!(unloaded.contains("was written\n") && unloaded.contains("not tried"), "{unloaded}");
+    let after = std::fs::read_to_string(file).unwrap();
+    let check = "    option httpchk GET /health\n    http-check expect rstatus ^2\n";
+    assert_eq!(after, before.replace("    default-server", &format!("{check}    default-server")));
+    let kept = mesh.cli(0, &["lb", "haproxy", "-g", "web", "--diff", file]).code(0);
+    assert_eq!(kept.stdout.trim(), "", "a check that a person has chosen stays");
+    let failed = apply("/ready", "false").code(1);
+    assert!(failed.stderr.contains("not loaded"), "{}", failed.stderr);
+}

@@ -1,0 +1,77 @@
+//! Files that must not get into a release without a word, and a `baton.toml` whose probe would ask another program.
+
+use baton_tests::mesh::Mesh;
+use baton_tests::programs::{Ended, installed, run};
+
+/// Runs a script in the mesh's directory, with a git that knows nothing of this machine.
+fn shell(mesh: &Mesh, script: &str) -> Ended {
+    let config =
+        "[user]\nname = Ann\nemail = ann@example.org\n[protocol \"file\"]\nallow = always\n";
+    std::fs::write(mesh.dir().join(".gitconfig"), config).unwrap();
+    run(mesh.shell(0, &format!("set -e; {script}")).env("GIT_CONFIG_NOSYSTEM", "1"))
+}
+
+#[test]
+fn files_in_git_lfs_are_fetched_or_refused() {
+    let Some(_) = installed("git-lfs") else { return };
+    let mesh = Mesh::start(1, "1");
+    mesh.release("shop", "");
+    let repositories = "commit() { git lfs install --local; git lfs track '*.png'; head -c 50000 /dev/urandom >logo.png; \
+            git add .; git commit -m First; }
+        mkdir theme; (cd theme; git init; commit)
+        cd source-shop; git init; git -c filter.lfs.process='git-lfs filter-process' submodule add ../theme; commit";
+    shell(&mesh, repositories).code(0);
+    let seed =
+        |version: &str| format!("baton seed git+file://$PWD/source-shop --version {version}");
+    let same = "cmp files/logo.png source-shop/logo.png; cmp files/theme/logo.png theme/logo.png";
+    shell(&mesh, &format!("{}; baton get web@v1 --to files; {same}", seed("v1"))).code(0);
+
+    // The checkout of a CI job has only the pointers by default.
+    let why =
+        shell(&mesh, "git clone source-shop checkout; baton seed checkout --version v2").code(2);
+    assert!(why.stderr.contains("real files: logo.png. Run git lfs pull"), "{why:?}");
+    shell(&mesh, "baton plan ./checkout -g web").code(2);
+    let text = "cd checkout; mv logo.png pointer.txt; git add .; git commit -m Test; baton seed . --version v3";
+    let warning = shell(&mesh, text).code(0).stderr;
+    assert!(warning.contains("pointers of Git LFS, and not their files: pointer.txt"), "{warning}");
+
+    let package =
+        "cd checkout; mkdir vendor; mv pointer.txt vendor/logo.png; baton seed . --version v5";
+    assert!(shell(&mesh, package).code(0).stderr.contains("not their files: vendor/logo.png"));
+
+    mesh.put_program("git-lfs", "#!/bin/sh\nexit 127\n");
+    let why = shell(&mesh, &seed("v4")).code(2).stderr;
+    assert!(
+        why.contains("(logo.png, theme/logo.png)") && why.contains("apt install git-lfs"),
+        "{why}"
+    );
+}
+
+#[test]
+fn a_working_copy_leaves_out_its_clones_and_names_its_untracked_settings() {
+    let mesh = Mesh::start(1, "1");
+    mesh.release("shop", "");
+    let copy = "cd source-shop; git init; echo .env >.gitignore; touch .env .env.test; git add .; git commit -m First
+        git commit --allow-empty -m Second; git init themes/blue; touch themes/blue/style.css .env.example";
+    shell(&mesh, copy).code(0);
+    let said = shell(&mesh, "baton seed source-shop --version v1").code(0).stderr;
+    assert!(said.contains("the release contains .env, which git does not track"), "{said}");
+    assert!(said.contains("themes/blue/.git"), "{said}");
+    let files = shell(&mesh, "baton get web@v1 --to files >&2; ls -A files/themes/blue").code(0);
+    assert_eq!(files.stdout, "style.css\n");
+    let plan = shell(&mesh, "baton plan ./source-shop -g web || true").stdout;
+    assert!(plan.contains("warning: the release contains .env,"), "{plan}");
+
+    let earlier = "cd source-shop; baton seed . --version $(git rev-parse --short HEAD~)";
+    let said = shell(&mesh, earlier).code(0).stderr;
+    assert!(said.contains("the version names the commit"), "{said}");
+}
+
+#[test]
+fn a_probe_whose_port_is_no_number_is_refused_before_any_server_gets_it() {
+    let mesh = Mesh::start(1, "1");
+    mesh.release("shop", "");
+    let script = "sed -i '/^http/s/{port}/PORT/' source-shop/baton.toml; baton seed source-shop";
+    let why = shell(&mesh, script).code(2).stderr;
+    assert!(why.contains("\"$PORT\"") && why.contains("write ${port}"), "{why}");
+}

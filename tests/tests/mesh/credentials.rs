@@ -1,0 +1,152 @@
+//! Keys that sign releases outside of the mesh, as a CI system does, and keys that give orders.
+
+use std::process::Command;
+
+use baton_tests::guide::{command, exact_steps};
+use baton_tests::mesh::{Mesh, wait};
+use baton_tests::programs::{Ended, baton, run, run_with_input};
+
+const GUIDE: &str = include_str!("../../../docs/guide/releases.md");
+
+/// Signs a version of the service `web`, as a machine does that is in no mesh. Returns the release file with the result.
+fn sign(mesh: &Mesh, version: &str, key: &str) -> (String, Ended) {
+    let source = mesh.release(version, "");
+    let file = mesh.dir().join(format!("{version}.release")).to_str().unwrap().to_owned();
+    let mut sign = Command::new(baton());
+    sign.env("BATON_KEY", key).args(["sign", &source, "--version", version, "--to", &file]);
+    (file, run(&mut sign))
+}
+
+/// Gives a node a key, and restarts its daemon.
+fn use_key(mesh: &mut Mesh, at: usize, key: &str) {
+    run_with_input(&mut mesh.command(at, &["credential", "use"]), key).code(0);
+    restart(mesh, at);
+}
+
+fn restart(mesh: &mut Mesh, at: usize) {
+    mesh.kill(at);
+    mesh.up(at);
+    mesh.settle();
+}
+
+#[test]
+fn a_server_gives_only_the_orders_that_its_key_allows() {
+    let mut mesh = Mesh::start(3, "1");
+    std::fs::remove_file(mesh.data_dir(1).join("signing.key")).unwrap();
+    restart(&mut mesh, 1);
+    let order = ["group", "set", "web", "--min-healthy", "2s"];
+    let refused = mesh.cli(1, &order).code(2).stderr;
+    assert!(refused.contains("baton credential new NAME --group web"), "{refused}");
+    mesh.cli(1, &["drain", "n3"]).code(2);
+    // Each server may take itself out of service.
+    mesh.cli(1, &["drain", "n2"]).code(0);
+    mesh.cli(1, &["return", "n2"]).code(0);
+
+    let create = ["credential", "new", "web-team", "--group", "web"];
+    let key = mesh.cli(0, &create).code(0).stdout;
+    use_key(&mut mesh, 1, &key);
+    mesh.cli(1, &order).code(0);
+    let audit = mesh.cli(2, &["audit"]).code(0).stdout;
+    assert!(audit.contains("web-team"), "{audit}");
+    let refused = mesh.cli(1, &["drain", "n3"]).code(2).stderr;
+    assert!(refused.contains("web-team of this server may sign orders about web"), "{refused}");
+    mesh.cli(0, &["credential", "revoke", "web-team"]).code(0);
+    let refused = mesh.cli(1, &order).code(2).stderr;
+    assert!(refused.contains("the key web-team") && refused.contains("revoked"), "{refused}");
+}
+
+#[test]
+fn a_ci_system_releases_its_own_service_until_its_key_is_revoked() {
+    let mesh = Mesh::start(3, "1");
+    let create = |name, service| {
+        let created = mesh.cli(0, &["credential", "new", name, "--service", service]).code(0);
+        created.stdout.trim().to_owned()
+    };
+    let (own, other) = (create("ci", "web"), create("billing-ci", "billing"));
+
+    // The second server has no key for releases.
+    let (file, signed) = sign(&mesh, "v1", &own);
+    signed.code(0);
+    mesh.cli(1, &["deploy", &file, "-g", "web"]).code(0);
+    mesh.assert_version("v1");
+    let (_, refused) = sign(&mesh, "v2", &other);
+    assert!(refused.code(2).stderr.contains("may sign releases of billing"));
+    let stranger = mesh.dir().join("other");
+    run(Command::new(baton()).args(["init", "other", "--data-dir"]).arg(&stranger)).code(0);
+    let foreign = std::fs::read_to_string(stranger.join("signing.key")).unwrap();
+    let (file, signed) = sign(&mesh, "v3", &foreign);
+    signed.code(0);
+    let refused = mesh.cli(1, &["deploy", &file, "-g", "web"]).code(2);
+    assert!(refused.stderr.contains("no key of this mesh has signed"), "{}", refused.stderr);
+
+    let (file, signed) = sign(&mesh, "v4", &own);
+    signed.code(0);
+    mesh.cli(1, &["seed", &file]).code(0);
+    mesh.cli(0, &["credential", "revoke", "ci"]).code(0);
+    for what in ["v4", &file] {
+        let refused = mesh.cli(0, &["deploy", what, "-g", "web"]).code(2);
+        assert!(refused.stderr.contains("the key ci"), "{}", refused.stderr);
+    }
+    let status = mesh.cli(2, &["status"]).code(0).stdout;
+    assert!(status.contains("web runs v1: the key ci"), "{status}");
+    mesh.cli(2, &["restart", "-g", "web"]).code(0);
+
+    // Another server gets a key of its own, and signs the same files again.
+    let [make_key, store_key] = exact_steps(GUIDE, "Deploy from more than one server");
+    store_key.answer_in(&mesh, &make_key.run_in(&mesh).code(0).stdout).code(0);
+    let mut mesh = mesh;
+    restart(&mut mesh, 1);
+    let source = mesh.release("v4", "");
+    mesh.cli(1, &["deploy", &source, "-g", "web", "--version", "v4"]).code(0);
+    mesh.assert_version("v4");
+}
+
+#[test]
+fn a_release_file_is_signed_deployed_and_revoked_as_the_guide_says() {
+    let mesh = Mesh::start(1, "1");
+    mesh.cli(0, &["group", "set", "web", "--allow-downtime"]).code(0);
+    let key = command(GUIDE, "baton credential new github").run_in(&mesh).code(0).stdout;
+    std::fs::rename(mesh.release("v42", ""), mesh.dir().join("build")).unwrap();
+    run(&mut mesh.shell(0, r#"sed -i 's/^service = .*/service = "shop"/' build/baton.toml"#))
+        .code(0);
+    let sign = GUIDE.lines().find(|line| line.starts_with("baton sign ")).unwrap();
+    run(mesh.shell(0, sign).env("BATON_KEY", key.trim()).env_remove("BATON_DATA_DIR")).code(0);
+    let [deploy] = exact_steps(GUIDE, "Without a connection to the servers");
+    deploy.run_in(&mesh).code(0);
+    mesh.assert_version("v42");
+
+    let [revoke] = exact_steps(GUIDE, "If the key was stolen");
+    revoke.run_in(&mesh).code(0);
+    assert!(deploy.run_in(&mesh).code(2).stderr.contains("the key github"));
+    mesh.assert_version("v42");
+}
+
+#[test]
+fn a_server_joins_only_the_groups_of_its_token_and_with_a_withdrawn_one_not_at_all() {
+    let mut mesh = Mesh::start(3, "1");
+    mesh.renew_token(0, &["--group", "billing"]);
+    let new = mesh.grow(); // its configuration names the group web
+    let status = wait("the status says what the token lacks", || {
+        let status = mesh.cli(new, &["status"]).stdout;
+        status.contains("baton nodes allow").then_some(status)
+    });
+    let command = status.split("baton ").find(|text| text.starts_with("nodes allow")).unwrap();
+    let words: Vec<_> = command.split_whitespace().take(5).collect();
+    mesh.cli(0, &words).code(0);
+    wait("it is in the group", || {
+        (mesh.json(0, "status")?["groups"][0]["members"] == 4).then_some(())
+    });
+
+    let tokens = mesh.json(0, "token list").unwrap();
+    let billing = |it: &&serde_json::Value| it["groups"] == serde_json::json!(["billing"]);
+    let token = tokens.as_array().unwrap().iter().find(billing).unwrap();
+    assert_eq!((&token["uses"], &token["admitted"]), (&99.into(), &1.into()), "{tokens}");
+    let id = token["token"].as_str().unwrap()[..12].to_owned();
+    mesh.cli(1, &["token", "withdraw", &id]).code(0);
+    assert!(mesh.cli(2, &["token", "list"]).code(0).stdout.contains("withdrawn"));
+    let late = mesh.grow();
+    wait("it is not admitted", || {
+        mesh.cli(late, &["status"]).stdout.contains("the join token was withdrawn").then_some(())
+    });
+    assert!(!mesh.data_dir(new).join("token").exists(), "nobody can read the used token");
+}

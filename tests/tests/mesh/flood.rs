@@ -1,0 +1,8 @@
+//! Attackers that flood the mesh port. `cargo run --release --bin flood` does so for a minute.
+
+use std::time::Duration;
+
+#[test]
+fn a_flood_of_connections_disturbs_no_member() {
+    println!("{}", baton_tests::flood::withstand(Duration::from_secs(10)));
+}

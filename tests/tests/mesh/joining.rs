@@ -1,0 +1,139 @@
+//! Servers that join a mesh with the default configuration, and the usual mistakes.
+
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use baton_tests::mesh::wait;
+use baton_tests::namespace::Namespace;
+use baton_tests::ports::free_port;
+use baton_tests::programs::{Ended, baton, run, run_with_input};
+use serde_json::Value;
+
+/// Server whose configuration has nothing that a test does not need.
+struct Server<'a> {
+    dir: tempfile::TempDir,
+    port: u16,
+    namespace: Option<&'a Namespace>,
+    daemon: Option<Child>,
+}
+
+impl<'a> Server<'a> {
+    fn new(namespace: Option<&'a Namespace>) -> Self {
+        let dir = tempfile::Builder::new().prefix("bt-").tempdir_in("/tmp").unwrap();
+        Self { dir, port: free_port(), namespace, daemon: None }
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = match self.namespace {
+            Some(namespace) => namespace.command(baton()),
+            None => Command::new(baton()),
+        };
+        command.args(arguments).arg("--data-dir").arg(self.dir.path());
+        command
+    }
+
+    fn cli(&self, arguments: &[&str]) -> Ended {
+        run(&mut self.command(arguments))
+    }
+
+    fn json(&self, command: &str) -> Option<Value> {
+        let words: Vec<_> = command.split(' ').chain(["-o", "json"]).collect();
+        let ended = self.cli(&words);
+        (ended.code == 0).then(|| serde_json::from_str(&ended.stdout).ok())?
+    }
+
+    /// Starts the daemon, which listens on every address.
+    fn start(&mut self, name: &str) {
+        let listen = format!("0.0.0.0:{}", self.port);
+        let log = std::fs::File::create(self.dir.path().join("log")).unwrap();
+        let mut command =
+            self.command(&["node", "--name", name, "--listen", &listen, "--agent-check", "off"]);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        self.daemon = Some(command.spawn().unwrap());
+    }
+
+    fn join(&self, token: &str) -> Ended {
+        run_with_input(&mut self.command(&["join"]), token)
+    }
+
+    fn stop(&mut self) {
+        if let Some(mut daemon) = self.daemon.take() {
+            daemon.kill().unwrap();
+            daemon.wait().unwrap();
+        }
+    }
+
+    fn founder(namespace: Option<&'a Namespace>) -> Self {
+        let mut founder = Self::new(namespace);
+        founder.cli(&["init", "acme"]).code(0);
+        founder.start("web1");
+        wait("the founder", || founder.json("status")?["node"].is_string().then_some(()));
+        founder
+    }
+
+    fn log(&self) -> String {
+        std::fs::read_to_string(self.dir.path().join("log")).unwrap()
+    }
+}
+
+impl Drop for Server<'_> {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+#[test]
+fn a_token_of_the_default_configuration_leads_other_machines_to_the_mesh() {
+    let Some(namespace) = Namespace::new() else { return };
+    let founder = Server::founder(Some(&namespace));
+    let token = founder.cli(&["token"]).code(0).stdout;
+
+    let mut second = Server::new(None);
+    second.join(&token).code(0);
+    second.start("web2");
+    wait("both are members", || (founder.json("status")?["members"] == 2).then_some(()));
+    let nodes = founder.json("nodes").unwrap();
+    let addresses = |at: usize| nodes[at]["addresses"].to_string();
+    assert_eq!(
+        nodes[0]["addresses"],
+        serde_json::json!([format!("{}:{}", namespace.inside, founder.port)])
+    );
+    assert!(!addresses(1).contains("127.0.0.1"), "{nodes}");
+}
+
+#[test]
+fn an_address_that_does_not_answer_is_named_and_a_new_token_replaces_the_old_one() {
+    let founder = Server::founder(None);
+    let nobody = format!("127.0.0.1:{}", free_port());
+    let wrong = founder.cli(&["token", "--address", &nobody]).code(0).stdout;
+
+    let mut second = Server::new(None);
+    second.join(&wrong).code(0);
+    second.start("web2");
+    let sentence = format!("cannot reach {nobody}: connection refused");
+    wait("the status names the address", || {
+        second.cli(&["status"]).stdout.contains(&sentence).then_some(())
+    });
+    wait("the log does, too", || second.log().contains(&sentence).then_some(()));
+    assert!(!second.log().contains('\u{1b}'), "a file gets no colors: {}", second.log());
+
+    let expired = founder.cli(&["token", "--ttl", "0s"]).code(0).stdout;
+    std::thread::sleep(Duration::from_secs(2));
+    second.stop();
+    second.join(&expired).code(0);
+    second.start("web2");
+    wait("the status says that the token has expired", || {
+        second.cli(&["status"]).stdout.contains("has expired").then_some(())
+    });
+
+    let right = founder.cli(&["token"]).code(0).stdout;
+    let file = second.dir.path().join("token");
+    std::fs::write(&file, &right).unwrap();
+    second.stop();
+    second.cli(&["join", "--token-file", file.to_str().unwrap()]).code(0);
+    second.start("web2");
+    wait("both are members", || (founder.json("status")?["members"] == 2).then_some(()));
+    wait("the second knows", || second.log().contains("member of the mesh").then_some(()));
+    let again = second.join(&right).code(2);
+    assert!(again.stderr.contains("a member of mesh acme already"), "{}", again.stderr);
+}

@@ -1,0 +1,27 @@
+//! Meshes of real processes on this machine, whose services run under the shim.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod attacks;
+mod balanced;
+mod balancer;
+mod canary;
+mod contents;
+mod credentials;
+mod demo;
+mod errors;
+mod flood;
+mod follow;
+mod freeze;
+mod gates;
+mod joining;
+mod lives;
+mod maintenance;
+mod other_balancers;
+mod remote;
+mod repositories;
+mod rollouts;
+mod side_by_side;
+mod trouble;
+mod voters;
+mod watching;

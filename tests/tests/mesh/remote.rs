@@ -1,0 +1,235 @@
+//! Deployments by a machine outside the mesh, such as a CI runner.
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use baton_node::{api, remote};
+use baton_protocol::codec;
+use baton_protocol::fleet::command::{Command as LogCommand, Direction, NewRollout};
+use baton_protocol::fleet::signed_command::{OutsideOrder, Statement};
+use baton_protocol::id::{Generation, LogIndex, NodeId, ReleaseId};
+use baton_protocol::trust::credential::Signer;
+use baton_tests::mesh::{Mesh, wait};
+use baton_tests::ports::free_port;
+use baton_tests::programs::{Ended, baton, run};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+/// Mesh whose second node accepts deployments from outside, on this address. That node has no key for orders.
+fn open_mesh() -> (Mesh, String) {
+    let mut mesh = Mesh::start(3, "1");
+    let address = format!("127.0.0.1:{}", free_port());
+    mesh.kill(1);
+    std::fs::remove_file(mesh.data_dir(1).join("signing.key")).unwrap();
+    mesh.launch(1, Command::new(baton()).env("BATON_REMOTE_LISTEN", &address));
+    mesh.settle();
+    (mesh, address)
+}
+
+fn new_key(mesh: &Mesh, name: &str, service: &str, group: &str) -> String {
+    let create = ["credential", "new", name, "--service", service, "--deploy", group];
+    mesh.cli(0, &create).code(0).stdout.trim().to_owned()
+}
+
+/// Runs a command as a CI job does: with the key in a variable.
+fn job(key: &str, address: &str, arguments: &[&str]) -> Ended {
+    let mut command = Command::new(baton());
+    command.env("BATON_KEY", key).args(["--remote", address]).args(arguments);
+    run(&mut command)
+}
+
+fn commit(source: &str) {
+    for words in [
+        &["init", "--quiet"][..],
+        &["add", "."],
+        &["-c", "user.name=Ann", "-c", "user.email=a@example.org", "commit", "-qm", "Change"],
+    ] {
+        run(Command::new("git").arg("-C").arg(source).args(words)).code(0);
+    }
+}
+
+#[test]
+fn a_ci_job_uploads_only_what_is_new_and_goes_back_by_running_again() {
+    let (mesh, address) = open_mesh();
+    let key = new_key(&mesh, "github", "web", "web");
+    let deploy = |version: &str, mode: &str| {
+        let source = mesh.release(version, mode);
+        if !Path::new(&source).join(".git").exists() {
+            commit(&source);
+        }
+        job(&key, &address, &["deploy", &source, "-g", "web", "--version", version])
+    };
+    let first = deploy("v1", "").code(0).stdout;
+    mesh.assert_version("v1");
+    let second = deploy("v2", "").code(0).stdout;
+    mesh.assert_version("v2");
+    let sent = |text: &str| {
+        text.lines().find_map(|line| line.split("uploading ").nth(1)).unwrap().to_owned()
+    };
+    assert_ne!(sent(&first), sent(&second), "most of it was there already");
+
+    // Another build of the same commit differs, and is not a new release.
+    std::fs::write(Path::new(&mesh.release("v1", "")).join("built-at"), "later").unwrap();
+    let again = deploy("v1", "").code(0).stdout;
+    assert!(again.contains("release web v1 is in the mesh already"), "{again}");
+    mesh.assert_version("v1");
+
+    let bad = deploy("v3", "unready").code(3);
+    assert!(bad.stdout.contains("rolled back") || bad.stdout.contains("back"), "{bad:?}");
+    mesh.assert_version("v1");
+    let audit = mesh.cli(0, &["audit"]).code(0).stdout;
+    assert!(audit.contains("github"), "{audit}");
+
+    let refused = job(&key, &address, &["status"]).code(2).stderr;
+    assert!(refused.contains("can only deploy"), "{refused}");
+    let stranger = mesh.dir().join("other");
+    run(Command::new(baton()).args(["init", "other", "--data-dir"]).arg(&stranger)).code(0);
+    let foreign = std::fs::read_to_string(stranger.join("signing.key")).unwrap();
+    let refused = job(&foreign, &address, &["deploy", "v1", "-g", "web"]);
+    assert!(refused.stderr.contains("this mesh does not know the key"), "{refused:?}");
+    mesh.cli(0, &["credential", "revoke", "github"]).code(0);
+    let refused = wait("the key is revoked everywhere", || {
+        let ended = deploy("v2", "");
+        (ended.code != 0).then_some(ended.stderr)
+    });
+    assert!(refused.contains("the key github was revoked"), "{refused}");
+}
+
+/// Daemon that ends with the test.
+struct Daemon(Child);
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A load balancer often is the only server that the outside reaches. Its witness gets no releases of others, and must pass on those
+/// that are made there.
+#[test]
+fn a_ci_job_deploys_through_a_witness() {
+    let mesh = Mesh::start(2, "1");
+    let (directory, address) = (mesh.dir().join("lb"), format!("127.0.0.1:{}", free_port()));
+    std::fs::create_dir(&directory).unwrap();
+    let founder = std::fs::read_to_string(mesh.data_dir(0).join("baton.toml")).unwrap();
+    let listen = founder.lines().find_map(|line| line.strip_prefix("listen = ")).unwrap();
+    let token = mesh.cli(0, &["token", "--address", listen.trim_matches('"')]).code(0).stdout;
+    std::fs::write(directory.join("token"), token).unwrap();
+    let mut witness = Command::new(baton());
+    witness.args(["node", "--witness", "--name", "lb", "--agent-check", "off"]);
+    witness.args(["--listen", &format!("127.0.0.1:{}", free_port()), "--remote-listen", &address]);
+    witness.arg("--token-file").arg(directory.join("token")).arg("--data-dir").arg(&directory);
+    let log = std::fs::File::create(directory.join("log")).unwrap();
+    let _witness = Daemon(witness.stdin(Stdio::null()).stderr(log).spawn().unwrap());
+    wait("the witness is a member", || (mesh.json(0, "status")?["members"] == 3).then_some(()));
+
+    let key = new_key(&mesh, "github", "web", "web");
+    let source = mesh.release("v1", "");
+    let deploy = ["deploy", &source, "-g", "web", "--version", "v1", "--timeout", "30s"];
+    job(&key, &address, &deploy).code(0);
+    mesh.assert_version("v1");
+}
+
+/// Connection with a stolen key.
+struct Thief {
+    signer: Signer,
+    address: String,
+    runtime: tokio::runtime::Runtime,
+}
+
+impl Thief {
+    fn new(key: &str, address: &str) -> Self {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        Self { signer: key.parse().unwrap(), address: address.to_owned(), runtime }
+    }
+
+    /// Sends a request, and returns the kind and the text of the refusal, or the answer if there is none.
+    fn call(&self, method: &str, path: &str, body: &[u8]) -> Result<Value, String> {
+        let answer = self.runtime.block_on(async {
+            let (_, mut stream) = remote::connect(&self.address, &self.signer).await.unwrap();
+            let head = format!(
+                "{method} {path} HTTP/1.1\r\nhost: baton\r\ncontent-type: application/json\r\nconnection: close\r\n\
+                 content-length: {}\r\n\r\n",
+                body.len()
+            );
+            stream.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
+            stream.flush().await.unwrap();
+            let mut answer = Vec::new();
+            let _ = stream.read_to_end(&mut answer).await;
+            String::from_utf8(answer).unwrap()
+        });
+        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let body: Value = serde_json::from_str(body).unwrap();
+        match head.starts_with("HTTP/1.1 200") {
+            true => Ok(body),
+            false => Err(body["error"].as_str().unwrap().to_owned()),
+        }
+    }
+}
+
+#[test]
+fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
+    let (mesh, address) = open_mesh();
+    mesh.deploy("v1");
+    mesh.cli(0, &["group", "set", "db", "--max-unavailable", "1"]).code(0);
+    let thief = Thief::new(&new_key(&mesh, "github", "web", "web"), &address);
+    for call in api::calls() {
+        let path = call.path.replace("{group}", "db").replace("{name}", "n3");
+        let refused = thief.call(call.method.as_str(), &path, b"{}");
+        assert!(refused.is_err(), "{call:?}: {refused:?}");
+    }
+
+    // A release of another service, signed by its own key.
+    let billing = new_key(&mesh, "billing-ci", "billing", "db");
+    let source = mesh.release("v2", "");
+    let file = mesh.dir().join("billing.release").display().to_string();
+    let sign = ["sign", &source, "--service", "billing", "--version", "v2", "--to", &file];
+    run(Command::new(baton()).env("BATON_KEY", billing).args(sign)).code(0);
+    let release = std::fs::read(file).unwrap();
+
+    let status = mesh.json(1, "status").unwrap();
+    let by: NodeId = status["id"].as_str().unwrap().parse().unwrap();
+    let order = |command| {
+        let mesh = thief.signer.credential().mesh;
+        let (request, after) = (1 << 63, LogIndex(1));
+        let statement = codec::encode(&Statement { mesh, by, request, after, command });
+        serde_json::to_vec(&OutsideOrder::sign(&thief.signer, statement)).unwrap()
+    };
+    let registered = mesh.json(1, "releases").unwrap();
+    let web: ReleaseId = registered[0]["id"].as_str().unwrap().parse().unwrap();
+    let (group, expected) = ("db".parse().unwrap(), Generation(0));
+    let deploy = NewRollout {
+        group,
+        release: web,
+        expected,
+        direction: Direction::Forward,
+        person: String::new(),
+    };
+    let orders = [
+        order(LogCommand::CreateRollout(deploy)),
+        order(LogCommand::Remove { node: by, person: String::new() }),
+        order(LogCommand::Live { incarnation: baton_protocol::id::Incarnation(9) }),
+    ];
+    let to_db = serde_json::to_vec(&json!({"group": "db", "release": "v1", "person": ""})).unwrap();
+    for call in remote::calls() {
+        let bodies: Vec<&[u8]> = match call.path {
+            // The server proves its membership to every key that the mesh knows.
+            "/v1/member" => continue,
+            "/v1/offers" | "/v1/releases" => vec![&release],
+            "/v1/plan" | "/v1/drafts" => vec![&to_db],
+            "/v1/orders" => orders.iter().map(Vec::as_slice).collect(),
+            "/v1/rollouts/{group}" => vec![b""],
+            other => panic!("the new call {other} needs a case here"),
+        };
+        let path = call.path.replace("{group}", "db");
+        for body in bodies {
+            let refused = thief.call(call.method.as_str(), &path, body);
+            let why = refused.expect_err(&path);
+            let reasons = ["may sign releases of web", "has not drafted"];
+            assert!(reasons.iter().any(|reason| why.contains(reason)), "{path}: {why}");
+        }
+    }
+    mesh.assert_version("v1");
+    assert_eq!(mesh.json(0, "status").unwrap()["members"], 3);
+}

@@ -1,0 +1,271 @@
+//! Machines in trouble: a full or read-only disk, no descriptors left, a long sleep, a second daemon, a missing
+//! socket. Baton names the reason, loses nothing, and continues when it can.
+
+use std::fs::Permissions;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use baton_tests::guide::{Step, all_steps, command};
+use baton_tests::mesh::{Balancer, Mesh, Plan, wait};
+use baton_tests::noise;
+use baton_tests::prober::{Prober, pid, probe};
+use baton_tests::programs::{baton, run};
+use baton_tests::skip::skip;
+use rustix::process::{Signal, kill_process};
+
+/// Mount on a directory, which ends when this value is dropped.
+struct Mount(PathBuf);
+
+impl Mount {
+    /// Mounts a small file system on a directory, with a copy of its contents; `None` if this user may not mount.
+    fn small(dir: &Path, size: &str) -> Option<Self> {
+        let saved = dir.with_extension("saved");
+        run(Command::new("cp").arg("-a").arg(dir).arg(&saved)).code(0);
+        let small = Self::new(dir, &["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"])?;
+        run(Command::new("cp").arg("-a").arg(saved.join(".")).arg(dir)).code(0);
+        Some(small)
+    }
+
+    /// Makes the directory read-only by a bind mount.
+    fn read_only(dir: &Path) -> Option<Self> {
+        let bound = Self::new(dir, &["--bind", dir.to_str().unwrap()])?;
+        bound.change("bind,ro");
+        Some(bound)
+    }
+
+    fn new(dir: &Path, how: &[&str]) -> Option<Self> {
+        let mounted = run(Command::new("mount").args(how).arg(dir));
+        if mounted.code != 0 {
+            skip(&format!("this user may not mount: {}", mounted.stderr.trim()));
+        }
+        (mounted.code == 0).then(|| Self(dir.to_owned()))
+    }
+
+    fn change(&self, options: &str) {
+        let options = format!("remount,{options}");
+        run(Command::new("mount").args(["-o", &options]).arg(&self.0)).code(0);
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        // Unmount lazily, as services of the node may still run from there.
+        run(Command::new("umount").arg("-l").arg(&self.0));
+    }
+}
+
+fn wait_for_end(mesh: &Mesh) {
+    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "90s"]).code(0);
+}
+
+#[test]
+fn a_node_whose_disk_is_full_says_so_and_goes_on_when_there_is_room() {
+    let mut mesh = Mesh::start(3, "1");
+    mesh.deploy("v1");
+    let at = 2;
+    mesh.kill(at);
+    mesh.kill_service(at);
+    let Some(small) = Mount::small(mesh.data_dir(at), "16m") else { return };
+    mesh.up(at);
+    mesh.settle();
+    wait("its service is back", || probe(mesh.nodes[at].service_port));
+    let source = mesh.release("v2", "");
+    std::fs::write(format!("{source}/big"), noise(24 << 20)).unwrap();
+    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2", "--no-wait"]).code(0);
+    let log = mesh.data_dir(at).join("log");
+    wait("it says that there is no room", || {
+        let log = std::fs::read_to_string(&log).ok()?;
+        log.contains("are free").then_some(())
+    });
+    assert_eq!(probe(mesh.nodes[at].service_port).as_deref(), Some("v1"));
+    small.change("size=128m");
+    wait_for_end(&mesh);
+    mesh.assert_version("v2");
+}
+
+#[test]
+fn a_daemon_on_a_read_only_disk_says_so_and_its_service_serves_on() {
+    let mut mesh = Mesh::start(3, "1");
+    mesh.deploy("v1");
+    let prober = Prober::start(&mesh.ports());
+    mesh.kill(2);
+    let Some(read_only) = Mount::read_only(mesh.data_dir(2)) else { return };
+    let refused = mesh.foreground(2).code(1);
+    assert!(refused.stderr.contains("Read-only file system"), "{}", refused.stderr);
+    drop(read_only);
+    mesh.up(2);
+    mesh.settle();
+    assert_eq!(prober.finish().most_down, 0);
+    mesh.deploy("v2");
+}
+
+#[test]
+fn a_second_daemon_on_the_same_directory_is_refused_and_the_first_goes_on() {
+    let mesh = Mesh::start(3, "1");
+    let second = mesh.foreground(1).code(1);
+    assert!(second.stderr.contains("another"), "{}", second.stderr);
+    mesh.deploy("v1");
+}
+
+#[test]
+fn a_daemon_whose_socket_is_gone_is_told_of_and_a_restart_brings_it_back() {
+    let mut mesh = Mesh::start(3, "1");
+    mesh.deploy("v1");
+    std::fs::remove_file(mesh.data_dir(1).join("baton.sock")).unwrap();
+    let refused = mesh.cli(1, &["status"]).code(1);
+    assert!(refused.stderr.contains("baton.sock"), "{}", refused.stderr);
+    let prober = Prober::start(&mesh.ports());
+    mesh.kill(1);
+    mesh.up(1);
+    mesh.settle();
+    assert_eq!(prober.finish().most_down, 0);
+    mesh.deploy("v2");
+}
+
+/// Longer than evidence, requests to begin, elections and pings last.
+const SLEEP: Duration = Duration::from_secs(20);
+
+#[test]
+fn a_mesh_that_slept_in_the_middle_of_a_rollout_goes_on() {
+    let mesh = Mesh::start(4, "1");
+    mesh.deploy("v1");
+    let source = mesh.release("v2", "");
+    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2", "--no-wait"]).code(0);
+    mesh.holder(0);
+    for at in 0..4 {
+        mesh.freeze(at);
+    }
+    std::thread::sleep(SLEEP);
+    let prober = Prober::start(&mesh.ports());
+    for at in 0..4 {
+        mesh.thaw(at);
+    }
+    wait_for_end(&mesh);
+    mesh.assert_version("v2");
+    assert!(prober.finish().most_down <= 1);
+}
+
+#[test]
+fn a_daemon_without_descriptors_left_takes_no_service_along() {
+    let mut mesh = Mesh::start(3, "1");
+    mesh.deploy("v1");
+    let prober = Prober::start(&mesh.ports());
+    mesh.kill(2);
+    let mut few = Command::new("prlimit");
+    few.arg("--nofile=40").arg(baton());
+    mesh.launch(2, &mut few);
+    std::thread::sleep(Duration::from_secs(3));
+    mesh.kill(2);
+    mesh.up(2);
+    mesh.settle();
+    assert_eq!(prober.finish().most_down, 0);
+    mesh.deploy("v2");
+}
+
+/// Returns the answer of a node's agent to a load balancer.
+fn agent(mesh: &Mesh, at: usize) -> Option<String> {
+    let port = mesh.nodes[at].agent_port.unwrap();
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
+    stream.write_all(b"web\n").ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).ok()?;
+    Some(answer.trim().to_owned())
+}
+
+/// A fake `systemctl` reports the state of the machine.
+#[test]
+fn a_service_survives_its_daemon_and_is_drained_before_the_machine_shuts_down() {
+    let mut mesh = Mesh::start_as(Plan { nodes: 1, balancer: Balancer::Unread, ..Plan::default() });
+    mesh.deploy("v1");
+    let programs = mesh.dir().join("programs");
+    let (systemctl, state) = (programs.join("systemctl"), mesh.dir().join("state"));
+    std::fs::create_dir(&programs).unwrap();
+    std::fs::write(&systemctl, format!("#!/bin/sh\ncat {}\n", state.display())).unwrap();
+    std::fs::set_permissions(&systemctl, Permissions::from_mode(0o755)).unwrap();
+    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+    let port = mesh.nodes[0].service_port;
+    let service = pid(port).unwrap();
+    let end_daemon_while = |mesh: &mut Mesh, machine: &str| {
+        std::fs::write(&state, machine).unwrap();
+        mesh.kill(0);
+        mesh.launch(0, Command::new(baton()).env("PATH", &path));
+        wait("the agent says up", || (agent(mesh, 0)? == "up 100%").then_some(()));
+        kill_process(mesh.daemon(0), Signal::TERM).unwrap();
+    };
+
+    end_daemon_while(&mut mesh, "running\n");
+    wait("the daemon ends", || agent(&mesh, 0).is_none().then_some(()));
+    assert_eq!(pid(port), Some(service));
+
+    end_daemon_while(&mut mesh, "stopping\n");
+    wait("the balancer is told", || (agent(&mesh, 0)? == "down #draining").then_some(()));
+    assert_eq!(pid(port), Some(service), "it serves until the balancer has seen it");
+    wait("the daemon ends", || agent(&mesh, 0).is_none().then_some(()));
+    assert_eq!(pid(port), None);
+}
+
+const DISTRIBUTION: &str = include_str!("../../../docs/guide/distribution.md");
+
+/// Returns the path of the file `notes` of a node's copy of v1, the only release that has one.
+fn notes(mesh: &Mesh, at: usize) -> PathBuf {
+    let releases = mesh.data_dir(at).join("releases/web").read_dir().unwrap();
+    releases.map(|it| it.unwrap().path().join("tree/notes")).find(|it| it.exists()).unwrap()
+}
+
+#[test]
+fn a_damaged_release_is_repaired_before_a_rollback_by_scrub_and_from_its_directory() {
+    let mut mesh = Mesh::start(3, "1");
+    let Step::Write { text: limits, .. } = all_steps(DISTRIBUTION).remove(0) else {
+        panic!("no limits")
+    };
+    mesh.add_config(1, limits);
+    mesh.settle();
+    let source = PathBuf::from(mesh.release("v1", ""));
+    std::fs::write(source.join("notes"), "sound").unwrap();
+    mesh.cli(0, &["deploy", source.to_str().unwrap(), "-g", "web", "--version", "v1"]).code(0);
+    mesh.deploy("v2");
+    let damage = |mesh: &Mesh, at| std::fs::write(notes(mesh, at), "wrong").unwrap();
+    let content = |mesh: &Mesh, at| std::fs::read_to_string(notes(mesh, at)).unwrap();
+
+    damage(&mesh, 1);
+    let scrubbed = command(DISTRIBUTION, "baton scrub").run_in(&mesh).code(0).stdout;
+    assert!(scrubbed.contains("repaired: damage in") && scrubbed.contains("sound"), "{scrubbed}");
+    assert_eq!(content(&mesh, 1), "sound");
+
+    // A daemon has the chunks that it has sent last in its memory, too.
+    (0..3).for_each(|at| mesh.add_config(at, ""));
+    mesh.settle();
+    (0..3).for_each(|at| damage(&mesh, at));
+    let refused = mesh.cli(0, &["scrub", "--timeout", "1s"]).code(4).stderr;
+    assert!(refused.contains("baton seed DIR --version v1"), "{refused}");
+    std::fs::rename(&source, mesh.dir().join("v1")).unwrap();
+    command(DISTRIBUTION, "baton seed").run_in(&mesh).code(0);
+    mesh.cli(0, &["rollout", "rollback", "-g", "web"]).code(0);
+    mesh.assert_version("v1");
+    assert_eq!([0, 1, 2].map(|at| content(&mesh, at)), ["sound"; 3]);
+}
+
+#[test]
+fn a_server_outside_the_group_gets_the_files_of_a_release() {
+    let mut mesh = Mesh::start(1, "1");
+    let outsider = mesh.grow_with(|dir| {
+        let config = std::fs::read_to_string(dir.join("baton.toml")).unwrap();
+        std::fs::write(dir.join("baton.toml"), config.split("[groups").next().unwrap()).unwrap();
+    });
+    mesh.settle();
+    let source = mesh.release("v1", "");
+    mesh.cli(0, &["seed", &source, "--version", "v1"]).code(0);
+    wait("the release is known", || {
+        mesh.cli(outsider, &["releases"]).stdout.contains("v1").then_some(())
+    });
+    let get = command(DISTRIBUTION, "baton get");
+    get.run_in(&mesh).code(0);
+    run(Command::new("diff").arg("-r").arg(&source).arg(mesh.dir().join("web-v1"))).code(0);
+    assert!(get.run_in(&mesh).code(2).stderr.contains("not an empty directory"));
+    let unknown = run(&mut mesh.shell(outsider, "baton get web@v9 --to other"));
+    assert!(unknown.code != 0 && unknown.stderr.contains("baton releases"), "{}", unknown.stderr);
+}

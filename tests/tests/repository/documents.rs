@@ -1,0 +1,68 @@
+//! Rules for the documents and doc comments of this repository.
+
+use std::path::Path;
+
+use crate::{ROOT, files};
+
+/// Directories whose files the documents name by their whole path.
+const DIRECTORIES: [&str; 7] =
+    ["protocol/", "node/", "cli/", "netsim/", "tests/", "docs/", "debian/"];
+
+/// Words that only point to a subject.
+const POINTERS: [&str; 8] = ["It ", "Its ", "What ", "Who ", "One ", "Those ", "That ", "Which "];
+
+fn doc_comment(line: &str) -> Option<&str> {
+    let line = line.trim_start();
+    line.strip_prefix("///").or(line.strip_prefix("//!"))
+}
+
+#[test]
+fn each_doc_comment_names_its_subject() {
+    let mut faults = Vec::new();
+    for (path, text) in files(".rs") {
+        let earlier = [""].into_iter().chain(text.lines());
+        for (index, (before, line)) in earlier.zip(text.lines()).enumerate() {
+            let first = doc_comment(line).filter(|_| doc_comment(before).is_none());
+            let words = first.and_then(|it| it.strip_prefix(' ')).unwrap_or_default();
+            if POINTERS.iter().any(|it| words.starts_with(it)) {
+                faults.push(format!("{path}:{}: {words}", index + 1));
+            }
+        }
+    }
+    assert!(faults.is_empty(), "these doc comments lack their subject:\n{}", faults.join("\n"));
+}
+
+#[test]
+fn each_file_that_a_document_names_exists() {
+    let is_path = |code: &&str| {
+        DIRECTORIES.iter().any(|it| code.starts_with(it)) && !code.contains(['*', ' '])
+    };
+    let mut faults = Vec::new();
+    for (path, text) in files(".md") {
+        let code = text.lines().flat_map(|line| line.split('`').skip(1).step_by(2));
+        let missing = code.filter(is_path).filter(|named| !Path::new(ROOT).join(named).exists());
+        faults.extend(missing.map(|named| format!("{path}: {named}")));
+    }
+    assert!(faults.is_empty(), "these files do not exist:\n{}", faults.join("\n"));
+}
+
+#[test]
+#[ignore = "./check full runs it after all other tests"]
+fn a_test_has_run_each_command_of_the_guide() {
+    let record = std::env::var_os("BATON_FOLLOWED").expect("./check full names the record");
+    let followed = std::fs::read_to_string(record).unwrap();
+    let is_host = |word: &str| word.chars().all(|it| it.is_ascii_alphanumeric() || it == '-');
+    let is_command = |line: &str| {
+        line.split_once("$ ").is_some_and(|(host, _)| !host.is_empty() && is_host(host))
+    };
+    let mut faults = Vec::new();
+    for (path, text) in files(".md").iter().filter(|(path, _)| path.starts_with("docs/guide/")) {
+        for (index, line) in text.lines().map(str::trim).enumerate() {
+            if is_command(line) && !followed.lines().any(|it| it == line) {
+                faults.push(format!("{path}:{}: {line}", index + 1));
+            }
+        }
+    }
+    let advice = "see \"Commands of the guide\" in docs/testing.md";
+    assert!(faults.is_empty(), "no test runs these commands; {advice}:\n{}", faults.join("\n"));
+}

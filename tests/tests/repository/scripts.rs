@@ -1,0 +1,59 @@
+//! Tests that are scripts: the integrations, each with the tools of its own world, and the fuzzer.
+
+use std::process::{Command, Stdio};
+
+use baton_tests::programs::{baton, installed};
+
+use crate::ROOT;
+
+const CI_TOOLS: [&str; 4] = ["java", "node", "npm", "python3"];
+const PUPPET_TOOLS: [&str; 4] =
+    ["puppet", "puppet-lint", "metadata-json-lint", "rspec-puppet-init"];
+
+/// Runs a command line in the repository, if these programs are installed. `$0` is the program under test.
+fn passes(needed: &[&str], line: &str) {
+    if !needed.iter().all(|name| installed(name).is_some()) {
+        return;
+    }
+    let mut shell = Command::new("sh");
+    shell.args(["-c", line]).arg(baton()).current_dir(ROOT).stdin(Stdio::null());
+    assert!(shell.status().unwrap().success(), "{line}");
+}
+
+#[test]
+fn ci_systems_report_each_way_in_which_baton_can_end() {
+    passes(&CI_TOOLS, "integrations/test");
+}
+
+#[test]
+fn ci_systems_drive_a_mesh() {
+    passes(&CI_TOOLS, r#"integrations/conformance/with-mesh "$0" integrations/test"#);
+}
+
+#[test]
+fn the_ansible_collection_passes_the_checks_of_ansible() {
+    passes(&["python3"], "integrations/ansible/test");
+}
+
+#[test]
+fn puppet_drives_a_mesh() {
+    let line =
+        r#"integrations/conformance/with-mesh "$0" integrations/puppet/test check_conformance"#;
+    passes(&PUPPET_TOOLS, line);
+}
+
+#[test]
+fn the_puppet_module_passes_its_lints_and_keeps_the_cap_on_ten_nodes() {
+    passes(&PUPPET_TOOLS, r#"integrations/puppet/test "$0""#);
+}
+
+#[test]
+fn chef_drives_a_mesh() {
+    passes(&["ruby", "rubocop"], r#"integrations/chef/test "$0""#);
+}
+
+#[test]
+fn the_decoders_withstand_a_minute_of_fuzzing_each() {
+    // The fuzzer has a build of its own, and this test has one processor.
+    passes(&["c++"], "CARGO_BUILD_JOBS=1 protocol/fuzz/run 60");
+}

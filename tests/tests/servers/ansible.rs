@@ -1,0 +1,191 @@
+//! The playbooks in the README of the Ansible collection, word for word, on three new servers.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Instant;
+
+use baton_node::config::Config;
+use baton_tests::lab::{Lab, Server};
+use baton_tests::package::debian_package;
+use baton_tests::programs::run;
+use baton_tests::skip::skip;
+
+const README: &str = include_str!("../../../integrations/ansible/README.md");
+
+/// Script that runs a command where the collection is installed.
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../integrations/ansible/test");
+
+/// Web service on gunicorn that answers with its version.
+const SHOP: &str = r#"
+from pathlib import Path
+VERSION = Path(__file__).with_name("VERSION").read_bytes()
+def application(environ, start_response):
+    start_response("200 OK", [("Content-Type", "text/plain")])
+    return [VERSION]
+"#;
+
+const RELEASE: &str = r#"
+service = "shop"
+[run]
+command = ["gunicorn", "--bind", "0.0.0.0:${port}", "shop"]
+[ready]
+http = "http://127.0.0.1:${port}/"
+"#;
+
+/// Lines that an administrator adds to Debian's own haproxy.cfg.
+const FRONTEND: &str = "
+frontend public
+    bind :80
+    default_backend web
+";
+
+#[test]
+fn playbooks_deploy_and_their_second_run_changes_nothing() {
+    if run(Command::new(SCRIPT).arg("true")).code != 0 {
+        return skip("Ansible cannot be installed");
+    }
+    let Some(package) = debian_package() else { return };
+    let Some(lab) = Lab::of_three() else { return };
+    lab.allow_ssh("web1");
+    for server in lab.servers() {
+        server.shell("systemctl enable ssh").code(0); // it must be back after a reboot
+    }
+    // As after `apt install haproxy`. The frontend has no backend yet.
+    lab["lb1"].shell("systemctl enable --now haproxy").code(0);
+    lab["lb1"].put_file("/tmp/frontend", FRONTEND);
+    lab["lb1"].shell("cat /tmp/frontend >>/etc/haproxy/haproxy.cfg").code(0);
+    let directory = tempfile::tempdir().unwrap();
+    let controller = Controller { lab: &lab, directory: directory.path(), begun: Instant::now() };
+    controller.prepare(&package);
+
+    controller.play(&["site.yml", "--check", "--diff"]);
+    lab["web1"].shell("test -e /usr/bin/baton -o -e /etc/baton").code(1);
+
+    controller.play(&["site.yml"]);
+    controller.assert_served("v1");
+    for again in [&["site.yml"][..], &["site.yml", "--check"]] {
+        let recap = controller.play(again);
+        assert_eq!(recap.matches("changed=0 ").count(), 3, "{again:?} changes something");
+    }
+
+    controller.write("build/VERSION", "v2");
+    controller.play(&["site.yml", "--extra-vars", "version=v2"]);
+    controller.assert_served("v2");
+    controller.play(&["rollback.yml"]);
+    controller.assert_served("v1");
+
+    let before = ["web1", "web2"].map(|name| (name, lab[name].boot()));
+    for (name, _) in before {
+        lab[name].shell("touch /run/reboot-required").code(0);
+    }
+    controller.play(&["maintenance.yml"]);
+    for (name, boot) in before {
+        assert_ne!(lab[name].boot(), boot, "{name} has rebooted");
+    }
+    controller.assert_served("v1");
+}
+
+#[test]
+fn the_role_writes_every_table_of_the_configuration() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("node.toml");
+    let variables = serde_json::json!({"ansible_managed": "test", "baton_config": {
+        "zone": "rack-1",
+        "name": null,
+        "groups": {"web": {"vars": {"port": 8000}, "user": null}, "jobs": null},
+        "balancer": {"groups": ["web"]},
+        "bandwidth": {"upload": "200 Mbit/s"},
+        "notifications": {"chat": {"slack": "https://hooks.example.org/a"}},
+        "gates": {"errors": {
+            "prometheus": "http://127.0.0.1:9090", "query": "errors", "pass": "< 1", "fail": "> 2", "requests": "all", "min_requests": 100,
+        }},
+    }});
+    let source = Path::new(SCRIPT).with_file_name("roles/server/templates/node.toml.j2");
+    let task = format!("src={} dest={}", source.display(), file.display());
+    let mut render = Command::new(SCRIPT);
+    render.args([
+        "ansible",
+        "localhost",
+        "-m",
+        "template",
+        "-a",
+        &task,
+        "-e",
+        &variables.to_string(),
+    ]);
+    if run(Command::new(SCRIPT).arg("true")).code != 0 {
+        return skip("Ansible cannot be installed");
+    }
+    run(&mut render).code(0);
+    let text = std::fs::read_to_string(&file).unwrap();
+    let config =
+        Config::load(Some(&file), |_| None, |_| None).unwrap_or_else(|why| panic!("{why}\n{text}"));
+    assert_eq!(
+        (config.groups.len(), config.gates.len(), config.notifications.len()),
+        (2, 1, 1),
+        "{text}"
+    );
+    assert!(text.contains("200 Mbit/s") && !text.contains("None"), "{text}");
+}
+
+/// This machine, from which Ansible reaches the servers over ssh.
+struct Controller<'a> {
+    lab: &'a Lab,
+    /// Directory of the playbooks.
+    directory: &'a Path,
+    begun: Instant,
+}
+
+impl Controller<'_> {
+    /// Writes the files of the README, those that it expects, and the addresses of the servers.
+    fn prepare(&self, package: &Path) {
+        for block in README.split("```yaml\n# ").skip(1) {
+            let (name, text) = block.split_once('\n').unwrap();
+            self.write(name, text.split("```").next().unwrap());
+        }
+        self.write("build/baton.toml", RELEASE);
+        self.write("build/shop.py", SHOP);
+        self.write("build/VERSION", "v1");
+        std::fs::copy(package, self.directory.join("baton.deb")).unwrap();
+
+        for file in ["id_ed25519", "known_hosts"] {
+            self.write(file, &self.lab["web1"].shell(&format!("cat .ssh/{file}")).code(0).stdout);
+        }
+        run(Command::new("chmod").arg("600").arg(self.directory.join("id_ed25519"))).code(0);
+        let server = |it: &Server| format!("{} ansible_host={}\n", it.name, it.address);
+        let addresses: String = self.lab.servers().iter().map(server).collect();
+        let options = "-o HostKeyAlias={{ inventory_hostname }} -o UserKnownHostsFile=known_hosts";
+        self.write(
+            "addresses.ini",
+            &format!(
+                "{addresses}[all:vars]\nansible_user=root\nansible_ssh_private_key_file=id_ed25519\n\
+                 ansible_ssh_common_args='{options}'\n"
+            ),
+        );
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        let path = self.directory.join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    }
+
+    /// Runs a playbook, and returns what Ansible prints.
+    #[track_caller]
+    fn play(&self, arguments: &[&str]) -> String {
+        let mut command = Command::new(SCRIPT);
+        command.args(["ansible-playbook", "-i", "inventory.yml", "-i", "addresses.ini"]);
+        let stdout = run(command.args(arguments).current_dir(self.directory)).code(0).stdout;
+        eprintln!("{:.1} s: {arguments:?}\n{stdout}", self.begun.elapsed().as_secs_f32());
+        stdout
+    }
+
+    /// Asserts that both servers behind HAProxy answer with this version.
+    #[track_caller]
+    fn assert_served(&self, version: &str) {
+        for _ in 0..4 {
+            let page = self.lab["lb1"].shell("curl --silent --fail http://lb1/").code(0).stdout;
+            assert_eq!(page, version);
+        }
+    }
+}

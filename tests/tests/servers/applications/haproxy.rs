@@ -1,0 +1,193 @@
+//! `baton lb haproxy --apply` with Debian's HAProxy and its unit.
+
+use baton_tests::client::Client;
+use baton_tests::lab::{Lab, Server};
+
+use super::{deploy, mesh_of};
+
+const CONFIG: &str = "/etc/haproxy/haproxy.cfg";
+const APPLY: &str = "baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg";
+const DIFF: &str = "baton lb haproxy -g web --diff /etc/haproxy/haproxy.cfg";
+
+/// Django answers 400 to a request without one of these two names.
+const DJANGO: &str = r#"set -e
+mkdir -p build && cd build && python3 -m django startproject shop .
+printf 'DEBUG = False\nALLOWED_HOSTS = ["shop.example", "127.0.0.1"]\n' >>shop/settings.py
+printf 'from django.http import HttpResponse\nurlpatterns += [path(it, lambda _: HttpResponse("shop")) for it in ("", "healthz")]\n' >>shop/urls.py
+"#;
+
+const DJANGO_RELEASE: &str = r#"
+service = "shop"
+[run]
+command = ["gunicorn", "--bind", "0.0.0.0:${port}", "shop.wsgi"]
+[ready]
+http = "http://127.0.0.1:${port}/healthz"
+"#;
+
+const FILES_RELEASE: &str = r#"
+service = "shop"
+[run]
+command = ["python3", "-m", "http.server", "${port}"]
+[ready]
+http = "http://127.0.0.1:${port}/"
+"#;
+
+/// Configuration that does not descend from Debian's: no stats socket, a mode only in the frontend, and a check in `defaults`.
+const OWN: &str = "global
+    zero-warning
+defaults
+    option httpchk GET /of-another-service
+    timeout connect 5s
+    timeout client 30s
+    timeout server 30s
+frontend public
+    mode http
+    bind \":${PUBLIC_PORT}\"
+    default_backend web
+";
+
+/// Asserts that HAProxy has both servers in use, and that they answer.
+#[track_caller]
+fn assert_up(balancer: &Server, path: &str) {
+    let page =
+        format!("curl --silent --fail --header 'Host: shop.example' 'http://lb1/{path}?[1-4]'");
+    balancer.output(&page);
+    balancer.wait_for("baton status -o json | grep '\"serving\":2'");
+}
+
+#[test]
+fn django_stays_up_through_apply_and_a_check_that_takes_it_down_is_taken_back() {
+    let Some(lab) = mesh_of(&["web1", "web2", "lb1"], "") else { return };
+    let (web1, balancer) = (&lab["web1"], &lab["lb1"]);
+    web1.output(DJANGO);
+    web1.put_file("/root/build/baton.toml", DJANGO_RELEASE);
+    deploy(web1, "v1", 0);
+    lab.start_balancer();
+    let client = Client::browse((balancer.address, 80).into(), 20);
+    // Longer than three checks take.
+    balancer.output("sleep 4");
+    assert_up(balancer, "");
+
+    // A check with the right name is the person's, and stays when the backend is written again.
+    let check = "option httpchk GET /healthz\\n    http-check send hdr Host shop.example";
+    balancer.output(&format!("sed -i 's|^backend web$|&\\n    {check}|' {CONFIG}"));
+    assert!(balancer.output(APPLY).contains("was written and loaded"));
+    balancer.output(&format!("grep 'hdr Host shop.example' {CONFIG}"));
+    balancer.output(&format!(
+        "sed -i '/httpchk/d; /http-check/d' {CONFIG} && systemctl reload haproxy"
+    ));
+    assert_up(balancer, "");
+    let served = client.finish();
+    eprintln!("{served:?}");
+    assert!(served.requests > 100 && served.failed == 0, "{served:?}");
+
+    let before = balancer.output(&format!("cat {CONFIG}"));
+    let why = balancer.shell(&format!("{APPLY} --httpchk /healthz")).code(2).stderr;
+    eprintln!("{why}");
+    assert!(why.contains("wrong status 400") && why.contains("is restored and loaded"), "{why}");
+    assert_eq!(balancer.output(&format!("cat {CONFIG}")), before);
+    assert_up(balancer, "");
+
+    // The running HAProxy has a backend that the file no longer has, so the old file cannot be loaded.
+    balancer.output(&format!("sed -i '/# baton: begin/,/# baton: end/d' {CONFIG}"));
+    let why = balancer.shell(&format!("{APPLY} --httpchk /healthz")).code(2).stderr;
+    assert!(why.contains("is written without --httpchk and loaded"), "{why}");
+    assert_up(balancer, "");
+
+    // A frontend names the group, and another backend has its servers.
+    let rename = format!("sed -i '/# baton: /d; s/^backend web$/backend old/' {CONFIG}");
+    assert!(balancer.output(&format!("{rename} && {DIFF}")).contains("backend web"));
+    assert!(balancer.output(APPLY).contains("backend web was written and loaded"));
+    assert_up(balancer, "");
+
+    // The same check by hand.
+    let break_it = format!("sed -i 's|^backend web$|&\\n    option httpchk|' {CONFIG}");
+    balancer.output(&format!("{break_it} && systemctl reload haproxy"));
+    web1.wait_for("baton doctor | grep 'web2: the service is ready, but .* wrong status 400'");
+}
+
+#[test]
+fn apply_follows_the_haproxy_that_the_server_has() {
+    let Some(lab) = mesh_of(&["web1", "web2", "lb1"], "") else { return };
+    let (web1, balancer) = (&lab["web1"], &lab["lb1"]);
+    web1.put_file("/root/build/baton.toml", FILES_RELEASE);
+    web1.wait_for("baton group set web --min-healthy 1s");
+    deploy(web1, "v1", 0);
+    refuses_what_would_not_work(balancer);
+    leaves_a_stopped_haproxy_alone(balancer);
+    assert_up(balancer, "VERSION");
+    warns_of_an_unreachable_agent(&lab);
+    warns_of_the_reboot(&lab);
+    assert_up(balancer, "VERSION");
+}
+
+fn refuses_what_would_not_work(balancer: &Server) {
+    let other = "/etc/haproxy/conf.d/web.cfg";
+    balancer
+        .put_file("/etc/default/haproxy", "EXTRAOPTS=\"-f /etc/haproxy/conf.d\"\nPUBLIC_PORT=80\n");
+    balancer.put_file(other, "backend web # ours\n    mode http\n");
+    let refused = |config: &str, words: &str| {
+        balancer.put_file(CONFIG, config);
+        let why = balancer.shell(APPLY).code(2).stderr;
+        assert!(why.contains(words), "{why}");
+        assert_eq!(balancer.shell(&format!("cat {CONFIG}")).stdout, config);
+    };
+    refused(OWN, "has no stats socket");
+    refused(
+        &OWN.replace("global", "global\n    stats socket /var/run/shop.sock level admin"),
+        other,
+    );
+    balancer.output(&format!("rm {other}"));
+}
+
+fn leaves_a_stopped_haproxy_alone(balancer: &Server) {
+    for _ in 0..2 {
+        let why = balancer.shell(APPLY).code(1).stderr;
+        assert!(why.contains("Start or reload HAProxy yourself"), "{why}");
+        balancer.shell("systemctl is-active haproxy || grep balancer /etc/baton/node.toml").code(1);
+    }
+    balancer.output("systemctl enable --now haproxy");
+    assert!(balancer.output(APPLY).contains("baton reads this HAProxy"));
+    balancer.output("grep 'haproxy = \"/var/run/shop.sock\"' /etc/baton/node.toml");
+}
+
+/// Adds the lines for canaries while a firewall hides an agent.
+fn warns_of_an_unreachable_agent(lab: &Lab) {
+    let firewall = "table inet test { chain input { type filter hook input priority 0; tcp dport 7401 reject with tcp reset; }; }";
+    lab["web2"].output(&format!("echo '{firewall}' | nft -f -"));
+    lab["web1"].output("baton group set web --strategy canary --stages 5,100 --soak 1m");
+    lab["lb1"].wait_for("baton lb haproxy -g web | grep server-state-file");
+    let said = lab["lb1"].output(APPLY);
+    assert!(said.contains("and loaded\nwarning: HAProxy cannot reach the agent of web2"), "{said}");
+    lab["web2"].output("nft delete table inet test");
+}
+
+/// The only balancer reboots after a warning. HAProxy comes back with `zero-warning`, also before the daemon.
+fn warns_of_the_reboot(lab: &Lab) {
+    let (balancer, outage) = (&lab["lb1"], "lb1 is the only load balancer of web");
+    let timer = include_str!("../../../../debian/baton-reboot.timer");
+    balancer.put_file("/etc/systemd/system/baton-reboot.timer", timer);
+    balancer.output("systemctl enable baton-reboot.timer");
+    balancer.wait_for(&format!("baton doctor | grep 'baton-reboot.timer .*{outage}'"));
+    balancer.output("systemctl disable baton-reboot.timer");
+
+    let at_terminal = "script --quiet --return --command 'baton guard --reboot' /dev/null";
+    let asked = balancer.shell(&format!("echo | {at_terminal}"));
+    assert!(asked.stdout.contains(outage) && asked.stdout.contains("[y/N]"), "{asked:?}");
+    asked.code(2);
+    let reboot_by = |command: &str| {
+        let (boot, said) = (balancer.boot(), balancer.shell(command).stderr);
+        baton_tests::mesh::wait(&format!("it boots after: {said}"), || {
+            balancer.boot().filter(|new| Some(*new) != boot)
+        });
+        balancer.power_on();
+        said
+    };
+    // Ansible gives its commands a terminal at which nobody answers.
+    reboot_by(&format!("systemd-run sh -c \"sleep 50 | {at_terminal}\""));
+    // This is refused until the server has returned from its reboot.
+    balancer.wait_for("baton guard --timeout 20s -- true");
+    balancer.output("systemctl disable baton");
+    assert!(reboot_by("baton guard --reboot").contains(outage));
+    balancer.output("systemctl is-active haproxy && systemctl start baton");
+}

@@ -1,0 +1,33 @@
+//! Ordinary applications on booted servers, with baton's default settings. Each test has servers of its own.
+
+mod haproxy;
+mod secrets;
+mod stopping;
+mod streams;
+
+use baton_tests::lab::{Lab, Server};
+
+/// Starts servers and forms their mesh. All but `lb1` are in the group `web`, with these further settings.
+fn mesh_of(names: &[&str], settings: &str) -> Option<Lab> {
+    let lab = Lab::start(names.iter().copied())?;
+    lab.install_baton();
+    for server in lab.servers().iter().filter(|server| server.name != "lb1") {
+        let config = format!("[groups.web]\nvars = {{ port = \"8000\" }}\n{settings}");
+        server.put_file("/etc/baton/node.toml", config);
+    }
+    lab.form_mesh();
+    Some(lab)
+}
+
+/// Lets the only server of a group restart, without a long proof.
+fn allow_quick_restarts(server: &Server) {
+    server.wait_for("baton group set web --allow-downtime --min-healthy 1s");
+}
+
+/// Deploys `/root/build`, with the version in a file, and returns all output. The command must end with this exit code.
+#[track_caller]
+fn deploy(server: &Server, version: &str, code: i32) -> String {
+    server.put_file("/root/build/VERSION", version);
+    let command = format!("baton deploy ./build -g web --version {version} --timeout 4m 2>&1");
+    server.shell(&command).code(code).stdout
+}

@@ -1,0 +1,37 @@
+//! Images and workers on booted servers, with Docker and podman from Debian's packages.
+
+mod adoption;
+mod gitlab;
+mod images;
+mod workers;
+
+use baton_tests::lab::{Lab, Server};
+
+const CONTAINERS: &str = include_str!("../../../../docs/guide/containers.md");
+const WORKERS: &str = include_str!("../../../../docs/guide/workers.md");
+
+/// Forms a mesh whose web servers have this configuration.
+fn start(names: &[&str], config: &str) -> Option<Lab> {
+    let lab = Lab::start(names.iter().copied())?;
+    lab.install_baton();
+    webs(&lab).for_each(|server| server.put_file("/etc/baton/node.toml", config));
+    lab.form_mesh();
+    lab["web1"].output("baton group set web --min-healthy 1s");
+    Some(lab)
+}
+
+fn webs(lab: &Lab) -> impl Iterator<Item = &Server> {
+    lab.servers().iter().filter(|server| server.name.starts_with("web"))
+}
+
+#[track_caller]
+fn assert_version(lab: &Lab, version: &str) {
+    for server in webs(lab) {
+        assert_eq!(
+            lab["web1"].output(&format!("curl -sf -m 30 {}:8000", server.address)),
+            version,
+            "{}",
+            server.name
+        );
+    }
+}

@@ -1,0 +1,95 @@
+//! Tasks of releases, such as migrations: each runs once, on one server, before or after the rollout.
+
+use baton_tests::guide::exact_steps;
+use baton_tests::lab::Lab;
+
+use super::{NOTES, address, assert_version, baton, deploy, start, webs};
+
+const GUIDE: &str = include_str!("../../../../docs/guide/tasks.md");
+
+/// Returns the table of a task that runs a shell script.
+fn task(name: &str, when: &str, script: &str) -> String {
+    format!("[[task]]\nname = '{name}'\nwhen = '{when}'\ncommand = ['sh', '-c', '{script}']\n")
+}
+
+/// Returns a script that adds a line to the ledger of its server. The servers of a lab share one clock.
+fn writes(line: &str) -> String {
+    format!("echo $(date +%s%N) {line} >>{NOTES}/ledger")
+}
+
+/// Returns the lines of all ledgers, in the order in which they were written.
+fn ledger(lab: &Lab) -> Vec<String> {
+    let all: String = webs(lab).map(|it| it.shell(&format!("cat {NOTES}/ledger")).stdout).collect();
+    let mut lines: Vec<_> = all.lines().filter_map(|line| line.split_once(' ')).collect();
+    lines.sort_unstable();
+    lines.into_iter().map(|(_, line)| line.to_owned()).collect()
+}
+
+#[test]
+fn tasks_run_once_before_and_after_a_rollout_also_on_the_first_deployment() {
+    let Some(lab) = start(&["web1", "web2"], "") else { return };
+    let tasks = task("migrate", "before", &writes("$BATON_VERSION migrate"))
+        + &task("clean", "after", &writes("$BATON_VERSION clean"));
+    for version in ["v1", "v2"] {
+        deploy(&lab, version, &tasks, 0);
+        assert_version(&lab, version);
+        // A pipeline that is run again must not repeat the tasks.
+        baton(&lab, &format!("deploy {version} -g web"), 0);
+    }
+    baton(&lab, "rollout rollback -g web --to v1", 0);
+    assert_eq!(ledger(&lab), ["v1 migrate", "v1 clean", "v2 migrate", "v2 clean"]);
+    let audit = lab["web2"].output("baton audit");
+    assert!(audit.contains("task migrate of web: succeeded"), "{audit}");
+}
+
+#[test]
+fn a_failed_task_pauses_the_rollout_until_a_person_decides() {
+    let Some(lab) = start(&["web1", "web2"], "") else { return };
+    deploy(&lab, "v1", "", 0);
+    let cause =
+        |how: &str| webs(&lab).for_each(|it| _ = it.output(&format!("{how} {NOTES}/cause")));
+    let migrate =
+        task("migrate", "before", &format!("{}; ! test -e {NOTES}/cause", writes("migrate")));
+    let fail = |version| deploy(&lab, version, &migrate, 4);
+    cause("touch");
+    let said = fail("v2");
+    assert!(said.contains("the task migrate has failed: exit code 1"), "{said}");
+    assert!(said.contains("baton task again migrate -g web"), "{said}");
+    let refused = baton(&lab, "rollout resume -g web", 2);
+    assert!(refused.contains("baton task done migrate -g web"), "{refused}");
+    assert_version(&lab, "v1");
+    assert_eq!(ledger(&lab), ["migrate"]);
+
+    let [again, done, abort] = exact_steps(GUIDE, "If a task fails");
+    let end = "rollout status -g web --wait";
+    cause("rm");
+    again.follow(&lab, 0);
+    baton(&lab, end, 0);
+    assert_version(&lab, "v2");
+    assert_eq!(ledger(&lab), ["migrate", "migrate"]);
+
+    cause("touch");
+    fail("v3");
+    abort.follow(&lab, 0);
+    baton(&lab, end, 1);
+    assert_version(&lab, "v2");
+    let history = baton(&lab, "rollout list -g web", 0);
+    assert!(history.contains("after the task migrate had failed"), "{history}");
+
+    fail("v4");
+    done.follow(&lab, 0);
+    baton(&lab, end, 0);
+    assert_version(&lab, "v4");
+    assert_eq!(ledger(&lab), ["migrate"; 4], "only `task again` repeats a task");
+}
+
+#[test]
+fn no_server_runs_a_release_whose_task_goes_on() {
+    let Some(lab) = start(&["web1", "web2"], "") else { return };
+    deploy(&lab, "v1", "", 0);
+    // The task fails unless every server still answers with the old version.
+    let pages: Vec<_> = webs(&lab).map(|it| format!("http://{}/ready", address(it))).collect();
+    let script = format!("sleep 2; test $(curl -s {}) = v1v1", pages.join(" "));
+    deploy(&lab, "v2", &task("check", "before", &script), 0);
+    assert_version(&lab, "v2");
+}
