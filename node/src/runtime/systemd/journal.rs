@@ -8,6 +8,9 @@ use serde_json::Value;
 /// Pause that the journal gets to take a service's last lines.
 const JOURNAL_LAG: Duration = Duration::from_millis(200);
 
+/// Longest wait for a journal that is behind.
+const SYNC_WITHIN: Duration = Duration::from_secs(5);
+
 /// Lines about its own events that podman may write after the last line of a container.
 const PODMAN_EVENTS_MAX: usize = 16;
 
@@ -18,10 +21,12 @@ const SYSTEMD_MESSAGES_MAX: usize = 200;
 /// systemd's own lines say why no process was started.
 pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
     tokio::time::sleep(JOURNAL_LAG).await;
+    sync().await;
     let of_processes = format!("_SYSTEMD_INVOCATION_ID={invocation}");
     let of_systemd = format!("INVOCATION_ID={invocation}");
     let read = tokio::task::spawn_blocking(move || {
         let mut said = journal(&[&of_processes], lines + PODMAN_EVENTS_MAX);
+        said.extend(lines_of_no_start(&of_systemd, lines + PODMAN_EVENTS_MAX));
         said.retain(|line| !is_event_of_podman(line) && !quotes_assignment(line));
         match said.split_off(said.len().saturating_sub(lines)) {
             said if said.is_empty() => lines_of_systemd(&of_systemd, lines),
@@ -31,17 +36,44 @@ pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
     read.await.unwrap_or_default()
 }
 
+/// Waits until the journal has stored what was sent to it. If that fails, a report has the lines that are there.
+async fn sync() {
+    let mut command = tokio::process::Command::new("journalctl");
+    command.arg("--sync").stdin(Stdio::null()).kill_on_drop(true);
+    let _ = tokio::time::timeout(SYNC_WITHIN, command.output()).await;
+}
+
+/// Returns the lines that a unit has written since one of its starts, and that the journal has assigned to no start. That happens if
+/// it reads them only after the unit has ended: on a busy machine, a service that crashes at once is faster.
+fn lines_of_no_start(invocation: &str, lines: usize) -> Vec<String> {
+    let of_systemd = entries(&[invocation, "_PID=1"], SYSTEMD_MESSAGES_MAX);
+    let first = |field: &str| of_systemd.first()?.get(field)?.as_str();
+    let time = first("_SOURCE_REALTIME_TIMESTAMP").and_then(|micros| micros.parse::<u64>().ok());
+    let (Some(unit), Some(micros)) = (first("UNIT"), time) else { return Vec::new() };
+    let since = format!("--since=@{}", micros / 1_000_000);
+    let mut written = entries(&[&since, &format!("_SYSTEMD_UNIT={unit}")], lines);
+    written.retain(|entry| entry.get("_SYSTEMD_INVOCATION_ID").is_none());
+    written.iter().filter_map(message).collect()
+}
+
 /// Returns systemd's own last messages about one start of a unit. A message that quotes an assignment may have several lines, so
 /// the messages are read one by one.
 fn lines_of_systemd(invocation: &str, lines: usize) -> Vec<String> {
-    let entries = journal(&["--output=json", invocation, "_PID=1"], SYSTEMD_MESSAGES_MAX);
-    let message = |entry: &String| {
-        // A message with bytes that are not text is no JSON string. It quotes something, too.
-        Some(serde_json::from_str::<Value>(entry).ok()?.get("MESSAGE")?.as_str()?.to_owned())
-    };
+    let entries = entries(&[invocation, "_PID=1"], SYSTEMD_MESSAGES_MAX);
     let mut messages: Vec<_> = entries.iter().filter_map(message).collect();
     messages.retain(|message| !quotes_assignment(message));
     messages.split_off(messages.len().saturating_sub(lines))
+}
+
+/// Returns the last entries of the journal with all their fields, the oldest first.
+fn entries(filters: &[&str], count: usize) -> Vec<Value> {
+    let lines = journal(&[&["--output=json"], filters].concat(), count);
+    lines.iter().filter_map(|line| serde_json::from_str(line).ok()).collect()
+}
+
+/// Returns the text of an entry. A message with bytes that are not text is no JSON string, and may quote anything.
+fn message(entry: &Value) -> Option<String> {
+    Some(entry.get("MESSAGE")?.as_str()?.to_owned())
 }
 
 /// Recognizes systemd's complaints about a line of an `EnvironmentFile`. They contain the value, however short it is.

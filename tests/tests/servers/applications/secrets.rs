@@ -48,9 +48,8 @@ fn no_report_quotes_a_secret() {
     let (good, all) =
         ("exec python3 -m http.server 8000", ["${STRIPE_KEY} ${LEASE}", "${tls-key}"]);
     fails("good", good, "", 0, &["done"]);
-    fails("silent", "sleep 1; exit 1", "", 3, &["the service has ended"]);
-    // The journal cannot assign the output of a process that has ended already.
-    fails("loud", ". ./leak; sleep 1; exit 1", "", 3, &all);
+    fails("silent", "exit 1", "", 3, &["the service has ended"]);
+    fails("loud", ". ./leak; exit 1", "", 3, &all);
     fails("probe", "exec python3 errors.py", "", 3, &["status 500", "0 ${STRIPE_"]);
     fails("hook", good, "", 3, &["STRIPE_KEY=${STRIPE_KEY}"]);
     let task = "[[task]]\nname = 'migrate'\ncommand = ['sh', '-c', '. ./leak; sleep 1; exit 1']";
