@@ -18,9 +18,6 @@ use crate::run::mesh::group;
 /// Maximum delay of an action after its trigger.
 const DELAY_MAX: Duration = Duration::from_millis(60);
 
-/// Duration of [`Action::CutNode`]: longer than an order takes to reach the log.
-const CUT: Duration = Duration::from_secs(2);
-
 /// Minimum time in maintenance: longer than a permit takes to reach its proof.
 const MAINTAINED: Duration = Duration::from_secs(20);
 
@@ -61,8 +58,6 @@ pub(crate) enum Trigger {
 pub(crate) enum Action {
     /// Isolates the node, and takes down as many other machines as the cap allows.
     Squeeze,
-    /// Isolates the node at once for a few seconds, so that it learns of the event late.
-    CutNode,
     CrashNode,
     /// Takes the node's machine down for a while.
     NodeAway,
@@ -210,10 +205,6 @@ impl World {
         let wait = Duration::from_secs(2) + self.within(Duration::from_secs(20));
         let fault = match action {
             Action::Squeeze => return self.squeeze(host),
-            Action::CutNode => {
-                let cut = Fault::CutOff { host, others: 0, wait: CUT };
-                return self.after(Duration::ZERO, Event::Fault(Box::new(cut)));
-            }
             Action::GoBack => return self.go_back(host, wait),
             Action::CrashNode => Fault::Crash { host, wait },
             Action::NodeAway => Fault::Away { host, wait: wait * 2 },

@@ -15,7 +15,7 @@ use crate::fleet::command::{CloseProof, Command, Order};
 use crate::fleet::group::Ports;
 use crate::fleet::maintenance::{UPGRADE, WorkState};
 use crate::fleet::permit::PermitKind;
-use crate::fleet::policy::PolicyChange;
+use crate::fleet::policy::{Cap, PolicyChange};
 use crate::fleet::rollout::{Rollout, RolloutPhase};
 use crate::fleet::tests::{Mesh, node};
 use crate::id::{GroupName, Incarnation, NodeId, ReleaseId, Round, Term};
@@ -489,6 +489,19 @@ fn what_blocks_a_rollout_is_a_node_that_is_there_twice_also_where_one_of_the_two
 }
 
 /// The permit takes a place under the cap, but no other member's turn.
+#[test]
+fn of_the_permits_above_a_cap_that_has_fallen_only_the_oldest_may_begin() {
+    let mut lead = Lead::new(12, "3");
+    lead.first_arrives();
+    lead.passes(1);
+    let max_unavailable = Some(Cap { count: Some(1), ..Cap::default() });
+    lead.policy(PolicyChange { max_unavailable, ..PolicyChange::default() });
+    lead.passes(1);
+    let (fleet, evidence) = (&lead.mesh.fleet, &lead.coordinator.evidence);
+    let may_begin = |permit| super::evidence_allows(lead.now, fleet, evidence, permit);
+    assert_eq!(fleet.permits().values().map(may_begin).collect::<Vec<_>>(), [true, false, false]);
+}
+
 #[test]
 fn a_holder_that_is_removed_leaves_the_rest_their_turns() {
     let mut lead = Lead::new(8, "2");

@@ -448,6 +448,15 @@ fn a_member_that_does_not_vote_is_not_taken_for_the_leader() {
     }
 }
 
+/// Neighbors name a former leader long after it was replaced.
+#[test]
+fn a_leader_of_an_older_term_is_no_news() {
+    let mut mesh = Mesh::with_attacker();
+    let head = Head { index: LogIndex(0), term: Term(0), leader: Some(node(ATTACKER)) };
+    mesh.say(FOUNDER, 1, &Message::Gossip(GossipMessage::Head(head)));
+    assert_eq!(mesh.hosts[1].peer.leader(), Some(node(FOUNDER)));
+}
+
 /// A witness and a server of another group ask for the chunks of a release, just as a server of the group does.
 #[test]
 fn a_server_gets_only_the_releases_of_its_groups() {
