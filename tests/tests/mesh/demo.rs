@@ -61,6 +61,16 @@ fn twenty_nodes_are_upgraded_under_load_and_no_request_fails() {
 }
 
 #[test]
+fn a_demo_of_three_nodes_fails_no_request() {
+    let place = place();
+    let words = ["--nodes", "3", "--max-unavailable", "1", "-o", "json"];
+    let seen = summary(&run(&mut demo(place.path(), &words)).code(0));
+    assert_eq!((&seen["on_wanted"], &seen["wanted"]), (&3.into(), &"v2".into()), "{seen:#}");
+    assert_eq!(seen["requests_failed"], 0, "{seen:#}");
+    assert_eq!(left(place.path()), [""; 0]);
+}
+
+#[test]
 fn a_version_that_never_gets_ready_is_stopped_within_the_cap_and_rolled_back() {
     let place = place();
     let ended = run(&mut demo(place.path(), &["--bad", "-o", "json"])).code(3);

@@ -2,6 +2,7 @@
 
 use std::net::TcpStream;
 use std::process::Stdio;
+use std::time::Duration;
 
 use baton_tests::mesh::{Mesh, wait};
 use baton_tests::prober::{Prober, pid, probe};
@@ -107,6 +108,8 @@ fn a_holder_that_is_killed_keeps_its_permit_and_goes_on() {
     wait("the rollout waits for the holder", || {
         mesh.obstacle(leader).contains(&format!("{name} holds permit")).then_some(())
     });
+    // The permit must not lapse either when its request to begin does, after 5 s.
+    std::thread::sleep(Duration::from_secs(3));
     let permits = mesh.json(leader, "permits").unwrap();
     let holders: Vec<_> = permits.as_array().unwrap().iter().map(|it| &it["node"]).collect();
     assert_eq!(holders, [&name], "its permit is open, and with a cap of 1 nobody else has one");
@@ -200,10 +203,12 @@ fn who_waits_is_told_that_the_quorum_is_lost() {
 fn a_node_finds_the_mesh_again_when_its_bootstrap_address_is_gone() {
     let mut mesh = Mesh::start(4, "1");
     // The first node has admitted every other one, and they know no address but its own.
-    wait("the last one has the addresses of the others on its disk", || {
+    let mark = "later-than-the-voters";
+    mesh.cli(0, &["credential", "new", mark, "--all-groups"]).code(0);
+    wait("the last one has the log and the others' addresses on its disk", || {
         let disk = std::fs::read(mesh.data_dir(3).join("state.redb")).ok()?;
         let disk = String::from_utf8_lossy(&disk);
-        (1..3).all(|at| disk.contains(&mesh.address(at))).then_some(())
+        (disk.contains(mark) && (1..3).all(|at| disk.contains(&mesh.address(at)))).then_some(())
     });
     mesh.kill(0);
     mesh.kill(3);

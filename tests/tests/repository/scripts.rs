@@ -7,8 +7,8 @@ use baton_tests::programs::{baton, installed};
 use crate::ROOT;
 
 const CI_TOOLS: [&str; 4] = ["java", "node", "npm", "python3"];
-const PUPPET_TOOLS: [&str; 4] =
-    ["puppet", "puppet-lint", "metadata-json-lint", "rspec-puppet-init"];
+const PUPPET_TOOLS: [&str; 6] =
+    ["curl", "python3", "puppet", "puppet-lint", "metadata-json-lint", "rspec-puppet-init"];
 
 /// Runs a command line in the repository, if these programs are installed. `$0` is the program under test.
 fn passes(needed: &[&str], line: &str) {
@@ -17,6 +17,8 @@ fn passes(needed: &[&str], line: &str) {
     }
     let mut shell = Command::new("sh");
     shell.args(["-c", line]).arg(baton()).current_dir(ROOT).stdin(Stdio::null());
+    // The fuzzer is a workspace of its own, and the rules of Clippy for `protocol` do not fit it.
+    shell.env_remove("RUSTC_WORKSPACE_WRAPPER");
     assert!(shell.status().unwrap().success(), "{line}");
 }
 
@@ -49,7 +51,7 @@ fn the_puppet_module_passes_its_lints_and_keeps_the_cap_on_ten_nodes() {
 
 #[test]
 fn chef_drives_a_mesh() {
-    passes(&["ruby", "rubocop"], r#"integrations/chef/test "$0""#);
+    passes(&["curl", "python3", "ruby", "rubocop"], r#"integrations/chef/test "$0""#);
 }
 
 #[test]

@@ -4,9 +4,12 @@ use crate::files;
 
 const SETTINGS: &str = include_str!("../../../.config/nextest.toml");
 
+const PROGRAMS: [&str; 4] = ["tests/tests/", "tests/broken/tests/", "node/tests/", "netsim/tests/"];
+
 #[test]
 fn each_test_that_the_settings_name_exists() {
-    let sources = files(".rs");
+    let mut sources = files(".rs");
+    sources.retain(|(path, _)| PROGRAMS.iter().any(|directory| path.starts_with(directory)));
     let exists = |name: &&str| {
         let (function, module) = (name.to_owned(), name.trim_end_matches("::"));
         let ends = [format!("/{module}.rs"), format!("/{module}/mod.rs")];

@@ -59,13 +59,7 @@ fn a_service_gets_a_user_and_secrets_and_a_changed_secret_fails_no_request() {
     let step = |name: &str| eprintln!("{:.1} s: {name}", begun.elapsed().as_secs_f32());
     lab.install_baton();
     let web = ["web1", "web2"].map(|name| &lab[name]);
-    for server in web {
-        server.put_file("/etc/baton/node.toml", SETTINGS);
-        server.put_file("/etc/shop.env", "STRIPE_KEY=s3cr3t-a\n");
-        server.put_file("/etc/vault", "FROM_COMMAND=\"s3cr3t b\"\n");
-        server.put_file("/etc/shop.key", "s3cr3t-c");
-        server.shell("chmod 600 /etc/shop.env /etc/vault /etc/shop.key").code(0);
-    }
+    web.into_iter().for_each(configure);
     let balancer = &lab["lb1"];
     balancer.shell("systemctl enable --now haproxy").code(0);
     // HAProxy reads this once `baton lb` has added the backend.
@@ -75,13 +69,6 @@ fn a_service_gets_a_user_and_secrets_and_a_changed_secret_fails_no_request() {
     step("the mesh has formed");
 
     lab["web1"].shell("baton group set web --min-healthy 2s").code(0);
-    deploy_builds(&lab["web1"]);
-    let built = web.map(|server| server.shell("curl --silent http://127.0.0.1:8080/built").stdout);
-    let seen = "/var/lib/baton/current/web\nbaton_build-web\n\
-                cat: /etc/shop.env: Permission denied\ncurrent\n";
-    assert_eq!(built, [seen; 2]);
-    step("a release was built at the place of its service");
-
     lab["web1"].put_file("/root/build/baton.toml", RELEASE);
     lab["web1"].put_file("/root/build/shop.py", SHOP);
     lab["web1"].put_file("/root/build/manage.py", MANAGE);
@@ -143,6 +130,30 @@ fn a_service_gets_a_user_and_secrets_and_a_changed_secret_fails_no_request() {
         (page(server) == "baton-web d b c ['current']").then_some(())
     });
     step("the service starts at boot");
+}
+
+#[test]
+fn a_release_is_built_at_the_place_of_its_service_and_without_its_secrets() {
+    let Some(lab) = Lab::start(["web1", "web2"]) else { return };
+    lab.install_baton();
+    lab.servers().iter().for_each(configure);
+    lab.form_mesh();
+    lab["web1"].shell("baton group set web --min-healthy 1s").code(0);
+    deploy_builds(&lab["web1"]);
+    let seen = "/var/lib/baton/current/web\nbaton_build-web\n\
+                cat: /etc/shop.env: Permission denied\ncurrent\n";
+    for server in lab.servers() {
+        assert_eq!(server.shell("curl --silent http://127.0.0.1:8080/built").stdout, seen);
+    }
+}
+
+/// Gives a server its settings, and a secret from each kind of source.
+fn configure(server: &Server) {
+    server.put_file("/etc/baton/node.toml", SETTINGS);
+    server.put_file("/etc/shop.env", "STRIPE_KEY=s3cr3t-a\n");
+    server.put_file("/etc/vault", "FROM_COMMAND=\"s3cr3t b\"\n");
+    server.put_file("/etc/shop.key", "s3cr3t-c");
+    server.shell("chmod 600 /etc/shop.env /etc/vault /etc/shop.key").code(0);
 }
 
 /// Follows the guide to HAProxy. Only its last command changes the configuration.

@@ -125,7 +125,7 @@ fn a_template_unit_is_adopted_with_two_slots_and_a_lack_of_memory_is_named() {
 }
 
 #[test]
-fn a_socket_is_handed_to_each_release() {
+fn a_socket_and_static_files_are_handed_to_each_release() {
     let Some(lab) = start(&["web1"]) else { return };
     let web = &lab["web1"];
     add_slots(&lab, "By socket");
@@ -134,6 +134,7 @@ fn a_socket_is_handed_to_each_release() {
     let before = socket();
     deploy(web, "v3", 0);
     assert_eq!(get(web, "http://web1:8000/?[1-9]"), "v3".repeat(9));
+    assert_eq!(get(web, "http://web1:8000/static/v{2,3}.css"), "v2v3");
     assert_eq!(socket(), before, "the port was closed in between");
 }
 

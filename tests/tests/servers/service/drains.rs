@@ -43,7 +43,7 @@ fn assert_restart_waits_for(lab: &Lab, uploads: Vec<Upload>) {
         let answer = upload.finish();
         assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("abcd"), "{answer:?}");
     }
-    let said = baton(lab, "rollout status -g web --wait", 0);
+    let said = baton(lab, "rollout status -g web --wait", 0).stdout;
     assert!(!said.contains("still open"), "{said}");
 }
 
@@ -57,7 +57,8 @@ fn open_connections_end_with_the_timeout_and_are_counted() {
     deploy(&lab, "v1", SHORT, 0);
     let with_two_connections = |words: &str| {
         let _open = [(); 2].map(|()| Upload::begin(address(&lab["web1"])));
-        let said = baton(&lab, words, 0);
+        let ended = baton(&lab, words, 0);
+        let said = ended.stdout + &ended.stderr;
         assert!(said.contains("2 connections were still open after drain.timeout"), "{said}");
     };
     build(&lab, "v2", SHORT);

@@ -1,8 +1,10 @@
-//! The life of a service under systemd: its failures, its drain, and the hooks and tasks around it. The service is `testd`.
+//! The life of a service under systemd: its failures, its drain, its restart, and the hooks and tasks around it. The service is `testd`.
 
 mod drains;
 mod failures;
 mod hooks;
+mod metrics;
+mod reboot;
 mod restart;
 mod tasks;
 
@@ -11,7 +13,7 @@ use std::net::SocketAddr;
 use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
 use baton_tests::prober::Prober;
-use baton_tests::programs::service;
+use baton_tests::programs::{Ended, service};
 use serde_json::Value;
 
 const PORT: u16 = 8000;
@@ -68,17 +70,17 @@ fn build(lab: &Lab, version: &str, more: &str) {
     lab["web1"].put_file("/root/build/MODE", "");
 }
 
-/// Runs `baton` on `web1`, which must end with this exit code, and returns all its output.
+/// Runs `baton` on `web1`, which must end with this exit code.
 #[track_caller]
-fn baton(lab: &Lab, words: &str, code: i32) -> String {
-    lab["web1"].shell(&format!("baton {words} 2>&1")).code(code).stdout
+fn baton(lab: &Lab, words: &str, code: i32) -> Ended {
+    lab["web1"].shell(&format!("baton {words}")).code(code)
 }
 
-/// Builds a release and deploys it.
+/// Builds a release, deploys it, and returns the report.
 #[track_caller]
 fn deploy(lab: &Lab, version: &str, more: &str, code: i32) -> String {
     build(lab, version, more);
-    baton(lab, &format!("deploy ./build -g web --version {version}"), code)
+    baton(lab, &format!("deploy ./build -g web --version {version}"), code).stdout
 }
 
 /// Returns the JSON output of a command; `None` if it fails.

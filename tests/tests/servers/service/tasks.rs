@@ -30,11 +30,14 @@ fn tasks_run_once_before_and_after_a_rollout_also_on_the_first_deployment() {
     let Some(lab) = start(&["web1", "web2"], "") else { return };
     let tasks = task("migrate", "before", &writes("$BATON_VERSION migrate"))
         + &task("clean", "after", &writes("$BATON_VERSION clean"));
+    let key = baton(&lab, "credential new web2 --all-groups", 0).stdout;
+    lab["web2"].put_file("/root/key", key);
+    lab["web2"].output("baton credential use <key");
     for version in ["v1", "v2"] {
         deploy(&lab, version, &tasks, 0);
         assert_version(&lab, version);
         // A pipeline that is run again must not repeat the tasks.
-        baton(&lab, &format!("deploy {version} -g web"), 0);
+        lab["web2"].output(&format!("baton deploy {version} -g web"));
     }
     baton(&lab, "rollout rollback -g web --to v1", 0);
     assert_eq!(ledger(&lab), ["v1 migrate", "v1 clean", "v2 migrate", "v2 clean"]);
@@ -55,7 +58,7 @@ fn a_failed_task_pauses_the_rollout_until_a_person_decides() {
     let said = fail("v2");
     assert!(said.contains("the task migrate has failed: exit code 1"), "{said}");
     assert!(said.contains("baton task again migrate -g web"), "{said}");
-    let refused = baton(&lab, "rollout resume -g web", 2);
+    let refused = baton(&lab, "rollout resume -g web", 2).stderr;
     assert!(refused.contains("baton task done migrate -g web"), "{refused}");
     assert_version(&lab, "v1");
     assert_eq!(ledger(&lab), ["migrate"]);
@@ -73,7 +76,7 @@ fn a_failed_task_pauses_the_rollout_until_a_person_decides() {
     abort.follow(&lab, 0);
     baton(&lab, end, 1);
     assert_version(&lab, "v2");
-    let history = baton(&lab, "rollout list -g web", 0);
+    let history = baton(&lab, "rollout list -g web", 0).stdout;
     assert!(history.contains("after the task migrate had failed"), "{history}");
 
     fail("v4");

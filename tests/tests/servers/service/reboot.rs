@@ -1,0 +1,19 @@
+//! A reboot under a permit.
+
+use baton_tests::mesh::wait;
+
+use super::{assert_version, deploy, json, start};
+
+#[test]
+fn the_permit_for_a_reboot_closes_when_the_service_is_back() {
+    let Some(lab) = start(&["web1", "web2"], "") else { return };
+    deploy(&lab, "v1", "", 0);
+    let (server, before) = (&lab["web2"], lab["web2"].boot());
+    // A shell would hang while the server shuts down.
+    server.output("systemd-run baton guard --reboot");
+    let permits = || Some(json(&lab["web1"], "permits")?.as_array()?.len());
+    wait("a permit", || permits().filter(|count| *count == 1));
+    wait("the permit closes", || permits().filter(|count| *count == 0));
+    assert_ne!(server.boot(), before);
+    assert_version(&lab, "v1");
+}
