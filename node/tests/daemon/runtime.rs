@@ -158,7 +158,7 @@ fn lives(process: &Identity) -> bool {
 }
 
 async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + 30 * SECOND;
+    let deadline = Instant::now() + 10 * SECOND;
     while !holds() {
         assert!(Instant::now() < deadline, "never: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -412,6 +412,7 @@ async fn a_shim_without_a_service_and_a_daemon_ends() {
     tokio::time::sleep(11 * SECOND).await;
     assert!(lives(&shim), "it has a service");
     kill(&service);
+    tokio::time::sleep(5 * SECOND).await;
     eventually("the shim ends", || !lives(&shim)).await;
 }
 

@@ -488,7 +488,6 @@ fn what_blocks_a_rollout_is_a_node_that_is_there_twice_also_where_one_of_the_two
     assert!(reason.starts_with("n1 is there twice"), "{reason}");
 }
 
-/// The permit takes a place under the cap, but no other member's turn.
 #[test]
 fn of_the_permits_above_a_cap_that_has_fallen_only_the_oldest_may_begin() {
     let mut lead = Lead::new(12, "3");
@@ -502,6 +501,7 @@ fn of_the_permits_above_a_cap_that_has_fallen_only_the_oldest_may_begin() {
     assert_eq!(fleet.permits().values().map(may_begin).collect::<Vec<_>>(), [true, false, false]);
 }
 
+/// The permit takes a place under the cap, but no other member's turn.
 #[test]
 fn a_holder_that_is_removed_leaves_the_rest_their_turns() {
     let mut lead = Lead::new(8, "2");
