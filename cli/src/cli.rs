@@ -8,9 +8,9 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 use crate::commands::maintenance::{drain, guard};
 use crate::commands::{
-    self, adopt, credential, deploy, doctor, events, follow, gate, get, group, init, join, lb,
-    node, notify, recover, restart, rollout, run, scrub, sign, status, task, token, top, unadopt,
-    upgrade, web,
+    self, adopt, credential, deploy, doctor, events, export, follow, gate, get, group, import,
+    init, join, lb, level, migrate, node, notify, recover, restart, rollout, run, scrub, sign,
+    status, task, token, top, unadopt, upgrade, web,
 };
 use crate::context::Shared;
 use crate::demo;
@@ -74,6 +74,10 @@ enum Command {
     Adopt(adopt::Arguments),
     Unadopt(unadopt::Arguments),
     Upgrade(upgrade::Arguments),
+    Level(level::Arguments),
+    Export(export::Arguments),
+    Import(import::Arguments),
+    Migrate(migrate::Arguments),
     /// Show whether all is well, what runs where, what is happening, and what to do.
     Status,
     Top(top::Arguments),
@@ -210,6 +214,10 @@ async fn act(shared: Shared, command: Command) -> Outcome {
         Command::Adopt(arguments) => adopt::run(&shared, arguments).await,
         Command::Unadopt(arguments) => unadopt::run(&shared, arguments).await,
         Command::Upgrade(arguments) => upgrade::run(&shared, arguments).await,
+        Command::Level(arguments) => level::run(&shared, arguments).await,
+        Command::Export(arguments) => export::run(&shared, arguments).await,
+        Command::Import(arguments) => import::run(&shared, arguments).await,
+        Command::Migrate(arguments) => migrate::run(&shared, arguments).await,
         Command::Status => status::run(&shared).await,
         Command::Top(_) => top::run(&shared).await,
         Command::Web(_) => web::run(&shared).await,

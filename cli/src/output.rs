@@ -61,6 +61,12 @@ pub fn is_insisted_on(question: &str) -> bool {
     ask(std::io::stderr(), &question, false, Some(ANSWER_WITHIN))
 }
 
+/// Asks a person at a terminal for a "yes" that nothing else can stand in for.
+pub fn is_affirmed(question: &str) -> bool {
+    let is_asked = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+    is_asked && ask(std::io::stderr(), &format!("{question} [y/N] "), false, None)
+}
+
 /// Time after which a question about a harmful step counts as one that nobody reads.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 

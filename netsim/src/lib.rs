@@ -38,13 +38,19 @@ pub fn options_for(mutant: Mutant) -> Options {
         | Mutant::SwitchUnproven
         | Mutant::SwitchInOneStep
         | Mutant::AssetsUnshared => (10, true),
+        Mutant::UnknownEntrySkipped
+        | Mutant::NewFormTooEarly
+        | Mutant::RiseWhileBehind
+        | Mutant::NewRulesForOldEntry => {
+            return Options { hosts: 5, upgrades: true, ..Options::default() };
+        }
         _ => (20, false),
     };
     Options { hosts, two_slots, ..Options::default() }
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 48] = [
+pub const MUTANTS: [Mutant; 52] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -93,4 +99,8 @@ pub const MUTANTS: [Mutant; 48] = [
     Mutant::SwitchUnproven,
     Mutant::SwitchInOneStep,
     Mutant::AssetsUnshared,
+    Mutant::UnknownEntrySkipped,
+    Mutant::NewFormTooEarly,
+    Mutant::RiseWhileBehind,
+    Mutant::NewRulesForOldEntry,
 ];

@@ -31,6 +31,9 @@ struct Args {
     /// Give the hosts two slots, for restarts side by side and blue-green rollouts.
     #[arg(long, global = true)]
     two_slots: bool,
+    /// Begin at the lowest level, and upgrade and downgrade the daemons at any moment.
+    #[arg(long, global = true)]
+    upgrades: bool,
     /// Seeds to run in parallel, or threads for a large mesh. Defaults to the number of processors.
     #[arg(long, global = true)]
     threads: Option<usize>,
@@ -120,8 +123,13 @@ enum Command {
 fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let hosts = args.hosts.unwrap_or(Options::default().hosts);
-    let options =
-        Options { hosts, faults: !args.calm, two_slots: args.two_slots, ..Options::default() };
+    let options = Options {
+        hosts,
+        faults: !args.calm,
+        two_slots: args.two_slots,
+        upgrades: args.upgrades,
+        ..Options::default()
+    };
     let processors = || std::thread::available_parallelism().map_or(1, usize::from);
     let threads = args.threads.unwrap_or_else(processors);
     match args.command {
@@ -328,7 +336,9 @@ fn mutants(
     for mutant in MUTANTS {
         let best = options_for(mutant);
         let (hosts, two_slots) = (hosts.unwrap_or(best.hosts), options.two_slots || best.two_slots);
-        let options = Options { mutant: Some(mutant), hosts, two_slots, ..options.clone() };
+        let upgrades = options.upgrades || best.upgrades;
+        let options =
+            Options { mutant: Some(mutant), hosts, two_slots, upgrades, ..options.clone() };
         let sound = Options { mutant: None, ..options.clone() };
         // A seed that also fails without the mistake has caught something else.
         let catch = |seed| run(seed, &options).err().filter(|_| run(seed, &sound).is_ok());

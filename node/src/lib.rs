@@ -23,6 +23,7 @@ mod quota;
 pub mod remote;
 pub mod runtime;
 pub mod store;
+pub mod succession;
 pub mod web;
 
 pub use driver::STATE_FILE;

@@ -18,7 +18,7 @@ pub(crate) fn holds(file: &str, golden: &str, values: &[(&str, Vec<u8>)]) {
     assert!(
         found == golden,
         "the format has changed. Nodes of two versions talk to each other, and read each other's disks: \
-         add variants at the end, or raise the version byte. If that is done, protocol/golden/{file} \
-         becomes:\n{found}"
+         mark what is new as docs/reference/formats.md says. Lines may only be added to protocol/golden/{file}. It \
+         would become:\n{found}"
     );
 }

@@ -15,11 +15,13 @@ pub mod consensus;
 pub mod coordinator;
 pub mod disk;
 pub mod failpoint;
+pub mod first_format;
 pub mod fleet;
 #[cfg(test)]
 mod golden;
 pub mod gossip;
 pub mod id;
+pub mod level;
 pub mod limits;
 pub mod machine;
 pub mod membership;

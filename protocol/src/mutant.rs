@@ -104,6 +104,14 @@ pub enum Mutant {
     SignatureUnchecked,
     /// An order takes effect without the signature of an operator.
     OrderByAnybody,
+    /// A daemon gets a log entry of a level that it does not understand, and goes on without it.
+    UnknownEntrySkipped,
+    /// A node gives a command in a form that is above the mesh's level.
+    NewFormTooEarly,
+    /// The level rises although the daemon of a member does not understand it.
+    RiseWhileBehind,
+    /// A daemon applies each entry by the rules of its own level, and not by those of the mesh's.
+    NewRulesForOldEntry,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no
     /// bug to detect, but a lie that must do no harm.
     AuthorsUnchecked,

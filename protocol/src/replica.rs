@@ -19,9 +19,11 @@ use crate::consensus::CommittedEntry;
 use crate::fleet::event::Event;
 use crate::fleet::{Applied, Fleet};
 use crate::id::{ChunkHash, LogIndex, NodeId};
+use crate::level::Level;
 use crate::limits::{ENTRIES_PER_FRAME, LOG_TAIL_BYTES};
 use crate::machine::Machine;
 use crate::membership::Roster;
+use crate::mutant::{self, Mutant};
 use crate::state::{ReplicatedState, Transition};
 use crate::time::{Instant, earliest};
 
@@ -135,6 +137,8 @@ pub enum Input {
 pub enum Output {
     /// An entry was applied.
     Applied(Arc<Applied>),
+    /// The entry at this index is of a level that this node does not understand. Neither it nor a later one is applied.
+    Stopped(LogIndex, Level),
     /// The whole state was replaced by a snapshot.
     Replaced,
     /// Send this message to a neighbor.
@@ -162,6 +166,7 @@ pub struct Replica {
     download: Option<Download>,
     push: Push,
     leads: bool,
+    stopped_at: Option<(LogIndex, Level)>,
     unkept: bool,
     keep_at: Option<Instant>,
     /// Additional delay before the next write, by the size of the last one.
@@ -198,6 +203,11 @@ impl Replica {
         if index != self.fleet().applied().next() {
             return; // already applied, or after a gap that a pull will fill
         }
+        if let CommittedEntry::Command(command) = &entry
+            && self.is_unreadable(index, command)
+        {
+            return;
+        }
         let step = ReplicatedState::after(core::mem::take(&mut self.state), entry);
         let Transition { entry, applied, state } = step;
         self.state = state;
@@ -212,6 +222,24 @@ impl Replica {
         self.outputs.push_back(Output::Applied(applied));
     }
 
+    /// Returns the entry at which this node has stopped, because it cannot read it, and the level of that entry.
+    pub fn stopped_at(&self) -> Option<(LogIndex, Level)> {
+        self.stopped_at.filter(|(index, _)| *index > self.fleet().applied())
+    }
+
+    /// Stops at an entry or a snapshot of a higher level. A node that went on without it would differ from the mesh for ever.
+    fn is_unreadable(&mut self, index: LogIndex, frame: &[u8]) -> bool {
+        let level = Level::of_frame(frame);
+        if level <= codec::readable() || mutant::active(Mutant::UnknownEntrySkipped) {
+            return false;
+        }
+        if self.stopped_at().is_none() {
+            self.stopped_at = Some((index, level));
+            self.outputs.push_back(Output::Stopped(index, level));
+        }
+        true
+    }
+
     fn keep_for_followers(&mut self, index: LogIndex, entry: Arc<CommittedEntry>) {
         self.tail_bytes += size_of(&entry);
         self.tail.push_back((index, entry));
@@ -221,7 +249,10 @@ impl Replica {
         }
     }
 
-    fn install(&mut self, now: Instant, bytes: &[u8]) {
+    fn install(&mut self, now: Instant, index: LogIndex, bytes: &[u8]) {
+        if self.is_unreadable(index, bytes) {
+            return;
+        }
         let Ok(fleet) = codec::decode_large::<Fleet>(bytes) else { return };
         if fleet.applied() <= self.fleet().applied() {
             return;
@@ -241,7 +272,7 @@ impl Replica {
 
     fn pull(&mut self, now: Instant, from: NodeId) {
         let waiting = self.pulling.is_some_and(|(_, deadline)| now < deadline);
-        if waiting || self.download.is_some() {
+        if waiting || self.download.is_some() || self.stopped_at().is_some() {
             return;
         }
         self.pulling = Some((from, now.after(ANSWER_WITHIN)));
@@ -352,7 +383,7 @@ impl Machine for Replica {
                 self.pulling = self.pulling.filter(|(_, deadline)| now < *deadline);
             }
             Input::Committed(index, entry) => self.apply(now, index, entry),
-            Input::Install(_, bytes) => self.install(now, &bytes),
+            Input::Install(index, bytes) => self.install(now, index, &bytes),
             Input::Fetch { from, index, hash, length } => {
                 self.start_download(now, from, index, hash, length, true);
             }

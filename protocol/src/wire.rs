@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::balancer::TrafficUpdate;
 use crate::agent::report::Report;
+use crate::codec::Variant;
 use crate::consensus::VoterMessage;
 use crate::fleet::command::Candidate;
 use crate::fleet::signed_command::SignedCommand;
@@ -16,10 +17,11 @@ use crate::id::{GroupName, LogIndex, PermitId, Round, VoterId};
 use crate::node::SignedBatch;
 use crate::replica::LogMessage;
 use crate::swarm::SwarmMessage;
+use crate::time::UnixTime;
 use crate::trust::certificate::Certificate;
 use crate::trust::takeover::SignedTakeover;
 
-/// Control message. New variants are only added at the end.
+/// Control message. New variants are added at the end, each marked with its level.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Message {
     /// First message of each side: the certificate chain root → token → node.
@@ -60,6 +62,8 @@ pub enum Message {
     PullBatches(LogIndex),
     /// Latest entries of the log, from the leader or as the answer to `PullBatches`.
     Batches(Vec<SignedBatch>),
+    /// To the leader: when the sender got the program that it runs.
+    Upgraded(#[serde(with = "Variant::<3>")] UnixTime),
 }
 
 #[cfg(test)]

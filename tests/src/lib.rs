@@ -18,6 +18,7 @@
 //! * [`namespace`]: a network namespace that can be muted; [`shaped`]: hosts with links of limited speed
 //! * [`lab`]: Debian servers with systemd and their own addresses
 //! * [`package`]: the Debian package, as `./package` builds it
+//! * [`released`]: data and package of released commits
 //! * [`skip`]: reports tests that cannot run here
 //! * [`upkeep`]: resources that processes use
 
@@ -44,6 +45,7 @@ pub mod processes;
 pub mod programs;
 pub mod prometheus;
 pub mod receiver;
+pub mod released;
 pub mod second_opinion;
 pub mod shaped;
 pub mod skip;

@@ -3,6 +3,9 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use baton_node::keys::MeshFile;
+use baton_node::store::StoreError;
+
 use crate::context::{DATA_DIR, SOCKET, Shared};
 use crate::exit::Failed;
 
@@ -22,6 +25,33 @@ pub fn restart(shared: &Shared) -> Result<bool, Failed> {
         Failed::error(format!("the daemon does not start: {why} (journalctl -u baton -n 20)"))
     })?;
     Ok(true)
+}
+
+/// Stops the unit, if there is one. The services keep running.
+pub fn stop(shared: &Shared) -> Result<(), Failed> {
+    if !is_installed(shared) {
+        return Ok(());
+    }
+    systemctl(&["stop", UNIT])
+        .map_err(|why| Failed::error(format!("the daemon does not stop: {why}")))
+}
+
+/// Starts the unit again after [`stop`], if this server is in a mesh.
+pub fn resume(shared: &Shared) -> Result<(), Failed> {
+    match MeshFile::mesh_in(&shared.data_dir) {
+        Ok(Some(_)) => restart(shared).map(drop),
+        _ => Ok(()),
+    }
+}
+
+/// Explains why a command cannot open the store of the data directory.
+pub fn must_be_stopped(error: StoreError) -> Failed {
+    match error {
+        StoreError::InUse(_) => Failed::refused(
+            "the daemon of this server runs: stop it first. Its services keep running",
+        ),
+        error => Failed::error(error),
+    }
 }
 
 /// Whether there is a unit for this data directory.

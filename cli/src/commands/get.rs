@@ -76,7 +76,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 }
 
 /// Asks for the release again and again, because the node removes a release that nobody asks for.
-async fn keep(shared: &Shared, request: &FetchRequest) -> Infallible {
+pub async fn keep(shared: &Shared, request: &FetchRequest) -> Infallible {
     loop {
         tokio::time::sleep(KEEP_EVERY).await;
         let _ = shared.client().post::<Fetch>("/v1/transfers", request).await;
@@ -107,7 +107,7 @@ fn directory_beside(to: &Path) -> Result<tempfile::TempDir, Failed> {
 }
 
 /// Waits until the release is staged here. Returns its transfer and its directory.
-async fn fetch(
+pub async fn fetch(
     shared: &Shared,
     request: &FetchRequest,
     timeout: Duration,

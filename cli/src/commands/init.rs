@@ -1,9 +1,13 @@
 //! `baton init`: founds a mesh.
 
-use baton_node::STATE_FILE;
+use std::path::Path;
+
 use baton_node::api::view::Status;
 use baton_node::keys::{self, KeyFile, MeshFile};
+use baton_node::{STATE_FILE, succession};
 use baton_protocol::id::{MeshId, MeshName, NodeId};
+use baton_protocol::trust::credential::Signer;
+use baton_protocol::trust::key::SecretKey;
 use baton_protocol::trust::token::Contacts;
 use baton_protocol::trust::{self, recovery};
 use serde::Serialize;
@@ -123,41 +127,62 @@ async fn found(shared: &Shared, name: MeshName) -> Result<bool, Failed> {
         );
         return Err(Failed::refused(text));
     }
-    // A key without a mesh file is left over from an interrupted attempt. Its recovery key was never shown, and no
-    // mesh depends on it, so this attempt can use it.
-    let root = match root {
-        Some(root) => root,
-        None => keys::create(dir, KeyFile::Root).map_err(Failed::error)?,
-    };
-    let id = MeshId(root.public());
-    // An interrupted attempt may have left this key, too.
-    if keys::load_signer(dir, id).map_err(Failed::error)?.is_none() {
-        let key_name = "founder".parse().map_err(Failed::error)?;
-        keys::appoint_signer(dir, &root, key_name).map_err(Failed::error)?;
+    // An import that was interrupted must not make this mesh one with its state.
+    if succession::has_inherited(dir) {
+        return Err(Failed::refused("an import was interrupted here: repeat baton import"));
     }
-    let secret = keys::random().map_err(Failed::error)?;
-    let mesh = MeshFile {
-        mesh: id,
-        name,
-        certificate: trust::founder(&root, secret, node),
-        contacts: Contacts::default(),
-        admitted: true,
-    };
-    mesh.store(dir).map_err(Failed::error)?;
-    let founded = Founded {
-        mesh: mesh.name.to_string(),
-        id: mesh.mesh.to_string(),
-        recovery_key: recovery::to_text(&root),
-    };
-    // Print the recovery key before anything else can fail: it is never shown again.
-    show(shared.output, &founded, |it| {
-        format!(
-            "mesh {}. Recovery key, shown once; keep it off this machine. If this machine is lost, `baton recover` \
-             needs it:\n\n    {}\n",
-            it.mesh, it.recovery_key
-        )
-    });
-    start(shared).await
+    Keys::create(dir)?.found(shared, name).await
+}
+
+/// Keys of a mesh that is about to be founded.
+pub struct Keys {
+    node: NodeId,
+    root: SecretKey,
+    pub signer: Signer,
+}
+
+impl Keys {
+    /// Creates the keys. Those without a mesh file are left over from an interrupted attempt. Its recovery key was never shown, and
+    /// no mesh depends on them, so this attempt can use them.
+    pub fn create(dir: &Path) -> Result<Self, Failed> {
+        let node =
+            NodeId(keys::load_or_create(dir, KeyFile::Node).map_err(Failed::error)?.public());
+        let root = keys::load_or_create(dir, KeyFile::Root).map_err(Failed::error)?;
+        let signer = match keys::load_signer(dir, MeshId(root.public())).map_err(Failed::error)? {
+            Some(signer) => signer,
+            None => keys::appoint_signer(dir, &root, "founder".parse().map_err(Failed::error)?)
+                .map_err(Failed::error)?,
+        };
+        Ok(Self { node, root, signer })
+    }
+
+    /// Writes the mesh file, and starts the daemon. Returns whether it runs.
+    pub async fn found(self, shared: &Shared, name: MeshName) -> Result<bool, Failed> {
+        let Self { node, root, .. } = self;
+        let secret = keys::random().map_err(Failed::error)?;
+        let mesh = MeshFile {
+            mesh: MeshId(root.public()),
+            name,
+            certificate: trust::founder(&root, secret, node),
+            contacts: Contacts::default(),
+            admitted: true,
+        };
+        mesh.store(&shared.data_dir).map_err(Failed::error)?;
+        let founded = Founded {
+            mesh: mesh.name.to_string(),
+            id: mesh.mesh.to_string(),
+            recovery_key: recovery::to_text(&root),
+        };
+        // Print the recovery key before anything else can fail: it is never shown again.
+        show(shared.output, &founded, |it| {
+            format!(
+                "mesh {}. Recovery key, shown once; keep it off this machine. If this machine is lost, `baton recover` \
+                 needs it:\n\n    {}\n",
+                it.mesh, it.recovery_key
+            )
+        });
+        start(shared).await
+    }
 }
 
 fn next_steps(name: &MeshName, started: bool) -> String {

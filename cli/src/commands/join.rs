@@ -6,6 +6,10 @@ use std::time::{Duration, Instant};
 
 use baton_node::api::view::Status;
 use baton_node::joining::{self, JoinError};
+use baton_node::keys::MeshFile;
+use baton_node::store::Store;
+use baton_node::succession::import;
+use baton_protocol::id::MeshId;
 use baton_protocol::trust::certificate::MemberRole;
 use baton_protocol::trust::token::JoinToken;
 use serde::Serialize;
@@ -13,7 +17,7 @@ use serde::Serialize;
 use crate::commands::{daemon, status};
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::show;
+use crate::output::{show, tell_line};
 
 /// Time after which an address that cannot be reached is reported, enough to dial it several times.
 const REACHED_WITHIN: Duration = Duration::from_secs(8);
@@ -32,11 +36,17 @@ const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 /// Starts the daemon if its systemd unit is installed.
 ///
 /// Asks for the token that `baton token` has printed. Whoever reads a token can join with it, so that it is read from standard
-/// input or a file, and never from the command line:
+/// input or a file, and not from the command line:
 ///
 ///   ssh web1 sudo baton token | sudo baton join
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
+    /// Token itself, as the first release took it.
+    #[arg(hide = true, conflicts_with = "token_file")]
+    token: Option<String>,
+    /// Leave the mesh with this id first, from whose archive the new one was made. The services keep running.
+    #[arg(long, value_name = "MESH")]
+    instead_of: Option<MeshId>,
     /// File that contains the token, instead of standard input.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
@@ -58,6 +68,9 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let token = read_token(&arguments)?;
     let granted = token.terms().map_err(Failed::refused)?.role;
     let role = if arguments.witness { MemberRole::Witness } else { granted };
+    if let Some(old) = arguments.instead_of.filter(|old| *old != token.mesh) {
+        leave(shared, old)?;
+    }
     let mesh = joining::join(&shared.data_dir, &token, role).map_err(|error| match error {
         JoinError::Member(_) | JoinError::Token(_) => Failed::refused(error),
         _ => Failed::error(error),
@@ -72,7 +85,23 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     Ok(Exit::Done)
 }
 
+/// Leaves the mesh `old`, if this server is in it.
+fn leave(shared: &Shared, old: MeshId) -> Result<(), Failed> {
+    if MeshFile::mesh_in(&shared.data_dir).map_err(Failed::error)? != Some(old) {
+        return Ok(());
+    }
+    daemon::stop(shared)?;
+    let store = Store::open(&shared.data_dir).map_err(daemon::must_be_stopped)?;
+    import::leave(&store, old).map(drop).map_err(Failed::error)
+}
+
 fn read_token(arguments: &Arguments) -> Result<JoinToken, Failed> {
+    if let Some(token) = &arguments.token {
+        tell_line(
+            "warning: other users of this machine can see a token in arguments: use standard input or --token-file",
+        );
+        return token.parse().map_err(Failed::refused);
+    }
     let failed = |from: &str, error: io::Error| Failed::refused(format!("{from}: {error}"));
     let mut text = String::new();
     match &arguments.token_file {

@@ -175,7 +175,7 @@ impl SignedRelease {
             scratch.map_err(|error| Failed::refused(format!("{}: {error}", beside.display())))?;
         let store = Store::open(scratch.path()).map_err(Failed::error)?;
         let packed = store.pack(&request, &|_| {}).map_err(Failed::refused)?;
-        let signatures = signer.sign(&packed.header).signatures;
+        let signatures = signer.sign_frame(packed.signed.bytes.clone()).signatures;
         let release = Self { store, packed, scratch };
         release.store.set_signatures(release.id(), signatures).map_err(Failed::error)?;
         Ok(release)

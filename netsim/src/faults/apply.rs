@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 
 use baton_protocol::disk::Key;
 use baton_protocol::fleet::command::Direction;
+use baton_protocol::fleet::maintenance::MaintenanceKind;
 use baton_protocol::fleet::policy::Cap;
 use baton_protocol::id::NodeName;
+use baton_protocol::level::Level;
 use baton_protocol::node::Operation;
 use baton_protocol::slot::Slot;
 
@@ -163,19 +165,41 @@ impl World {
                 (self.order(operation) && member).into()
             }
             Fault::Override { host } => self.override_at(host).into(),
-            Fault::Guard { host } => {
-                let (node, member) = (Some(self.node_name(host)), self.is_member(host));
-                let (work, person) = ("patch".to_owned(), person());
-                let operation = Operation::Maintain { node, work, person, reboots: false };
-                (self.order(operation) && member).into()
+            Fault::Upgrade { host } => self.install(host, Level::HIGHEST).into(),
+            Fault::Downgrade { host } => self.install(host, Level::LOWEST).into(),
+            Fault::RaiseLevel => {
+                let is_low = self.judge.newest().level() < Level::HIGHEST;
+                let upgraded = self
+                    .alive()
+                    .into_iter()
+                    .find(|it| self.hosts[*it].config.level == Level::HIGHEST);
+                upgraded.inspect(|host| {
+                    self.operate(*host, Operation::RaiseLevel { person: person() }, 0)
+                });
+                (is_low && upgraded.is_some()).into()
             }
+            Fault::Guard { host } => self.ask_for(host, MaintenanceKind::Work).into(),
+            Fault::AskForUpgrade { host } => self.ask_for(host, MaintenanceKind::Upgrade).into(),
             Fault::Reboot { host } => {
                 let (work, person) = ("reboot".to_owned(), person());
-                let operation = Operation::Maintain { node: None, work, person, reboots: true };
+                let operation = Operation::Maintain {
+                    node: None,
+                    work,
+                    person,
+                    reboots: true,
+                    kind: MaintenanceKind::Work,
+                };
                 self.operate(host, operation, 0);
                 self.is_member(host).into()
             }
         }
+    }
+
+    /// Asks for maintenance of a member. Its text does not show its kind.
+    fn ask_for(&mut self, host: Host, kind: MaintenanceKind) -> bool {
+        let (node, member) = (Some(self.node_name(host)), self.is_member(host));
+        let (work, person) = ("patch".to_owned(), person());
+        self.order(Operation::Maintain { node, work, person, reboots: false, kind }) && member
     }
 
     fn node_name(&self, host: Host) -> NodeName {

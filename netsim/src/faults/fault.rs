@@ -167,6 +167,11 @@ pub(crate) enum Fault {
     /// Ends a service unexpectedly again and again.
     ServiceFlaps { host: Host, times: u32 },
 
+    /// Gives a host the daemon of the highest level.
+    Upgrade { host: Host },
+    /// Gives a host the daemon of the lowest level.
+    Downgrade { host: Host },
+
     /// Makes a member behave as no honest one does.
     Lies {
         host: Host,
@@ -194,6 +199,10 @@ pub(crate) enum Fault {
     Guard { host: Host },
     /// Operator order: reboot a server once it is out of service.
     Reboot { host: Host },
+    /// Operator order: upgrade a server under a permit.
+    AskForUpgrade { host: Host },
+    /// Operator order: raise the level of the mesh.
+    RaiseLevel,
 }
 
 /// Name under which a restored disk is counted.
@@ -244,6 +253,10 @@ impl Fault {
             Self::Override { .. } => "order: override",
             Self::Guard { .. } => "order: guard",
             Self::Reboot { .. } => "order: reboot",
+            Self::AskForUpgrade { .. } => "order: upgrade",
+            Self::RaiseLevel => "order: raise the level",
+            Self::Upgrade { .. } => "daemon upgraded",
+            Self::Downgrade { .. } => "daemon downgraded",
         }
     }
 
@@ -287,6 +300,10 @@ impl Fault {
             | Self::Quarantine { .. }
             | Self::Override { .. }
             | Self::Guard { .. }
+            | Self::Upgrade { .. }
+            | Self::Downgrade { .. }
+            | Self::AskForUpgrade { .. }
+            | Self::RaiseLevel
             | Self::Reboot { .. } => Duration::ZERO,
         }
     }
@@ -317,6 +334,9 @@ impl Fault {
             | Self::Quarantine { host }
             | Self::Override { host }
             | Self::Guard { host }
+            | Self::Upgrade { host }
+            | Self::Downgrade { host }
+            | Self::AskForUpgrade { host }
             | Self::Reboot { host } => vec![*host],
             Self::PowerCut { hosts, .. } => hosts.clone(),
             Self::Partition { ways, .. } | Self::Clog { ways, .. } => {
@@ -331,6 +351,7 @@ impl Fault {
             | Self::Deploy { .. }
             | Self::Restart
             | Self::Steer { .. }
+            | Self::RaiseLevel
             | Self::Cap { .. } => Vec::new(),
         }
     }

@@ -7,6 +7,7 @@
 pub mod apply;
 pub mod fault;
 pub mod liar;
+mod packages;
 pub mod plan;
 pub mod shrink;
 pub mod timed_effects;

@@ -292,6 +292,39 @@ impl Plan {
         self.set(world, TriggeredAction { trigger, skip, action, until });
     }
 
+    /// Draws upgrades of most hosts, some with a permit, and ways back. The level may rise in any round, or never.
+    pub(crate) fn packages(&mut self, world: &mut World) {
+        let span = seconds(20..120, &mut self.rng);
+        for host in 0..self.hosts {
+            let at = self.within(span);
+            match self.rng.below(4 * self.hosts as u64) {
+                0 => {}
+                1..=2 => self.add(world, at, Fault::AskForUpgrade { host }),
+                _ => self.add(world, at, Fault::Upgrade { host }),
+            }
+        }
+        for _ in 0..self.rng.below(3) {
+            let (at, host) = (self.within(span), self.anybody());
+            let again = at + self.within(span);
+            self.add(world, at, Fault::Downgrade { host });
+            self.add(world, again, Fault::Upgrade { host });
+        }
+        for _ in 0..self.rng.below(3) {
+            let at = self.within(2 * span);
+            self.add(world, at, Fault::RaiseLevel);
+        }
+        let until = world.now.after(2 * span);
+        for _ in 0..self.rng.below(4) {
+            let actions =
+                [Action::Downgrade, Action::Downgrade, Action::CrashLeader, Action::CutLeader];
+            let action = self.rng.pick(&actions).cloned().unwrap_or(Action::Downgrade);
+            self.set(
+                world,
+                TriggeredAction { trigger: Trigger::LevelRaised, skip: 0, action, until },
+            );
+        }
+    }
+
     /// Draws faults and orders at the steps of a blue-green switch, which are too short for others to hit.
     pub(crate) fn switches(&mut self, world: &mut World) {
         let until = world.now.after(SWITCH_WITHIN);

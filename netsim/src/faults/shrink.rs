@@ -11,7 +11,8 @@ const RUNS_MAX: u32 = 80;
 impl Failure {
     /// Returns the command that reproduces the failure in a checkout.
     pub fn replay(&self) -> String {
-        let Options { hosts, faults, two_slots, mutant, without, story, .. } = &*self.options;
+        let Options { hosts, faults, two_slots, upgrades, mutant, without, story, .. } =
+            &*self.options;
         let mut words = vec!["cargo run --profile dist -p baton-netsim --".to_owned()];
         match story {
             Some(story) => {
@@ -24,6 +25,7 @@ impl Failure {
                 );
                 words.extend((!faults).then(|| "--calm".to_owned()));
                 words.extend(two_slots.then(|| "--two-slots".to_owned()));
+                words.extend(upgrades.then(|| "--upgrades".to_owned()));
                 words.extend(mutant.map(|mutant| format!("--mutant {mutant:?}")));
             }
         }

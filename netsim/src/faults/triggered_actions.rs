@@ -33,6 +33,7 @@ pub(crate) enum Moment {
     Voters,
     /// A step of a blue-green switch is in the log.
     Switched,
+    LevelRaised,
     /// A host has started a task of a release. Unlike the others, this event is not in the log yet.
     TaskStarted(Host),
 }
@@ -49,6 +50,7 @@ pub(crate) enum Trigger {
     Voters,
     /// A step of a blue-green switch is in the log.
     Switched,
+    LevelRaised,
     TaskStarted,
 }
 
@@ -79,6 +81,8 @@ pub(crate) enum Action {
     Maintain,
     /// Operator order, a little later: return to the release that is stable now.
     GoBack,
+    /// Gives the node the daemon of the lowest level.
+    Downgrade,
 }
 
 /// Action that waits for its trigger.
@@ -114,6 +118,7 @@ impl Trigger {
             Self::Created => "at a rollout's begin",
             Self::Voters => "at a change of voters",
             Self::Switched => "at a switch",
+            Self::LevelRaised => "at a rise of the level",
             Self::TaskStarted => "at a task's start",
         }
     }
@@ -156,6 +161,7 @@ impl TriggeredAction {
             Moment::Created => Trigger::Created,
             Moment::Voters => Trigger::Voters,
             Moment::Switched => Trigger::Switched,
+            Moment::LevelRaised => Trigger::LevelRaised,
             Moment::TaskStarted(_) => Trigger::TaskStarted,
         };
         self.trigger == trigger
@@ -193,7 +199,9 @@ impl World {
             | Moment::Closed(node)
             | Moment::Failed(node) => self.names.get(&node).copied(),
             Moment::Created | Moment::Voters => self.leader(),
-            Moment::Switched => Some(self.rng.below(self.hosts.len() as u64) as Host),
+            Moment::Switched | Moment::LevelRaised => {
+                Some(self.rng.below(self.hosts.len() as u64) as Host)
+            }
             Moment::TaskStarted(host) => Some(host),
         };
         node.unwrap_or_default()
@@ -206,6 +214,7 @@ impl World {
         let fault = match action {
             Action::Squeeze => return self.squeeze(host),
             Action::GoBack => return self.go_back(host, wait),
+            Action::Downgrade => Fault::Downgrade { host },
             Action::CrashNode => Fault::Crash { host, wait },
             Action::NodeAway => Fault::Away { host, wait: wait * 2 },
             Action::ServiceDies => Fault::ServiceDies { host },

@@ -58,6 +58,9 @@ impl World {
         };
         match daemon {
             Ok(daemon) => machine.daemon = Some(daemon),
+            Err(error) if self.judge.is_too_old(machine) => {
+                return self.note(&format!("host {host} is too old for its disk: {error}"));
+            }
             Err(error) => return self.judge.fail(&format!("host {host} cannot start: {error}")),
         }
         self.note(&format!("host {host} starts"));
@@ -212,6 +215,7 @@ impl World {
         let mut config = self.mesh.config(host, &voters, &self.shape, &mut self.rng);
         let old = &mut self.hosts[host];
         self.names.remove(&old.config.node);
+        (config.level, config.upgraded_at) = (old.config.level, old.config.upgraded_at);
         config.name = name(&format!("{}-{}", config.name, old.daemon_run));
         self.names.insert(config.node, host);
         let mut machine = SimulatedHost::new(config, old.offset);
@@ -219,7 +223,7 @@ impl World {
             (old.drift_ppm, old.wall_ahead, old.daemon_run + 1);
         let after = old.service.number.max(old.spare.number) + 1;
         [machine.service, machine.spare] = Slot::BOTH.map(|slot| Service::new(slot, after));
-        machine.requested = old.requested;
+        (machine.requested, machine.installed_at) = (old.requested, old.installed_at);
         *old = machine;
         self.judge.reborn(host);
         self.note(&format!("host {host} is a new node"));

@@ -35,6 +35,8 @@ pub(crate) struct SimulatedHost {
     /// Changes with each start and crash of the daemon. Events of an earlier run are ignored.
     pub(crate) daemon_run: u64,
     pub(crate) lost: bool,
+    /// Time at which its daemon was last replaced by one of another level.
+    pub(crate) installed_at: Instant,
     /// Whether its first start founds the mesh.
     pub(crate) founds: bool,
     /// Whether its disk was restored to an older state, which the mesh may not accept.
@@ -83,6 +85,7 @@ impl SimulatedHost {
             daemon: None,
             daemon_run: 0,
             lost: false,
+            installed_at: Instant::ZERO,
             founds: false,
             restored: false,
             full: false,

@@ -136,11 +136,13 @@ fn is_of(fleet: &Fleet, command: &Command, operation: &Operation) -> bool {
             O::SettleTask { group: of, task: name, is_done: is, .. },
         ) => group == of && task == name && is_done == is,
         (C::RequestMaintenance { node, work, .. }, O::Maintain { node: name, work: of, .. }) => {
-            work == of && name.as_ref().is_none_or(|name| is_called(fleet, node, name))
+            work.ends_with(of.as_str())
+                && name.as_ref().is_none_or(|name| is_called(fleet, node, name))
         }
         (C::ReportWork { node, state, .. }, O::ReportWork { node: name, state: to, .. }) => {
             state == to && name.as_ref().is_none_or(|name| is_called(fleet, node, name))
         }
+        (C::RaiseLevel(_), O::RaiseLevel { .. }) => true,
         _ => false,
     }
 }

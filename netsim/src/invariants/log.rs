@@ -72,6 +72,7 @@ impl Judge {
             return;
         }
         let Ok(verified) = VerifiedCommand::read(bytes) else { return };
+        self.level_decided(now, hosts, &verified);
         let Some(machine) = hosts.get(host) else { return };
         let leads = machine.daemon.as_ref().is_some_and(Node::leads);
         let weighs = matches!(
@@ -237,6 +238,9 @@ fn news(before: &Fleet, after: &Fleet) -> Vec<Moment> {
     let switch = |fleet: &Fleet| fleet.groups().get(&group())?.active()?.switch;
     if switch(after).is_some() && switch(before).is_some() && switch(after) != switch(before) {
         news.push(Moment::Switched);
+    }
+    if after.level() > before.level() && before.mesh().is_some() {
+        news.push(Moment::LevelRaised);
     }
     if after.voters() != before.voters() {
         news.push(Moment::Voters);

@@ -20,6 +20,7 @@ mod gates;
 mod handover;
 mod history;
 mod hooks;
+mod levels;
 mod log;
 mod maintenance;
 mod operators;
@@ -41,6 +42,7 @@ use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::command::Command;
 use baton_protocol::fleet::signed_command::Statement;
 use baton_protocol::id::{Incarnation, LogIndex, NodeId, Nonce, PermitId, ReleaseId};
+use baton_protocol::level::Level;
 use baton_protocol::node::{Answer, Failure, Node, Operation};
 use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
@@ -66,6 +68,8 @@ pub(crate) struct Judge {
     states: agreement::States,
     /// The most advanced state that any host has applied.
     newest: Fleet,
+    /// Highest level that an entry on any disk gives to the mesh, committed or not.
+    decided_level: Level,
     begun: BTreeMap<PermitId, BTreeSet<Begun>>,
     steps: steps::Steps,
     /// Requests of holders to close their permits.
@@ -145,6 +149,7 @@ impl Judge {
         }
         let Some(message) = telling(frame) else { return };
         let Some(machine) = hosts.get(host) else { return };
+        self.check_sent_form(host, frame, &message);
         let result = self.promises.sent(host, machine, &message);
         self.check(result);
         if let Message::Propose(signed) = &message
@@ -198,6 +203,7 @@ impl Judge {
                 self.check(result);
             }
         }
+        self.check_stored_forms(host, batch);
     }
 
     /// Checks the disk of `host` when its daemon starts again.

@@ -47,13 +47,14 @@ impl World {
         };
         self.trace.step(self.now, 2, &[host as u8, target as u8]);
         let (here, there) = (self.hosts[host].config.node, self.hosts[target].config.node);
+        let level = self.hosts[host].config.level.min(self.hosts[target].config.level);
         self.feed(
             target,
-            Input::Connection(ConnectionEvent::Connected { node: here, address: None }),
+            Input::Connection(ConnectionEvent::Connected { node: here, address: None, level }),
         );
         self.feed(
             host,
-            Input::Connection(ConnectionEvent::Connected { node: there, address: Some(to) }),
+            Input::Connection(ConnectionEvent::Connected { node: there, address: Some(to), level }),
         );
     }
 

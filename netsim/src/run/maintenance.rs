@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::{MaintenanceId, NodeId, PermitId};
+use baton_protocol::level::Level;
 use baton_protocol::node::Operation;
 
 use crate::engine::world::World;
@@ -27,6 +28,7 @@ impl Director {
         });
         for (node, permit, maintenance, reboots) in open.collect::<Vec<_>>() {
             match self.works.get(&permit) {
+                None if may_upgrade(world, permit) => self.upgrade(world, node, permit),
                 None if is_out(world, node, permit) => self.begin(world, node, permit),
                 Some(ends_at) if *ends_at <= world.now => match reboots {
                     true => self.reboot(world, node, permit),
@@ -46,6 +48,15 @@ impl Director {
         if world.rng.chance(1, 2) {
             world.service_dies(host); // a new package restarts it
         }
+    }
+
+    /// Replaces the daemon of a server, whose service stays in use.
+    fn upgrade(&mut self, world: &mut World, node: NodeId, permit: PermitId) {
+        let Some(host) = world.names.get(&node).copied() else { return };
+        world.tally.happened("upgrade under a permit");
+        world.install(host, Level::HIGHEST);
+        let length = world.within(WORK_MAX);
+        self.works.insert(permit, world.now.after(length));
     }
 
     /// Reboots a server. Some commands are killed before they do this.
@@ -98,6 +109,11 @@ impl Director {
             ask(world, host, Operation::ReportWork { node, maintenance, state, person });
         }
     }
+}
+
+fn may_upgrade(world: &World, permit: PermitId) -> bool {
+    let permit = world.judge.newest().permits().get(&permit).filter(|permit| permit.has_begun());
+    permit.and_then(|permit| permit.maintenance()).is_some_and(|it| it.is_upgrade())
 }
 
 /// Returns whether the daemon of `node` says that nobody uses the server.

@@ -132,6 +132,8 @@ impl Mesh {
             mesh: MeshId(self.root.public()),
             certificate,
             boot: BootId(1),
+            level: shape.level,
+            upgraded_at: UnixTime(EPOCH),
             name: name(&format!("web-{:02}", host + 1)),
             zone: Some(name(["a", "b", "c"][host % ZONES])),
             addresses: vec![address(host)],

@@ -116,6 +116,7 @@ impl Director {
         self.mended_at = world.now;
         world.triggered_actions.clear();
         for host in 0..self.options.hosts {
+            world.upgrade_if_too_old(host);
             world.start(host);
         }
         self.clear_away(world);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use baton_protocol::level::Level;
 use baton_protocol::mutant::{self, Mutant};
 use baton_protocol::rng::Rng;
 
@@ -32,6 +33,8 @@ pub struct Options {
     pub faults: bool,
     /// Whether hosts run two instances side by side.
     pub two_slots: bool,
+    /// Whether the mesh begins at the lowest level, and its daemons are upgraded and downgraded.
+    pub upgrades: bool,
     /// Deliberate mistake to make.
     pub mutant: Option<Mutant>,
     /// Items of the fault plan to leave out.
@@ -50,6 +53,7 @@ impl Default for Options {
             hosts: 20,
             faults: true,
             two_slots: false,
+            upgrades: false,
             mutant: None,
             without: BTreeSet::new(),
             story: None,
@@ -134,6 +138,9 @@ fn run_to_end(seed: u64, options: &Options) -> Result<Summary, Failure> {
     }
     if options.two_slots {
         shape.draw_slots(seed);
+    }
+    if options.upgrades {
+        (shape.level, shape.has_short_week) = (Level::LOWEST, seed.is_multiple_of(2));
     }
     let mut world = World::new(rng, &shape, options.loud);
     world.mesh.assets = shape.assets;

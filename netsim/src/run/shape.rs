@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use baton_protocol::fleet::policy::{Cap, PolicyChange, Strategy};
+use baton_protocol::level::Level;
 use baton_protocol::limits::LOG_TAIL_ENTRIES;
 use baton_protocol::rng::Rng;
 use baton_protocol::slot::SideBySide;
@@ -54,6 +55,10 @@ pub(crate) struct Shape {
     pub(crate) side_by_side: Vec<Option<SideBySide>>,
     /// Whether releases have static files.
     pub(crate) assets: bool,
+    /// Level of the daemons that the hosts begin with.
+    pub(crate) level: Level,
+    /// Whether the level rises by itself a minute after the last upgrade.
+    pub(crate) has_short_week: bool,
 }
 
 impl Shape {
@@ -77,6 +82,8 @@ impl Shape {
             streams: Vec::new(),
             side_by_side: Vec::new(),
             assets: false,
+            level: Level::HIGHEST,
+            has_short_week: false,
         }
     }
 
@@ -116,6 +123,8 @@ impl Shape {
             streams: Vec::new(),
             side_by_side: Vec::new(),
             assets: false,
+            level: Level::HIGHEST,
+            has_short_week: false,
         }
     }
 

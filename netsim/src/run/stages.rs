@@ -302,6 +302,9 @@ impl Director {
             if self.shape.policy.strategy == Some(Strategy::BlueGreen) {
                 self.plan.switches(world);
             }
+            if self.options.upgrades {
+                self.plan.packages(world);
+            }
         }
     }
 

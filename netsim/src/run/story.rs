@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::fleet::policy::Cap;
 use baton_protocol::fleet::rollout::RolloutPhase;
+use baton_protocol::level::Level;
 use serde::Deserialize;
 
 use crate::engine::event::Host;
@@ -29,6 +30,9 @@ pub struct Story {
     pub hosts: usize,
     #[serde(default)]
     witness: bool,
+    /// Whether the hosts begin with the daemon of the lowest level.
+    #[serde(default)]
+    upgrades: bool,
     /// Number of nodes that may be out of service at once.
     cap: u32,
     /// Host on which the releases are seeded; any one by default.
@@ -177,7 +181,8 @@ impl Story {
     pub(crate) fn shape(&self) -> Shape {
         let cap = Cap { count: Some(self.cap), ..Cap::default() };
         let (witness, policy) = (self.witness, capped(cap));
-        Shape { witness, policy, even: false, ..Shape::calm(self.hosts) }
+        let level = if self.upgrades { Level::LOWEST } else { Level::HIGHEST };
+        Shape { witness, policy, level, even: false, ..Shape::calm(self.hosts) }
     }
 }
 

@@ -109,8 +109,12 @@ fn signed(by: &NodeConfig, after: LogIndex, command: Command) -> Vec<u8> {
 
 impl Scribe {
     fn begin(founder: &NodeConfig) -> Result<Self, String> {
-        let command =
-            Command::Found { mesh: founder.mesh, name: mesh_name(), founder: candidate(founder) };
+        let command = Command::Found {
+            mesh: founder.mesh,
+            name: mesh_name(),
+            founder: candidate(founder),
+            level: founder.level,
+        };
         let settings = consensus::VoterConfig::with_tail(founder.seed, founder.log_tail);
         let command = Some(signed(founder, LogIndex(0), command));
         let voter = Voter::found(settings, FOUNDER, founder.node, Instant::ZERO, command);

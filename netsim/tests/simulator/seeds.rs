@@ -49,6 +49,13 @@ fn every_property_holds_under_faults_with_two_slots() {
     hold_with(&Options { hosts: 7, two_slots: true, ..Options::default() }, 1..=SEEDS);
 }
 
+#[test]
+fn every_property_holds_under_faults_with_daemons_of_two_levels() {
+    for hosts in [3, 5, 8] {
+        hold_with(&Options { hosts, upgrades: true, ..Options::default() }, 1..=SEEDS / 3);
+    }
+}
+
 /// In a mesh of this size, not every node is connected to every other.
 #[test]
 fn every_property_holds_under_faults_in_a_large_mesh() {
@@ -97,6 +104,10 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::ShiftBeforeSwitch
         | Mutant::SwitchInOneStep
         | Mutant::AssetsUnshared
+        | Mutant::UnknownEntrySkipped
+        | Mutant::NewFormTooEarly
+        | Mutant::RiseWhileBehind
+        | Mutant::NewRulesForOldEntry
         | Mutant::VoterIdReused => 10,
         // A third of all seeds catch the first one, and by chance none of the first thirteen.
         Mutant::PermitExpires

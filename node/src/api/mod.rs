@@ -4,6 +4,7 @@
 
 pub(crate) mod calls;
 mod events;
+mod first_forms;
 pub(crate) mod handlers;
 mod openapi;
 pub(crate) mod overview;

@@ -33,8 +33,12 @@ async fn complete(
     leader: Option<Status>,
 ) -> Result<Status, Problem> {
     let mut status = match leader {
-        Some(Status { groups, there_twice, silent, spreading, maintenance, .. }) => {
-            Status { groups, there_twice, silent, spreading, maintenance, ..own }
+        Some(Status {
+            groups, there_twice, silent, spreading, maintenance, level, node, ..
+        }) => {
+            let level =
+                own.level.map(|own| own.with_leader(node.as_ref(), level, silent.as_deref()));
+            Status { groups, there_twice, silent, spreading, maintenance, level, ..own }
         }
         None => own,
     };

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::fleet::command::{Direction, Order};
-use baton_protocol::fleet::maintenance::WorkState;
+use baton_protocol::fleet::maintenance::{MaintenanceKind, WorkState};
 use baton_protocol::fleet::policy::PolicyChange;
 use baton_protocol::id::{GroupName, MaintenanceId, NodeName, ServiceName, Version};
 use baton_protocol::trust::certificate::{ServerRights, SignedGrant};
@@ -12,6 +12,8 @@ use baton_protocol::trust::credential::SignedCredential;
 use baton_protocol::trust::takeover::SignedTakeover;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use super::first_forms;
 
 /// Request without parameters of its own.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -45,7 +47,7 @@ pub struct DeployRequest {
     /// Version or id of the release.
     pub release: String,
     /// Condition under which the group takes the release: `forward`, `once` or `back`.
-    #[serde(default)]
+    #[serde(default, alias = "back", deserialize_with = "first_forms::direction")]
     pub direction: Direction,
     /// Person who acts.
     #[serde(default)]
@@ -69,6 +71,7 @@ pub struct PlanRequest {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SeedRequest {
     /// Path on this machine.
+    #[serde(alias = "directory")]
     pub source: PathBuf,
     /// Service of the release; without it, the one that `baton.toml` names.
     #[serde(default)]
@@ -169,6 +172,9 @@ pub struct MaintenanceRequest {
     pub node: Option<NodeName>,
     /// Command to run, or another description of the work.
     pub work: String,
+    /// Kind of the work. Without it, work that begins with "upgrade of baton to " is an upgrade.
+    #[serde(default)]
+    pub kind: Option<MaintenanceKind>,
     /// Whether the work is a reboot of the server that is asked. The next boot ends the maintenance.
     #[serde(default)]
     pub reboots: bool,
@@ -203,7 +209,7 @@ pub struct QuarantineRequest {
 }
 
 /// Request to change the policy of a group.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GroupRequest {
     /// Settings to change. Those that are left out stay as they are.

@@ -8,6 +8,7 @@ use super::handlers::{
 };
 use super::openapi::Api;
 use super::{events, overview, view};
+use crate::succession::archive::Export;
 
 pub(super) fn all() -> Api {
     Api::new()
@@ -42,6 +43,9 @@ pub(super) fn all() -> Api {
         .get("/v1/audit", "Show the audit log", async |State(node): Node| {
             look(&node, |it, _| view::audit(it)).await
         })
+        .get("/v1/export", "Show the mesh as an archive has it", async |State(node): Node| {
+            look(&node, Export::of).await
+        })
         .get("/v1/health", "Ask all servers for a self-check", async |State(node): Node| {
             Json(node.check_health().await)
         })
@@ -70,6 +74,7 @@ pub(super) fn all() -> Api {
         })
         .post("/v1/tokens", "Announce a join token", members::announce_token)
         .delete("/v1/tokens/{token}", "Withdraw a join token", members::withdraw_token)
+        .post("/v1/level", "Raise the level of the mesh", members::raise_level)
         .post("/v1/takeover", "Go on as the only voter", members::take_over)
         .post("/v1/permits/{permit}/override", "Close a permit by hand", rollouts::override_permit)
         .get("/v1/maintenance", "List all maintenance", members::maintenance)

@@ -7,6 +7,7 @@ use baton_protocol::artifact::service::LEAST_FILE;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::fleet::group::Ports;
 use baton_protocol::id::{BootId, GroupName, MeshId, NodeId, RequestId, Sequence};
+use baton_protocol::level::Level;
 use baton_protocol::limits::LOG_TAIL_ENTRIES;
 use baton_protocol::machine::Machine as _;
 use baton_protocol::node::{Input, Node, NodeConfig, Operation, Output};
@@ -48,6 +49,8 @@ impl Founder {
             mesh: MeshId(root().public()),
             certificate: trust::founder(&root(), [3; 32], node),
             boot: BootId(1),
+            level: Level::HIGHEST,
+            upgraded_at: UnixTime(0),
             name: "web1".parse().unwrap(),
             zone: None,
             addresses: vec!["10.0.0.1:7400".parse().unwrap()],

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::config::error::{ConfigError, Source};
-use crate::config::table::{KEYS, Key, Shape};
+use crate::config::table::{self, Key, Shape};
 
 /// Value as it was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl Layers {
     /// Returns the defaults.
     pub(super) fn defaults() -> Result<Self, ConfigError> {
         let mut layers = Self::default();
-        for key in KEYS {
+        for key in table::all() {
             if let Some(text) = key.default {
                 layers.set(key, value(key, text, &Source::Default)?, Source::Default);
             }
@@ -35,7 +35,7 @@ impl Layers {
 
     /// Applies the environment over the values so far. An empty variable counts as not set.
     pub(super) fn env(&mut self, env: impl Fn(&str) -> Option<String>) -> Result<(), ConfigError> {
-        for key in KEYS {
+        for key in table::all() {
             if let Some(text) = env(&key.env()).filter(|text| !text.is_empty()) {
                 let at = Source::Env(key.env());
                 self.set(key, value(key, &text, &at)?, at);
@@ -49,7 +49,7 @@ impl Layers {
         &mut self,
         flag: impl Fn(&str) -> Option<String>,
     ) -> Result<(), ConfigError> {
-        for key in KEYS {
+        for key in table::all() {
             if let Some(text) = flag(key.name) {
                 let at = Source::Flag(key.flag());
                 self.set(key, value(key, &text, &at)?, at);

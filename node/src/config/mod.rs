@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use baton_protocol::id::{GateName, GroupName, NodeName, ZoneName};
 use baton_protocol::swarm::Bandwidth;
-use baton_protocol::trust::token::{JoinToken, TOKEN_ADDRESS_BYTES_MAX};
+use baton_protocol::trust::token::{JoinToken, TOKEN_ADDRESS_BYTES_MAX, TokenError};
 
 pub use error::{ConfigError, Source};
 pub use table::{KEYS, Key, Shape};
@@ -57,6 +57,8 @@ pub struct Config {
     pub advertise: Vec<String>,
     /// File with the join token.
     pub token_file: Option<TokenFile>,
+    /// Join token that was given as such, and not in a file.
+    pub token: Option<JoinToken>,
     /// Failure domain of the node.
     pub zone: Option<ZoneName>,
     /// Whether the node only votes.
@@ -175,6 +177,7 @@ impl Config {
             listen: layers.need("listen", socket_address)?,
             advertise: layers.list("advertise", host_and_port)?,
             token_file: layers.text("token_file", TokenFile::read)?,
+            token: layers.text("token", read_token)?.flatten(),
             zone: layers.text("zone", |text| text.parse().map_err(say))?,
             witness: layers.switch("witness"),
             agent_check: layers.need("agent_check", address_or_off)?,
@@ -208,6 +211,14 @@ impl Config {
 
 fn say(error: impl std::error::Error) -> String {
     error.to_string()
+}
+
+/// Parses a join token. One of the first format is left over from before `baton migrate`, and is ignored.
+fn read_token(text: &str) -> Result<Option<JoinToken>, String> {
+    match text.parse() {
+        Err(TokenError::FirstFormat) => Ok(None),
+        read => read.map(Some).map_err(say),
+    }
 }
 
 fn name(text: &str) -> Result<NodeName, String> {
@@ -309,7 +320,7 @@ impl TokenFile {
     fn read(text: &str) -> Result<Self, String> {
         let path = PathBuf::from(text);
         let token = match file::read(&path) {
-            Ok(token) => Some(token.parse().map_err(|error| format!("{text}: {error}"))?),
+            Ok(token) => read_token(&token).map_err(|error| format!("{text}: {error}"))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(format!("{text} cannot be read: {error}")),
         };

@@ -60,6 +60,15 @@ impl Key {
     }
 }
 
+/// Key with the join token itself, as the first release had it. It is in no example, because a file keeps a token safer.
+pub(super) const TOKEN: Key =
+    Key { name: "token", shape: Shape::Text, default: None, sample: "", doc: &[] };
+
+/// Returns the keys that are read: those in [`KEYS`], and [`TOKEN`].
+pub(super) fn all() -> impl Iterator<Item = &'static Key> {
+    KEYS.iter().chain([&TOKEN])
+}
+
 /// Every key of the config.
 pub const KEYS: &[Key] = &[
     Key {
@@ -258,7 +267,7 @@ pub(super) fn is_table(name: &str) -> bool {
 }
 
 pub(super) fn find(name: &str) -> Option<&'static Key> {
-    KEYS.iter().find(|key| key.name == name)
+    all().find(|key| key.name == name)
 }
 
 const HEAD: &str = "\

@@ -2,19 +2,21 @@
 
 use std::path::Path;
 
+use baton_protocol::disk::Key;
 use baton_protocol::fleet::group::Ports;
 use baton_protocol::id::GroupName;
+use baton_protocol::level::Level;
 use baton_protocol::limits::LOG_TAIL_ENTRIES;
 use baton_protocol::membership::Address;
 use baton_protocol::node::{Node, NodeConfig};
 use baton_protocol::swarm::Pace;
 
 use super::identity::Identity;
-use super::{NodeError, disk, own_addresses};
-use crate::clock;
+use super::{NodeError, disk, own_addresses, upgraded};
 use crate::config::{Config, GroupConfig};
 use crate::keys::{self, KeyFile};
 use crate::net::NetHandle;
+use crate::{clock, succession};
 
 /// Node that has started.
 pub(super) struct Begun {
@@ -23,17 +25,29 @@ pub(super) struct Begun {
     pub(super) founds: bool,
 }
 
+/// Checks that this daemon can read the state in `path`, before anything is written to that file.
+pub(super) fn check_state(path: &Path) -> Result<(), NodeError> {
+    if path.exists() {
+        Node::check_disk(&disk::read_copy(path)?)?;
+    }
+    Ok(())
+}
+
 pub(super) fn begin(
     config: &Config,
     identity: &Identity,
     net: &NetHandle,
     disk: &disk::Disk,
 ) -> Result<Begun, NodeError> {
-    let founds = founds(&config.data_dir, identity, disk.stored.is_empty())?;
+    let founds = founds(&config.data_dir, identity, !disk.stored.contains_key(&Key::Incarnation))?;
     let node_config = node_config(config, identity, net)?;
     let (now, wall) = (clock::now(), clock::wall());
+    let name = identity.mesh.name.clone();
     let node = match founds {
-        true => Node::found(node_config, now, wall, identity.mesh.name.clone())?,
+        true => match succession::inherited(&config.data_dir)? {
+            Some(state) => Node::found_on(node_config, (now, wall), name, &disk.stored, &state)?,
+            None => Node::found(node_config, now, wall, name)?,
+        },
         false => Node::start(node_config, now, wall, &disk.stored)?,
     };
     Ok(Begun { node, founds })
@@ -79,6 +93,8 @@ fn node_config(
         mesh: identity.mesh.mesh,
         certificate: identity.mesh.certificate.clone(),
         boot: clock::boot()?,
+        level: Level::HIGHEST,
+        upgraded_at: upgraded::time(&config.data_dir),
         name: config.name.clone(),
         zone: config.zone.clone(),
         addresses,

@@ -1,11 +1,16 @@
 //! Small durable state of the node: one table of keys and values, written in atomic batches.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use baton_protocol::codec;
-use baton_protocol::disk::{Batch, Key, Token, Value};
-use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
+use baton_protocol::disk::{Batch, Key, Token, Value, Write};
+use redb::backends::InMemoryBackend;
+use redb::{
+    Database, ReadableDatabase as _, ReadableTable as _, StorageBackend as _, TableDefinition,
+};
 use tokio::sync::mpsc;
 
 use crate::private;
@@ -48,22 +53,11 @@ pub(super) struct Disk {
 
 /// Opens the state in `path`, and creates it if it is not there.
 pub(super) fn open(path: &Path) -> Result<Disk, DiskError> {
-    let failed = |cause: &dyn std::fmt::Display| DiskError::Database {
-        path: path.display().to_string(),
-        cause: cause.to_string(),
-    };
+    let failed = |cause: &dyn Display| unusable(path, cause);
     // redb itself would create a file that everyone can read.
     private::open(path).map_err(|it| failed(&it))?;
     let database = Database::create(path).map_err(|it| failed(&it))?;
-    let stored = read(&database).map_err(|it| failed(&it))?;
-    let mut decoded = BTreeMap::new();
-    for (key, value) in stored {
-        let key = codec::decode(&key).map_err(|error| DiskError::Foreign {
-            path: path.display().to_string(),
-            cause: error.to_string(),
-        })?;
-        decoded.insert(key, value.into());
-    }
+    let stored = decoded(&database, path)?;
     // The node limits the waiting batches: a voter's `HELD_MAX`, a journal for each group, an address book and
     // a fleet now and then. If the loop blocked here, it could not take the events
     // that it waits for.
@@ -73,7 +67,49 @@ pub(super) fn open(path: &Path) -> Result<Disk, DiskError> {
         .name("disk".to_owned())
         .spawn(move || write_all(&database, taken, &tell))
         .map_err(|it| failed(&it))?;
-    Ok(Disk { stored: decoded, batches, synced })
+    Ok(Disk { stored, batches, synced })
+}
+
+fn unusable(path: &Path, cause: &dyn Display) -> DiskError {
+    DiskError::Database { path: path.display().to_string(), cause: cause.to_string() }
+}
+
+fn decoded(database: &Database, path: &Path) -> Result<BTreeMap<Key, Value>, DiskError> {
+    let mut decoded = BTreeMap::new();
+    for (key, value) in read(database).map_err(|it| unusable(path, &it))? {
+        let key = codec::decode(&key).map_err(|error| DiskError::Foreign {
+            path: path.display().to_string(),
+            cause: error.to_string(),
+        })?;
+        decoded.insert(key, value.into());
+    }
+    Ok(decoded)
+}
+
+/// Reads the state in `path` from a copy in memory. redb writes to each file that it opens, and this one stays as it is.
+pub fn read_copy(path: &Path) -> Result<BTreeMap<Key, Value>, DiskError> {
+    let (bytes, copy) =
+        (std::fs::read(path).map_err(|it| unusable(path, &it))?, InMemoryBackend::new());
+    copy.set_len(bytes.len() as u64)
+        .and_then(|()| copy.write(0, &bytes))
+        .map_err(|it| unusable(path, &it))?;
+    // redb panics at some kinds of damage.
+    let read = catch_unwind(AssertUnwindSafe(|| {
+        let database = Database::builder().create_with_backend(copy);
+        decoded(&database.map_err(|it| unusable(path, &it))?, path)
+    }));
+    read.unwrap_or_else(|_| Err(unusable(path, &"the file is damaged")))
+}
+
+/// Replaces the state in `path` by these values, in one step. The caller syncs the directory.
+pub(crate) fn replace(path: &Path, writes: Vec<Write>) -> Result<(), DiskError> {
+    let new = path.with_extension("new");
+    private::open(&new).and_then(|file| file.set_len(0)).map_err(|it| unusable(&new, &it))?;
+    let database = Database::create(&new).map_err(|it| unusable(&new, &it))?;
+    write(&database, &[Batch { token: Token::default(), writes }])
+        .map_err(|it| unusable(&new, &it))?;
+    drop(database);
+    std::fs::rename(&new, path).map_err(|it| unusable(path, &it))
 }
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;

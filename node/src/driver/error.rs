@@ -11,6 +11,7 @@ use crate::joining::JoinError;
 use crate::keys::KeyError;
 use crate::net::NetError;
 use crate::store::StoreError;
+use crate::succession::SuccessionError;
 
 /// Reason why a node does not run.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +45,9 @@ pub enum NodeError {
     /// A key or the mesh file is unusable.
     #[error(transparent)]
     Keys(#[from] KeyError),
+    /// The state that the founder has inherited is unusable.
+    #[error(transparent)]
+    Inherited(#[from] SuccessionError),
     /// The store is unusable.
     #[error(transparent)]
     Store(#[from] StoreError),

@@ -14,6 +14,7 @@ use crate::config::Config;
 use crate::driver::NodeError;
 use crate::joining;
 use crate::keys::{self, KeyFile, MeshFile};
+use crate::succession::import::former_files;
 
 /// Keys and mesh of a node.
 pub(super) struct Identity {
@@ -30,6 +31,8 @@ pub(super) fn establish(config: &Config) -> Result<Identity, NodeError> {
     let key = keys::load_or_create(dir, KeyFile::Node)?;
     let node = NodeId(key.public());
     let token = config.token_file.as_ref().and_then(|file| file.token.as_ref());
+    // A token that was left in the configuration must not lead back to a mesh whose root key may be stolen.
+    let token = config.token.as_ref().or(token).filter(|it| !former_files(dir, it.mesh).exists());
     let mesh = match (MeshFile::load(dir, node)?, token) {
         (None, None) => {
             let missing = config.token_file.as_ref().map(|file| file.path.display().to_string());

@@ -12,7 +12,7 @@
 mod attempts;
 mod beginning;
 mod contact;
-mod disk;
+pub(crate) mod disk;
 mod environment;
 mod error;
 mod gates;
@@ -37,10 +37,11 @@ mod supervisor;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod upgraded;
 mod uploads;
 
 pub use contact::Contact;
-pub use disk::DiskError;
+pub use disk::{DiskError, read_copy as read_state};
 pub use environment::ServiceEnvironment;
 pub use error::NodeError;
 pub use handle::{NodeHandle, Seed, SeedError, Seeded};
@@ -141,6 +142,7 @@ pub async fn start(
     // The store's lock keeps a second daemon off this directory.
     let store = Arc::new(Store::open(&config.data_dir)?);
     link_slots(&config, &store)?;
+    beginning::check_state(&config.data_dir.join(STATE_FILE))?;
     let disk = disk::open(&config.data_dir.join(STATE_FILE))?;
     let agent_check = listen_for_agent_checks(&config).await?;
     let listen = own_addresses::listen_on(config.listen);

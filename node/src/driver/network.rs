@@ -14,10 +14,10 @@ use crate::net::{CONNECTED_ALREADY, NetEvent};
 impl Driver {
     pub(super) fn take_net_event(&mut self, event: NetEvent) {
         let input = match event {
-            NetEvent::Connected { node, address } => {
+            NetEvent::Connected { node, address, level } => {
                 address.iter().for_each(|address| self.means.contact.reached(address));
                 let address = address.and_then(|address| address.parse().ok());
-                Input::Connection(ConnectionEvent::Connected { node, address })
+                Input::Connection(ConnectionEvent::Connected { node, address, level })
             }
             NetEvent::Disconnected { node, reason } => {
                 tracing::info!(node = node.short(), reason, "disconnected");

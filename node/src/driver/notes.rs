@@ -83,6 +83,11 @@ fn write(note: &Note) {
             "this server's disk is an old copy, so baton will not change any service here. Start with an empty \
              data directory and a new token"
         ),
+        Note::LogStopped { index, level } => tracing::error!(
+            %index,
+            %level,
+            "this baton is too old for the next entry of the log, and applies no more; its services keep running. Upgrade it"
+        ),
         Note::ControlFailed { reason } => {
             tracing::error!(
                 reason,

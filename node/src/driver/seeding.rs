@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use baton_protocol::agent::releases::StoreEvent;
 use baton_protocol::artifact::header::SignedHeader;
+use baton_protocol::fleet::event::Refusal;
 use baton_protocol::id::{MeshId, Version};
+use baton_protocol::level::Level;
 use baton_protocol::node::{Input, Node};
 use baton_protocol::trust::credential::{KnownCredentials, Signer};
 use baton_protocol::trust::release::{self, ReleaseError};
@@ -99,6 +101,7 @@ impl Driver {
             store: Arc::clone(&self.means.store),
             publisher: self.means.publisher.clone(),
             mesh: self.node.config().mesh,
+            level: self.node.fleet().level(),
             credentials: self.node.fleet().credentials().clone(),
             known: self.known_releases(),
             engines: Engines::of(&self.config),
@@ -148,6 +151,7 @@ struct SeedContext {
     store: Arc<Store>,
     publisher: Option<Arc<Signer>>,
     mesh: MeshId,
+    level: Level,
     credentials: KnownCredentials,
     known: Vec<SignedHeader>,
     units: Vec<UnitConfig>,
@@ -162,6 +166,16 @@ impl SeedContext {
         while !is_free() && Instant::now() < until {
             std::thread::sleep(LOOK_EVERY);
         }
+    }
+
+    /// Refuses a release that some servers may be unable to read.
+    fn check_level(&self, signed: &SignedHeader) -> Result<(), SeedError> {
+        let (needed, present) = (Level::of_frame(&signed.bytes), self.level);
+        if needed <= present {
+            return Ok(());
+        }
+        let refusal = Refusal::NeedsLevel { needed, present };
+        Err(SeedError::Source(format!("the baton.toml of the release uses newer keys: {refusal}")))
     }
 
     /// Makes a signed release of a directory.
@@ -188,6 +202,7 @@ impl SeedContext {
             known: self.known.clone(),
         };
         let packed = self.store.pack(&request, note)?;
+        self.check_level(&packed.signed).inspect_err(|_| self.store.forget_packed(packed.id))?;
         if let Some(first) = packed.dropped_bits.first() {
             let (count, first) = (packed.dropped_bits.len(), first.as_str());
             tracing::warn!(count, first, "files lose their set-id or sticky bits in a release");
@@ -195,7 +210,7 @@ impl SeedContext {
         if release::verify(&packed.signed, self.mesh, &self.credentials).is_ok() {
             return Ok(Seeded { header: packed.signed, known: packed.was_staged });
         }
-        let signed = publisher.sign(&packed.header);
+        let signed = publisher.sign_frame(packed.signed.bytes);
         let header = self.store.set_signatures(packed.id, signed.signatures)?;
         Ok(Seeded { header, known: packed.was_staged })
     }
@@ -208,6 +223,7 @@ impl SeedContext {
             return Err(SeedError::Source(text));
         }
         let file = ReleaseFile::open(&seed.source)?;
+        self.check_level(&file.signed)?;
         release::verify(&file.signed, self.mesh, &self.credentials)
             .and_then(|trusted| trusted.check_time(clock::wall()))?;
         let (header, known) = self.store.import(file, &self.known, !self.units.is_empty())?;
@@ -267,6 +283,7 @@ mod tests {
             mesh: MeshId(key.public()),
             credentials: KnownCredentials::default(),
             known: Vec::new(),
+            level: Level::LOWEST,
             engines: Engines::default(),
             units: Vec::new(),
         };

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use crate::container::Engines;
 use crate::net::{BulkEvent, BulkFrame};
-use crate::store::{Store, StoreError};
+use crate::store::{Begun, Store, StoreError};
 
 /// Results that may wait for the node's loop. Beyond that the store waits, and with it the network.
 const STORED_MAX: usize = 256;
@@ -106,6 +106,19 @@ fn apply(
         StoreCommand::Begin { header } => {
             let release = header.id();
             match store.begin(&header) {
+                Ok(Begun::Staged) if store.header(release).is_ok_and(|it| it != header) => {
+                    let contents = store
+                        .set_signatures(release, header.signatures.clone())
+                        .and_then(|_| contents(store, release));
+                    (
+                        release,
+                        contents.map(|contents| StoreEvent::Present {
+                            header,
+                            contents,
+                            origin: false,
+                        }),
+                    )
+                }
                 Ok(_) => return None,
                 Err(error) => (release, Err(error)),
             }

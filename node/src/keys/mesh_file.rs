@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::KeyError;
 use super::file::{Place, put, read};
+use crate::succession::first_format;
 
 /// Name of the file that says which mesh the node is in.
 const MESH_FILE: &str = "mesh";
@@ -78,7 +79,22 @@ impl MeshFile {
     pub fn load(data_dir: &Path, node: NodeId) -> Result<Option<Self>, KeyError> {
         let path = data_dir.join(MESH_FILE);
         let Some((text, _)) = read(&path)? else { return Ok(None) };
+        if first_format::is_mesh_file(&text) {
+            return Err(KeyError::FirstFormat(data_dir.to_owned()));
+        }
         Self::parse(&text, node).map(Some).map_err(|why| KeyError::Mesh { path, why })
+    }
+
+    /// Returns the mesh that the file names, whichever node it is for; `None` if there is no file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is damaged.
+    pub fn mesh_in(data_dir: &Path) -> Result<Option<MeshId>, KeyError> {
+        let path = data_dir.join(MESH_FILE);
+        let Some((text, _)) = read(&path)? else { return Ok(None) };
+        let malformed = |error: toml::de::Error| MeshFault::Malformed(error.message().to_owned());
+        let read = toml::from_str::<MeshText>(&text).map_err(malformed);
+        read.map(|it| Some(it.mesh)).map_err(|why| KeyError::Mesh { path, why })
     }
 
     fn parse(text: &str, node: NodeId) -> Result<Self, MeshFault> {

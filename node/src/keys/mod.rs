@@ -21,6 +21,8 @@ pub enum KeyFile {
     Node,
     /// Root key of the mesh, which issues tokens. Best kept on one node, or on paper alone.
     Root,
+    /// Key with which the founder has signed releases in the first format.
+    FirstPublisher,
 }
 
 impl KeyFile {
@@ -29,6 +31,7 @@ impl KeyFile {
         data_dir.join(match self {
             Self::Node => "node.key",
             Self::Root => "root.key",
+            Self::FirstPublisher => "publisher.key",
         })
     }
 }
@@ -62,6 +65,9 @@ pub enum KeyError {
         .0.display()
     )]
     NoSigner(PathBuf),
+    /// The data directory is of the first format.
+    #[error("{} has the first format of baton's data; to convert it, once: baton migrate", .0.display())]
+    FirstFormat(PathBuf),
     /// The mesh file is damaged.
     #[error("{}: {why}; restore the file from a backup, or remove it and join with a new token", path.display())]
     Mesh {

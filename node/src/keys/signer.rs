@@ -29,9 +29,14 @@ pub fn load_signer(data_dir: &Path, mesh: MeshId) -> Result<Option<Signer>, KeyE
 ///
 /// # Errors
 /// See [`store_signer`].
-pub fn appoint_signer(data_dir: &Path, root: &SecretKey, name: KeyName) -> Result<(), KeyError> {
+pub fn appoint_signer(
+    data_dir: &Path,
+    root: &SecretKey,
+    name: KeyName,
+) -> Result<Signer, KeyError> {
     let key = SecretKey::from_seed(random()?);
-    store_signer(data_dir, &Signer::appoint(root, key, name, Rights::all(), None))
+    let signer = Signer::appoint(root, key, name, Rights::all(), None);
+    store_signer(data_dir, &signer).map(|()| signer)
 }
 
 /// Writes the signer of this server. The previous key stays in `signing.old`.

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::task::{Context, Poll};
 
+use baton_protocol::level::Level;
 use libp2p::PeerId;
 use libp2p::connection_limits::{self, ConnectionLimits};
 use libp2p::core::transport::PortUse;
@@ -16,8 +17,8 @@ use libp2p::core::{Endpoint, Multiaddr};
 use libp2p::swarm::handler::ConnectionEvent;
 use libp2p::swarm::{
     ConnectionDenied, ConnectionHandler, ConnectionHandlerEvent, ConnectionId, FromSwarm,
-    NetworkBehaviour, Stream, StreamProtocol, SubstreamProtocol, THandler, THandlerInEvent,
-    THandlerOutEvent, ToSwarm,
+    NetworkBehaviour, Stream, SubstreamProtocol, THandler, THandlerInEvent, THandlerOutEvent,
+    ToSwarm,
 };
 
 use super::transport::ip_of;
@@ -30,15 +31,31 @@ pub(super) enum Purpose {
     Bulk,
 }
 
-const CONTROL: StreamProtocol = StreamProtocol::new("/baton/control/1");
-const BULK: StreamProtocol = StreamProtocol::new("/baton/bulk/1");
+const BULK: &str = "/baton/bulk/1";
+
+/// Protocol of a stream. That of a control stream names a level, so that both ends learn the highest one that they have in common.
+#[derive(Clone, Debug)]
+pub(super) struct Protocol {
+    name: String,
+    pub(super) purpose: Purpose,
+    pub(super) level: Level,
+}
 
 impl Purpose {
-    fn protocol(self) -> StreamProtocol {
+    /// Returns the protocols for this purpose, the preferred one first.
+    fn protocols(self) -> Vec<Protocol> {
+        let protocol = |name, level| Protocol { name, purpose: self, level };
+        let control = |level: Level| protocol(format!("/baton/control/{}", level.version()), level);
         match self {
-            Self::Control => CONTROL,
-            Self::Bulk => BULK,
+            Self::Control => Level::HIGHEST.and_lower().map(control).collect(),
+            Self::Bulk => vec![protocol(BULK.to_owned(), Level::LOWEST)],
         }
+    }
+}
+
+impl AsRef<str> for Protocol {
+    fn as_ref(&self) -> &str {
+        &self.name
     }
 }
 
@@ -47,7 +64,7 @@ impl Purpose {
 pub(super) struct Opened {
     pub(super) peer: PeerId,
     pub(super) connection: ConnectionId,
-    pub(super) purpose: Purpose,
+    pub(super) protocol: Protocol,
     pub(super) outbound: bool,
     pub(super) stream: Stream,
 }
@@ -187,8 +204,8 @@ impl NetworkBehaviour for Behaviour {
         event: THandlerOutEvent<Self>,
     ) {
         match event {
-            Some((purpose, outbound, stream)) => {
-                self.opened.push_back(Opened { peer, connection, purpose, outbound, stream });
+            Some((protocol, outbound, stream)) => {
+                self.opened.push_back(Opened { peer, connection, protocol, outbound, stream });
             }
             None => self.refused.push_back((peer, connection)),
         }
@@ -216,13 +233,13 @@ impl NetworkBehaviour for Behaviour {
 /// Handler of one connection: opens the stream, or waits for the other end's.
 pub(super) struct Handler {
     ask_for: Option<Purpose>,
-    opened: Option<(Purpose, bool, Stream)>,
+    opened: Option<(Protocol, bool, Stream)>,
     failed: bool,
 }
 
 impl ConnectionHandler for Handler {
     type FromBehaviour = Infallible;
-    type ToBehaviour = Option<(Purpose, bool, Stream)>;
+    type ToBehaviour = Option<(Protocol, bool, Stream)>;
     type InboundProtocol = Offer;
     type OutboundProtocol = Offer;
     type InboundOpenInfo = ();
@@ -260,12 +277,12 @@ impl ConnectionHandler for Handler {
     fn on_connection_event(&mut self, event: ConnectionEvent<'_, Offer, Offer, (), ()>) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(opened) => {
-                let (purpose, stream) = opened.protocol;
-                self.opened = Some((purpose, false, stream));
+                let (protocol, stream) = opened.protocol;
+                self.opened = Some((protocol, false, stream));
             }
             ConnectionEvent::FullyNegotiatedOutbound(opened) => {
-                let (purpose, stream) = opened.protocol;
-                self.opened = Some((purpose, true, stream));
+                let (protocol, stream) = opened.protocol;
+                self.opened = Some((protocol, true, stream));
             }
             ConnectionEvent::DialUpgradeError(_) | ConnectionEvent::ListenUpgradeError(_) => {
                 self.failed = true;
@@ -275,42 +292,38 @@ impl ConnectionHandler for Handler {
     }
 }
 
-/// Protocols that are offered for a stream: one by a dialer, both by a listener.
+/// Protocols that are offered for a stream: those of one purpose by a dialer, all by a listener.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Offer(Option<Purpose>);
 
 impl UpgradeInfo for Offer {
-    type Info = StreamProtocol;
-    type InfoIter = std::vec::IntoIter<StreamProtocol>;
+    type Info = Protocol;
+    type InfoIter = Vec<Protocol>;
 
     fn protocol_info(&self) -> Self::InfoIter {
         match self.0 {
-            Some(purpose) => vec![purpose.protocol()].into_iter(),
-            None => vec![CONTROL, BULK].into_iter(),
+            Some(purpose) => purpose.protocols(),
+            None => [Purpose::Control, Purpose::Bulk].map(Purpose::protocols).concat(),
         }
     }
 }
 
-fn purpose_of(protocol: &StreamProtocol) -> Purpose {
-    if *protocol == BULK { Purpose::Bulk } else { Purpose::Control }
-}
-
 impl InboundUpgrade<Stream> for Offer {
-    type Output = (Purpose, Stream);
+    type Output = (Protocol, Stream);
     type Error = Infallible;
     type Future = Ready<Result<Self::Output, Infallible>>;
 
-    fn upgrade_inbound(self, stream: Stream, protocol: StreamProtocol) -> Self::Future {
-        ready(Ok((purpose_of(&protocol), stream)))
+    fn upgrade_inbound(self, stream: Stream, protocol: Protocol) -> Self::Future {
+        ready(Ok((protocol, stream)))
     }
 }
 
 impl OutboundUpgrade<Stream> for Offer {
-    type Output = (Purpose, Stream);
+    type Output = (Protocol, Stream);
     type Error = Infallible;
     type Future = Ready<Result<Self::Output, Infallible>>;
 
-    fn upgrade_outbound(self, stream: Stream, protocol: StreamProtocol) -> Self::Future {
-        ready(Ok((purpose_of(&protocol), stream)))
+    fn upgrade_outbound(self, stream: Stream, protocol: Protocol) -> Self::Future {
+        ready(Ok((protocol, stream)))
     }
 }

@@ -27,6 +27,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use baton_protocol::id::NodeId;
+use baton_protocol::level::Level;
 use baton_protocol::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
@@ -75,6 +76,8 @@ pub enum NetEvent {
         node: NodeId,
         /// Address that was dialed, if this node dialed.
         address: Option<String>,
+        /// Highest level that both nodes understand.
+        level: Level,
     },
     /// Both connections are closed.
     Disconnected {

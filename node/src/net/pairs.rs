@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use baton_protocol::id::NodeId;
+use baton_protocol::level::Level;
 use libp2p::swarm::{ConnectionId, Stream};
 
 use super::OPEN_WITHIN;
@@ -23,6 +24,8 @@ pub(super) struct Pair {
     pub(super) outbound: bool,
     /// Dialed address.
     pub(super) address: Option<String>,
+    /// Highest level that both nodes understand.
+    pub(super) level: Level,
     /// Number that distinguishes pairs to the same node.
     pub(super) generation: u64,
     /// Connections by their purpose.
@@ -128,6 +131,7 @@ impl Pairs {
         let pair = Pair {
             outbound,
             address,
+            level: Level::LOWEST,
             generation: self.generations,
             connections: BTreeMap::new(),
             waiting: BTreeMap::new(),

@@ -272,7 +272,8 @@ impl Task {
     }
 
     async fn opened(&mut self, opened: Opened) {
-        let Opened { peer, connection, purpose, outbound, stream } = opened;
+        let Opened { peer, connection, protocol, outbound, stream } = opened;
+        let purpose = protocol.purpose;
         let dial = self.dials.remove(&connection);
         let Some(node) = node_of_peer(&peer) else {
             self.swarm.close_connection(connection);
@@ -294,6 +295,7 @@ impl Task {
         let Some(pair) = self.pairs.get_mut(node) else { return };
         pair.connections.insert(purpose, connection);
         pair.waiting.insert(purpose, stream);
+        pair.level = pair.level.max(protocol.level);
         if let Some(dial) = dial.filter(|dial| dial.purpose == Purpose::Control) {
             self.open(dial.address, dial.multiaddr, Some(peer), Purpose::Bulk).await;
         }
@@ -309,10 +311,10 @@ impl Task {
         let streams = (pair.waiting.remove(&Purpose::Control), pair.waiting.remove(&Purpose::Bulk));
         let (Some(control), Some(bulk)) = streams else { return };
         pair.complete_since = Some(Instant::now());
-        let (generation, address) = (pair.generation, pair.address.clone());
+        let (generation, address, level) = (pair.generation, pair.address.clone(), pair.level);
         let (outlet, inlet) = Outlet::new();
         self.outlets().insert(node, outlet);
-        self.tell(NetEvent::Connected { node, address }).await;
+        self.tell(NetEvent::Connected { node, address, level }).await;
         let (told, notes, within) = (self.told.clone(), self.notes.clone(), self.open_within);
         tokio::spawn(async move {
             let reason = stream::run(node, control, bulk, inlet, within, told).await;

@@ -55,6 +55,7 @@ pub use layout::current_link;
 pub use pack::{PackProgress, PackRequest, Packed};
 pub use partial::{Begun, Prepared};
 pub use release_file::ReleaseFile;
+pub(crate) use release_file::write_release;
 pub use runnable::{SERVICE_FILE, check_runnable, inspect, read_service_file};
 pub use walk::HISTORY;
 
@@ -280,6 +281,14 @@ fn staged_in(layout: &Layout) -> Result<BTreeMap<ReleaseId, Staged>, StoreError>
         }
     }
     Ok(staged)
+}
+
+/// Returns the path of the header of each release in a data directory, readable or not.
+pub(crate) fn header_files(data_dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
+    let services = entries(&Layout { root: data_dir.to_owned() }.releases())?;
+    let releases: Vec<_> =
+        services.iter().map(|service| entries(service)).collect::<Result<_, _>>()?;
+    Ok(releases.into_iter().flatten().map(|dir| dir.join(HEADER)).collect())
 }
 
 /// Returns the paths in a directory, sorted.

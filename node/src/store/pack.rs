@@ -12,6 +12,7 @@ use baton_protocol::artifact::path::SafePath;
 use baton_protocol::artifact::service::ServiceSpec;
 use baton_protocol::codec;
 use baton_protocol::id::{ReleaseId, Sequence, ServiceName, Version};
+use baton_protocol::level::Level;
 use baton_protocol::time::UnixTime;
 
 use super::cut::copy_and_cut;
@@ -168,7 +169,11 @@ impl Store {
         };
         let signed = match known_as(&header, &request.known, source)? {
             Some(known) => known.clone(),
-            None => SignedHeader { bytes: codec::encode(&header), signatures: Vec::new() },
+            None => {
+                // The header shows who can read the manifest.
+                let bytes = codec::encode_from(Level::of_frame(&frame), &header);
+                SignedHeader { bytes, signatures: Vec::new() }
+            }
         };
         let packed = self.described(signed, manifest, found.dropped_bits.clone())?;
         let packed = match self.same_version(source, &packed.header)? {

@@ -10,7 +10,13 @@
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read as _, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use super::files::Files;
+use super::layout::MANIFEST;
+use super::read_header;
+use super::serve::read_any;
+use super::tree::Tree;
 use baton_protocol::artifact::dedup;
 use baton_protocol::artifact::header::{Header, SignedHeader};
 use baton_protocol::artifact::manifest::Manifest;
@@ -102,15 +108,37 @@ fn read_part(
     }
 }
 
+/// Writes the release whose `tree` is staged as a release file, with all its chunks or only these. Each is verified. This needs no
+/// open store, so another process can do it. `path` is for errors.
+pub(crate) fn write_release(
+    release: ReleaseId,
+    tree: &Path,
+    chunks: Option<&Bitmap>,
+    to: &mut impl io::Write,
+    path: &Path,
+) -> Result<(), StoreError> {
+    let dir = tree.parent().ok_or(StoreError::Unknown(release))?;
+    let (signed, manifest) = (read_header(dir, release)?, dir.join(MANIFEST));
+    let frame = std::fs::read(&manifest).at("read", &manifest)?;
+    let manifest = Manifest::of_header(&header_of(release, &signed)?, &frame);
+    let manifest = manifest.map_err(|cause| StoreError::Manifest { release, cause })?;
+    let (tree, files) = (Tree::new(release, tree.to_owned(), Arc::new(manifest)), Files::default());
+    let chunks = chunks.cloned().unwrap_or_else(|| Bitmap::full(tree.chunks()));
+    let mut write = |bytes: &[u8]| to.write_all(bytes).at("write", path);
+    write(MAGIC)?;
+    write(&with_length(codec::encode(&signed)).at("write", path)?)?;
+    write(&frame)?;
+    write(&with_length(codec::encode(&chunks)).at("write", path)?)?;
+    chunks.iter().try_for_each(|index| write(&read_any(&tree, &files, index)?))
+}
+
 impl Store {
     /// Writes a staged release to a file, with all its chunks.
     ///
     /// # Errors
     /// The release is not staged, or the disk fails.
     pub fn export(&self, release: ReleaseId, path: &Path) -> Result<(), StoreError> {
-        let chunks = self.manifest(release)?.unique_chunks().len();
-        let all = u32::try_from(chunks).map_err(io::Error::other).at("write", path)?;
-        self.export_chunks(release, &Bitmap::full(all), path)
+        self.export_to(release, None, path)
     }
 
     /// Writes a staged release to a file, with only these of its chunks.
@@ -123,19 +151,18 @@ impl Store {
         chunks: &Bitmap,
         path: &Path,
     ) -> Result<(), StoreError> {
-        let signed = self.header(release)?;
-        let pieces = header_of(release, &signed)?.manifest.len();
+        self.export_to(release, Some(chunks), path)
+    }
+
+    fn export_to(
+        &self,
+        release: ReleaseId,
+        chunks: Option<&Bitmap>,
+        path: &Path,
+    ) -> Result<(), StoreError> {
+        let tree = self.tree(release)?;
         let mut file = BufWriter::new(File::create(path).at("create", path)?);
-        let mut write = |bytes: &[u8]| file.write_all(bytes).at("write", path);
-        write(MAGIC)?;
-        write(&with_length(codec::encode(&signed)).at("write", path)?)?;
-        for index in (0..).take(pieces) {
-            write(&self.read_manifest_piece(release, index)?)?;
-        }
-        write(&with_length(codec::encode(chunks)).at("write", path)?)?;
-        for index in chunks.iter() {
-            write(&self.read_chunk(release, index)?)?;
-        }
+        write_release(release, &tree, chunks, &mut file, path)?;
         file.flush().at("write", path)
     }
 

@@ -41,6 +41,11 @@ impl Store {
         Ok(going)
     }
 
+    /// Lets the next [`Self::retain`] remove a release that was packed here, and then refused.
+    pub fn forget_packed(&self, release: ReleaseId) {
+        self.state().unheard.remove(&release);
+    }
+
     /// Returns the staged releases that nothing keeps.
     fn unwanted(&self, keep: &BTreeSet<ReleaseId>, pinned: &BTreeSet<ReleaseId>) -> Vec<ReleaseId> {
         let mut state = self.state();

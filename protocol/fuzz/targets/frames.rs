@@ -6,6 +6,7 @@
 
 use core::time::Duration;
 
+use baton_protocol::level::Level;
 use baton_protocol::codec;
 use baton_protocol::fleet::command::Candidate;
 use baton_protocol::id::{BootId, Incarnation, LogIndex, MeshId, MeshName, NodeId};
@@ -43,7 +44,7 @@ impl Target {
             operator: None,
             mesh,
             certificate: founder(&key(1), [4; 32], node),
-            boot: BootId(1),
+            boot: BootId(1), level: Level::HIGHEST, upgraded_at: UnixTime(0),
             name: "web1".parse().unwrap(),
             zone: None,
             addresses: vec!["10.0.0.1:7400".parse().unwrap()],
@@ -62,7 +63,7 @@ impl Target {
         let peer = NodeId(key(3).public());
         let mut target = Self { node, now: Instant::ZERO, peer };
         target.passes(20);
-        target.tell(Input::Connection(ConnectionEvent::Connected { node: peer, address: None }));
+        target.tell(Input::Connection(ConnectionEvent::Connected { node: peer, address: None, level: Level::HIGHEST }));
         target
     }
 

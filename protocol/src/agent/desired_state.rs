@@ -31,6 +31,8 @@ pub struct DesiredState {
     pub histories: BTreeMap<GroupName, History>,
     /// Releases that these groups run, roll out or may go back to.
     pub wanted: BTreeMap<ReleaseId, SignedHeader>,
+    /// Releases from before this log. The node keeps those that it has, and gives them their new signatures.
+    pub inherited: BTreeMap<ReleaseId, SignedHeader>,
     /// Stages whose gates are to be measured, if the node can measure any.
     pub gated: GatedStages,
 }
@@ -61,6 +63,7 @@ impl DesiredState {
             desired.wanted.insert(id, release.signed.clone());
         }
         desired.task = task;
+        desired.inherited = fleet.inherited().map(|(id, it)| (id, it.signed.clone())).collect();
         for (name, group) in fleet.groups() {
             if let Some(member) = group.members.get(&node) {
                 desired.add(fleet, name, group, member, fleet.permit_of(node));

@@ -308,6 +308,9 @@ impl Agent {
         for header in self.desired.wanted.values() {
             self.library.fetch(header);
         }
+        for header in self.desired.inherited.values() {
+            self.library.endorse(header);
+        }
         let assigned = |name: &GroupName| self.desired.assignments.contains_key(name);
         let controllers = core::mem::take(&mut self.controllers).into_iter();
         let (stay, leave): (BTreeMap<_, _>, BTreeMap<_, _>) =
@@ -432,7 +435,7 @@ impl Agent {
     /// Returns releases that this node's groups run, roll out or may roll back to.
     fn needed(&self) -> BTreeSet<ReleaseId> {
         let mut needed: BTreeSet<_> = self.desired.wanted.keys().copied().collect();
-        needed.extend(self.requested.keys());
+        needed.extend(self.requested.keys().chain(self.desired.inherited.keys()));
         needed.extend(self.controllers.values().flat_map(ServiceController::needs));
         needed.extend(self.journals.values().flat_map(|it| [it.installed, it.spare]).flatten());
         needed

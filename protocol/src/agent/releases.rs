@@ -35,7 +35,8 @@ const TROUBLE_BYTES_MAX: usize = 256;
 /// Commands for the store. Each is answered by a [`StoreEvent`], unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreCommand {
-    /// Reserve space for the chunks of the manifest. Not answered.
+    /// Reserve space for the chunks of the manifest. Not answered, unless the release is staged with other signatures: then it gets
+    /// these, and is `Present`.
     Begin {
         /// Release to fetch.
         header: SignedHeader,
@@ -187,6 +188,8 @@ struct LocalRelease {
 pub struct ReleaseManager {
     mesh: MeshId,
     releases: BTreeMap<ReleaseId, LocalRelease>,
+    /// Releases on the disk without a signature of this mesh, as after an import.
+    unsigned: BTreeSet<ReleaseId>,
     outputs: VecDeque<ReleaseOutput>,
 }
 
@@ -194,7 +197,12 @@ impl ReleaseManager {
     /// Creates a manager that accepts only releases signed by a publisher of `mesh`, whatever the replicated state
     /// says. No other release is ever fetched, staged or started.
     pub fn new(mesh: MeshId) -> Self {
-        Self { mesh, releases: BTreeMap::new(), outputs: VecDeque::new() }
+        Self {
+            mesh,
+            releases: BTreeMap::new(),
+            unsigned: BTreeSet::new(),
+            outputs: VecDeque::new(),
+        }
     }
 
     fn verify(&self, signed: &SignedHeader) -> Option<Header> {
@@ -216,6 +224,13 @@ impl ReleaseManager {
             LocalRelease { signed: signed.clone(), header, contents: None, step, damage: None },
         );
         self.begin(id);
+    }
+
+    /// Gives a release on the disk the signature that it lacks. The store does that when it is to fetch a release that it has.
+    pub fn endorse(&mut self, signed: &SignedHeader) {
+        if self.unsigned.contains(&signed.id()) {
+            self.fetch(signed);
+        }
     }
 
     /// Fetches a release from the start.
@@ -321,8 +336,12 @@ impl ReleaseManager {
     }
 
     fn present(&mut self, signed: &SignedHeader, contents: Contents, origin: bool) {
-        let Some(header) = self.verify(signed) else { return };
         let id = signed.id();
+        let Some(header) = self.verify(signed) else {
+            self.unsigned.insert(id);
+            return;
+        };
+        self.unsigned.remove(&id);
         let manifest: Arc<[ChunkRef]> = header.manifest.clone().into();
         let content = Arc::clone(&contents.chunks);
         let local = LocalRelease {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::origin::Origin;
 use super::task::TaskTitle;
 use crate::codec::{self, DecodeError};
+use crate::first_format::{FirstHeader, or_first};
 use crate::id::{ChunkHash, ReleaseId, Sequence, ServiceName, Version};
 use crate::limits::{MANIFEST_BYTES_MAX, MANIFEST_PIECE_BYTES_MAX, MANIFEST_PIECES_MAX, TASKS_MAX};
 use crate::time::UnixTime;
@@ -162,6 +163,6 @@ impl SignedHeader {
     /// # Errors
     /// The bytes are not a header.
     pub fn header(&self) -> Result<Header, DecodeError> {
-        codec::decode(&self.bytes)
+        or_first::<FirstHeader, _>(codec::decode(&self.bytes), &self.bytes)
     }
 }

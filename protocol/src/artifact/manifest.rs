@@ -15,6 +15,7 @@ use super::links;
 use super::path::{PathError, SafePath};
 use super::service::{ServiceSpec, SpecError};
 use crate::codec::{self, DecodeError};
+use crate::first_format::{FirstManifest, or_first};
 use crate::id::ChunkHash;
 use crate::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX, MANIFEST_PIECES_MAX};
 use crate::swarm::CHUNKS_MAX;
@@ -181,9 +182,9 @@ pub struct Manifest {
 /// Decoded manifest. Nothing in it may be used before [`verify`](Self::verify).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unverified {
-    params: Params,
-    service: Option<ServiceSpec>,
-    entries: Vec<ManifestEntry<String>>,
+    pub(crate) params: Params,
+    pub(crate) service: Option<ServiceSpec>,
+    pub(crate) entries: Vec<ManifestEntry<String>>,
 }
 
 impl Unverified {
@@ -192,7 +193,10 @@ impl Unverified {
     /// # Errors
     /// The bytes are not a manifest.
     pub fn decode(frame: &[u8]) -> Result<Self, ManifestError> {
-        Ok(codec::decode_with_limit::<Self, MANIFEST_BYTES_MAX>(frame)?)
+        Ok(or_first::<FirstManifest, _>(
+            codec::decode_with_limit::<Self, MANIFEST_BYTES_MAX>(frame),
+            frame,
+        )?)
     }
 
     /// Checks that the manifest is consistent and that nothing in it can leave its tree.

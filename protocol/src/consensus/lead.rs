@@ -33,6 +33,11 @@ impl Voter {
         progress.collect()
     }
 
+    /// Returns the index of the last entry of the log, committed or not.
+    pub fn last_index(&self) -> LogIndex {
+        LogIndex(self.raft.raft.raft_log.last_index())
+    }
+
     fn is_active(&self, voter: VoterId) -> bool {
         let heard = self.heard.get(&voter);
         voter == self.id || heard.is_some_and(|at| self.now.since(*at) <= ACTIVE_WITHIN)
@@ -45,7 +50,7 @@ impl Voter {
         if self.raft.propose(Vec::new(), command).is_err() {
             return self.reject(handle, Rejection::Busy);
         }
-        let index = LogIndex(self.raft.raft.raft_log.last_index());
+        let index = self.last_index();
         let term = self.raft.raft.term;
         if let Some((_, lost)) = self.proposals.insert(index, (term, handle)) {
             self.reject(lost, Rejection::Overwritten);

@@ -47,6 +47,11 @@ pub struct AuditEntry {
 }
 
 impl Audit {
+    /// Returns an audit log that goes on after these entries.
+    pub(crate) fn continuing(head: [u8; 32], tail: impl Iterator<Item = AuditEntry>) -> Self {
+        Self { head, tail: tail.map(Arc::new).collect() }
+    }
+
     /// Returns the last entries, oldest first; at most [`AUDIT_ENTRIES`].
     pub fn tail(&self) -> impl Iterator<Item = &AuditEntry> {
         self.tail.iter().map(Arc::as_ref)
@@ -106,7 +111,13 @@ pub(super) fn describe(
         None => format!("release {}", id.short()),
     };
     let (person, what) = match command {
+        Command::Found { name, .. } if is_applied && !fleet.audit.tail.is_empty() => {
+            (None, format!("found mesh {name} anew, with the state of the entries before"))
+        }
         Command::Found { name, .. } => (None, format!("found mesh {name}")),
+        Command::RaiseLevel(rise) => {
+            (rise.person.as_ref(), format!("raise the level of the mesh to {}", rise.level))
+        }
         Command::Admit(candidate) => (None, format!("let {} into the mesh", candidate.name)),
         Command::AllotVoter { node: voter } => (None, format!("make {} a voter", node(voter))),
         Command::SetGroup { group, person, .. } => {

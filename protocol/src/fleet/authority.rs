@@ -4,6 +4,7 @@
 use crate::fleet::Fleet;
 use crate::fleet::command::{Command, Direction, NewRollout};
 use crate::fleet::event::Refusal;
+use crate::fleet::level::Rise;
 use crate::fleet::roster::Member;
 use crate::id::{GroupName, NodeId};
 use crate::mutant::{self, Mutant};
@@ -59,6 +60,7 @@ impl Command {
             Self::AllotVoter { .. } | Self::Decide(_) | Self::GrantMaintenance(_) => {
                 Authority::Voter
             }
+            Self::RaiseLevel(Rise { person: None, .. }) => Authority::Voter,
             Self::SetGroup { group, .. }
             | Self::Restart { group, .. }
             | Self::Steer { group, .. }
@@ -69,6 +71,7 @@ impl Command {
             }
             Self::CreateRollout(new) => Authority::Deployer(new),
             Self::Override { .. }
+            | Self::RaiseLevel(_)
             | Self::Remove { .. }
             | Self::WithdrawToken { .. }
             | Self::ExtendRights { .. }
@@ -221,7 +224,7 @@ mod tests {
 
     fn maintenance_of(number: u8) -> Command {
         let (node, work, person) = (node(number), "reboot".to_owned(), String::new());
-        Command::RequestMaintenance { node, work, person, ends_boot: None }
+        Command::RequestMaintenance { node, work, person, ends_boot: None, kind: None }
     }
 
     #[test]

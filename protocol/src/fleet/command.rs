@@ -7,8 +7,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::artifact::header::SignedHeader;
+use crate::codec::{Field, Variant};
 use crate::fleet::group::Ports;
-use crate::fleet::maintenance::WorkState;
+use crate::fleet::level::Rise;
+use crate::fleet::maintenance::{MaintenanceKind, WorkState};
 use crate::fleet::permit::{PermitKind, PermitPhase};
 use crate::fleet::policy::PolicyChange;
 use crate::fleet::task::TaskOutcome;
@@ -16,6 +18,7 @@ use crate::id::{
     BootId, Generation, GroupName, Incarnation, KeyId, LogIndex, MaintenanceId, MeshId, MeshName,
     NodeId, NodeName, Nonce, PermitId, ReleaseId, RolloutId, TaskName, ZoneName,
 };
+use crate::level::Level;
 use crate::membership::Address;
 use crate::slot::Slot;
 use crate::trust::certificate::{Certificate, ServerRights, SignedGrant};
@@ -33,6 +36,9 @@ pub enum Command {
         name: MeshName,
         /// Founding node.
         founder: Candidate,
+        /// Level at which the mesh begins.
+        #[serde(with = "Field::<3>")]
+        level: Level,
     },
     /// Admits a node as a member. Refused if the token is used up, or expired at the time in the log.
     Admit(Candidate),
@@ -228,6 +234,9 @@ pub enum Command {
         person: String,
         /// Boot that the work ends, if the work is a reboot.
         ends_boot: Option<BootId>,
+        /// Kind of the work; `None` below the third level, where its text tells.
+        #[serde(with = "Field::<3>")]
+        kind: Option<MaintenanceKind>,
     },
     /// Grants the permit for a maintenance that was requested.
     GrantMaintenance(MaintenanceGrant),
@@ -279,6 +288,8 @@ pub enum Command {
         /// Person who gave the order.
         person: String,
     },
+    /// Raises the level of the mesh. From then on, older daemons are refused.
+    RaiseLevel(#[serde(with = "Variant::<3>")] Rise),
 }
 
 impl Command {
@@ -299,6 +310,7 @@ impl Command {
             | Self::Remove { person, .. }
             | Self::Quarantine { person, .. } => (Some(person), None),
             Self::CreateRollout(new) => (Some(&new.person), None),
+            Self::RaiseLevel(rise) => (rise.person.as_ref(), None),
             Self::Override { reason, person, .. } => (Some(reason), Some(person)),
             Self::RequestMaintenance { work, person, .. } => (Some(work), Some(person)),
             Self::Decide(decision) => (decision.verdict.as_ref().and_then(Verdict::reason), None),

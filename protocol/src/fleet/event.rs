@@ -5,12 +5,13 @@ use crate::id::{
     Generation, GroupName, KeyName, LogIndex, MaintenanceId, NodeId, NodeName, PermitId, RolloutId,
     Version, VoterId,
 };
+use crate::level::Level;
 use crate::trust::credential::CREDENTIALS_MAX;
 
 /// Change that an entry made to the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Members joined, left, changed their addresses or restarted.
+    /// Members joined, left, changed their addresses or restarted, or need a higher level.
     RosterChanged,
     /// Member that is to become a voter with this id.
     VoterAllotted(VoterId, NodeId),
@@ -32,6 +33,17 @@ pub enum Refusal {
     /// Bytes in the log that are no command of this version.
     #[error("malformed entry: {0}")]
     Malformed(String),
+    /// Command or release that not every member may be able to read.
+    #[error(
+        "this needs level {needed}, and the mesh is at level {present}, at which its servers may run an older baton. For the \
+         servers that need the upgrade, and for the order that raises the level: baton level"
+    )]
+    NeedsLevel {
+        /// Lowest level that can read it.
+        needed: Level,
+        /// Level of the mesh.
+        present: Level,
+    },
     /// Mesh that is already founded.
     #[error("the mesh is founded already")]
     Founded,

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::codec::{self, Field};
 use crate::fleet::Fleet;
 use crate::fleet::command::MaintenanceGrant;
 use crate::fleet::event::{Event, Refusal};
@@ -16,12 +17,42 @@ use crate::fleet::group::Group;
 use crate::fleet::permit::{Permit, PermitKind, PermitPhase, Purpose};
 use crate::fleet::signed_command::VerifiedCommand;
 use crate::id::{BootId, GroupName, LogIndex, MaintenanceId, NodeId, PermitId};
+use crate::level::Level;
 use crate::limits::REASON_BYTES_MAX;
+use crate::mutant::{self, Mutant};
 use crate::text;
 
-/// First words of the work of an upgrade. The request has no field for this, because the version that is replaced must
-/// understand it.
+/// First words of the work of an upgrade. Below the third level, nothing else tells an upgrade from other work.
 pub const UPGRADE: &str = "upgrade of baton to ";
+
+/// Kind of the work on a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum MaintenanceKind {
+    /// Work for which the server leaves its balancers.
+    Work,
+    /// Replacement of baton itself. The services stay in use, and no rollout moves meanwhile.
+    Upgrade,
+}
+
+impl MaintenanceKind {
+    /// Returns the kind that was stated. Older programs state none, and mean the one that the text of the work shows.
+    pub fn of(stated: Option<Self>, work: &str) -> Self {
+        stated.unwrap_or(if work.starts_with(UPGRADE) { Self::Upgrade } else { Self::Work })
+    }
+
+    /// Returns the kind and the text with which a command asks for `work` in a mesh of `level`.
+    pub(crate) fn stated_at(self, level: Level, work: String) -> (Option<Self>, String) {
+        if level >= Level::THIRD || mutant::active(Mutant::NewFormTooEarly) {
+            return (Some(self), work);
+        }
+        match (self, Self::of(None, &work)) {
+            (Self::Work, Self::Upgrade) => (None, format!("manual {work}")),
+            (Self::Upgrade, Self::Work) => (None, format!("{UPGRADE}another version: {work}")),
+            _ => (None, work),
+        }
+    }
+}
 
 /// Maintenance of one server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +70,9 @@ pub struct Maintenance {
     /// Groups in which the server was out of service already when the permit was granted. The permit does not wait for
     /// these services for ever.
     pub ill_in: BTreeSet<GroupName>,
+    /// Kind of the work; `None` if it was requested below the third level.
+    #[serde(with = "Field::<3>")]
+    kind: Option<MaintenanceKind>,
 }
 
 /// State of the work on a server, as people and their commands report it.
@@ -66,9 +100,14 @@ impl WorkState {
 }
 
 impl Maintenance {
-    /// Returns whether the work replaces baton itself. The services stay in use, and no rollout moves meanwhile.
+    /// Returns the kind of the work.
+    pub fn kind(&self) -> MaintenanceKind {
+        MaintenanceKind::of(self.kind, &self.work)
+    }
+
+    /// Returns whether the work replaces baton itself.
     pub fn is_upgrade(&self) -> bool {
-        self.work.starts_with(UPGRADE)
+        self.kind() == MaintenanceKind::Upgrade
     }
 
     /// Describes the state of the server, with the command that ends the maintenance.
@@ -136,7 +175,7 @@ impl Fleet {
         index: LogIndex,
         verified: &VerifiedCommand,
         node: NodeId,
-        (work, person): (&str, &str),
+        (work, person, kind): (&str, &str, Option<MaintenanceKind>),
         ends_boot: Option<BootId>,
     ) -> Result<Vec<Event>, Refusal> {
         if !self.members.contains_key(&node) {
@@ -158,9 +197,10 @@ impl Fleet {
             group.maintenance_limit()?;
         }
         let id = MaintenanceId(index);
+        let kind = (codec::readable() >= Level::THIRD).then(|| MaintenanceKind::of(kind, work));
         let (work, person) = (work.to_owned(), person.to_owned());
         let (state, ill_in) = (WorkState::Open, BTreeSet::new());
-        self.waiting.insert(node, Maintenance { id, work, person, state, ends_boot, ill_in });
+        self.waiting.insert(node, Maintenance { id, work, person, state, ends_boot, ill_in, kind });
         Ok(vec![Event::MaintenanceChanged(id, node)])
     }
 
@@ -257,7 +297,7 @@ pub(super) mod tests {
         ) -> Result<MaintenanceId, Refusal> {
             let (work, person) = ("apt-get upgrade".to_owned(), "ann".to_owned());
             let (node, ends_boot) = (node(server), None);
-            let command = Command::RequestMaintenance { node, work, person, ends_boot };
+            let command = Command::RequestMaintenance { node, work, person, ends_boot, kind: None };
             let applied = self.ask(1, request, command);
             applied.outcome.map(|_| MaintenanceId(applied.index))
         }

@@ -12,6 +12,7 @@
 //! * [`canary`]: weights that give a release a share of the users; [`gate`]: checks between two stages
 //! * [`switch`]: the step of blue-green rollouts that moves all servers at once
 //! * [`maintenance`]: work of people on whole servers; [`task`]: commands that run once for each release
+//! * [`level`]: formats and rules that the mesh uses; `inheritance`: the state that a new log begins with
 //! * [`cap`]: members out of service in each protected set; `takeover`: return after the majority of the voters was lost
 
 pub mod audit;
@@ -23,7 +24,9 @@ pub mod event;
 pub mod freeze;
 pub mod gate;
 pub mod group;
+pub(crate) mod inheritance;
 pub mod join_token;
+pub mod level;
 pub mod maintenance;
 mod order_history;
 pub mod permit;
@@ -46,9 +49,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::assertion;
+use crate::codec::{self, Field};
 use crate::consensus::{CommittedEntry, VoterSet};
 use crate::id::{GroupName, KeyId, LogIndex, MeshId, MeshName, NodeId, PermitId, ReleaseId};
+use crate::level::Level;
 use crate::limits::{COMMAND_BYTES_MAX, REASON_BYTES_MAX};
+use crate::mutant::{self, Mutant};
 use crate::trust::credential::{KnownCredentials, SignedCredential};
 
 use audit::Audit;
@@ -67,6 +73,8 @@ use signed_command::{SignedCommand, VerifiedCommand};
 /// State that all nodes of the mesh agree on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fleet {
+    #[serde(with = "Field::<3>")]
+    level: Level,
     applied: LogIndex,
     mesh: Option<(MeshId, MeshName)>,
     tokens: BTreeMap<KeyId, KnownToken>,
@@ -98,7 +106,8 @@ pub struct Applied {
 }
 
 impl Fleet {
-    /// Applies the entry at `index`, which must be the one after [`Fleet::applied`].
+    /// Applies the entry at `index`, which must be the one after [`Fleet::applied`]. Meanwhile, [`codec::readable`] is the level
+    /// whose rules hold, and no frame above it can be read, such as the header of a release.
     ///
     /// # Panics
     /// `index` is not the next one. After a lost or repeated entry, this node would disagree with the mesh forever.
@@ -116,19 +125,27 @@ impl Fleet {
                 let text = format!("{} bytes, more than a command may have", bytes.len());
                 applied(None, Err(Refusal::Malformed(text)))
             }
-            CommittedEntry::Command(bytes) => match VerifiedCommand::read(bytes) {
-                Err(error) => applied(None, Err(Refusal::Malformed(error.to_string()))),
-                Ok(verified) => {
-                    let outcome = match self.check_authors(&verified) {
-                        Ok(()) => self.apply_once(index, &verified),
-                        Err(refusal) => Err(refusal), // not audited: otherwise anybody could fill the audit log
-                    };
-                    if assertion::ENABLED {
-                        self.check();
-                    }
-                    applied(Some((verified.by, verified.request)), outcome)
+            CommittedEntry::Command(bytes) => {
+                let level = self.level.max(Level::of_frame(bytes));
+                let verified = match codec::as_of(level, || VerifiedCommand::read(bytes)) {
+                    Ok(verified) => verified,
+                    Err(error) => return applied(None, Err(Refusal::Malformed(error.to_string()))),
+                };
+                // These refusals are not audited: otherwise anybody could fill the audit log.
+                let allowed = self.check_level(level, &verified.command);
+                let allowed = allowed.and_then(|()| self.check_authors(&verified));
+                let rules = if mutant::active(Mutant::NewRulesForOldEntry) {
+                    Level::HIGHEST
+                } else {
+                    level
+                };
+                let outcome = allowed
+                    .and_then(|()| codec::as_of(rules, || self.apply_once(index, &verified)));
+                if assertion::ENABLED {
+                    self.check();
                 }
-            },
+                applied(Some((verified.by, verified.request)), outcome)
+            }
         }
     }
 
@@ -186,7 +203,10 @@ impl Fleet {
             return Err(Refusal::Limit(format!("a text has at most {REASON_BYTES_MAX} bytes")));
         }
         match &verified.command {
-            Command::Found { mesh, name, founder } => self.found(*mesh, name, founder),
+            Command::Found { mesh, name, founder, level } => {
+                self.found(*mesh, name, founder, *level)
+            }
+            Command::RaiseLevel(rise) => self.raise_level(rise.level),
             Command::Admit(candidate) => self.admit(candidate, verified.at),
             Command::Describe { addresses, incarnation } => {
                 self.check_incarnation(by, *incarnation)?;
@@ -244,8 +264,8 @@ impl Fleet {
             Command::Override { permit, phase, fenced, .. } => {
                 self.close_by_override(*permit, *phase, *fenced)
             }
-            Command::RequestMaintenance { node, work, person, ends_boot } => {
-                self.request_maintenance(index, verified, *node, (work, person), *ends_boot)
+            Command::RequestMaintenance { node, work, person, ends_boot, kind } => {
+                self.request_maintenance(index, verified, *node, (work, person, *kind), *ends_boot)
             }
             Command::SettleTask { group, rollout, task, permit, is_done, .. } => {
                 self.settle_task(group, *rollout, (task, *permit), *is_done)

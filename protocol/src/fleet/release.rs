@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::artifact::header::{Header, SignedHeader};
+use crate::codec::Field;
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::permit::Permit;
@@ -23,6 +24,9 @@ pub struct Release {
     pub publisher: KeyId,
     /// Log entry that registered the release.
     pub registered_at: LogIndex,
+    /// Whether the release is older than this log, and was signed anew when the log began.
+    #[serde(with = "Field::<3>")]
+    pub is_inherited: bool,
 }
 
 impl Fleet {
@@ -62,7 +66,8 @@ impl Fleet {
         }
         self.forget_one_of(&header.service)?;
         let signed = signed.clone();
-        let release = Release { signed, header, publisher: key, registered_at: index };
+        let release =
+            Release { signed, header, publisher: key, registered_at: index, is_inherited: false };
         self.releases.insert(id, release);
         Ok(vec![Event::ReleaseRegistered])
     }

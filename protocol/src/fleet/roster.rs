@@ -11,6 +11,7 @@ use crate::fleet::event::{Event, Refusal};
 use crate::id::{
     Incarnation, LogIndex, MeshId, MeshName, NodeId, NodeName, ReleaseId, VoterId, ZoneName,
 };
+use crate::level::Level;
 use crate::limits::NODES_MAX;
 use crate::membership::Address;
 use crate::mutant::{self, Mutant};
@@ -50,6 +51,7 @@ impl Fleet {
         mesh: MeshId,
         name: &MeshName,
         founder: &Candidate,
+        level: Level,
     ) -> Result<Vec<Event>, Refusal> {
         if self.mesh.is_some() {
             return Err(Refusal::Founded);
@@ -58,6 +60,7 @@ impl Fleet {
             .map_err(|error| Refusal::Untrusted(error.to_string()))?;
         check_addresses(&founder.addresses)?;
         self.mesh = Some((mesh, name.clone()));
+        self.level = self.level.max(level);
         self.enter(founder, grant.rights);
         Ok(vec![Event::RosterChanged])
     }

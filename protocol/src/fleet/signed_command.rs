@@ -41,7 +41,7 @@ pub struct Statement {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedCommand {
     /// Encoded [`Statement`].
-    #[serde(with = "serde_bytes")]
+    #[serde(with = "codec::InnerFrame")]
     pub bytes: Vec<u8>,
     /// Signature of `bytes` by the node.
     pub by_node: Signature,

@@ -22,6 +22,7 @@ use crate::id::{
     ChunkHash, GroupName, Incarnation, KeyId, LogIndex, MeshId, NodeId, Nonce, PermitId, ReleaseId,
     RolloutId, Sequence, VoterId,
 };
+use crate::level::Level;
 use crate::time::UnixTime;
 use crate::trust;
 use crate::trust::certificate::{Certificate, MemberRole, ServerRights};
@@ -88,6 +89,7 @@ impl Mesh {
             mesh: MeshId(root.public()),
             name: "test".parse().unwrap(),
             founder: candidate(founder, 1),
+            level: Level::LOWEST,
         };
         mesh.ok(1, found);
         let voters = [(VoterId(1), node(1))].into();
@@ -936,5 +938,31 @@ fn commands_and_the_state_keep_their_form() {
     let signed = SignedCommand::sign(author, 1, LogIndex(2), order);
     let in_log = LogCommand { signed, at: UnixTime(50), refusal: Some("gone".into()) };
     values.push(("log-command", codec::encode(&in_log)));
+    values.extend(forms_of_the_third_level());
     crate::golden::holds("commands.txt", include_str!("../../golden/commands.txt"), &values);
+}
+
+fn forms_of_the_third_level() -> [(&'static str, Vec<u8>); 4] {
+    let (mut mesh, level) = (Mesh::new(3, "1"), Level::THIRD);
+    let rise = Command::RaiseLevel(super::level::Rise { level, person: Some("ann".into()) });
+    let (work, person, kind) =
+        ("patch".into(), "ann".into(), Some(super::maintenance::MaintenanceKind::Upgrade));
+    let request =
+        Command::RequestMaintenance { node: node(2), work, person, ends_boot: None, kind };
+    let (root, _) = test_signer();
+    let founder = candidate(trust::founder(&root, [9; 32], node(1)), 1);
+    let found = Command::Found {
+        mesh: MeshId(root.public()),
+        name: "test".parse().unwrap(),
+        founder,
+        level,
+    };
+    mesh.ok(1, rise.clone());
+    mesh.ask(1, 1, request.clone()).outcome.unwrap();
+    [
+        ("Found, level 3", codec::encode(&found)),
+        ("RaiseLevel", codec::encode(&rise)),
+        ("RequestMaintenance, level 3", codec::encode(&request)),
+        ("state, level 3", codec::encode(&mesh.fleet)),
+    ]
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::id::{NodeId, ZoneName};
+use crate::level::Level;
 use crate::membership::{Address, Roster};
 
 /// Change of a connection, reported by the driver.
@@ -15,6 +16,8 @@ pub enum ConnectionEvent {
         node: NodeId,
         /// Dialed address, if this node opened the connection.
         address: Option<Address>,
+        /// Highest level that both nodes understand.
+        level: Level,
     },
     /// A connection was closed.
     Disconnected {

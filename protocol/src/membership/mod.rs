@@ -176,7 +176,7 @@ impl Membership {
 
     fn take_connection(&mut self, now: Instant, event: ConnectionEvent) {
         match event {
-            ConnectionEvent::Connected { node, address } => self.connected(now, node, address),
+            ConnectionEvent::Connected { node, address, .. } => self.connected(now, node, address),
             ConnectionEvent::Disconnected { node } => self.disconnected(now, node),
             ConnectionEvent::DialFailed { address } => self.dialer.failed(now, &address),
         }

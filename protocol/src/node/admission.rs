@@ -65,6 +65,9 @@ impl Node {
         if self.fleet().members().contains_key(&from) {
             return self.send(from, &Message::Verdict(Ok(())));
         }
+        if self.levels.is_below(from, self.fleet().level()) {
+            return self.send(from, &Message::Verdict(Err(self.needs_upgrade())));
+        }
         // If there is no leader, the candidate asks again.
         let after = self.fleet().applied();
         self.requests.add(now, Asker::Candidate(from), after, Command::Admit(candidate));

@@ -16,15 +16,17 @@ use crate::{consensus, replica, swarm};
 impl Node {
     pub(super) fn take_connection(&mut self, now: Instant, event: ConnectionEvent) {
         match event {
-            ConnectionEvent::Connected { node, .. } => {
+            ConnectionEvent::Connected { node, level, .. } => {
                 if let Err(denied) = self.sessions.open(node) {
                     return self.hang_up(node, denied.to_string());
                 }
+                self.levels.open(node, level);
                 self.membership.handle(now, membership::Input::Connection(event));
                 self.send(node, &Message::Proof(self.config.certificate.clone()));
             }
             ConnectionEvent::Disconnected { node } => {
                 self.sessions.close(node);
+                self.levels.close(node);
                 self.membership.handle(now, membership::Input::Connection(event));
                 self.replica.handle(now, replica::Input::Down(node));
                 self.tell_voter(now, consensus::Input::PeerLost(node));
@@ -63,6 +65,9 @@ impl Node {
     }
 
     fn admit(&mut self, now: Instant, node: NodeId) {
+        if self.levels.is_below(node, self.fleet().level()) {
+            return self.refuse_old(now, node);
+        }
         self.outputs.push_back(Output::Admit(node));
         self.membership.handle(now, membership::Input::Admitted { node });
         self.tell_voter(now, consensus::Input::PeerConnected(node));
@@ -89,5 +94,6 @@ impl Node {
                 _ => self.hang_up(node, "it is no member of the mesh".to_owned()),
             }
         }
+        self.refuse_old_members(now);
     }
 }

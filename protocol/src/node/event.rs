@@ -9,14 +9,15 @@ use crate::agent::task::TaskAction;
 use crate::artifact::header::SignedHeader;
 use crate::disk::{Batch, Token};
 use crate::fleet::command::{Direction, Order};
-use crate::fleet::maintenance::WorkState;
+use crate::fleet::maintenance::{MaintenanceKind, WorkState};
 use crate::fleet::policy::PolicyChange;
 use crate::fleet::signed_command::OutsideOrder;
 use crate::fleet::task::TaskOutcome;
 use crate::id::{
-    GroupName, Incarnation, KeyId, MaintenanceId, NodeId, NodeName, PermitId, ReleaseId, RequestId,
-    RolloutId, TaskName,
+    GroupName, Incarnation, KeyId, LogIndex, MaintenanceId, NodeId, NodeName, PermitId, ReleaseId,
+    RequestId, RolloutId, TaskName,
 };
+use crate::level::Level;
 use crate::membership::{ConnectionCommand, ConnectionEvent};
 use crate::slot::InstanceName;
 use crate::swarm::{TransferCommand, TransferEvent};
@@ -149,6 +150,13 @@ pub enum Note {
         /// Later incarnation.
         by: Incarnation,
     },
+    /// This node applies no more entries, because it cannot read the next one.
+    LogStopped {
+        /// Index of that entry.
+        index: LogIndex,
+        /// Level that a daemon needs for it.
+        level: Level,
+    },
     /// The voter of this node has failed. Chunks and services are not affected.
     ControlFailed {
         /// Description of the failure.
@@ -241,6 +249,8 @@ pub enum Operation {
         person: String,
         /// Whether the work is a reboot. Only the server itself may ask for that.
         reboots: bool,
+        /// Kind of the work.
+        kind: MaintenanceKind,
     },
     /// Report the state of the work on a server, for example that it is over.
     ReportWork {
@@ -295,6 +305,11 @@ pub enum Operation {
     /// Start a rollout, by an order that an operator outside the mesh has signed. See
     /// [`Node::draft_deployment`](super::Node::draft_deployment).
     Outside(OutsideOrder),
+    /// Raise the level of the mesh to that of this node.
+    RaiseLevel {
+        /// Person who asked.
+        person: String,
+    },
     /// Remove a node from the mesh.
     Remove {
         /// Node to remove.

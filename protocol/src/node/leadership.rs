@@ -79,6 +79,7 @@ impl Node {
         if self.leader == Some(from) {
             self.leader_heard = now;
             self.leader_term = self.leader_term.max(round.term);
+            self.tell_upgrade(from);
             self.agent.handle(now, agent::Input::Asked(round));
         }
     }

@@ -7,6 +7,7 @@ use crate::codec;
 use crate::consensus;
 use crate::gossip;
 use crate::id::{NodeId, ServiceName};
+use crate::level::Level;
 use crate::limits::CONTROL_FRAME_BYTES_MAX;
 use crate::machine::Machine as _;
 use crate::membership;
@@ -23,6 +24,9 @@ use crate::wire::Message;
 impl Node {
     pub(super) fn send(&mut self, to: NodeId, message: &Message) {
         let frame = codec::encode(message);
+        if self.levels.is_below(to, Level::of_frame(&frame)) {
+            return self.hang_up(to, "its baton is too old for what it must be told".to_owned());
+        }
         self.outputs.push_back(Output::Send { to, frame });
     }
 
@@ -85,6 +89,7 @@ impl Node {
                 }
             }
             Message::Ask(round) => self.take_question(now, from, round),
+            Message::Upgraded(at) => self.levels.upgraded(from, at),
             Message::Report(report) => self.take_report(now, from, report),
             Message::Balancers(permit, group, update) => {
                 if self.leader == Some(from) {

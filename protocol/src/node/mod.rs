@@ -17,6 +17,7 @@
 //! * `connections` and [`sessions`]: open connections, and how far each is trusted; `messages`: what comes over them
 //! * `operations`: requests of people; [`requests`]: their repetition; `proposals`: commands on their way into the log;
 //!   `updates`: changes of the replicated state that the machines of this node must still be told
+//! * `levels`: what the other nodes understand, and the rise of the mesh's level
 //! * `outside_orders`: orders that were signed outside the mesh
 //! * `removals`: servers that are cut off at once; `takeover`: return after the majority of the voters was lost
 //! * `leadership`: the leader of the log; `own_voter`: the voter of this node; `voters`: which nodes are believed about
@@ -28,6 +29,7 @@ pub mod event;
 #[cfg(test)]
 mod golden;
 mod leadership;
+mod levels;
 mod messages;
 mod operations;
 mod outside_orders;
@@ -51,6 +53,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::agent::{self, Agent};
 use crate::assertion;
+use crate::codec;
 use crate::consensus::{self, Voter, VoterRole};
 use crate::coordinator::Coordinator;
 use crate::disk::{Batch, Token, Write};
@@ -68,11 +71,13 @@ use crate::trust::credential::Signer;
 use crate::trust::takeover::SignedTakeover;
 
 pub use event::{Answer, Failure, Input, Note, Operation, Output};
+pub use levels::{Outlook, RISES_AFTER};
 pub use relay::SignedBatch;
 pub use start::NodeConfig;
 pub use stored::StartError;
 
 use admission::Application;
+use levels::Levels;
 use registration::Registration;
 use relay::Relay;
 use removals::Removals;
@@ -97,6 +102,7 @@ enum Owner {
 pub struct Node {
     config: NodeConfig,
     sessions: Sessions,
+    levels: Levels,
     membership: Membership,
     gossip: Gossip,
     swarm: Swarm,
@@ -295,9 +301,11 @@ impl Machine for Node {
 
     fn handle(&mut self, now: Instant, input: Input) {
         let is_timeout = matches!(input, Input::Timeout);
-        self.take(now, input);
-        self.wake(now);
-        let is_settled = (0..ROUNDS_MAX).any(|_| !self.route(now));
+        let is_settled = codec::as_of(self.config.level, || {
+            self.take(now, input);
+            self.wake(now);
+            (0..ROUNDS_MAX).any(|_| !self.route(now))
+        });
         assertion::holds(is_settled, || "outputs go round in circles".to_owned());
         if assertion::ENABLED && is_timeout {
             self.check();

@@ -4,8 +4,10 @@ use crate::fleet::Applied;
 use crate::fleet::command::{Command, NewRollout};
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
+use crate::fleet::level::Rise;
 use crate::fleet::rollout::Rollout;
 use crate::id::{Generation, GroupName, NodeId, NodeName, RequestId};
+use crate::level::Level;
 use crate::mutant::{self, Mutant};
 use crate::node::Node;
 use crate::node::event::{Answer, Failure, Operation, Output};
@@ -46,7 +48,15 @@ impl Node {
             Operation::SetGroup { group, change, person } => {
                 Command::SetGroup { group, change, person }
             }
-            Operation::Register { header } => Command::Register { header },
+            Operation::Register { header } => {
+                let (needed, present) = (Level::of_frame(&header.bytes), self.fleet().level());
+                if needed > present {
+                    return Err(Failure::Refused(
+                        Refusal::NeedsLevel { needed, present }.to_string(),
+                    ));
+                }
+                Command::Register { header }
+            }
             Operation::Deploy { group, release, direction, person } => {
                 let expected = self.generation(&group)?;
                 Command::CreateRollout(NewRollout { group, release, expected, direction, person })
@@ -79,13 +89,17 @@ impl Node {
                 })?;
                 Command::Override { permit, phase: known.phase, fenced, reason, person }
             }
-            Operation::Maintain { node, work, person, reboots } => {
+            Operation::Maintain { node, work, person, reboots, kind } => {
                 let node = self.named_or_this(node)?;
                 if reboots && node != self.config.node {
                     return Err(Failure::Refused("a server reboots only itself".to_owned()));
                 }
                 let ends_boot = reboots.then_some(self.config.boot);
-                Command::RequestMaintenance { node, work, person, ends_boot }
+                let (kind, work) = kind.stated_at(self.fleet().level(), work);
+                Command::RequestMaintenance { node, work, person, ends_boot, kind }
+            }
+            Operation::RaiseLevel { person } => {
+                Command::RaiseLevel(Rise { level: self.config.level, person: Some(person) })
             }
             Operation::ReportWork { node, maintenance, state, person } => {
                 let node = self.named_or_this(node)?;

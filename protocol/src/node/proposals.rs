@@ -7,6 +7,7 @@ use crate::fleet::authority::Authority;
 use crate::fleet::command::{CloseProof, Command};
 use crate::fleet::signed_command::{LogCommand, SignedCommand};
 use crate::id::{LogIndex, NodeId};
+use crate::level::Level;
 use crate::machine::Machine as _;
 use crate::mutant::{self, Mutant};
 use crate::node::Node;
@@ -36,6 +37,10 @@ impl Node {
         let mut signed = self.sign(request, after, command.clone());
         if let Some(Outsider { signature, .. }) = outsider {
             signed.by_operator = Some(signature);
+        }
+        if self.levels.is_below(leader, Level::of_frame(&signed.bytes)) {
+            let obstacle = format!("{} needs the upgrade first", self.fleet().called(leader));
+            return self.not_taken(now, request, obstacle);
         }
         if leader != self.config.node {
             return self.send(leader, &Message::Propose(signed));
@@ -82,6 +87,9 @@ impl Node {
         signed: SignedCommand,
         command: &Command,
     ) -> Result<(), String> {
+        if self.leads() {
+            self.check_readers(now, &signed, command)?;
+        }
         let Some(coordinator) = &mut self.coordinator else {
             return Err("this node does not lead the log".to_owned());
         };

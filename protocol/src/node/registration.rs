@@ -43,6 +43,7 @@ impl Node {
         self.forget_silent_leader(now);
         self.settle_removals(now);
         self.search_voter(now);
+        self.raise_level_when_due(now);
         let Some(member) = self.fleet().members().get(&self.config.node).cloned() else {
             return self.apply(now);
         };

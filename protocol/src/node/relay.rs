@@ -39,7 +39,7 @@ pub struct SignedBatch {
     /// Leader that has signed.
     pub by: NodeId,
     /// Encoded mesh, index of the first entry, and entries.
-    #[serde(with = "serde_bytes")]
+    #[serde(with = "codec::InnerFrame")]
     pub bytes: Vec<u8>,
     /// Signature of `bytes`.
     pub signature: Signature,

@@ -10,6 +10,7 @@ use crate::disk::Key;
 use crate::fleet::command::Command;
 use crate::fleet::signed_command::SignedCommand;
 use crate::id::NodeId;
+use crate::level::Level;
 use crate::node::event::Failure;
 use crate::node::requests::OWN;
 use crate::node::sessions::Denied;
@@ -89,6 +90,7 @@ impl Node {
         let (fleet, operator) = (self.fleet(), operator.as_ref());
         let command = &statement.command;
         let is_allowed = statement.mesh == self.config.mesh
+            && fleet.check_level(Level::of_frame(&signed.bytes), command).is_ok()
             && !fleet.has_refused(signed)
             && fleet.check_author(self.wall_clock, statement.by, operator, command).is_ok()
             && !self.removals.contains(statement.by);

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::consensus::{self, Voter, VoterRole};
+use crate::consensus::{self, TakeoverStart, Voter, VoterRole};
 use crate::disk::{Key, Value};
+use crate::fleet::Fleet;
 use crate::fleet::command::{Candidate, Command};
 use crate::fleet::group::Ports;
 use crate::fleet::signed_command::{Author, LogCommand};
@@ -13,10 +14,13 @@ use crate::id::{
     BootId, GateName, GroupName, Incarnation, LogIndex, MeshId, MeshName, NodeId, NodeName, Term,
     VoterId, ZoneName,
 };
+use crate::level::Level;
+use crate::limits::LOG_TAIL_ENTRIES;
 use crate::machine::Machine as _;
 use crate::membership::{self, Address, Membership};
 use crate::mutant::{self, Mutant};
 use crate::node::admission::Application;
+use crate::node::levels::Levels;
 use crate::node::registration::Registration;
 use crate::node::relay::Relay;
 use crate::node::requests::{OWN, Requests};
@@ -55,6 +59,10 @@ pub struct NodeConfig {
     pub certificate: Certificate,
     /// Present boot of the machine.
     pub boot: BootId,
+    /// Highest level that the node understands. Only the simulator has nodes below [`Level::HIGHEST`].
+    pub level: Level,
+    /// Time at which the node got the program that it runs.
+    pub upgraded_at: UnixTime,
     /// Requested name.
     pub name: NodeName,
     /// Failure domain of the node.
@@ -76,7 +84,7 @@ pub struct NodeConfig {
     /// Seed of the node's random generator. It must never be used twice.
     pub seed: u64,
     /// Number of log entries between two snapshots, which are also kept for followers. Usually
-    /// [`LOG_TAIL_ENTRIES`](crate::limits::LOG_TAIL_ENTRIES).
+    /// [`LOG_TAIL_ENTRIES`].
     pub log_tail: usize,
     /// Interval at which neighbors are told of new chunks.
     pub pace: swarm::Pace,
@@ -118,16 +126,43 @@ impl Node {
         let settings = consensus::VoterConfig::with_tail(config.seed, config.log_tail);
         let mut node = Self::assemble(config, now, StoredNode::default());
         node.wall_clock = wall_clock;
-        let founder = node.candidate(node.incarnation);
-        let (mesh, by) = (node.config.mesh, node.config.node);
-        let command = Command::Found { mesh, name, founder };
-        let signed = node.sign(OWN, LogIndex::default(), command);
-        let command = Some(codec::encode(&LogCommand { signed, at: wall_clock, refusal: None }));
-        node.voter = Some(Voter::found(settings, FIRST_VOTER, by, now, command)?);
+        let command = Some(node.founding_command(name));
+        node.voter = Some(Voter::found(settings, FIRST_VOTER, node.config.node, now, command)?);
         // The incarnation must reach the disk in the same batch as the voter. A disk with only one of them would
         // neither be empty, to found the mesh again, nor complete, to continue.
         node.collect_voter(now);
         Ok(node)
+    }
+
+    /// Creates the first node of a mesh whose log begins with an `inherited` state. Its disk has only journals and addresses.
+    ///
+    /// # Errors
+    /// The disk has a value that this version cannot read.
+    pub fn found_on(
+        config: NodeConfig,
+        (now, wall_clock): (Instant, UnixTime),
+        name: MeshName,
+        disk: &BTreeMap<Key, Value>,
+        inherited: &Fleet,
+    ) -> Result<Self, StartError> {
+        let settings = consensus::VoterConfig::with_tail(config.seed, config.log_tail);
+        let mut node = Self::assemble(config, now, StoredNode::read(disk)?);
+        node.wall_clock = wall_clock;
+        let (at, command) = (inherited.applied().next(), node.founding_command(name));
+        let (voter, term, with) = (VoterId(at.0), Term(1), Vec::new());
+        let start = TakeoverStart { voter, node: node.config.node, at, term, command, with };
+        let state = |voters: &_| codec::encode(&inherited.continued_at(at, voters));
+        node.voter = Some(Voter::take_over(settings, start, now, state)?);
+        node.collect_voter(now);
+        Ok(node)
+    }
+
+    fn founding_command(&self, name: MeshName) -> Vec<u8> {
+        let (mesh, level, founder) =
+            (self.config.mesh, self.config.level, self.candidate(self.incarnation));
+        let signed =
+            self.sign(OWN, LogIndex::default(), Command::Found { mesh, name, founder, level });
+        codec::encode(&LogCommand { signed, at: self.wall_clock, refusal: None })
     }
 
     /// Starts a node in a new incarnation, from the state on its disk.
@@ -140,7 +175,9 @@ impl Node {
         wall_clock: UnixTime,
         disk: &BTreeMap<Key, Value>,
     ) -> Result<Self, StartError> {
-        Self::go_on(config, now, wall_clock, disk, StoredNode::read(disk)?)
+        codec::as_of(config.level, || {
+            Self::go_on(config, now, wall_clock, disk, StoredNode::read(disk)?)
+        })
     }
 
     /// Starts a node like [`Node::start`], but with the given replicated state instead of the one on disk. The
@@ -156,6 +193,22 @@ impl Node {
         state: Arc<ReplicatedState>,
     ) -> Result<Self, StartError> {
         Self::go_on(config, now, wall_clock, disk, StoredNode { state, ..StoredNode::read(disk)? })
+    }
+
+    /// Checks that a node can start from a disk.
+    ///
+    /// # Errors
+    /// The disk has a value that this version cannot read.
+    pub fn check_disk(disk: &BTreeMap<Key, Value>) -> Result<(), StartError> {
+        StoredNode::read(disk)?;
+        if disk.contains_key(&Key::Voter) {
+            Voter::restore(
+                consensus::VoterConfig::with_tail(0, LOG_TAIL_ENTRIES),
+                Instant::ZERO,
+                disk,
+            )?;
+        }
+        Ok(())
     }
 
     fn go_on(
@@ -196,6 +249,7 @@ impl Node {
         let write = (Key::Incarnation, Some(codec::encode(&incarnation).into()));
         Self {
             sessions: Sessions::default(),
+            levels: Levels::default(),
             membership,
             gossip: Gossip::new(rng.next_u64()),
             swarm,

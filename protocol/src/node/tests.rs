@@ -6,6 +6,7 @@ use crate::codec;
 use crate::fleet::command::Command;
 use crate::fleet::group::Ports;
 use crate::id::{BootId, Incarnation, LogIndex, MeshId, NodeId, RequestId};
+use crate::level::Level;
 use crate::limits::LOG_TAIL_ENTRIES;
 use crate::machine::Machine as _;
 use crate::membership::ConnectionEvent;
@@ -20,6 +21,7 @@ use crate::trust::token::{Contacts, JoinToken, KnownVoters, Terms, founder};
 use crate::wire::Message;
 
 mod attacks;
+mod levels;
 mod lost_servers;
 
 const TODAY: UnixTime = UnixTime(1_800_000_000);
@@ -33,6 +35,8 @@ fn config(key: SecretKey, mesh: MeshId, certificate: Certificate, name: &str) ->
         mesh,
         certificate,
         boot: BootId(1),
+        level: Level::HIGHEST,
+        upgraded_at: UnixTime(0),
         name: name.parse().unwrap(),
         zone: None,
         addresses: vec!["10.0.0.1:7400".parse().unwrap()],
@@ -94,7 +98,11 @@ impl Pair {
         for (at, node) in [(0, second), (1, first)] {
             pair.peers[at].handle(
                 pair.now,
-                Input::Connection(ConnectionEvent::Connected { node, address: None }),
+                Input::Connection(ConnectionEvent::Connected {
+                    node,
+                    address: None,
+                    level: Level::HIGHEST,
+                }),
             );
         }
         pair

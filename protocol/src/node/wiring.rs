@@ -7,6 +7,7 @@ use crate::coordinator::{self, Coordinator};
 use crate::disk::Key;
 use crate::gossip;
 use crate::id::{LogIndex, ReleaseId};
+use crate::level::Level;
 use crate::machine::Machine as _;
 use crate::membership;
 use crate::node::event::{Note, Output};
@@ -86,11 +87,12 @@ impl Node {
         any
     }
 
-    /// Keeps and spreads a release only if a publisher of the mesh has signed it.
+    /// Keeps and spreads a release only if a publisher of the mesh has signed it, and every member can read it.
     fn judge_header(&mut self, now: Instant, header: SignedHeader) {
         let release = header.id();
         let known = self.fleet().credentials();
-        let keep = trust::release::verify(&header, self.config.mesh, known).is_ok();
+        let is_readable = Level::of_frame(&header.bytes) <= self.fleet().level();
+        let keep = is_readable && trust::release::verify(&header, self.config.mesh, known).is_ok();
         self.gossip.handle(now, gossip::Input::Verdict { release, keep });
         if keep {
             self.agent.handle(now, agent::Input::Heard(header));
@@ -175,6 +177,9 @@ impl Node {
             any = true;
             match output {
                 replica::Output::Applied(applied) => self.applied(now, &applied),
+                replica::Output::Stopped(index, level) => {
+                    self.outputs.push_back(Output::Note(Note::LogStopped { index, level }));
+                }
                 replica::Output::Replaced => {
                     self.pending_updates = PendingUpdates::all();
                 }

@@ -111,7 +111,7 @@ impl Replica {
             let bytes = good.then_some(download.bytes);
             self.outputs.push_back(Output::Fetched(download.index, bytes));
         } else if good {
-            self.install(now, &download.bytes);
+            self.install(now, download.index, &download.bytes);
             self.pull(now, download.from);
         }
     }

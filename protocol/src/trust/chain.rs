@@ -2,6 +2,7 @@
 
 use crate::artifact::header::Signature;
 use crate::codec::{self, DecodeError};
+use crate::first_format::{FirstGrant, or_first};
 use crate::id::{MeshId, NodeId};
 use crate::time::UnixTime;
 use crate::trust::certificate::{Certificate, Grant, MemberRole, SignedGrant};
@@ -71,7 +72,7 @@ pub(super) fn verify_grant(
     if bytes.len() > GRANT_BYTES_MAX {
         return Err(ChainError::TooLarge(bytes.len()));
     }
-    let grant: Grant = codec::decode(bytes)?;
+    let grant = read_grant(bytes)?;
     if grant.mesh != mesh {
         return Err(ChainError::WrongMesh { expected: mesh, found: grant.mesh });
     }
@@ -80,13 +81,17 @@ pub(super) fn verify_grant(
     Ok(grant)
 }
 
+fn read_grant(bytes: &[u8]) -> Result<Grant, DecodeError> {
+    or_first::<FirstGrant, _>(codec::decode(bytes), bytes)
+}
+
 impl Certificate {
     /// Returns the grant that the certificate is based on, without a check of any signature.
     ///
     /// # Errors
     /// The grant cannot be decoded.
     pub fn grant(&self) -> Result<Grant, DecodeError> {
-        codec::decode(&self.grant)
+        read_grant(&self.grant)
     }
 }
 

@@ -154,7 +154,11 @@ fn signer(bytes: &[u8], signature: &ReleaseSignature, mesh: MeshId) -> Option<Cr
 impl Signer {
     /// Returns the signed form of `header`.
     pub fn sign(&self, header: &Header) -> SignedHeader {
-        let bytes = codec::encode(header);
+        self.sign_frame(codec::encode(header))
+    }
+
+    /// Signs a header that is encoded already, so that the release keeps its id.
+    pub fn sign_frame(&self, bytes: Vec<u8>) -> SignedHeader {
         let by_publisher = self.key().sign(SignaturePurpose::Release, &bytes);
         let credential = self.signed_credential().clone();
         SignedHeader { bytes, signatures: vec![ReleaseSignature { credential, by_publisher }] }

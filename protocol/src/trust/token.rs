@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::artifact::header::Signature;
 use crate::codec::{self, DecodeError};
+use crate::first_format;
 use crate::id::{KeyId, LogIndex, MeshId, MeshName, NodeId};
 use crate::time::UnixTime;
 use crate::trust::armor::{self, ArmorError};
@@ -37,6 +38,9 @@ pub enum TokenError {
     /// Undamaged text with unknown content.
     #[error("the token cannot be read: {0}")]
     Malformed(#[from] DecodeError),
+    /// Token of the first format.
+    #[error("the token is from before baton migrate; make a new one with baton token")]
+    FirstFormat,
     /// Grant that the root key of the mesh did not sign.
     #[error("the token is forged: {0}")]
     Chain(#[from] ChainError),
@@ -244,7 +248,11 @@ impl FromStr for JoinToken {
             ArmorError::Prefix => TokenError::Prefix,
             ArmorError::Damaged => TokenError::Checksum,
         })?;
-        Self::from_body(codec::decode(&body)?)
+        let read = codec::decode(&body);
+        Self::from_body(read.map_err(|error| match first_format::is_token(&body) {
+            true => TokenError::FirstFormat,
+            false => error.into(),
+        })?)
     }
 }
 

@@ -180,6 +180,7 @@ fn leaders() -> Vec<(&'static str, Message)> {
         ("query-answer", Message::QueryAnswer(1, vec![3])),
         ("pull-batches", Message::PullBatches(LogIndex(7))),
         ("batches", Message::Batches(vec![batch])),
+        ("upgraded", Message::Upgraded(UnixTime(50))),
     ]
 }
 

@@ -4,6 +4,7 @@
 
 mod dependencies;
 mod documents;
+mod released;
 mod scripts;
 mod tiers;
 

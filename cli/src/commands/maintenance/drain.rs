@@ -7,7 +7,7 @@ use baton_protocol::id::NodeName;
 use serde_json::json;
 
 use super::wait::{End, Goal, wait};
-use super::{by_hand, check_services, report, request};
+use super::{Work, check_services, report, request};
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::done;
@@ -53,7 +53,7 @@ pub struct ReturnArguments {
 pub async fn run(shared: &Shared, arguments: DrainArguments) -> Outcome {
     let DrainArguments { node, reason, timeout } = arguments;
     let mut signals = Signals::catch()?;
-    let id = request(&shared.client(), Some(node.clone()), by_hand(reason), false).await?;
+    let id = request(&shared.client(), Some(node.clone()), Work::Described(reason)).await?;
     match wait(shared, &mut signals, id, Goal::Out, timeout).await? {
         End::Reached => {
             let words =

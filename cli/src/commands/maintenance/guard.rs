@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use super::wait::{End, Goal, wait};
-use super::{by_hand, check_services, reboot, report, request};
+use super::{Work, check_services, reboot, report, request};
 use crate::commands::adopt::changes;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, code_of};
@@ -68,13 +68,12 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Returns the work in words, for every status.
-    fn work(&self) -> String {
+    fn work(&self) -> Work {
         if self.reboot {
-            return "reboot".to_owned();
+            return Work::Reboot;
         }
         let words: Vec<_> = self.command.iter().map(|word| word.to_string_lossy()).collect();
-        by_hand(text::shorten(&words.join(" "), WORK_BYTES_MAX))
+        Work::Described(text::shorten(&words.join(" "), WORK_BYTES_MAX))
     }
 }
 
@@ -96,8 +95,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
     changes::describe_hidden(shared, arguments.group.as_ref())
         .iter()
         .for_each(|warning| tell_line(warning));
-    let work = (server.as_str(), arguments.work(), arguments.reboot);
-    let id = take_permit(shared, &mut signals, work, arguments.timeout).await?;
+    let id =
+        take_permit(shared, &mut signals, &server, arguments.work(), arguments.timeout).await?;
     if arguments.reboot {
         return reboot::run(shared, id, &server).await;
     }
@@ -125,11 +124,24 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
 pub async fn take_permit(
     shared: &Shared,
     signals: &mut Signals,
-    (server, work, reboots): (&str, String, bool),
+    server: &str,
+    work: Work,
     timeout: Duration,
 ) -> Result<MaintenanceId, Failed> {
-    let not_done = if reboots { "there is no reboot" } else { "the command was not run" };
-    let id = request(&shared.client(), None, work, reboots).await?;
+    let not_done =
+        if matches!(work, Work::Reboot) { "there is no reboot" } else { "the command was not run" };
+    let id = request(&shared.client(), None, work).await?;
+    await_permit(shared, signals, (server, id), not_done, timeout).await
+}
+
+/// Waits for the permit of a request, and withdraws the request if it does not come. `not_done` says what then fails to happen.
+pub async fn await_permit(
+    shared: &Shared,
+    signals: &mut Signals,
+    (server, id): (&str, MaintenanceId),
+    not_done: &str,
+    timeout: Duration,
+) -> Result<MaintenanceId, Failed> {
     match wait(shared, signals, id, Goal::Out, timeout).await {
         Ok(End::Reached) => Ok(id),
         Ok(End::Returned) => {

@@ -11,21 +11,36 @@ mod wait;
 
 use baton_node::api::request::{Accepted, MaintenanceRequest, WorkReport};
 use baton_node::api::view::{PermitView, Status};
-use baton_protocol::fleet::maintenance::{UPGRADE, WorkState};
+use baton_protocol::fleet::maintenance::{MaintenanceKind, UPGRADE, WorkState};
 use baton_protocol::id::{MaintenanceId, NodeName};
 
 use crate::client::Client;
 use crate::context::person;
 use crate::exit::{Exit, Failed};
 
+/// Work for which a server needs a permit.
+pub enum Work {
+    /// Command, or a person's reason.
+    Described(String),
+    Reboot,
+    /// Upgrade of baton to this version.
+    Upgrade(String),
+}
+
 /// Requests maintenance of a server, by default of the one whose daemon is asked.
 async fn request(
     client: &Client,
     node: Option<NodeName>,
-    work: String,
-    reboots: bool,
+    work: Work,
 ) -> Result<MaintenanceId, Failed> {
-    let request = MaintenanceRequest { node, work, reboots, person: person() };
+    let reboots = matches!(work, Work::Reboot);
+    let (kind, work) = match work {
+        Work::Described(text) => (MaintenanceKind::Work, text),
+        Work::Reboot => (MaintenanceKind::Work, "reboot".to_owned()),
+        // The daemon that is replaced may know an upgrade only by these words.
+        Work::Upgrade(version) => (MaintenanceKind::Upgrade, format!("{UPGRADE}{version}")),
+    };
+    let request = MaintenanceRequest { node, work, kind: Some(kind), reboots, person: person() };
     let answer = client.post::<Accepted>("/v1/maintenance", &request).await;
     let accepted = answer.map_err(|failed| match failed.exit {
         // The log may take the request later, when nobody waits for it any more.
@@ -39,11 +54,6 @@ async fn request(
         _ => failed,
     })?;
     accepted.maintenance.ok_or_else(|| Failed::error("the daemon names no maintenance"))
-}
-
-/// Returns a person's description of the work in words that no daemon takes for an upgrade of baton, which drains nothing.
-fn by_hand(work: String) -> String {
-    if work.starts_with(UPGRADE) { format!("manual {work}") } else { work }
 }
 
 /// Checks that all services of a server are in use after its maintenance. The permit may have closed without them.

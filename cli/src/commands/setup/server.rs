@@ -1,6 +1,7 @@
 //! Steps on another server. Each one finds out first whether it is done already.
 
 use baton_node::api::view::{NodeView, Status};
+use baton_node::succession::import;
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::trust::credential::{Rights, Scope};
 
@@ -27,10 +28,14 @@ exit 1"#;
 /// Installs the package, unless this version is there. Returns whether anything was changed.
 pub async fn install(server: &Remote, package: &Package) -> Result<bool, Failed> {
     let installed = server.run(INSTALLED, Input::Nothing)?.stdout;
-    if installed.trim() == format!("installed {}", package.version) {
+    // A program from before the levels has the same version.
+    if installed.trim() == format!("installed {}", package.version)
+        && server.run("baton level highest", Input::Nothing)?.succeeded
+    {
         return Ok(false);
     }
-    let ended = server.run(package::INSTALL, Input::File(package.open().await?))?;
+    let script = format!("set -- --reinstall\n{}", package::INSTALL);
+    let ended = server.run(&script, Input::File(package.open().await?))?;
     package::check_installed(&ended)
         .map_err(|why| Failed::error(format!("{}: {why}", server.host)))?;
     Ok(true)
@@ -39,8 +44,15 @@ pub async fn install(server: &Remote, package: &Package) -> Result<bool, Failed>
 /// Returns whether the server is in the mesh of this node.
 ///
 /// # Errors
-/// The server is in another mesh, or its daemon does not start.
+/// The server is in another mesh than the one that this was imported from, or its daemon does not start.
 pub async fn is_member(shared: &Shared, server: &Remote) -> Result<bool, Failed> {
+    if let Some(old) = import::predecessor(&shared.data_dir)
+        && server
+            .run(&format!("grep -qs '^mesh = .{old}' /var/lib/baton/mesh"), Input::Nothing)?
+            .succeeded
+    {
+        return Ok(false);
+    }
     let ended = server.run(STATUS, Input::Nothing)?;
     if !ended.succeeded {
         let (host, why) = (&server.host, last_line(&ended.stderr));
@@ -67,7 +79,9 @@ pub async fn join(shared: &Shared, server: &Remote, role: MemberRole) -> Result<
     let token = token::issue(shared, token::NewToken::for_one(role, &ServerRights::all()))
         .await?
         .to_string();
-    let ended = server.run("baton join", Input::Text(&token))?;
+    let instead = import::predecessor(&shared.data_dir).map(|old| format!(" --instead-of {old}"));
+    let ended =
+        server.run(&format!("baton join{}", instead.unwrap_or_default()), Input::Text(&token))?;
     if !ended.succeeded {
         let why = ended.stderr.trim().trim_start_matches("baton: ");
         return Err(Failed::error(format!(

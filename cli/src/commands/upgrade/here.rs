@@ -1,15 +1,16 @@
 //! Upgrade of this server, under a permit. The old package is kept, and installed again if the new daemon does not come back.
 
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use baton_node::api::view::Status;
-use baton_protocol::fleet::maintenance::{UPGRADE, WorkState};
+use baton_node::api::view::{MaintenanceState, MaintenanceView, Status};
+use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::MaintenanceId;
 use tempfile::NamedTempFile;
 
-use crate::commands::maintenance::guard::{finish, report_surely, take_permit};
+use crate::commands::maintenance::Work;
+use crate::commands::maintenance::guard::{await_permit, finish, report_surely, take_permit};
 use crate::commands::setup::package::{self, Package};
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
@@ -39,21 +40,57 @@ pub(super) async fn run(shared: &Shared, file: &Path, version: &str) -> Outcome 
         .node
         .ok_or_else(|| Failed::refused("this server is in no mesh: apt install FILE"))?;
     let old = shared.data_dir.join(REPLACED);
-    let mut open =
-        status.maintenance.iter().filter(|it| it.node == server && it.work.starts_with(UPGRADE));
-    let id = match (is_installed(file, version)?, open.next()) {
+    let mut open = status.maintenance.iter().filter(|it| it.node == server && it.is_upgrade());
+    let interrupted = open.next();
+    if interrupted.is_some() {
+        // After a power cut, apt refuses to work until dpkg has run.
+        run_here("dpkg --configure baton", Input::Nothing)?;
+    }
+    let holds_permit = |it: &&MaintenanceView| it.state == MaintenanceState::Out && old.exists();
+    let is_usable = |it: &&MaintenanceView| {
+        !matches!(it.state, MaintenanceState::Failed | MaintenanceState::Returning)
+    };
+    let is_there = match is_installed(file, version) {
+        Err(_) if interrupted.filter(holds_permit).is_some() => false, // half installed
+        is_there => is_there?,
+    };
+    let id = match (is_there, interrupted) {
         (true, None) => {
+            if old.exists() {
+                keep_old(shared, &server)?;
+            }
             tell_line(&format!("{server} has this program already, and is skipped"));
             return Ok(Exit::Done);
         }
         (true, Some(interrupted)) => interrupted.id,
+        (false, Some(interrupted)) if holds_permit(&interrupted) => {
+            if let Err(why) = install(shared, file).await {
+                return go_back(shared, (&server, interrupted.id), &old, &why).await;
+            }
+            interrupted.id
+        }
         (false, _) => {
             // The copy is complete before anything changes. Without a permit, it must not replace that of an earlier attempt.
             let copy = copy_installed(&shared.data_dir).await?;
-            let work = (server.as_str(), format!("{UPGRADE}{version}"), false);
-            let id = take_permit(shared, &mut signals, work, PERMIT_WITHIN).await?;
-            let installed = match copy.persist(&old) {
-                Ok(_) => install(shared, file).await,
+            let id = match interrupted.filter(is_usable) {
+                Some(it) => {
+                    await_permit(
+                        shared,
+                        &mut signals,
+                        (&server, it.id),
+                        "nothing was installed",
+                        PERMIT_WITHIN,
+                    )
+                    .await?
+                }
+                None => {
+                    let work = Work::Upgrade(version.to_owned());
+                    take_permit(shared, &mut signals, &server, work, PERMIT_WITHIN).await?
+                }
+            };
+            let kept = copy.persist(&old).map_err(|it| it.error);
+            let installed = match kept.and_then(|_| File::open(&shared.data_dir)?.sync_all()) {
+                Ok(()) => install(shared, file).await,
                 Err(error) => Err(error.to_string()),
             };
             if let Err(why) = installed {
@@ -63,16 +100,26 @@ pub(super) async fn run(shared: &Shared, file: &Path, version: &str) -> Outcome 
         }
     };
     finish(shared, &mut signals, id, &server).await?;
-    let previous = shared.data_dir.join(PREVIOUS);
-    let kept = std::fs::rename(&old, &previous);
-    kept.map_err(|error| {
-        Failed::error(format!("{server} is upgraded, but {}: {error}", old.display()))
-    })?;
+    let previous = keep_old(shared, &server)?;
     tell_line(&format!(
         "{server} runs baton {version}, and keeps the old package as {}",
         previous.display()
     ));
+    // The command that has started this one may be too old to say it.
+    let level = shared.client().get::<Status>("/v1/status").await?.level;
+    level.and_then(|level| level.outlook()).inspect(|outlook| tell_line(outlook));
     Ok(Exit::Done)
+}
+
+/// Makes the package that was replaced the one to go back to, and returns its path.
+fn keep_old(shared: &Shared, server: &str) -> Result<PathBuf, Failed> {
+    let [old, previous] = [REPLACED, PREVIOUS].map(|name| shared.data_dir.join(name));
+    let kept =
+        std::fs::rename(&old, &previous).and_then(|()| File::open(&shared.data_dir)?.sync_all());
+    kept.map_err(|error| {
+        Failed::error(format!("{server} is upgraded, but {}: {error}", old.display()))
+    })?;
+    Ok(previous)
 }
 
 /// Compares the programs, too, because two builds may have the same version.

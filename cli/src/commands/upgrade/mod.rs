@@ -7,7 +7,8 @@ mod here;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use baton_node::api::view::{NodeView, Status};
+use baton_node::api::view::{LevelView, NodeView, Status};
+use baton_protocol::level::Level;
 use serde_json::json;
 
 use crate::commands::setup::package::Package;
@@ -38,7 +39,7 @@ program=$directory/files/usr/bin/baton
 ///
 ///   baton upgrade ./baton_0.2.0-1_amd64.deb
 ///
-/// To go back, use the package that each server keeps:
+/// You can go back until the level of the mesh rises (see baton level), with the package that each server keeps:
 ///
 ///   baton upgrade /var/lib/baton/previous.deb
 #[derive(Debug, clap::Args)]
@@ -69,6 +70,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let version = Package::find(Some(arguments.package.clone()))?.version;
     let status: Status = shared.client().get("/v1/status").await?;
     check_rest(&status)?;
+    check_level(shared, &status, copy.path())?;
     if arguments.here {
         return here::run(shared, copy.path(), &version).await;
     }
@@ -85,9 +87,38 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         })?;
     }
     let names: Vec<_> = servers.into_iter().map(|(name, _)| name).collect();
-    let words = format!("done: {count} of {} servers run baton {version}", status.members);
-    done(shared.output, json!({"version": version, "servers": names}), &words);
+    let level = shared.client().get::<Status>("/v1/status").await?.level;
+    let outlook = level.as_ref().and_then(LevelView::outlook).map(|it| format!("\n{it}"));
+    let words = format!(
+        "done: {count} of {} servers run baton {version}{}",
+        status.members,
+        outlook.unwrap_or_default()
+    );
+    done(shared.output, json!({"version": version, "servers": names, "level": level}), &words);
     Ok(Exit::Done)
+}
+
+/// Refuses a package whose daemon the mesh would refuse.
+fn check_level(shared: &Shared, status: &Status, package: &Path) -> Result<(), Failed> {
+    let needed = status.level.as_ref().map_or(Level::LOWEST, |level| Level(level.mesh));
+    if needed == Level::LOWEST {
+        return Ok(());
+    }
+    // Not in the directory for temporary files, where programs may be forbidden to run.
+    let directory = tempfile::tempdir_in(&shared.data_dir).map_err(Failed::error)?;
+    let [package, files] = [package, directory.path()].map(|it| ssh::quoted(&it.to_string_lossy()));
+    let script = format!(
+        "dpkg-deb --extract {package} {files}/files && cd {files}/files && usr/bin/baton --version >/dev/null && \
+         {{ usr/bin/baton level highest || echo {}; }}",
+        Level::LOWEST
+    );
+    // A program that does not run here fails on its first server, with its own error.
+    match ssh::run_here(&script, ssh::Input::Nothing)?.stdout.trim().parse::<Level>() {
+        Ok(highest) if highest < needed => Err(Failed::refused(format!(
+            "this package is too old: it understands level {highest}, and the mesh has risen to level {needed}. Nothing was changed"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Checks that the mesh has a leader, and that no rollout is under way.

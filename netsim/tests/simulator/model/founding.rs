@@ -15,6 +15,7 @@ use baton_protocol::fleet::signed_command::{Author, LogCommand, SignedCommand};
 use baton_protocol::id::{
     ChunkHash, GroupName, Incarnation, MeshId, NodeId, ReleaseId, RolloutId, Sequence, VoterId,
 };
+use baton_protocol::level::Level;
 use baton_protocol::time::UnixTime;
 use baton_protocol::trust;
 use baton_protocol::trust::certificate::{Certificate, MemberRole, ServerRights};
@@ -72,6 +73,7 @@ pub(crate) fn founded() -> (Fleet, Setting) {
             mesh: MeshId(root.public()),
             name: "model".parse().unwrap(),
             founder: candidate(trust::founder(&root, [9; 32], node(0)), 0),
+            level: Level::HIGHEST,
         },
     );
     let voters = [(VoterId(1), node(0))].into();

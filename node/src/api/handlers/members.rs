@@ -2,15 +2,17 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
+use baton_protocol::fleet::maintenance::MaintenanceKind;
 use baton_protocol::id::{KeyId, NodeName};
 use baton_protocol::node::Operation;
 
 use super::{Body, Node, Reply, look, operate, parsed};
+use crate::api::problem::Problem;
 use crate::api::request::{
     Accepted, ByPerson, CredentialRequest, MaintenanceRequest, QuarantineRequest, RightsRequest,
     TakeoverRequest, TokenRequest, WorkReport,
 };
-use crate::api::{Question, view};
+use crate::api::{Question, overview, view};
 
 pub(crate) async fn set_credential(
     State(node): Node,
@@ -66,8 +68,22 @@ pub(crate) async fn maintain(
     State(node): Node,
     Body(body): Body<MaintenanceRequest>,
 ) -> Reply<Accepted> {
-    let MaintenanceRequest { node: server, work, reboots, person } = body;
-    operate(&node, Operation::Maintain { node: server, work, person, reboots }).await
+    let MaintenanceRequest { node: server, work, kind, reboots, person } = body;
+    let kind = MaintenanceKind::of(kind, &work);
+    operate(&node, Operation::Maintain { node: server, work, person, reboots, kind }).await
+}
+
+/// Raises the level of the mesh. What the leader would refuse is refused here at once, and not after the time limit of a request.
+pub(crate) async fn raise_level(State(node): Node, Body(body): Body<ByPerson>) -> Reply<Accepted> {
+    let status = overview::status(&node).await?;
+    let level = status.level.unwrap_or_default();
+    if level.mesh >= level.highest {
+        return Ok(Json(Accepted::default()));
+    }
+    match level.obstacle() {
+        Some(obstacle) => Err(Problem::refused(format!("the level cannot rise yet: {obstacle}"))),
+        None => operate(&node, Operation::RaiseLevel { person: body.person }).await,
+    }
 }
 
 pub(crate) async fn report_work(

@@ -6,7 +6,7 @@ use baton_protocol::agent::report::{Condition, ServiceReport, left_open_in_words
 use baton_protocol::coordinator::Coordinator;
 use baton_protocol::coordinator::maintenance::judge;
 use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::maintenance::{Maintenance, UPGRADE, WorkState};
+use baton_protocol::fleet::maintenance::{Maintenance, MaintenanceKind, WorkState};
 use baton_protocol::id::{MaintenanceId, NodeId};
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
@@ -22,6 +22,9 @@ pub struct MaintenanceView {
     pub node: String,
     /// Command, or another description of the work.
     pub work: String,
+    /// Kind of the work; `None` if an older version of baton has answered.
+    #[serde(default)]
+    pub kind: Option<MaintenanceKind>,
     /// Person who ordered the work.
     pub person: String,
     /// Open permit; `None` while the request waits.
@@ -41,22 +44,29 @@ pub struct MaintenanceView {
     pub reason: Option<String>,
 }
 
+impl MaintenanceView {
+    /// Returns whether the work replaces baton itself.
+    pub fn is_upgrade(&self) -> bool {
+        MaintenanceKind::of(self.kind, &self.work) == MaintenanceKind::Upgrade
+    }
+}
+
 /// Describes a maintenance in one sentence, with the command that ends it.
 impl fmt::Display for MaintenanceView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { node, work, person, end, .. } = self;
         let reason = self.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         match self.state {
-            MaintenanceState::Waiting if work.starts_with(UPGRADE) => {
+            MaintenanceState::Waiting if self.is_upgrade() => {
                 write!(f, "{node} waits for its turn for the {work}{reason}")
             }
-            MaintenanceState::Returning if work.starts_with(UPGRADE) => {
+            MaintenanceState::Returning if self.is_upgrade() => {
                 write!(
                     f,
                     "the new daemon of {node} checks the services, which have kept serving{reason}"
                 )
             }
-            MaintenanceState::Out if work.starts_with(UPGRADE) => write!(
+            MaintenanceState::Out if self.is_upgrade() => write!(
                 f,
                 "{node} has the permit for the {work}, by {person}; if that has stopped: {end}"
             ),
@@ -158,6 +168,7 @@ fn view(
         id: maintenance.id,
         node: fleet.called(node),
         work: maintenance.work.clone(),
+        kind: Some(maintenance.kind()),
         person: maintenance.person.clone(),
         permit: permit.map(|permit| permit.id.to_string()),
         end: fleet.end_of_maintenance(node),

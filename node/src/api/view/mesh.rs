@@ -18,6 +18,7 @@ use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::level::{LevelView, level};
 use super::maintenance::{MaintenanceView, maintenance};
 use super::notice::Notice;
 use super::overview::{ServiceState, service_state};
@@ -62,6 +63,9 @@ pub struct Status {
     /// Log index above which a takeover of the mesh by one server begins.
     #[serde(default)]
     pub log_floor: u64,
+    /// Level of the mesh; `None` if the daemon is older than levels.
+    #[serde(default)]
+    pub level: Option<LevelView>,
     /// Servers in maintenance, or waiting for it.
     #[serde(default)]
     pub maintenance: Vec<MaintenanceView>,
@@ -291,6 +295,7 @@ pub fn status(this: &Node, now: Instant) -> Status {
         refused_groups: this.refused_groups().iter().map(ToString::to_string).collect(),
         applied: fleet.applied().0,
         log_floor: this.log_floor().0,
+        level: Some(level(this, now)),
         maintenance: maintenance(this, now),
         followers: Vec::new(),
         silent: this.coordinator().map(|leader| {

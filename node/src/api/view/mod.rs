@@ -7,6 +7,7 @@ mod balancer;
 mod credential;
 mod history;
 mod join_token;
+mod level;
 mod maintenance;
 mod mesh;
 mod notice;
@@ -19,7 +20,7 @@ mod spread;
 mod words;
 
 pub use {
-    action::*, audit::*, balancer::*, credential::*, history::*, join_token::*, maintenance::*,
-    mesh::*, notice::*, overview::*, permit::*, plan::*, release::*, rollout::*, spread::*,
-    words::*,
+    action::*, audit::*, balancer::*, credential::*, history::*, join_token::*, level::*,
+    maintenance::*, mesh::*, notice::*, overview::*, permit::*, plan::*, release::*, rollout::*,
+    spread::*, words::*,
 };

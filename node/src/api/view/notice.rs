@@ -5,11 +5,9 @@ use baton_protocol::text::shorten;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::words::{NAMED_MAX, named};
 use super::{GroupView, MaintenanceState, RolloutState, RolloutView, ServiceState, Status};
 use crate::health::FollowerState;
-
-/// Number of servers that are named. Further ones are counted.
-const NAMED_MAX: usize = 4;
 
 /// Sentence about the mesh, with the command that helps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -89,14 +87,6 @@ impl Status {
     }
 }
 
-/// Names a few servers, and counts the others.
-fn named(names: &[&str]) -> String {
-    match names.split_at_checked(NAMED_MAX) {
-        Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
-        _ => names.join(", "),
-    }
-}
-
 struct Notices(Vec<Notice>);
 
 impl Notices {
@@ -121,8 +111,13 @@ impl Notices {
         if status.members > 1 && status.voters_to_spare == 0 {
             self.problem(format!("of the voters, {}", status.to_spare()));
         }
-        let is_expected =
-            |name: &str| status.maintenance.iter().any(|it| it.node == name && it.permit.is_some());
+        let level = status.level.as_ref().filter(|_| status.node.is_some());
+        level.iter().flat_map(|level| level.problems()).for_each(|it| self.problem(it));
+        level.and_then(|level| level.outlook()).iter().for_each(|it| self.add(Level::Advice, it));
+        let is_expected = |name: &str| {
+            status.maintenance.iter().any(|it| it.node == name && it.permit.is_some())
+                || level.is_some_and(|level| level.too_old.iter().any(|it| it == name))
+        };
         let silent = status.silent.iter().flatten().map(String::as_str);
         let silent: Vec<_> = silent.filter(|name| !is_expected(name)).collect();
         if !silent.is_empty() {
@@ -186,7 +181,7 @@ impl Notices {
             self.problem(format!("{name} runs {version}: {why}"));
         }
         if !group.outdated.is_empty() {
-            let names = named(&group.outdated.iter().map(String::as_str).collect::<Vec<_>>());
+            let names = named(&group.outdated);
             let text = format!(
                 "{name}: settings have changed since the service was started on {names}; to apply them: baton restart -g {name}"
             );

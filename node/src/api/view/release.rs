@@ -107,6 +107,9 @@ pub struct SeededView {
 pub struct SeedView {
     /// Path of the directory.
     pub source: String,
+    /// Earlier name of `source`.
+    #[serde(default)]
+    pub directory: String,
     /// Files that are done.
     pub files_done: u64,
     /// Files in all.
@@ -183,6 +186,7 @@ pub fn transfers(this: &Node) -> Vec<Transfer> {
 pub fn seeds(packing: Vec<(PathBuf, PackProgress)>) -> Vec<SeedView> {
     let view = |(source, progress): (PathBuf, PackProgress)| SeedView {
         source: source.display().to_string(),
+        directory: source.display().to_string(),
         files_done: progress.files_done,
         files: progress.files,
         bytes_done: progress.bytes_done,

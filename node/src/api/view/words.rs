@@ -94,6 +94,17 @@ impl RolloutView {
     }
 }
 
+/// Number of servers that a sentence names. Further ones are counted.
+pub(super) const NAMED_MAX: usize = 4;
+
+/// Names a few servers, and counts the others.
+pub(super) fn named<T: std::borrow::Borrow<str>>(names: &[T]) -> String {
+    match names.split_at_checked(NAMED_MAX) {
+        Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
+        _ => names.join(", "),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

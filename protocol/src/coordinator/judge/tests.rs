@@ -678,7 +678,8 @@ fn maintenance_waits_for_broken_servers_and_names_them() {
 fn an_upgrade_of_baton_and_a_rollout_wait_for_each_other() {
     let mut lead = Lead::new(9, "3");
     let (work, person) = (format!("{UPGRADE}0.2.0"), "ann".to_owned());
-    let request = Command::RequestMaintenance { node: node(9), work, person, ends_boot: None };
+    let request =
+        Command::RequestMaintenance { node: node(9), work, person, ends_boot: None, kind: None };
     lead.mesh.ask(1, 1, request).outcome.unwrap();
     lead.passes(3);
     assert!(!lead.mesh.fleet.is_in_maintenance(node(9)), "the cap has room, but a rollout moves");
@@ -711,7 +712,8 @@ fn a_rollback_waits_for_no_upgrade_but_shares_the_cap_with_it() {
     (1..=9).for_each(|number| lead.says(number, Condition::Available, new));
     lead.mesh.complete();
     let (work, person) = (format!("{UPGRADE}0.2.0"), "ann".to_owned());
-    let request = Command::RequestMaintenance { node: node(9), work, person, ends_boot: None };
+    let request =
+        Command::RequestMaintenance { node: node(9), work, person, ends_boot: None, kind: None };
     lead.mesh.ask(1, 1, request).outcome.unwrap();
     lead.passes(3);
     lead.mesh.begin(9).unwrap();

@@ -4,6 +4,7 @@ mod net;
 
 use core::time::Duration;
 
+use crate::level::Level;
 use crate::machine::Machine as _;
 use crate::membership::view::NEIGHBORS_MIN;
 use crate::membership::{ConnectionCommand, ConnectionEvent, Input, Membership, Output};
@@ -138,7 +139,11 @@ fn a_member_that_is_removed_does_not_come_near() {
     let is_near = |output: &Output| matches!(output, Output::Near { .. });
     let mut far = 0;
     for node in (1..100).map(node_id) {
-        outputs(Input::Connection(ConnectionEvent::Connected { node, address: None }));
+        outputs(Input::Connection(ConnectionEvent::Connected {
+            node,
+            address: None,
+            level: Level::HIGHEST,
+        }));
         far += usize::from(!outputs(Input::Admitted { node }).iter().any(is_near));
     }
     assert!(far > 50, "{far}");
@@ -163,7 +168,11 @@ fn who_stands_elsewhere_than_was_known_is_near_anew() {
         zones.collect::<Vec<_>>()
     };
     let node = node_id(1);
-    near(Input::Connection(ConnectionEvent::Connected { node, address: None }));
+    near(Input::Connection(ConnectionEvent::Connected {
+        node,
+        address: None,
+        level: Level::HIGHEST,
+    }));
     assert_eq!(near(Input::Admitted { node }), [None], "it has not learnt yet who is a member");
     assert_eq!(near(Input::Roster(shared(&roster(2, 2)))), [Some("zone1".to_owned())]);
 }
@@ -367,7 +376,14 @@ fn who_hangs_up_at_once_is_dialed_ever_more_rarely() {
             dials += 1;
             let node = node_id(1);
             let address = Some(address);
-            membership.handle(now, Input::Connection(ConnectionEvent::Connected { node, address }));
+            membership.handle(
+                now,
+                Input::Connection(ConnectionEvent::Connected {
+                    node,
+                    address,
+                    level: Level::HIGHEST,
+                }),
+            );
             membership.handle(now, Input::Connection(ConnectionEvent::Disconnected { node }));
         }
     }
@@ -381,8 +397,11 @@ fn an_address_that_leads_to_the_node_itself_is_dialed_once() {
     let dial = Output::Connection(ConnectionCommand::Dial { address: address(0), expect: None });
     assert_eq!(membership.poll_output(), Some(dial));
     let node = node_id(0);
-    let connected =
-        Input::Connection(ConnectionEvent::Connected { node, address: Some(address(0)) });
+    let connected = Input::Connection(ConnectionEvent::Connected {
+        node,
+        address: Some(address(0)),
+        level: Level::HIGHEST,
+    });
     membership.handle(Instant::ZERO, connected);
     assert!(matches!(
         membership.poll_output(),
@@ -415,8 +434,14 @@ fn the_address_that_worked_is_tried_first_from_then_on() {
     let (at, second) = wait_for_dial(&mut membership);
     assert_eq!(second, two[1], "the first does not answer");
     let node = node_id(1);
-    membership
-        .handle(at, Input::Connection(ConnectionEvent::Connected { node, address: Some(second) }));
+    membership.handle(
+        at,
+        Input::Connection(ConnectionEvent::Connected {
+            node,
+            address: Some(second),
+            level: Level::HIGHEST,
+        }),
+    );
     membership.handle(at, Input::Admitted { node });
     membership
         .handle(at.after(10 * SECOND), Input::Connection(ConnectionEvent::Disconnected { node }));

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::id::NodeId;
+use crate::level::Level;
 use crate::machine::Machine as _;
 use crate::membership::{
     Address, ConnectionCommand, ConnectionEvent, Input, Membership, Output, Roster, RosterEntry,
@@ -205,8 +206,14 @@ impl Net {
         };
         if target == from {
             let (node, address) = (node_id(from), Some(to));
-            return self
-                .feed(from, Input::Connection(ConnectionEvent::Connected { node, address }));
+            return self.feed(
+                from,
+                Input::Connection(ConnectionEvent::Connected {
+                    node,
+                    address,
+                    level: Level::HIGHEST,
+                }),
+            );
         }
         if !self.links.insert((from.min(target), from.max(target))) {
             self.doubles += 1;
@@ -215,11 +222,19 @@ impl Net {
         let (here, there) = (node_id(from), node_id(target));
         self.feed(
             target,
-            Input::Connection(ConnectionEvent::Connected { node: here, address: None }),
+            Input::Connection(ConnectionEvent::Connected {
+                node: here,
+                address: None,
+                level: Level::HIGHEST,
+            }),
         );
         self.feed(
             from,
-            Input::Connection(ConnectionEvent::Connected { node: there, address: Some(to) }),
+            Input::Connection(ConnectionEvent::Connected {
+                node: there,
+                address: Some(to),
+                level: Level::HIGHEST,
+            }),
         );
         self.feed(target, Input::Admitted { node: here });
         self.feed(from, Input::Admitted { node: there });

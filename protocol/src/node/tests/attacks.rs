@@ -85,7 +85,7 @@ pub(super) fn joins(number: u8, certificate: Certificate) -> Node {
 }
 
 /// Returns a release of a publisher that the key `root` has appointed.
-fn release(root: u8) -> SignedHeader {
+pub(super) fn release(root: u8) -> SignedHeader {
     let header = Header {
         service: "web".parse().unwrap(),
         version: "v1".parse().unwrap(),
@@ -145,7 +145,7 @@ pub(super) struct Mesh {
 }
 
 impl Mesh {
-    fn of(peers: impl IntoIterator<Item = Node>) -> Self {
+    pub(super) fn of(peers: impl IntoIterator<Item = Node>) -> Self {
         let hosts = peers.into_iter().map(Host::new).collect();
         let mut mesh = Self { hosts, now: Instant::ZERO };
         (0..mesh.hosts.len()).for_each(|at| mesh.connect(at));
@@ -188,12 +188,11 @@ impl Mesh {
     /// Connects the host at `at` to those after it.
     pub(super) fn connect(&mut self, at: usize) {
         for other in at + 1..self.hosts.len() {
+            let level = self.hosts[at].peer.config.level.min(self.hosts[other].peer.config.level);
             for (one, peer) in [(at, other), (other, at)] {
                 let node = self.hosts[peer].peer.id();
-                self.tell(
-                    one,
-                    Input::Connection(ConnectionEvent::Connected { node, address: None }),
-                );
+                let connected = ConnectionEvent::Connected { node, address: None, level };
+                self.tell(one, Input::Connection(connected));
             }
         }
     }

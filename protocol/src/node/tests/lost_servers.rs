@@ -33,19 +33,19 @@ impl Mesh {
         mesh
     }
 
-    fn at(&self, number: u8) -> &Host {
+    pub(super) fn at(&self, number: u8) -> &Host {
         &self.hosts[self.place_of(node(number)).unwrap()]
     }
 
     /// Ends a node for good.
-    fn lose(&mut self, number: u8) {
+    pub(super) fn lose(&mut self, number: u8) {
         let lost = self.place_of(node(number)).unwrap();
         self.hosts.remove(lost);
         self.disconnect(number);
     }
 
     /// Restarts a node from its disk, as a server where people may give orders.
-    fn restart(&mut self, number: u8) {
+    pub(super) fn restart(&mut self, number: u8) {
         let at = self.place_of(node(number)).unwrap();
         let host = self.hosts.remove(at);
         self.disconnect(number);
@@ -67,7 +67,7 @@ impl Mesh {
         self.passes(10);
     }
 
-    fn order(&mut self, number: u8, operation: Operation) {
+    pub(super) fn order(&mut self, number: u8, operation: Operation) {
         let at = self.place_of(node(number)).unwrap();
         self.tell(at, Input::Operate(RequestId(1), operation));
     }

@@ -2,7 +2,10 @@
 
 use std::process::Command;
 
+mod backup;
 mod bad_evening;
+mod frozen;
+mod levels;
 mod upgrade;
 
 use baton_tests::client::Client;
@@ -13,6 +16,7 @@ use baton_tests::package::debian_package;
 use baton_tests::programs::run;
 
 const OPERATION: &str = include_str!("../../../../docs/guide/operation.md");
+const UPGRADES: &str = include_str!("../../../../docs/guide/upgrades.md");
 const RELEASES: &str = include_str!("../../../../docs/guide/releases.md");
 
 const SHOP: &str = "const version = require('fs').readFileSync('VERSION');
@@ -36,6 +40,11 @@ fn start(prepare: impl Fn(&Server)) -> Option<Lab> {
 fn put_shop(server: &Server, directory: &str, version: &str) {
     server.put_file(&format!("{directory}/shop.js"), SHOP);
     server.put_file(&format!("{directory}/VERSION"), version);
+}
+
+#[track_caller]
+fn json(server: &Server, command: &str) -> serde_json::Value {
+    serde_json::from_str(&server.output(&format!("baton {command} -o json"))).unwrap()
 }
 
 fn add_to_haproxy(lab: &Lab, text: &str) {

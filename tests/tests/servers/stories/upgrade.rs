@@ -1,7 +1,6 @@
 //! Upgrades of baton itself.
 
 use std::net::TcpStream;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -11,9 +10,7 @@ use baton_tests::lab::{Lab, Server};
 use baton_tests::package::debian_package;
 use serde_json::Value;
 
-use super::put_shop;
-
-const UPGRADES: &str = include_str!("../../../../docs/guide/upgrades.md");
+use super::{UPGRADES, put_shop};
 
 /// Change that makes a package look like an earlier version, with another program.
 const OLDER: &str =
@@ -69,7 +66,6 @@ fn an_upgrade_replaces_each_daemon_and_no_service() {
     assert_eq!(services(), before);
 }
 
-/// `BATON_PREVIOUS_PACKAGE` names the package of an earlier version. Without it, the same code stands in for that version.
 #[test]
 fn five_servers_are_upgraded_under_load_and_a_broken_package_stops_at_the_first() {
     let Some(package) = debian_package() else { return };
@@ -82,8 +78,6 @@ fn five_servers_are_upgraded_under_load_and_a_broken_package_stops_at_the_first(
         "broken",
         "echo x >>files/usr/bin/baton && sed -i 's|^ExecStart=.*|& --listen nowhere|' $(find files -name baton.service)",
     );
-    let previous = std::env::var_os("BATON_PREVIOUS_PACKAGE").map(PathBuf::from);
-    previous.iter().for_each(|file| web.copy_file(file, "/root/old.deb"));
     web.output("apt-get install --yes ./old.deb");
     lab.servers()[..4].iter().for_each(|it| {
         it.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = '8000' }\n")

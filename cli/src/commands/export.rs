@@ -1,0 +1,108 @@
+//! `baton export`: writes the mesh to an archive.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use baton_node::api::request::FetchRequest;
+use baton_node::api::view::{ReleaseView, Transfer};
+use baton_node::succession::archive::{Export, Writer};
+use serde_json::json;
+
+use crate::commands::get;
+use crate::context::Shared;
+use crate::exit::{Exit, Failed, Outcome};
+use crate::output::{done, tell_line};
+
+/// Time without progress after which a release counts as one that no server has.
+const ARRIVES_WITHIN: Duration = Duration::from_secs(30);
+
+/// Write the groups, policies, history, audit log and kept releases of the mesh to one archive.
+///
+/// This is the backup of a mesh: `baton import` founds a new one from it. The archive has no keys, and no file of /etc. It has all
+/// files of your releases, so keep it as safe as those.
+///
+///   baton export /var/backups/acme.tar
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// File to write. An earlier one is replaced when the new one is written.
+    file: PathBuf,
+}
+
+pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
+    let export: Export = shared.client().get("/v1/export").await?;
+    if export.index.nodes.is_empty() {
+        return Err(Failed::refused("this server is in no mesh yet"));
+    }
+    let directory = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let cannot_write = |error: std::io::Error| {
+        Failed::refused(format!("cannot write {}: {error}", file.display()))
+    };
+    let partial = tempfile::Builder::new()
+        .prefix(".baton-export-")
+        .tempfile_in(directory)
+        .map_err(cannot_write)?;
+    let handle = partial.reopen().map_err(cannot_write)?;
+    let mut writer = Writer::begin(handle, &file, &export).map_err(Failed::error)?;
+    let here: Vec<Transfer> = shared.client().get("/v1/transfers").await?;
+    let is_kept = |it: &&ReleaseView| {
+        export.kept.contains(&it.id) || here.iter().any(|copy| copy.staged && copy.release == it.id)
+    };
+    let (mut included, mut missing) = (Vec::new(), Vec::new());
+    for release in export.index.releases.iter().filter(is_kept) {
+        let name = format!("{}@{}", release.service, release.version);
+        let request = FetchRequest { release: release.id.clone() };
+        match get::fetch(shared, &request, ARRIVES_WITHIN).await {
+            Ok((_, tree)) => {
+                let id = release.id.parse().map_err(Failed::error)?;
+                let (shared, request) = (shared.clone(), request.clone());
+                let keeping = tokio::spawn(async move { get::keep(&shared, &request).await });
+                let added = tokio::task::block_in_place(|| writer.add(id, &tree));
+                keeping.abort();
+                added.map_err(|error| {
+                    Failed::error(format!("{name}: {error}. To repair a release: baton scrub"))
+                })?;
+                included.push(name);
+            }
+            // A full disk may have cost an earlier release its place. The present one must not be missing from a backup.
+            Err(failed) if failed.exit == Exit::TimedOut && !is_in_service(&export, release) => {
+                tell_line(&format!(
+                    "warning: no server offers {name}, so the archive lacks its files"
+                ));
+                missing.push(name);
+            }
+            Err(failed) => {
+                return Err(Failed {
+                    message: format!("{name}: {}. No archive was written", failed.message),
+                    ..failed
+                });
+            }
+        }
+    }
+    writer.finish().map_err(Failed::error)?;
+    let earlier = PathBuf::from(format!("{}.earlier", file.display()));
+    if !missing.is_empty() && file.exists() && !earlier.exists() {
+        std::fs::copy(&file, &earlier).map_err(cannot_write)?;
+        tell_line(&format!(
+            "the earlier archive may have those files, and stays as {}",
+            earlier.display()
+        ));
+    }
+    partial.persist(&file).map_err(|it| cannot_write(it.error))?;
+    std::fs::File::open(directory).and_then(|it| it.sync_all()).map_err(cannot_write)?;
+    let (groups, audit) = (export.index.groups.len(), export.index.audit.len());
+    let words = format!(
+        "{}: groups: {groups}, releases: {}, entries of the audit log: {audit}",
+        file.display(),
+        included.len()
+    );
+    done(shared.output, json!({"file": file, "releases": included, "missing": missing}), &words);
+    Ok(Exit::Done)
+}
+
+fn is_in_service(export: &Export, release: &ReleaseView) -> bool {
+    let mut groups = export.index.groups.iter();
+    groups.any(|it| {
+        it.service.as_ref() == Some(&release.service)
+            && it.version.as_ref() == Some(&release.version)
+    })
+}

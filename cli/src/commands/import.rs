@@ -1,0 +1,185 @@
+//! `baton import`: founds a new mesh from an archive.
+
+use std::collections::BTreeSet;
+use std::io::IsTerminal as _;
+use std::path::PathBuf;
+
+use baton_node::keys::MeshFile;
+use baton_node::store::Store;
+use baton_node::succession::archive::Archive;
+use baton_node::succession::import::{self, Offer};
+use baton_protocol::fleet::Fleet;
+use baton_protocol::id::ReleaseId;
+
+use crate::commands::{daemon, init};
+use crate::context::Shared;
+use crate::exit::{Exit, Failed, Outcome};
+use crate::output::{is_affirmed, joined_or_dash, table, tell_line};
+
+/// Found a new mesh from an archive of `baton export`.
+///
+/// The new mesh has the groups, policies, history and audit log of the old one, and a new root key. No key or token of the old
+/// mesh has any power in it. The command lists the releases with their signers, and signs anew only those that you confirm.
+///
+/// Run it on a new server, or on a server of the old mesh, whose services keep running. Then let the other servers follow:
+///
+///   baton import acme.tar
+///   baton init acme --with web2 --witness lb1
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Archive that `baton export` has written.
+    file: PathBuf,
+    /// Releases to sign anew, as SERVICE@VERSION or by id, or `all` for those with a valid signature. Without this option, the command asks for each.
+    #[arg(long, value_name = "RELEASE", value_delimiter = ',')]
+    confirm: Vec<String>,
+}
+
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let dir = &shared.data_dir;
+    std::fs::create_dir_all(dir)
+        .map_err(|error| Failed::refused(format!("{}: {error}", dir.display())))?;
+    let scratch =
+        tempfile::Builder::new().prefix(".import-").tempdir_in(dir).map_err(Failed::error)?;
+    let archive = Archive::open(&arguments.file, scratch.path()).map_err(Failed::refused)?;
+    if MeshFile::mesh_in(dir).map_err(Failed::error)?.is_some_and(|mesh| mesh != archive.mesh) {
+        return Err(Failed::refused(
+            "this server is in another mesh than the one that was exported; nothing was changed",
+        ));
+    }
+    let confirmed = confirm(&archive.offers(), &arguments.confirm)?;
+    let changes = changes(&archive.fleet, &confirmed);
+    changes.iter().for_each(|change| tell_line(change));
+    if arguments.confirm.is_empty() && !changes.is_empty() && !is_affirmed("Found the mesh?") {
+        return Err(Failed::refused("nothing was changed"));
+    }
+    let store =
+        daemon::stop(shared).and_then(|()| Store::open(dir).map_err(daemon::must_be_stopped))?;
+    if let Err(error) = archive.stage(&store, &confirmed) {
+        drop(store);
+        daemon::resume(shared)?;
+        return Err(Failed::refused(format!(
+            "{}: {error}. No mesh was founded",
+            arguments.file.display()
+        )));
+    }
+    let old_files = import::leave(&store, archive.mesh).map_err(Failed::error)?;
+    let keys = init::Keys::create(dir)?;
+    archive.hand_down(&store, &keys.signer, &confirmed).map_err(Failed::error)?;
+    drop(store);
+    let started = keys.found(shared, archive.name.clone()).await?;
+    old_files.inspect(|it| {
+        tell_line(&format!("the keys and the state of the old mesh stay in {}", it.display()))
+    });
+    if !started {
+        tell_line(&format!("Start the daemon: {}", daemon::BY_HAND));
+    }
+    tell_line(&format!(
+        "Next, let the other servers follow: baton init {} --with HOST --witness HOST\nCI systems need new keys: baton credential new",
+        archive.name
+    ));
+    Ok(Exit::Done)
+}
+
+/// Lists the releases, and returns those that the person confirms.
+fn confirm(offers: &[Offer], named: &[String]) -> Result<BTreeSet<ReleaseId>, Failed> {
+    let row = |it: &Offer| {
+        vec![it.name.clone(), it.id.to_string(), it.signer.clone(), joined_or_dash(&it.groups)]
+    };
+    tell_line(&table(
+        &["RELEASE", "ID", "SIGNED BY", "IN SERVICE"],
+        &offers.iter().map(row).collect::<Vec<_>>(),
+    ));
+    if named.is_empty() {
+        if !(offers.is_empty() || std::io::stdin().is_terminal() && std::io::stderr().is_terminal())
+        {
+            let text = "name the releases that you trust: --confirm SERVICE@VERSION,… or --confirm all. Nothing was changed";
+            return Err(Failed::refused(text));
+        }
+        let question =
+            |it: &Offer| format!("Sign {} ({}) of {} anew?", it.name, it.id.short(), it.signer);
+        return Ok(offers.iter().filter(|it| is_affirmed(&question(it))).map(|it| it.id).collect());
+    }
+    chosen(offers, named).map_err(|why| Failed::refused(format!("{why}; nothing was changed")))
+}
+
+/// Returns the releases that are named. Anybody who can change the archive can choose a name, so one in doubt needs its id.
+fn chosen(offers: &[Offer], named: &[String]) -> Result<BTreeSet<ReleaseId>, String> {
+    let is_named_by_id = |it: &Offer| named.contains(&it.id.to_string());
+    let mut chosen = BTreeSet::new();
+    for name in named {
+        let is_meant = |it: &&Offer| match name.as_str() {
+            "all" => it.is_trusted || !it.groups.is_empty(),
+            name => it.name == name || it.id.to_string() == name,
+        };
+        let meant: Vec<_> = offers.iter().filter(is_meant).collect();
+        if let Some(it) = meant.iter().find(|it| !it.is_trusted && !is_named_by_id(it)) {
+            return Err(format!(
+                "{} has no valid signature: if you trust it, name its id",
+                it.name
+            ));
+        }
+        match meant.len() {
+            0 if name != "all" => return Err(format!("the archive has no release {name}")),
+            2.. if name != "all" => {
+                return Err(format!("several releases are called {name}: name an id"));
+            }
+            _ => chosen.extend(meant.iter().map(|it| it.id)),
+        }
+    }
+    Ok(chosen)
+}
+
+/// Describes the groups that do not go on as they were.
+fn changes(old: &Fleet, confirmed: &BTreeSet<ReleaseId>) -> Vec<String> {
+    let mut changes = Vec::new();
+    for (name, group) in old.groups() {
+        if let Some(rollout) = group.active() {
+            let version = old.version_of(rollout.release);
+            changes.push(format!("{name}: the rollout of {version} is aborted. Servers that run it restart when they join"));
+        }
+        let Some(present) = group.stable.filter(|it| !confirmed.contains(it)) else { continue };
+        let instead = match group.stable_among(confirmed) {
+            Some(release) => format!("Each server restarts with {} as soon as it joins", old.version_of(release)),
+            None => "Servers of the old mesh KEEP RUNNING it until the next deployment, which restarts all of them at once".to_owned(),
+        };
+        changes.push(format!("{name}: {} is not confirmed. {instead}", old.version_of(present)));
+    }
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_in_doubt_is_confirmed_only_by_its_id() {
+        let offer = |id, name: &str, is_trusted| Offer {
+            id: ReleaseId([id; 32]),
+            name: name.to_owned(),
+            signer: String::new(),
+            is_trusted,
+            groups: Vec::new(),
+        };
+        let mut offers = [
+            offer(1, "a@1", true),
+            offer(2, "a@2", true),
+            offer(3, "a@2", true),
+            offer(4, "a@4", false),
+        ];
+        let forged = offers[3].id.to_string();
+        let ids = |offers: &[Offer], names: &[&str]| {
+            let names: Vec<_> = names.iter().map(|it| (*it).to_owned()).collect();
+            chosen(offers, &names).map(|ids| ids.iter().map(|it| it.0[0]).collect::<Vec<_>>())
+        };
+        assert_eq!(ids(&offers, &["a@1", &forged]).unwrap(), [1, 4]);
+        assert_eq!(ids(&offers, &["all"]).unwrap(), [1, 2, 3]);
+        for (name, why) in
+            [("a@2", "several"), ("a@4", "no valid signature"), ("a@5", "no release")]
+        {
+            assert!(ids(&offers, &[name]).unwrap_err().contains(why), "{name}");
+        }
+        offers[3].groups.push("web".to_owned());
+        assert!(ids(&offers, &["all"]).is_err(), "the group would go back unasked");
+        assert_eq!(ids(&offers, &["all", &forged]).unwrap(), [1, 2, 3, 4]);
+    }
+}

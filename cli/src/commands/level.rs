@@ -1,0 +1,60 @@
+//! `baton level`: shows or raises the level of the mesh.
+
+use baton_node::api::request::{Accepted, ByPerson};
+use baton_node::api::view::{LevelView, Status};
+use baton_protocol::level::Level;
+
+use crate::context::{Shared, person};
+use crate::exit::{Exit, Failed, Outcome};
+use crate::output::{print_line, show};
+
+/// Show or raise the level of the mesh: the formats and rules that all of its servers use.
+///
+/// After an upgrade of baton, the mesh keeps its level, so that you can go back to the old package. The level rises by itself
+/// seven days after the last server was upgraded. New features may need the new level. To end that time now:
+///
+///   baton level raise
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Raise the level to that of this server's daemon. This cannot be undone: older daemons are refused from then on.
+    Raise,
+    /// Print the highest level that this program understands. `baton upgrade` asks the program in a package for it.
+    #[command(hide = true)]
+    Highest,
+}
+
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    match arguments.command {
+        None => {}
+        Some(Command::Raise) => {
+            present(shared).await?;
+            shared.client().post::<Accepted>("/v1/level", &ByPerson { person: person() }).await?;
+        }
+        Some(Command::Highest) => {
+            print_line(&Level::HIGHEST.to_string());
+            return Ok(Exit::Done);
+        }
+    }
+    show(shared.output, &present(shared).await?, in_words);
+    Ok(Exit::Done)
+}
+
+async fn present(shared: &Shared) -> Result<LevelView, Failed> {
+    let level = shared.client().get::<Status>("/v1/status").await?.level;
+    level.ok_or_else(|| {
+        Failed::refused("the daemon of this server is older than this command: baton upgrade FILE")
+    })
+}
+
+fn in_words(level: &LevelView) -> String {
+    let highest =
+        || format!("the mesh is at level {}, the highest that this baton has", level.mesh);
+    let lines = std::iter::once(level.outlook().unwrap_or_else(highest)).chain(level.problems());
+    lines.collect::<Vec<_>>().join("\n")
+}

@@ -1,0 +1,74 @@
+//! `baton migrate`: converts a data directory of the first format.
+
+use std::path::PathBuf;
+
+use baton_node::succession::SuccessionError;
+use baton_node::succession::first_format::{Migrated, migrate};
+use serde_json::json;
+
+use crate::commands::{daemon, node};
+use crate::context::Shared;
+use crate::exit::{Exit, Failed, Outcome};
+use crate::output::done;
+
+/// Convert the data directory of the first format, which the daemon has asked for.
+///
+/// Run it once on each server, with its daemon stopped, and on the founder first. The root key, the members, the groups, the releases
+/// and the audit log are carried over, and the old files stay. The services of this server stop until its daemon starts, so take
+/// the server out of its balancer first.
+///
+///   baton migrate --config /etc/baton.toml
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Config file of the daemon [default: /etc/baton/node.toml, if it exists].
+    #[arg(long, env = "BATON_CONFIG")]
+    config: Option<PathBuf>,
+    /// Go on without the last commands of the log, if the old daemon has not saved their effect.
+    #[arg(long)]
+    as_is: bool,
+}
+
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let config = node::load_config(shared, arguments.config, |_| None)?;
+    let migrated =
+        migrate(&config.data_dir, &config.run_dir, arguments.as_is).await.map_err(|error| {
+            match error {
+                SuccessionError::Store(error) => daemon::must_be_stopped(error),
+                SuccessionError::Refused(_) => Failed::refused(error),
+                _ => Failed::error(error),
+            }
+        })?;
+    let Some(Migrated { mesh, is_founder, stopped, lost_commands, old_files }) = migrated else {
+        let words = format!("{} has the present format already", config.data_dir.display());
+        done(shared.output, json!({"migrated": false}), &words);
+        return Ok(Exit::Done);
+    };
+    let mut left = vec!["join tokens: make new ones with baton token".to_owned()];
+    left.extend((!is_founder).then(|| {
+        "the right of this server to give orders: baton credential new NAME --all-groups on the founder, and baton credential use here"
+            .to_owned()
+    }));
+    left.extend(
+        (!stopped.is_empty()).then(|| {
+            format!("the processes of {}: the daemon starts them anew", stopped.join(", "))
+        }),
+    );
+    left.extend(
+        (lost_commands > 0).then(|| format!("the last {lost_commands} commands of the log")),
+    );
+    let next = match is_founder {
+        true => "and then migrate the other servers, one at a time",
+        false => "which finds the mesh once the founder is migrated",
+    };
+    let words = format!(
+        "this server of {mesh} is migrated, and its old files are in {}\nNot carried over:\n  {}\nNext, start the daemon, {next}",
+        old_files.display(),
+        left.join("\n  ")
+    );
+    done(
+        shared.output,
+        json!({"migrated": true, "old_files": old_files, "not_carried_over": left}),
+        &words,
+    );
+    Ok(Exit::Done)
+}

@@ -1,0 +1,72 @@
+//! Rule Levels: until the level rises, every server can go back to its old daemon, and it rises only when none needs to.
+
+use core::time::Duration;
+
+use baton_protocol::disk::{Batch, Key};
+use baton_protocol::fleet::signed_command::VerifiedCommand;
+use baton_protocol::level::Level;
+use baton_protocol::limits::EVIDENCE_AGE_MAX;
+use baton_protocol::time::Instant;
+use baton_protocol::wire::Message;
+
+use super::Judge;
+use crate::engine::event::Host;
+use crate::host::simulated_host::SimulatedHost;
+
+/// Time for which the leader may not know that a member has gone back: its last report may be this old, and was on its way before.
+const UNNOTICED_FOR: Duration = EVIDENCE_AGE_MAX.saturating_add(Duration::from_secs(1));
+
+impl Judge {
+    /// Records a command that was written to a disk for the first time. If it raises the level, no member may be behind.
+    pub(super) fn level_decided(
+        &mut self,
+        now: Instant,
+        hosts: &[SimulatedHost],
+        verified: &VerifiedCommand,
+    ) {
+        let Some(level) = verified.command.new_level().filter(|level| *level > self.newest.level())
+        else {
+            return;
+        };
+        self.decided_level = self.decided_level.max(level);
+        let is_behind = |machine: &SimulatedHost| {
+            self.newest.members().contains_key(&machine.config.node)
+                && machine.config.level < level
+                && now.since(machine.installed_at) > UNNOTICED_FOR
+        };
+        if let Some(host) = hosts.iter().position(is_behind) {
+            self.fail(&format!(
+                "rule Levels: the level rises to {level}, and host {host} is behind"
+            ));
+        }
+    }
+
+    /// Checks that a batch has nothing that a daemon of the mesh's level cannot read.
+    pub(super) fn check_stored_forms(&mut self, host: Host, batch: &Batch) {
+        // A snapshot begins with a length. The same state is checked where it is kept by itself.
+        let frames = batch.writes.iter().filter(|(key, _)| *key != Key::Snapshot);
+        for (key, frame) in frames.filter_map(|(key, value)| Some((key, value.as_ref()?))) {
+            if Level::of_frame(frame) > self.decided_level {
+                self.fail(&format!(
+                    "rule Levels: host {host} stores {key:?} in a form above the mesh's level"
+                ));
+            }
+        }
+    }
+
+    /// Checks that a node asks for nothing above the mesh's level, except for its rise.
+    pub(super) fn check_sent_form(&mut self, host: Host, frame: &[u8], message: &Message) {
+        let Message::Propose(signed) = message else { return };
+        let raises = || signed.statement().is_ok_and(|it| it.command.new_level().is_some());
+        if Level::of_frame(frame) > self.decided_level && !raises() {
+            self.fail(&format!(
+                "rule Levels: host {host} sends a command in a form above the mesh's level"
+            ));
+        }
+    }
+
+    /// Returns whether a daemon may fail to start, because it was put on a disk that has seen the level rise.
+    pub(crate) fn is_too_old(&self, machine: &SimulatedHost) -> bool {
+        machine.config.level < self.decided_level
+    }
+}

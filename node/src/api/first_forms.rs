@@ -1,0 +1,69 @@
+//! Requests as programs for commit 7cfe56c send them. The description of the API has only the present forms.
+
+use baton_protocol::fleet::command::Direction;
+use baton_protocol::fleet::policy::PolicyChange;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+use serde_json::{Map, Value};
+
+use super::request::GroupRequest;
+
+/// Reads a direction, or the value of the field `back`.
+pub(super) fn direction<'de, D: Deserializer<'de>>(from: D) -> Result<Direction, D::Error> {
+    match Value::deserialize(from)? {
+        Value::Bool(true) => Ok(Direction::Back),
+        Value::Bool(false) => Ok(Direction::Forward),
+        name => Direction::deserialize(name).map_err(D::Error::custom),
+    }
+}
+
+/// The settings stand in `change`, or beside `person`.
+impl<'de> Deserialize<'de> for GroupRequest {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        struct Both {
+            change: Option<PolicyChange>,
+            #[serde(default)]
+            person: String,
+            #[serde(flatten)]
+            beside: Map<String, Value>,
+        }
+        let Both { change, person, beside } = Both::deserialize(from)?;
+        let change = match (change, beside.keys().next()) {
+            (Some(_), Some(key)) => {
+                return Err(D::Error::unknown_field(key, &["change", "person"]));
+            }
+            (Some(change), None) => change,
+            (None, _) => {
+                PolicyChange::deserialize(Value::Object(beside)).map_err(D::Error::custom)?
+            }
+        };
+        Ok(Self { change, person })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+    use crate::api::request::{DeployRequest, SeedRequest};
+
+    #[test]
+    fn requests_of_the_first_release_mean_what_they_meant() {
+        let settings = json!({"max_unavailable": "2,10%", "allow_half": true, "allow_downtime": null, "min_healthy_ms": 5,
+            "allow_unproven": false, "stages": [50, 100], "soak_ms": 7, "on_failure": "pause"});
+        let change = |body| from_value::<GroupRequest>(body).map(|it| it.change);
+        assert_eq!(change(settings.clone()).unwrap(), change(json!({"change": settings})).unwrap());
+        assert!(change(json!({"change": {}, "stages": [100]})).is_err());
+        assert!(change(json!({"stage": [100]})).is_err());
+        for (back, direction) in [(true, Direction::Back), (false, Direction::Forward)] {
+            let body = json!({"group": "web", "release": "v1", "back": back});
+            assert_eq!(from_value::<DeployRequest>(body).unwrap().direction, direction);
+        }
+        assert_eq!(
+            from_value::<SeedRequest>(json!({"directory": "/a"})).unwrap().source.to_str(),
+            Some("/a")
+        );
+    }
+}

@@ -1,0 +1,127 @@
+//! Level of the mesh, and its next rise.
+
+use baton_protocol::id::NodeId;
+use baton_protocol::node::{Node, Outlook};
+use baton_protocol::time::Instant;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::words::{by_name, named};
+
+/// Level of the mesh: the formats and rules that all of its servers use.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct LevelView {
+    /// Level of the mesh.
+    pub mesh: u8,
+    /// Highest level that this daemon understands.
+    pub highest: u8,
+    /// Features that wait for that level.
+    pub waiting: Vec<String>,
+    /// Members that need the upgrade before the level can rise.
+    pub behind: Vec<String>,
+    /// Members that do not answer the leader, so that their level is unknown.
+    pub unknown: Vec<String>,
+    /// Members whose upgrade is not over.
+    pub upgrading: Vec<String>,
+    /// Time at which the level rises by itself, in seconds since 1970. Until then, an upgrade can be undone.
+    pub rises_at: Option<u64>,
+    /// Members that are refused, because their daemons are below the level of the mesh.
+    pub too_old: Vec<String>,
+    /// Log entry at which this node has stopped, because it cannot read it.
+    pub stopped_at: Option<u64>,
+}
+
+impl LevelView {
+    /// Adds what the leader knows. `view` is `None` if its daemon knows nothing of levels.
+    #[must_use]
+    pub(crate) fn with_leader(
+        mut self,
+        leader: Option<&String>,
+        view: Option<Self>,
+        silent: Option<&[String]>,
+    ) -> Self {
+        // A member that the leader hears has been upgraded since this node refused it.
+        self.too_old.retain(|name| silent.is_none_or(|silent| silent.contains(name)));
+        let Some(Self { behind, unknown, upgrading, rises_at, too_old, highest, .. }) = view else {
+            return Self { behind: leader.into_iter().cloned().collect(), ..self };
+        };
+        if highest < self.highest {
+            return Self { behind: leader.into_iter().cloned().collect(), ..self };
+        }
+        self.too_old.extend(too_old);
+        self.too_old.sort_by(|a, b| by_name(a, b));
+        self.too_old.dedup();
+        Self { behind, unknown, upgrading, rises_at, ..self }
+    }
+
+    /// Returns why the level cannot rise now.
+    pub fn obstacle(&self) -> Option<String> {
+        match (self.behind.as_slice(), self.unknown.as_slice()) {
+            ([], []) if self.upgrading.is_empty() => None,
+            ([], []) => Some(format!(
+                "the upgrade of {} is not over: baton upgrade FILE",
+                named(&self.upgrading)
+            )),
+            ([], unknown) => Some(format!("no answer from {}", named(unknown))),
+            (behind, _) => Some(format!("the upgrade is missing on {} at least", named(behind))),
+        }
+    }
+
+    /// Says when the level rises, if this daemon understands a higher one.
+    pub fn outlook(&self) -> Option<String> {
+        let Self { mesh, highest, .. } = self;
+        let date =
+            self.rises_at.and_then(|at| jiff::Timestamp::from_second(at.try_into().ok()?).ok());
+        let when = match (self.obstacle(), date) {
+            (Some(obstacle), _) => format!("It cannot rise yet: {obstacle}"),
+            (None, Some(date)) => format!(
+                "It rises by itself on {}. To raise it now: baton level raise",
+                date.strftime("%Y-%m-%d at %H:%M UTC")
+            ),
+            (None, None) => "It rises by itself seven days after the last upgrade. To raise it now: baton level raise".to_owned(),
+        };
+        (mesh < highest).then(|| {
+            format!(
+                "the upgrade of baton can be undone until the mesh's level rises from {mesh} to {highest} (from then on, {}). {when}",
+                self.waiting.join("; ")
+            )
+        })
+    }
+
+    /// Describes the daemons that are too old for the mesh.
+    pub fn problems(&self) -> impl Iterator<Item = String> {
+        let advice = "Install the package that the other servers have: apt install FILE";
+        let others = (!self.too_old.is_empty()).then(|| {
+            format!("the upgrade is needed on {}, whose baton is too old for the mesh's level {}. {advice}", named(&self.too_old), self.mesh)
+        });
+        let own = self.stopped_at.map(|index| {
+            format!("this server needs the upgrade: it cannot read entry {index} of the log, and has stopped there. {advice}")
+        });
+        others.into_iter().chain(own)
+    }
+}
+
+/// Returns the level as this node sees it. Only the leader knows who is behind.
+pub fn level(this: &Node, now: Instant) -> LevelView {
+    let (mesh, highest) = (this.fleet().level(), this.config().level);
+    let names = |nodes: Vec<NodeId>| {
+        let mut names: Vec<_> = nodes.into_iter().map(|node| this.fleet().called(node)).collect();
+        names.sort_by(|a, b| by_name(a, b));
+        names
+    };
+    let Outlook { behind, unknown, rises_at } = this.level_outlook(now).unwrap_or_default();
+    let is_upgrading =
+        |node: &NodeId| this.fleet().maintenance_of(*node).is_some_and(|it| it.is_upgrade());
+    LevelView {
+        mesh: mesh.0,
+        highest: highest.0,
+        waiting: mesh.features_up_to(highest).into_iter().map(str::to_owned).collect(),
+        behind: names(behind),
+        unknown: names(unknown),
+        upgrading: names(this.fleet().members().keys().copied().filter(is_upgrading).collect()),
+        rises_at: rises_at.map(|at| at.0),
+        too_old: names(this.too_old().collect()),
+        stopped_at: this.replica().stopped_at().map(|(index, _)| index.0),
+    }
+}

@@ -1,0 +1,222 @@
+//! Archive of a mesh: a tar file with `index.json`, `state` and `releases/ID.release`. See `docs/reference/formats.md`.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufWriter, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use baton_protocol::codec;
+use baton_protocol::fleet::Fleet;
+use baton_protocol::id::{MeshId, MeshName, ReleaseId};
+use baton_protocol::node::Node;
+use baton_protocol::time::Instant;
+use data_encoding::BASE64;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{SuccessionError, failed, unreadable};
+use crate::api::view::{self, AuditView, GroupView, NodeView, PastRollout, ReleaseView};
+use crate::{clock, store};
+
+/// Version of the archive's layout.
+const VERSION: u32 = 1;
+
+const INDEX: &str = "index.json";
+const STATE: &str = "state";
+
+/// Maximum size of the index and of the state, in bytes.
+const PART_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// Mesh at one moment, as a daemon hands it out for an archive.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Export {
+    /// Description for people and their tools.
+    pub index: Index,
+    /// Replicated state as the daemon stores it, in Base64.
+    pub state: String,
+    /// Ids of the releases that a group runs, rolls out or can go back to.
+    pub kept: Vec<String>,
+}
+
+/// Description of the mesh in an archive.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Index {
+    /// Version of the archive's layout.
+    pub archive_version: u32,
+    /// Time of the export, in seconds since 1970.
+    pub exported_at: u64,
+    /// BLAKE3 hash of the file `state`.
+    pub state_blake3: String,
+    /// Members.
+    pub nodes: Vec<NodeView>,
+    /// Groups with their policies.
+    pub groups: Vec<GroupView>,
+    /// Last rollouts of each group, the latest first.
+    pub history: Vec<PastRollout>,
+    /// Audit log, the oldest entry first.
+    pub audit: Vec<AuditView>,
+    /// Releases that the mesh knows. The archive has the files of those that are kept.
+    pub releases: Vec<ReleaseView>,
+}
+
+/// Part of the index that an import reads.
+#[derive(Deserialize)]
+struct Seal {
+    archive_version: u32,
+    #[serde(default)]
+    state_blake3: String,
+}
+
+impl Export {
+    /// Returns the mesh as this node has it.
+    pub(crate) fn of(this: &Node, now: Instant) -> Self {
+        let (fleet, state) = (this.fleet(), codec::encode(this.fleet()));
+        let kept = fleet.groups().values().flat_map(|group| group.kept());
+        let index = Index {
+            archive_version: VERSION,
+            exported_at: clock::wall().0,
+            state_blake3: blake3::hash(&state).to_string(),
+            nodes: view::nodes(this),
+            groups: view::groups(this, now),
+            history: fleet
+                .groups()
+                .keys()
+                .filter_map(|name| view::past_rollouts(this, name))
+                .flatten()
+                .collect(),
+            audit: view::audit(this),
+            releases: view::releases(this),
+        };
+        Self { index, state: BASE64.encode(&state), kept: kept.map(|id| id.to_string()).collect() }
+    }
+}
+
+/// Archive that is being written.
+pub struct Writer {
+    path: PathBuf,
+    tar: tar::Builder<BufWriter<File>>,
+    exported_at: u64,
+}
+
+impl Writer {
+    /// Begins an archive in `file`, which is at `path`.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn begin(file: File, path: &Path, export: &Export) -> Result<Self, SuccessionError> {
+        let (tar, exported_at) =
+            (tar::Builder::new(BufWriter::new(file)), export.index.exported_at);
+        let mut writer = Self { path: path.to_owned(), tar, exported_at };
+        let index = serde_json::to_vec_pretty(&export.index).map_err(unreadable(path))?;
+        let state = BASE64.decode(export.state.as_bytes()).map_err(unreadable(path))?;
+        for (name, bytes) in [(INDEX, index), (STATE, state)] {
+            let mut header = writer.header();
+            header.set_size(bytes.len() as u64);
+            writer.tar.append_data(&mut header, name, bytes.as_slice()).map_err(failed(path))?;
+        }
+        Ok(writer)
+    }
+
+    /// Adds the release whose `tree` is staged. Each chunk is verified.
+    ///
+    /// # Errors
+    /// The release is damaged, or the file cannot be written.
+    pub fn add(&mut self, release: ReleaseId, tree: &Path) -> Result<(), SuccessionError> {
+        let (mut header, name) = (self.header(), format!("releases/{release}.release"));
+        let mut entry = self.tar.append_writer(&mut header, name).map_err(failed(&self.path))?;
+        store::write_release(release, tree, None, &mut entry, &self.path)?;
+        entry.finish().map_err(failed(&self.path))
+    }
+
+    /// Ends the archive, and syncs it.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn finish(self) -> Result<(), SuccessionError> {
+        let synced = self
+            .tar
+            .into_inner()
+            .and_then(|mut file| file.flush().and_then(|()| file.get_ref().sync_all()));
+        synced.map_err(failed(&self.path))
+    }
+
+    fn header(&self) -> tar::Header {
+        let mut header = tar::Header::new_gnu();
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(self.exported_at);
+        header
+    }
+}
+
+/// Archive that was read and unpacked.
+pub struct Archive {
+    /// Mesh that was exported.
+    pub mesh: MeshId,
+    /// Name of that mesh.
+    pub name: MeshName,
+    /// Replicated state of that mesh.
+    pub fleet: Fleet,
+    /// File of each release that the archive has.
+    pub releases: BTreeMap<ReleaseId, PathBuf>,
+}
+
+impl Archive {
+    /// Reads an archive, and unpacks its releases into the empty directory `scratch`. No name in the archive becomes a path.
+    ///
+    /// # Errors
+    /// The file is no archive, is damaged, or needs a newer baton.
+    pub fn open(path: &Path, scratch: &Path) -> Result<Self, SuccessionError> {
+        let damaged = |why: &str| unreadable(path)(why);
+        let mut tar =
+            tar::Archive::new(io::BufReader::new(File::open(path).map_err(failed(path))?));
+        let (mut index, mut state, mut releases) = (Vec::new(), Vec::new(), BTreeMap::new());
+        for entry in tar.entries().map_err(unreadable(path))? {
+            let mut entry =
+                entry.map_err(|_| damaged("it is no archive of baton export, or is cut short"))?;
+            let name =
+                String::from_utf8_lossy(&entry.path_bytes()).trim_start_matches("./").to_owned();
+            let id = name
+                .strip_prefix("releases/")
+                .and_then(|it| it.strip_suffix(".release")?.parse::<ReleaseId>().ok());
+            // A sparse entry can fill a disk from a few bytes.
+            if entry.header().entry_type().is_gnu_sparse() {
+                return Err(damaged("it is no archive of baton export"));
+            }
+            let size = entry.size();
+            let copied = match (name.as_str(), id) {
+                (INDEX, _) if index.is_empty() => {
+                    entry.take(PART_BYTES_MAX).read_to_end(&mut index).map(|it| it as u64)
+                }
+                (STATE, _) if state.is_empty() => {
+                    entry.take(PART_BYTES_MAX).read_to_end(&mut state).map(|it| it as u64)
+                }
+                (_, Some(id)) => {
+                    let file =
+                        releases.entry(id).or_insert_with(|| scratch.join(format!("{id}.release")));
+                    File::create(file).and_then(|mut file| io::copy(&mut entry, &mut file))
+                }
+                _ => continue,
+            };
+            if copied.map_err(failed(path))? != size {
+                return Err(damaged("it is cut short"));
+            }
+        }
+        let seal: Seal = serde_json::from_slice(&index)
+            .map_err(|_| damaged("it is no archive of baton export"))?;
+        if seal.archive_version > VERSION {
+            return Err(damaged("a newer baton has written it"));
+        }
+        if blake3::hash(&state).to_string() != seal.state_blake3 {
+            return Err(damaged("its state is damaged"));
+        }
+        let fleet: Fleet = codec::decode_large(&state).map_err(unreadable(path))?;
+        let (mesh, name) = fleet
+            .mesh()
+            .map(|(id, name)| (id, name.clone()))
+            .ok_or_else(|| damaged("it has no mesh"))?;
+        releases.retain(|id, _| fleet.releases().contains_key(id));
+        Ok(Self { mesh, name, fleet, releases })
+    }
+}

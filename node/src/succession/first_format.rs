@@ -1,0 +1,239 @@
+//! Migration of a data directory of the first format, that of commit 7cfe56c.
+//!
+//! The founder turns its state into the start of a new log. Every other server keeps its key and its releases, and takes that log.
+//! The file `mesh` is replaced last, so that no daemon starts on a directory that is half done.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use baton_protocol::artifact::header::SignedHeader;
+use baton_protocol::artifact::service::Run;
+use baton_protocol::codec;
+use baton_protocol::consensus::LogEntry;
+use baton_protocol::disk::{Key, Write};
+use baton_protocol::first_format::{self, State};
+use baton_protocol::id::{MeshId, MeshName, NodeId};
+use baton_protocol::trust::credential::{Rights, Signer};
+use baton_protocol::trust::key::SecretKey;
+use baton_protocol::trust::token::Contacts;
+use data_encoding::HEXLOWER;
+use serde::Deserialize;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::UnixStream;
+
+use super::{SuccessionError, bequeath, failed, make_private, set_aside, unreadable};
+use crate::STATE_FILE;
+use crate::driver::disk;
+use crate::keys::{self, KeyFile, MeshFile};
+use crate::runtime::shim::SOCKET_FILE;
+use crate::runtime::shim::message::write_frame;
+use crate::store::{self, Store};
+
+/// Directory in the data directory in which the old files stay.
+const OLD_FILES: &str = "format-1";
+
+/// Time that a shim has to answer, beyond the time that its service has to stop.
+const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+
+/// File `mesh` of the first format.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MeshText {
+    mesh: MeshId,
+    name: MeshName,
+    bootstrap: Vec<String>,
+    certificate: String,
+}
+
+/// Returns whether this is the text of a file `mesh` of the first format.
+pub(crate) fn is_mesh_file(text: &str) -> bool {
+    toml::from_str::<MeshText>(text).is_ok()
+}
+
+/// Result of a migration.
+pub struct Migrated {
+    /// Name of the mesh.
+    pub mesh: MeshName,
+    /// Whether this server begins the new log.
+    pub is_founder: bool,
+    /// Groups whose services were stopped. The daemon starts them again.
+    pub stopped: Vec<String>,
+    /// Commands in the old log after its last saved state, which are not carried over.
+    pub lost_commands: usize,
+    /// Directory with the old files.
+    pub old_files: PathBuf,
+}
+
+/// Converts a data directory. Returns `None` if it is not of the first format. Without `as_is`, refuses to lose commands.
+///
+/// # Errors
+/// A file is damaged, a daemon runs, or the disk fails. Everything is read before anything changes.
+pub async fn migrate(
+    dir: &Path,
+    run_dir: &Path,
+    as_is: bool,
+) -> Result<Option<Migrated>, SuccessionError> {
+    let (mesh_path, old_files) = (dir.join("mesh"), dir.join(OLD_FILES));
+    let text = std::fs::read_to_string(&mesh_path).map_err(failed(&mesh_path))?;
+    let Ok(MeshText { mesh, name, bootstrap, certificate }) = toml::from_str(&text) else {
+        return MeshFile::mesh_in(dir).map(|_| None).map_err(Into::into);
+    };
+    let certificate = HEXLOWER.decode(certificate.as_bytes()).map_err(unreadable(&mesh_path))?;
+    let certificate = codec::decode(&certificate).map_err(unreadable(&mesh_path))?;
+    let store = Store::open(dir)?;
+    let OldDisk { state, mut writes, lost_commands } = read_disk(dir, &old_files)?;
+    let root = keys::load(dir, KeyFile::Root)?.filter(|root| MeshId(root.public()) == mesh);
+    let node = keys::load(dir, KeyFile::Node)?.map(|key| NodeId(key.public()));
+    // Several servers may have the root key, and only one may begin the log.
+    let voters = state.believed();
+    let is_founder = node == voters.nodes.first().copied();
+    if is_founder && root.is_none() {
+        let path = KeyFile::Root.path(dir);
+        let text = format!(
+            "this server begins the new log, and needs the root key: put it at {}",
+            path.display()
+        );
+        return Err(SuccessionError::Refused(text));
+    }
+    let (root, lost_commands) = if is_founder { (root, lost_commands) } else { (None, 0) };
+    if lost_commands > 0 && !as_is {
+        return Err(SuccessionError::Refused(format!(
+            "the old daemon has not saved the effect of the last {lost_commands} commands of its log. Let it run for ten seconds in \
+             which nothing happens, stop it, and repeat this. To go on without these commands: --as-is"
+        )));
+    }
+    let headers = read_headers(dir)?;
+    let signer = root.as_ref().map(|root| founders_signer(dir, root)).transpose()?;
+
+    make_private(&old_files)?;
+    store::write_atomically(&old_files.join("mesh"), text.as_bytes())?;
+    set_aside(dir, &[STATE_FILE, "founded"], &old_files)?;
+    let fleet = match &signer {
+        Some(signer) => state.for_founder(signer),
+        None => state.for_member(),
+    };
+    for (path, old, unsigned) in headers {
+        let kept = old_files.join(format!("header-{}", unsigned.id()));
+        let signed = fleet.releases().get(&unsigned.id()).map_or(&unsigned, |known| &known.signed);
+        store::write_atomically(&kept, &old)?;
+        store::write_atomically(&path, &codec::encode(signed))?;
+    }
+    let contacts = match signer {
+        Some(_) => bequeath(dir, &fleet).map(|()| Contacts::default())?,
+        None => {
+            writes.push((Key::Fleet, Some(codec::encode(&fleet).into())));
+            Contacts { addresses: bootstrap, voters }
+        }
+    };
+    disk::replace(&dir.join(STATE_FILE), writes)?;
+    // The store finds its releases when it is opened.
+    drop(store);
+    let store = Store::open(dir)?;
+    let mut stopped = Vec::new();
+    for group in fleet.groups().keys() {
+        let run = run_of(&store, group.as_str());
+        if end_shim(&run_dir.join(group.as_str()), run).await? {
+            stopped.push(group.to_string());
+        }
+    }
+    MeshFile { mesh, name: name.clone(), certificate, contacts, admitted: true }.store(dir)?;
+    Ok(Some(Migrated { mesh: name, is_founder, stopped, lost_commands, old_files }))
+}
+
+/// Contents of the old database.
+struct OldDisk {
+    state: State,
+    /// Journals and addresses, in the present format.
+    writes: Vec<Write>,
+    lost_commands: usize,
+}
+
+fn read_disk(dir: &Path, old_files: &Path) -> Result<OldDisk, SuccessionError> {
+    let moved = old_files.join(STATE_FILE);
+    let path = if moved.exists() { moved } else { dir.join(STATE_FILE) };
+    if !path.exists() {
+        let text = "this server has never been a member of its mesh: remove the file mesh, and join with a new token";
+        return Err(SuccessionError::Refused(text.to_owned()));
+    }
+    let stored = disk::read_copy(&path)?;
+    let state =
+        stored.get(&Key::Fleet).ok_or_else(|| unreadable(&path)("it has no state of the mesh"))?;
+    let state = State::decode(state).map_err(unreadable(&path))?;
+    let (mut writes, mut lost_commands) = (Vec::new(), 0);
+    for (key, value) in stored {
+        match key {
+            Key::Journal(_) => {
+                let journal = first_format::journal(&value).map_err(unreadable(&path))?;
+                writes.push((key, Some(codec::encode(&journal).into())));
+            }
+            Key::AddressBook => writes.push((key, Some(value))),
+            Key::Entry(index) if index > state.applied => {
+                let entry: LogEntry = codec::decode(&value).map_err(unreadable(&path))?;
+                lost_commands += usize::from(entry.command().is_some());
+            }
+            _ => {}
+        }
+    }
+    Ok(OldDisk { state, writes, lost_commands })
+}
+
+type OldHeader = (PathBuf, Vec<u8>, SignedHeader);
+
+/// Returns the path, the bytes and the content of each file with a header that an earlier attempt has not converted.
+fn read_headers(dir: &Path) -> Result<Vec<OldHeader>, SuccessionError> {
+    let mut headers = Vec::new();
+    for path in store::header_files(dir)? {
+        let bytes = std::fs::read(&path).map_err(failed(&path))?;
+        let is_converted = codec::decode::<SignedHeader>(&bytes).is_ok();
+        if !is_converted {
+            let unsigned = first_format::unsigned_header(&bytes).map_err(unreadable(&path))?;
+            headers.push((path, bytes, unsigned));
+        }
+    }
+    Ok(headers)
+}
+
+/// Gives the founder's key for releases a credential, with which it also signs orders.
+fn founders_signer(dir: &Path, root: &SecretKey) -> Result<Signer, SuccessionError> {
+    if let Some(signer) = keys::load_signer(dir, MeshId(root.public()))? {
+        return Ok(signer);
+    }
+    let key = keys::load_or_create(dir, KeyFile::FirstPublisher)?;
+    let name = "founder".parse().map_err(unreadable(dir))?;
+    let signer = Signer::appoint(root, key, name, Rights::all(), None);
+    keys::store_signer(dir, &signer)?;
+    Ok(signer)
+}
+
+/// Returns how the service of a group is stopped.
+fn run_of(store: &Store, group: &str) -> Run {
+    let release = store.current(group).ok().flatten();
+    let manifest = release.and_then(|release| store.manifest(release).ok());
+    let run = manifest.and_then(|manifest| Some(manifest.service()?.run.clone()));
+    run.unwrap_or_else(Run::by_unit)
+}
+
+/// Stops the service of an old shim, and the shim, with which the new daemon cannot talk. Returns whether there was one.
+async fn end_shim(dir: &Path, run: Run) -> Result<bool, SuccessionError> {
+    // The numbers of the old requests.
+    const STOP: u32 = 1;
+    const QUIT: u32 = 5;
+    let (socket, record) = (dir.join(SOCKET_FILE), dir.join("record"));
+    let shim = UnixStream::connect(&socket).await.ok();
+    let is_running = shim.is_some();
+    if let Some(mut shim) = shim {
+        let asked = async {
+            write_frame(&mut shim, &(STOP, run.signal(), run.stop_timeout)).await?;
+            let length = shim.read_u32().await?;
+            tokio::io::copy(&mut (&mut shim).take(length.into()), &mut tokio::io::sink()).await?;
+            write_frame(&mut shim, &QUIT).await?;
+            tokio::io::copy(&mut shim, &mut tokio::io::sink()).await
+        };
+        let ended = tokio::time::timeout(run.stop_timeout + ANSWER_WITHIN, asked).await;
+        ended.unwrap_or_else(|late| Err(late.into())).map_err(failed(&socket))?;
+    }
+    match std::fs::remove_file(&record) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed(&record)(error)),
+        _ => Ok(is_running),
+    }
+}

@@ -1,0 +1,178 @@
+//! New mesh from an archive, and servers of the old mesh that follow. Their services are not touched.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use baton_protocol::agent::journal::{Journal, JournalStep};
+use baton_protocol::codec;
+use baton_protocol::disk::Key;
+use baton_protocol::fleet::release::Release;
+use baton_protocol::id::{MeshId, ReleaseId};
+use baton_protocol::trust::credential::Signer;
+use baton_protocol::trust::release;
+
+use super::archive::Archive;
+use super::{INHERITED, SuccessionError, bequeath, failed, set_aside, unreadable};
+use crate::driver::disk;
+use crate::keys::{self, MeshFile};
+use crate::store::{self, ReleaseFile, Store};
+use crate::{STATE_FILE, clock};
+
+/// File in the founder's data directory with the id of the mesh that was imported.
+const PREDECESSOR: &str = "imported-from";
+
+/// Release in an archive, for the person who decides whether to trust it.
+pub struct Offer {
+    /// Id of the release.
+    pub id: ReleaseId,
+    /// `SERVICE@VERSION`.
+    pub name: String,
+    /// Name and id of the key that has signed it, or what is wrong with the signature.
+    pub signer: String,
+    /// Whether the signature is valid, and its key was not revoked.
+    pub is_trusted: bool,
+    /// Groups that run it.
+    pub groups: Vec<String>,
+}
+
+impl Archive {
+    /// Returns the releases that can be signed anew, the oldest first.
+    pub fn offers(&self) -> Vec<Offer> {
+        let fleet = &self.fleet;
+        let mut known: Vec<_> =
+            fleet.releases().iter().filter(|(id, _)| self.releases.contains_key(id)).collect();
+        known.sort_by_key(|(_, it)| it.registered_at);
+        // The name comes from the signed bytes, like the id, so that a changed archive cannot give it to other files.
+        let offer = |(id, known): (&ReleaseId, &Release)| {
+            let header = known
+                .signed
+                .header()
+                .ok()
+                .filter(|it| known.signed.id() == *id && *it == known.header)?;
+            let verified = release::verify(&known.signed, self.mesh, fleet.credentials());
+            let is_trusted = verified.is_ok();
+            let signer = match verified {
+                Ok(trusted) => {
+                    format!("{} ({})", trusted.publisher.name, trusted.publisher.key.short())
+                }
+                Err(release::ReleaseError::Revoked(name)) => format!("{name}, REVOKED"),
+                Err(_) => "NO VALID SIGNATURE".to_owned(),
+            };
+            let groups = fleet.groups().iter().filter(|(_, group)| group.stable == Some(*id));
+            let groups = groups.map(|(name, _)| name.to_string()).collect();
+            Some(Offer {
+                id: *id,
+                name: format!("{}@{}", header.service, header.version),
+                signer,
+                is_trusted,
+                groups,
+            })
+        };
+        known.into_iter().filter_map(offer).collect()
+    }
+
+    /// Stages the `confirmed` releases, and verifies each chunk. Nothing else changes.
+    ///
+    /// # Errors
+    /// A release is damaged, or the disk fails.
+    pub fn stage(
+        &self,
+        store: &Store,
+        confirmed: &BTreeSet<ReleaseId>,
+    ) -> Result<(), SuccessionError> {
+        for (id, path) in self.releases.iter().filter(|(id, _)| confirmed.contains(id)) {
+            let file = ReleaseFile::open(path)?;
+            if file.signed.id() != *id {
+                return Err(unreadable(path)("it is another release"));
+            }
+            store.import(file, &[], true)?;
+        }
+        Ok(())
+    }
+
+    /// Signs the `confirmed` releases anew, and writes the state that the new mesh begins with.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn hand_down(
+        &self,
+        store: &Store,
+        signer: &Signer,
+        confirmed: &BTreeSet<ReleaseId>,
+    ) -> Result<(), SuccessionError> {
+        let fleet = self.fleet.for_new_mesh(signer, confirmed, clock::wall());
+        for (id, release) in fleet.releases().iter().filter(|(_, release)| release.is_inherited) {
+            store.set_signatures(*id, release.signed.signatures.clone())?;
+        }
+        store::write_atomically(
+            &store.root().join(PREDECESSOR),
+            format!("{}\n", self.mesh).as_bytes(),
+        )?;
+        bequeath(store.root(), &fleet)
+    }
+}
+
+/// Returns the mesh from whose archive the mesh of this founder was made.
+pub fn predecessor(data_dir: &Path) -> Option<MeshId> {
+    std::fs::read_to_string(data_dir.join(PREDECESSOR)).ok()?.trim().parse().ok()
+}
+
+/// Returns the directory that keeps the files of a mesh which this server has left.
+pub(crate) fn former_files(data_dir: &Path, mesh: MeshId) -> PathBuf {
+    data_dir.join(format!("former-mesh-{}", mesh.short()))
+}
+
+/// Takes a server out of the mesh `old`, so that it can found or join its successor. Returns the directory that has its old keys and
+/// state, if it had any.
+///
+/// The node gets a new key, too: whoever has stolen the root key may have the key of that server. Only the journals go on, which say
+/// what runs in which slot.
+///
+/// # Errors
+/// The server is in another mesh, or the disk fails.
+pub fn leave(store: &Store, old: MeshId) -> Result<Option<PathBuf>, SuccessionError> {
+    let (dir, aside) = (store.root(), former_files(store.root(), old));
+    let read =
+        |path: &Path| if path.exists() { disk::read_copy(path) } else { Ok(Default::default()) };
+    let root = keys::load(dir, keys::KeyFile::Root)?;
+    match MeshFile::mesh_in(dir)? {
+        Some(mesh) if mesh == old => {}
+        Some(_) => {
+            return Err(SuccessionError::Refused(
+                "this server is in another mesh than the one that was exported".to_owned(),
+            ));
+        }
+        None if root.is_some_and(|root| MeshId(root.public()) == old) => {}
+        None if read(&dir.join(STATE_FILE))?.contains_key(&Key::Incarnation) => {}
+        None => return Ok(aside.exists().then_some(aside)),
+    }
+    let files = [
+        "node.key",
+        "signing.key",
+        "signing.old",
+        "root.key",
+        "founded",
+        INHERITED,
+        PREDECESSOR,
+        STATE_FILE,
+    ];
+    // A server that has left this mesh before, and came back from a backup, keeps both sets of files.
+    if aside.join("mesh").exists() {
+        let earlier = aside.with_extension(clock::wall().0.to_string());
+        std::fs::rename(&aside, earlier).map_err(failed(&aside))?;
+    }
+    let state =
+        if aside.join(STATE_FILE).exists() { aside.join(STATE_FILE) } else { dir.join(STATE_FILE) };
+    let stored = read(&state)?;
+    let mut journals = Vec::new();
+    for (key, value) in stored.into_iter().filter(|(key, _)| matches!(key, Key::Journal(_))) {
+        let journal: Journal = codec::decode(&value).map_err(unreadable(&state))?;
+        let journal = Journal { step: JournalStep::Nothing, weight: Default::default(), ..journal };
+        journals.push((key, Some(codec::encode(&journal).into())));
+    }
+    set_aside(dir, &files, &aside)?;
+    disk::replace(&dir.join(STATE_FILE), journals)?;
+    // Until this step, no daemon starts here.
+    set_aside(dir, &["mesh"], &aside)?;
+    Ok(Some(aside))
+}

@@ -1,0 +1,73 @@
+//! Levels: the formats and rules that a daemon understands, and that a mesh uses. See `docs/reference/formats.md`.
+
+use core::fmt;
+use core::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// Set of formats, and of rules by which the log is applied. Each level includes those below it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Level(pub u8);
+
+impl Level {
+    /// Level of the daemons that know nothing of levels.
+    pub const LOWEST: Self = Self(2);
+    /// Level from which maintenance has a kind, and a mesh can begin with an earlier state.
+    pub const THIRD: Self = Self(3);
+    /// Highest level that this program understands.
+    pub const HIGHEST: Self = Self::THIRD;
+
+    /// Returns the level that can read a frame. A frame that no level can read counts as one of the lowest.
+    pub fn of_frame(frame: &[u8]) -> Self {
+        frame.first().and_then(|version| Self::of_version(*version)).unwrap_or_default()
+    }
+
+    /// Returns the level whose frames begin with this byte.
+    pub(crate) fn of_version(version: u8) -> Option<Self> {
+        match version {
+            0 | 2 => None,
+            1 => Some(Self::LOWEST),
+            level => Some(Self(level)),
+        }
+    }
+
+    /// Returns the first byte of the frames of this level, which is also the number in the name of its network protocol.
+    pub fn version(self) -> u8 {
+        if self <= Self::LOWEST { 1 } else { self.0 }
+    }
+
+    /// Returns this level and those below it, the highest first.
+    pub fn and_lower(self) -> impl Iterator<Item = Self> {
+        (Self::LOWEST.0..=self.0).rev().map(Self)
+    }
+
+    /// Names the features that a mesh gets from this level to `higher`.
+    pub fn features_up_to(self, higher: Self) -> Vec<&'static str> {
+        let new = FEATURES.iter().filter(|(level, _)| self < *level && *level <= higher);
+        new.map(|(_, feature)| *feature).collect()
+    }
+}
+
+/// Features that people get with a level.
+const FEATURES: [(Level, &str); 1] =
+    [(Level::THIRD, "upgrades are recorded as a kind of maintenance of their own")];
+
+impl Default for Level {
+    fn default() -> Self {
+        Self::LOWEST
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl FromStr for Level {
+    type Err = core::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Self)
+    }
+}

@@ -1,0 +1,78 @@
+//! Released commits: the data that each has written, and the package of the last one.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::programs::run;
+
+/// Commit that wrote the first format.
+pub const FIRST: &str = "7cfe56c";
+
+/// Commit that wrote the second format, which is the lowest level.
+pub const SECOND: &str = "53017bc";
+
+/// Directory with the frozen files of each commit.
+pub const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
+
+/// Copy of the data that a released commit has written: the files of `web1`, `web2` and `lb1`, and what its commands showed.
+pub struct Frozen(tempfile::TempDir);
+
+impl Frozen {
+    /// Unpacks the data of a commit.
+    pub fn of(commit: &str) -> Self {
+        let copy = tempfile::tempdir().unwrap();
+        run(Command::new("tar").arg("-xzf").arg(Self::archive(commit)).arg("-C").arg(copy.path()))
+            .code(0);
+        Self(copy)
+    }
+
+    /// Returns the file with the data of a commit.
+    pub fn archive(commit: &str) -> PathBuf {
+        Path::new(DIRECTORY).join(commit).join("data.tar.gz")
+    }
+
+    /// Returns the path of a file in the copy.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// Returns the data directory of a server.
+    pub fn data_dir(&self, server: &str) -> PathBuf {
+        self.path(server).join("var/lib/baton")
+    }
+
+    /// Returns what a command of the released program has shown, by its first word.
+    pub fn shown(&self, command: &str) -> Value {
+        serde_json::from_slice(&std::fs::read(self.path(&format!("{command}.json"))).unwrap())
+            .unwrap()
+    }
+}
+
+/// Returns the Debian package of [`SECOND`]. The first call builds it from the repository's history, which takes minutes.
+pub fn package() -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    run(Command::new(".ci/released").arg(SECOND).current_dir(root)).code(0).stdout.trim().into()
+}
+
+/// Asserts that `now` has every value of `then`, except for these fields. It may have further fields.
+#[track_caller]
+pub fn assert_kept(then: &Value, now: &Value, except: &[&str]) {
+    match (then, now) {
+        (Value::Object(then), Value::Object(now)) => {
+            for (name, value) in then.iter().filter(|(name, _)| !except.contains(&name.as_str())) {
+                assert_kept(
+                    value,
+                    now.get(name).unwrap_or_else(|| panic!("{name} is gone: {now:?}")),
+                    except,
+                );
+            }
+        }
+        (Value::Array(then), Value::Array(now)) => {
+            assert_eq!(then.len(), now.len(), "{then:?}\n{now:?}");
+            then.iter().zip(now).for_each(|(then, now)| assert_kept(then, now, except));
+        }
+        _ => assert_eq!(then, now),
+    }
+}

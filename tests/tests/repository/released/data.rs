@@ -1,0 +1,213 @@
+//! Data that released commits have written, opened by the present code. `tests/tests/servers/stories/frozen.rs` runs daemons on it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+
+use baton_node::STATE_FILE;
+use baton_node::driver::read_state;
+use baton_node::keys::{self, KeyFile, MeshFile};
+use baton_node::store::{ReleaseFile, Store};
+use baton_protocol::codec;
+use baton_protocol::consensus::{CommittedEntry, Input, LogEntry, Output, Voter, VoterConfig};
+use baton_protocol::disk::Key;
+use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::rollout::RolloutPhase;
+use baton_protocol::id::NodeId;
+use baton_protocol::level::Level;
+use baton_protocol::limits::LOG_TAIL_ENTRIES;
+use baton_protocol::machine::Machine as _;
+use baton_protocol::node::Node;
+use baton_protocol::time::Instant;
+use baton_protocol::trust;
+use baton_protocol::trust::credential::Signer;
+use baton_protocol::trust::token::{JoinToken, TokenError};
+use baton_tests::programs::{Ended, baton, run};
+use baton_tests::released::{FIRST, Frozen, SECOND};
+
+fn text(path: &Path) -> String {
+    std::fs::read_to_string(path).unwrap()
+}
+
+fn stored_fleet(dir: &Path) -> Fleet {
+    codec::decode_large(&read_state(&dir.join(STATE_FILE)).unwrap()[&Key::Fleet]).unwrap()
+}
+
+fn mesh_file(dir: &Path) -> MeshFile {
+    let node = NodeId(keys::load(dir, KeyFile::Node).unwrap().unwrap().public());
+    MeshFile::load(dir, node).unwrap().unwrap()
+}
+
+/// Runs a command on a data directory. A daemon that is started this way must fail before it opens a port.
+fn on(dir: &Path, words: &[&str]) -> Ended {
+    run(Command::new(baton()).args(words).args(["--config", "/dev/null", "--data-dir"]).arg(dir))
+}
+
+/// Returns the bytes of every file below a directory.
+fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+    let paths = run(Command::new("find").arg(dir).args(["-type", "f"])).code(0).stdout;
+    paths.lines().map(|path| (path.to_owned(), std::fs::read(path).unwrap())).collect()
+}
+
+/// Compares a state, and the releases of `web1`, with what the released program has shown.
+fn assert_whole(frozen: &Frozen, fleet: &Fleet) {
+    let shown = |command: &str, field: &str| -> Vec<String> {
+        let all = frozen.shown(command);
+        let mut all: Vec<_> = all
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| it[field].as_str().unwrap().to_owned())
+            .collect();
+        all.sort();
+        all
+    };
+    let sorted = |texts: &mut dyn Iterator<Item = String>| {
+        let mut texts: Vec<_> = texts.collect();
+        texts.sort();
+        texts
+    };
+    assert_eq!(sorted(&mut fleet.members().keys().map(ToString::to_string)), shown("nodes", "id"));
+    assert_eq!(sorted(&mut fleet.audit().tail().map(|it| it.what.clone())), shown("audit", "what"));
+    assert_eq!(
+        sorted(&mut fleet.permits().keys().map(ToString::to_string)),
+        shown("permits", "id")
+    );
+    assert_eq!(
+        sorted(&mut fleet.releases().keys().map(ToString::to_string)),
+        shown("releases", "id")
+    );
+    assert_eq!(fleet.permits().len(), 1);
+
+    let web = &fleet.groups()[&"web".parse().unwrap()];
+    let policy = &web.policy;
+    assert_eq!(
+        (policy.max_unavailable.count, policy.stages.as_slice()),
+        (Some(1), [50, 100].as_slice())
+    );
+    assert_eq!([policy.min_healthy, policy.soak].map(|it| it.as_secs()), [2, 1]);
+    assert!(matches!(web.active().unwrap().phase, RolloutPhase::Paused { .. }));
+    let kept: Vec<_> = web.kept().map(|it| fleet.version_of(it)).collect();
+    assert_eq!(kept[..3], ["v2", "v3", "v1"]);
+
+    let dir = frozen.data_dir("web1");
+    let (store, mesh) = (Store::open(&dir).unwrap(), mesh_file(&dir).mesh);
+    for (id, release) in fleet.releases() {
+        assert_eq!(store.header(*id).unwrap(), release.signed);
+        trust::release::verify(&release.signed, mesh, fleet.credentials()).unwrap();
+        assert_eq!(store.check(*id).unwrap(), Vec::<std::path::PathBuf>::new());
+        assert!(store.manifest(*id).unwrap().service().is_some());
+        assert!(text(&store.tree(*id).unwrap().join("static/numbers")).ends_with("\n20000\n"));
+    }
+}
+
+#[test]
+fn data_of_the_second_format_opens_whole() {
+    let frozen = Frozen::of(SECOND);
+    for server in ["web1", "web2", "lb1"] {
+        let dir = frozen.data_dir(server);
+        Node::check_disk(&read_state(&dir.join(STATE_FILE)).unwrap()).unwrap();
+        assert_eq!(
+            keys::load_signer(&dir, mesh_file(&dir).mesh).unwrap().is_some(),
+            server != "lb1"
+        );
+        assert_whole(&frozen, &stored_fleet(&dir));
+    }
+    let fleet = stored_fleet(&frozen.data_dir("web1"));
+    let mesh = fleet.mesh().unwrap().0;
+    assert_eq!(text(&frozen.path("token")).parse::<JoinToken>().unwrap().mesh, mesh);
+    let key: Signer = text(&frozen.path("ci.key")).parse().unwrap();
+    let file = ReleaseFile::open(&frozen.path("shop-v4.release")).unwrap();
+    let trusted = trust::release::verify(&file.signed, mesh, fleet.credentials()).unwrap();
+    assert_eq!(trusted.publisher, *key.credential());
+    Store::open(&frozen.data_dir("lb1")).unwrap().import(file, &[], true).unwrap();
+}
+
+/// This pins the rules of the lowest level, down to the words of the audit log.
+#[test]
+fn the_log_of_the_second_format_gives_the_same_state_byte_for_byte() {
+    let frozen = Frozen::of(SECOND);
+    let disk = read_state(&frozen.data_dir("web1").join(STATE_FILE)).unwrap();
+    let saved: Fleet = codec::decode_large(&disk[&Key::Fleet]).unwrap();
+    let config = VoterConfig::with_tail(1, LOG_TAIL_ENTRIES);
+    let (mut fleet, mut voter) =
+        (Fleet::default(), Voter::restore(config, Instant::ZERO, &disk).unwrap());
+    while let Some(output) = voter.poll_output() {
+        match output {
+            Output::Persist(batch) => voter.handle(Instant::ZERO, Input::Persisted(batch.token)),
+            Output::Committed { index, entry, .. } if index <= saved.applied() => {
+                _ = fleet.apply(index, &entry)
+            }
+            _ => {}
+        }
+    }
+    // A voter stores that an entry is committed only with the next one.
+    let last = saved.applied();
+    let entry: LogEntry = codec::decode(&disk[&Key::Entry(last)]).unwrap();
+    fleet.apply(last, &CommittedEntry::Command(entry.command().unwrap().to_vec()));
+    assert_eq!(fleet.level(), Level::LOWEST);
+    assert_eq!(codec::encode(&fleet), &*disk[&Key::Fleet]);
+}
+
+#[test]
+fn data_of_the_first_format_is_migrated_whole_and_its_old_files_stay() {
+    let frozen = Frozen::of(FIRST);
+    for server in ["web2", "web1", "lb1"] {
+        let dir = frozen.data_dir(server);
+        let before = contents(&dir);
+        assert!(on(&dir, &["node"]).code(4).stderr.contains("baton migrate"));
+        let said = on(&dir, &["migrate"]).code(0).stdout;
+        assert!(said.contains("Not carried over:\n  join tokens"), "{said}");
+        let after: Vec<_> = contents(&dir).into_values().collect();
+        for (path, _) in before.iter().filter(|(_, bytes)| !after.contains(bytes)) {
+            assert!(path.ends_with("/record"), "{path} is lost");
+        }
+        assert!(on(&dir, &["migrate"]).code(0).stdout.contains("has the present format already"));
+    }
+    let inherited = std::fs::read(frozen.data_dir("web1").join("inherited")).unwrap();
+    assert_whole(&frozen, &codec::decode_large(&inherited).unwrap());
+    assert_eq!(
+        text(&frozen.path("token")).parse::<JoinToken>().unwrap_err(),
+        TokenError::FirstFormat
+    );
+}
+
+/// The file `mesh` is written last, so this is the state after a crash just before the end.
+#[test]
+fn an_interrupted_migration_can_be_repeated() {
+    let frozen = Frozen::of(FIRST);
+    let dir = frozen.data_dir("web1");
+    on(&dir, &["migrate"]).code(0);
+    std::fs::copy(dir.join("format-1/mesh"), dir.join("mesh")).unwrap();
+    on(&dir, &["migrate"]).code(0);
+    assert_whole(
+        &frozen,
+        &codec::decode_large(&std::fs::read(dir.join("inherited")).unwrap()).unwrap(),
+    );
+}
+
+#[test]
+fn a_damaged_or_newer_state_is_named_and_left_as_it_is() {
+    for (commit, command) in [(FIRST, "migrate"), (SECOND, "node")] {
+        let frozen = Frozen::of(commit);
+        let dir = frozen.data_dir("web1");
+        let (path, disk) = (dir.join(STATE_FILE), read_state(&dir.join(STATE_FILE)).unwrap());
+        let whole = std::fs::read(&path).unwrap();
+        let mut newer = whole.clone();
+        let state = &disk[&Key::Fleet][..200];
+        (0..whole.len())
+            .filter(|at| whole[*at..].starts_with(state))
+            .for_each(|at| newer[at] = 200);
+        for (bytes, why) in [
+            (newer, "a newer baton"),
+            (whole[..whole.len() / 2].to_vec(), STATE_FILE),
+            (b"no database".repeat(999), STATE_FILE),
+        ] {
+            std::fs::write(&path, bytes).unwrap();
+            let before = contents(&dir);
+            let said = on(&dir, &[command]).code(1).stderr;
+            assert!(said.contains(why) && !said.contains("panicked"), "{commit}: {said}");
+            assert!(contents(&dir) == before, "{commit}: {said}");
+        }
+    }
+}

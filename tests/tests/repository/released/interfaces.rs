@@ -1,0 +1,124 @@
+//! Each line of `tests/released/COMMIT/interfaces.txt` names something that programs may rely on.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+
+use baton_node::config::Config;
+use baton_protocol::artifact::service;
+use baton_tests::programs::{baton, run};
+use baton_tests::released::{DIRECTORY, FIRST, SECOND};
+use serde_json::Value;
+
+/// The API's test makes sure that this is what the code serves.
+const API: &str = include_str!("../../../../docs/openapi.json");
+const EXITS: &str = include_str!("../../../../cli/src/exit.rs");
+const METRICS: &str = include_str!("../../../../node/src/metrics.rs");
+
+struct Present {
+    api: Value,
+    helps: BTreeMap<String, Option<String>>,
+}
+
+impl Present {
+    fn help(&mut self, command: &str) -> Option<&String> {
+        let help = || {
+            let ended = run(Command::new(baton()).arg("help").args(command.split(' ').skip(1)));
+            (ended.code == 0).then_some(ended.stdout)
+        };
+        self.helps.entry(command.to_owned()).or_insert_with(help).as_ref()
+    }
+
+    fn has_option(&mut self, command: &str, option: &str) -> bool {
+        let is_shown = |help: &String| {
+            let lines = help.lines().map(str::trim).filter(|line| line.starts_with('-'));
+            lines.flat_map(|line| line.split([' ', ',', '[']).take(3)).any(|word| word == option)
+        };
+        // An option may be hidden. The first word that the program does not know is in its error, and nothing runs.
+        self.help(command).is_some_and(is_shown) || {
+            let words = command.split(' ').skip(1).chain([option, "1", "--no-such-option"]);
+            let ended = run(Command::new(baton()).args(words)).code(2);
+            !ended.stderr.contains(&format!("unexpected argument '{option}'"))
+        }
+    }
+
+    fn has(&mut self, line: &str) -> bool {
+        let (kind, name) = line.split_once(' ').unwrap();
+        let parts = |separator| name.rsplit_once(separator).unwrap();
+        let schema = |name: &str| &self.api["components"]["schemas"][name];
+        match kind {
+            "command" => self.help(name).is_some(),
+            "option" => self.has_option(parts(' ').0, parts(' ').1),
+            "node.toml" => {
+                let file = tempfile::NamedTempFile::new().unwrap();
+                std::fs::write(&file, with_wrong_value(name)).unwrap();
+                is_known(Config::load(Some(file.path()), |_| None, |_| None).err())
+            }
+            "baton.toml" => is_known(service::parse(&with_wrong_value(name)).err()),
+            "exit" => EXITS.contains(&format!("    {name},\n")),
+            "route" => self.api["paths"][parts(' ').1][parts(' ').0].is_object(),
+            "field" => {
+                mentions(schema(parts('.').0), &|it| it["properties"].get(parts('.').1).is_some())
+            }
+            "value" => mentions(schema(parts('=').0), &|it| it.as_str() == Some(parts('=').1)),
+            "metric" => METRICS.contains(&format!("\"{}\"", name.trim_start_matches("baton_"))),
+            _ => panic!("{line}"),
+        }
+    }
+}
+
+/// Returns a file that has only this key. `task[].name` is a key of the tables `[[task]]`.
+fn with_wrong_value(key: &str) -> String {
+    match key.split_once("[].") {
+        Some((table, key)) => format!("[[{table}]]\n{key} = 1979-05-27\n"),
+        None => format!("{key} = 1979-05-27\n"),
+    }
+}
+
+fn is_known(error: Option<impl std::fmt::Debug>) -> bool {
+    !format!("{error:?}").contains("Unknown")
+}
+
+fn mentions(schema: &Value, fits: &dyn Fn(&Value) -> bool) -> bool {
+    fits(schema)
+        || match schema {
+            Value::Array(items) => items.iter().any(|it| mentions(it, fits)),
+            Value::Object(fields) => fields.values().any(|it| mentions(it, fits)),
+            _ => false,
+        }
+}
+
+fn present() -> Present {
+    Present { api: serde_json::from_str(API).unwrap(), helps: BTreeMap::new() }
+}
+
+#[test]
+fn no_released_command_option_key_exit_code_field_route_or_metric_is_gone() {
+    let (mut present, mut gone) = (present(), Vec::new());
+    for commit in [FIRST, SECOND] {
+        let list = std::fs::read_to_string(format!("{DIRECTORY}/{commit}/interfaces.txt")).unwrap();
+        assert!(list.lines().count() > 100);
+        gone.extend(
+            list.lines().filter(|line| !present.has(line)).map(|line| format!("{commit}: {line}")),
+        );
+    }
+    assert!(gone.is_empty(), "programs may rely on these, so they must stay:\n{}", gone.join("\n"));
+}
+
+#[test]
+fn something_of_each_kind_that_is_gone_is_noticed() {
+    let mut present = present();
+    for line in [
+        "command baton rollout undo",
+        "option baton deploy --fast",
+        "node.toml groups.web.colour",
+        "baton.toml ready.colour",
+        "baton.toml task[].colour",
+        "exit Refused = 3",
+        "route delete /v1/status",
+        "field Status.colour",
+        "value Strategy=random",
+        "metric baton_colours",
+    ] {
+        assert!(!present.has(line), "{line}");
+    }
+}

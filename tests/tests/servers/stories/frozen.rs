@@ -1,0 +1,89 @@
+//! Servers with the data of each released commit go on with the present package: out of their paused rollout, and to a new release.
+
+use baton_tests::guide::command;
+use baton_tests::lab::Lab;
+use baton_tests::package::debian_package;
+use baton_tests::released::{FIRST, Frozen, SECOND, assert_kept};
+use serde_json::Value;
+
+use super::{UPGRADES, json};
+
+fn restore(commit: &str) -> Option<Lab> {
+    let (package, lab) = (debian_package()?, Lab::of_three()?);
+    for server in lab.servers() {
+        server.install_package(&package);
+        server.copy_file(&Frozen::archive(commit), "/root/data.tar.gz");
+        let name = &server.name;
+        server.output(&format!("systemctl stop baton && tar -xzf data.tar.gz && cp -a {name}/. / && chmod 755 / && systemctl daemon-reload"));
+    }
+    Some(lab)
+}
+
+/// Compares what the commands show with what those of the released program showed, and goes on from there.
+fn go_on(lab: &Lab, frozen: &Frozen) {
+    let web = &lab["web1"];
+    web.wait_for("baton status | grep -q 'any 1 may fail'");
+    web.wait_for("baton status -o json | tr -d ' \\n' | grep -q '\"silent\":\\[\\]'");
+    for server in lab.servers() {
+        server.wait_for("baton audit | grep -q .");
+        let (Value::Array(then), Value::Array(now)) =
+            (frozen.shown("audit"), json(server, "audit"))
+        else {
+            panic!()
+        };
+        assert_kept(&then.as_slice().into(), &now[..then.len()].into(), &[]);
+    }
+    assert_kept(&frozen.shown("releases"), &json(web, "releases"), &["held_by"]);
+    assert_kept(&frozen.shown("nodes"), &json(web, "nodes"), &["addresses"]);
+    assert_kept(&frozen.shown("permits"), &json(web, "permits"), &["failure"]);
+    assert_kept(
+        &frozen.shown("group"),
+        &json(web, "group list"),
+        &["last_rollout", "serving", "unavailable", "states"],
+    );
+
+    let serves = |version: &str| {
+        lab.servers()[..2]
+            .iter()
+            .for_each(|it| assert_eq!(it.output("curl -sf 127.0.0.1:8000"), version));
+    };
+    web.output("baton rollout rollback -g web");
+    serves("v2");
+    web.output("baton rollout rollback -g web --to v1");
+    serves("v1");
+    web.output("baton get shop@v2 --to build && echo v5 >build/VERSION && baton deploy ./build -g web --version v5");
+    serves("v5");
+}
+
+#[test]
+fn servers_of_the_second_format_go_on() {
+    let Some(lab) = restore(SECOND) else { return };
+    lab.servers().iter().for_each(|it| _ = it.output("systemctl start baton"));
+    lab.servers()[..2].iter().for_each(|it| _ = it.output("systemctl start shop"));
+    let frozen = Frozen::of(SECOND);
+    go_on(&lab, &frozen);
+    assert_eq!(json(&lab["web1"], "level")["mesh"], 2);
+    lab["web1"].output("baton seed shop-v4.release");
+}
+
+#[test]
+fn servers_of_the_first_format_go_on_after_their_migration() {
+    let Some(mut lab) = restore(FIRST) else { return };
+    command(UPGRADES, "baton migrate").follow(&lab, 0);
+    for server in lab.servers() {
+        server.output("baton migrate && systemctl start baton");
+    }
+    go_on(&lab, &Frozen::of(FIRST));
+
+    // Scripts of that time give the token as an argument.
+    lab.add(["web3", "web4"]).unwrap();
+    let token = lab["web1"].output("baton token --uses 2");
+    ["web3", "web4"].iter().for_each(|it| lab[it].install_package(&debian_package().unwrap()));
+    let warning = lab["web3"].shell(&format!("baton join {token}")).code(0).stderr;
+    assert!(warning.contains("other users"), "{warning}");
+    lab["web4"].output(&format!(
+        "systemctl stop baton && systemd-run --unit by-hand baton node --token {token}"
+    ));
+    lab["web4"]
+        .wait_for("baton nodes | grep -q web4 && journalctl -u by-hand | grep -q 'other users'");
+}
