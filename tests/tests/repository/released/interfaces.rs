@@ -16,6 +16,8 @@ const METRICS: &str = include_str!("../../../../node/src/metrics.rs");
 
 struct Present {
     api: Value,
+    /// Lines of the command line's code that begin a field or have a key of JSON.
+    keys: String,
     helps: BTreeMap<String, Option<String>>,
 }
 
@@ -55,6 +57,9 @@ impl Present {
             }
             "baton.toml" => is_known(service::parse(&with_wrong_value(name)).err()),
             "exit" => EXITS.contains(&format!("    {name},\n")),
+            "output" => [format!("\"{name}\":"), format!(" {name}: ")]
+                .iter()
+                .any(|it| self.keys.contains(it)),
             "route" => self.api["paths"][parts(' ').1][parts(' ').0].is_object(),
             "field" => {
                 mentions(schema(parts('.').0), &|it| it["properties"].get(parts('.').1).is_some())
@@ -88,7 +93,11 @@ fn mentions(schema: &Value, fits: &dyn Fn(&Value) -> bool) -> bool {
 }
 
 fn present() -> Present {
-    Present { api: serde_json::from_str(API).unwrap(), helps: BTreeMap::new() }
+    let sources = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/src");
+    let keys = run(Command::new("grep").args(["-rhE", r#""\w+":|^    (pub\S* )?\w+: "#, sources]))
+        .code(0)
+        .stdout;
+    Present { api: serde_json::from_str(API).unwrap(), keys, helps: BTreeMap::new() }
 }
 
 #[test]
@@ -114,6 +123,7 @@ fn something_of_each_kind_that_is_gone_is_noticed() {
         "baton.toml ready.colour",
         "baton.toml task[].colour",
         "exit Refused = 3",
+        "output colour",
         "route delete /v1/status",
         "field Status.colour",
         "value Strategy=random",
