@@ -5,6 +5,7 @@ use core::time::Duration;
 use baton_protocol::agent::releases::StoreEvent;
 use baton_protocol::id::NodeId;
 use baton_protocol::membership::{Address, ConnectionEvent};
+use baton_protocol::mutant::{self, Mutant};
 use baton_protocol::node::Input;
 use baton_protocol::swarm::{ObjectId, Part, TransferEvent};
 
@@ -47,7 +48,11 @@ impl World {
         };
         self.trace.step(self.now, 2, &[host as u8, target as u8]);
         let (here, there) = (self.hosts[host].config.node, self.hosts[target].config.node);
-        let level = self.hosts[host].config.level.min(self.hosts[target].config.level);
+        let mut level = self.hosts[host].config.level.min(self.hosts[target].config.level);
+        // An old daemon can only skip an entry that it gets, so with this mistake nobody refuses it.
+        if mutant::active(Mutant::UnknownEntrySkipped) {
+            level = level.max(self.judge.newest().level());
+        }
         self.feed(
             target,
             Input::Connection(ConnectionEvent::Connected { node: here, address: None, level }),

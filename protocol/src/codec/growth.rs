@@ -113,8 +113,7 @@ impl<const LEVEL: u8> Variant<LEVEL> {
     }
 }
 
-/// Bytes that are a frame themselves, such as a command in a message. The outer frame gets at least their level. A daemon of the
-/// lowest level would skip a log entry that it cannot read; this way it can neither receive one, nor start from a disk with one.
+/// Bytes that are a frame themselves, such as a command in a message. The outer frame gets at least their level.
 pub struct InnerFrame;
 
 impl InnerFrame {
@@ -124,7 +123,7 @@ impl InnerFrame {
     /// The outer frame is of a lower level.
     pub fn serialize<S: Serializer>(frame: &[u8], to: S) -> Result<S::Ok, S::Error> {
         let level = Level::of_frame(frame);
-        if level <= Level::HIGHEST && !mutant::active(Mutant::UnknownEntrySkipped) {
+        if level <= Level::HIGHEST {
             require(level)?;
         }
         to.serialize_bytes(frame)
@@ -136,5 +135,22 @@ impl InnerFrame {
     /// The frame is cut short.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
         serde_bytes::deserialize(from)
+    }
+}
+
+/// [`InnerFrame`] of a log entry. A daemon of the lowest level would skip an entry that it cannot read; this way it can neither
+/// receive one, nor start from a disk with one.
+pub(crate) mod entry_frame {
+    use super::{Deserializer, InnerFrame, Mutant, Serializer, mutant};
+
+    pub(crate) fn serialize<S: Serializer>(frame: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        if mutant::active(Mutant::UnknownEntrySkipped) {
+            return to.serialize_bytes(frame);
+        }
+        InnerFrame::serialize(frame, to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+        InnerFrame::deserialize(from)
     }
 }

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use crate::level::Level;
 use crate::limits::DECODE_BYTES_MAX;
 
+pub(crate) use growth::entry_frame;
 pub use growth::{Field, InnerFrame, Variant, as_of, readable};
 
 /// Initial capacity of a frame buffer, in bytes. Most frames need no more.

@@ -22,7 +22,7 @@ pub struct LogEntry {
 pub(super) enum EntryBody {
     /// First entry of a new leader, or a membership change that came too late.
     Nothing,
-    Command(#[serde(with = "codec::InnerFrame")] Vec<u8>),
+    Command(#[serde(with = "codec::entry_frame")] Vec<u8>),
     Change(VoterChange),
 }
 

@@ -147,7 +147,7 @@ pub enum Output {
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum CommittedEntry {
     /// Command, as it was proposed.
-    Command(#[serde(with = "crate::codec::InnerFrame")] Vec<u8>),
+    Command(#[serde(with = "crate::codec::entry_frame")] Vec<u8>),
     /// Membership from this entry on.
     Voters(VoterSet),
     /// Empty entry: the first one of a new leader.

@@ -135,7 +135,7 @@ fn power_cuts_in_an_upgrade_and_in_the_rise_of_the_level_fail_no_request() {
         server.output(&format!("rm -f /var/lib/baton/upgraded && {upgrade} && timeout 60 sh -c 'until {moment}; do sleep 0.01; done'"));
         server.cut_power();
         server.power_on();
-        server.wait_for("baton status");
+        server.wait_for("systemctl start ssh && baton status");
         web.output(&format!("baton upgrade new.deb --only {name}"));
     }
     web.output("baton upgrade new.deb");
