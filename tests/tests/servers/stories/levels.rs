@@ -12,8 +12,8 @@ use super::{RELEASE, UPGRADES, json, put_shop};
 
 const SERVERS: [&str; 5] = ["web1", "web2", "web3", "web4", "lb1"];
 
-/// A request that meets a power cut goes to another server.
-const RETRIES: &str = r"sed -i 's/^defaults.*/&\n retries 3\n retry-on all-retryable-errors\n option redispatch 1/; s/timeout connect.*/timeout connect 300ms/; s/timeout server.*/timeout server 1s/' /etc/haproxy/haproxy.cfg";
+/// A request that meets a power cut goes to another server. Two of four are off at once, so it may need several tries.
+const RETRIES: &str = r"sed -i 's/^defaults.*/&\n retries 10\n retry-on all-retryable-errors\n option redispatch 1/; s/timeout connect.*/timeout connect 300ms/; s/timeout server.*/timeout server 1s/' /etc/haproxy/haproxy.cfg";
 
 /// Forms a mesh with the released package. `prepare` runs on the balancer before HAProxy starts.
 fn start(prepare: &str) -> Option<Lab> {
