@@ -169,11 +169,12 @@ async fn a_peer_that_does_not_prove_itself_is_cut() {
 
 #[tokio::test]
 async fn a_peer_that_has_proved_itself_may_be_silent() {
-    let within = Duration::from_millis(300);
+    // The pair must also connect within this time, on a busy machine.
+    let within = Duration::from_secs(3);
     let (mut a, mut b) = pair_with(within).await;
     a.net.handle.admit(b.id);
     b.net.handle.admit(a.id);
-    tokio::time::sleep(3 * within).await;
+    tokio::time::sleep(2 * within).await;
     a.net.handle.send_control(b.id, b"still here".to_vec());
     assert!(
         matches!(event(&mut b).await, NetEvent::Control { bytes, .. } if bytes == b"still here")

@@ -163,6 +163,6 @@ impl SignedHeader {
     /// # Errors
     /// The bytes are not a header.
     pub fn header(&self) -> Result<Header, DecodeError> {
-        or_first::<FirstHeader, _>(codec::decode(&self.bytes), &self.bytes)
+        or_first::<FirstHeader, _>(codec::decode_raised(&self.bytes), &self.bytes)
     }
 }

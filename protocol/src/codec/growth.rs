@@ -13,6 +13,8 @@ use crate::mutant::{self, Mutant};
 std::thread_local! {
     /// Level of the frame that is being read or written. Other formats, such as JSON, have all fields.
     static FRAME: Cell<Level> = const { Cell::new(Level::HIGHEST) };
+    /// Highest level of the marks that the frame being read has shown.
+    static MARKED: Cell<Level> = const { Cell::new(Level::LOWEST) };
     /// Highest level that is read.
     static READABLE: Cell<Level> = const { Cell::new(Level::HIGHEST) };
 }
@@ -41,6 +43,16 @@ pub fn readable() -> Level {
 pub(super) fn in_frame<T>(level: Level, work: impl FnOnce() -> T) -> (T, Level) {
     let _restore = Restore(&FRAME, FRAME.replace(level));
     (work(), FRAME.get())
+}
+
+/// Reads a frame of `level`. Also returns the highest level that any of its parts belongs to.
+pub(super) fn read_frame<T>(level: Level, read: impl FnOnce() -> T) -> (T, Level) {
+    let _restore = Restore(&MARKED, MARKED.replace(Level::LOWEST));
+    (in_frame(level, read).0, MARKED.get())
+}
+
+fn note_mark(level: Level) {
+    MARKED.set(MARKED.get().max(level));
 }
 
 /// Fails if the frame that is being written is below `level`. The codec then begins again at that level.
@@ -80,7 +92,11 @@ impl<const LEVEL: u8> Field<LEVEL> {
         T: Deserialize<'de> + Default,
         D: Deserializer<'de>,
     {
-        if FRAME.get() < Level(LEVEL) { Ok(T::default()) } else { T::deserialize(from) }
+        if FRAME.get() < Level(LEVEL) {
+            Ok(T::default())
+        } else {
+            Variant::<LEVEL>::deserialize(from)
+        }
     }
 }
 
@@ -109,6 +125,7 @@ impl<const LEVEL: u8> Variant<LEVEL> {
         if FRAME.get() < Level(LEVEL) {
             return Err(de::Error::custom("a variant of a higher level"));
         }
+        note_mark(Level(LEVEL));
         T::deserialize(from)
     }
 }
@@ -134,7 +151,9 @@ impl InnerFrame {
     /// # Errors
     /// The frame is cut short.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-        serde_bytes::deserialize(from)
+        let frame: Vec<u8> = serde_bytes::deserialize(from)?;
+        note_mark(Level::of_frame(&frame));
+        Ok(frame)
     }
 }
 

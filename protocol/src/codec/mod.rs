@@ -64,7 +64,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     encode_from(Level::LOWEST, value)
 }
 
-/// Like [`encode`], for a frame that daemons below `level` must not be able to read.
+/// Like [`encode`], for a frame that daemons below `level` must not be able to read. [`decode_raised`] reads it.
 ///
 /// # Panics
 /// Never for the types of this crate: writing to memory does not fail, and none of them holds a
@@ -93,6 +93,14 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     decode_with_limit::<T, DECODE_BYTES_MAX>(bytes)
 }
 
+/// Like [`decode`], for a frame of [`encode_from`], whose level may be higher than its value needs.
+///
+/// # Errors
+/// See [`DecodeError`].
+pub fn decode_raised<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    read::<T, DECODE_BYTES_MAX>(bytes).map(|(value, _)| value)
+}
+
 /// Like [`decode`], for frames of up to `LIMIT` bytes that were assembled from verified pieces.
 ///
 /// # Errors
@@ -100,6 +108,16 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 pub fn decode_with_limit<T: DeserializeOwned, const LIMIT: usize>(
     bytes: &[u8],
 ) -> Result<T, DecodeError> {
+    let (value, marked) = read::<T, LIMIT>(bytes)?;
+    // Otherwise damage to the version byte would go unnoticed.
+    if marked < Level::of_frame(bytes) {
+        return Err(DecodeError::Malformed("its version byte does not fit its content".to_owned()));
+    }
+    Ok(value)
+}
+
+/// Returns the value in `bytes`, and the highest level that any of its parts belongs to.
+fn read<T: DeserializeOwned, const LIMIT: usize>(bytes: &[u8]) -> Result<(T, Level), DecodeError> {
     let (&found, body) = bytes.split_first().ok_or(DecodeError::Empty)?;
     let level = Level::of_version(found).filter(|level| *level <= readable());
     let level = level.ok_or(DecodeError::Version { found, readable: readable() })?;
@@ -107,10 +125,11 @@ pub fn decode_with_limit<T: DeserializeOwned, const LIMIT: usize>(
         return Err(DecodeError::TooLarge { size: bytes.len(), limit: LIMIT });
     }
     let format = bincode::config::standard().with_limit::<LIMIT>();
-    let (read, _) = growth::in_frame(level, || bincode::serde::decode_from_slice(body, format));
+    let (read, marked) =
+        growth::read_frame(level, || bincode::serde::decode_from_slice(body, format));
     let (value, used) = read.map_err(|error| DecodeError::Malformed(error.to_string()))?;
     match body.len() - used {
-        0 => Ok(value),
+        0 => Ok((value, marked)),
         left => Err(DecodeError::Trailing(left)),
     }
 }
@@ -173,6 +192,13 @@ mod tests {
             assert_eq!(decode(form), Ok(value));
         }
         assert!(decode::<Grown>(&[1, 2, 7]).is_err(), "a new variant in an old frame");
+    }
+
+    #[test]
+    fn a_version_byte_that_the_value_does_not_need_is_refused() {
+        let raised = encode_from(Level::THIRD, &7u64);
+        assert!(matches!(decode::<u64>(&raised), Err(DecodeError::Malformed(_))));
+        assert_eq!(decode_raised::<u64>(&raised), Ok(7));
     }
 
     #[test]

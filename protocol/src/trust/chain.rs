@@ -273,15 +273,18 @@ mod tests {
         assert!(verify(mesh(), &cert).is_ok());
     }
 
-    proptest! {
-        #[test]
-        fn any_flipped_bit_is_refused(bit in 0..codec::encode(&certificate(&grant(MemberRole::Member), MemberRole::Member)).len() * 8) {
-            let mut bytes = codec::encode(&certificate(&grant(MemberRole::Member), MemberRole::Member));
+    #[test]
+    fn any_flipped_bit_is_refused() {
+        let whole = codec::encode(&certificate(&grant(MemberRole::Member), MemberRole::Member));
+        for bit in 0..whole.len() * 8 {
+            let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             let read = codec::decode::<Certificate>(&bytes);
-            prop_assert!(read.map_or(true, |cert| verify(mesh(), &cert).is_err()));
+            assert!(read.map_or(true, |cert| verify(mesh(), &cert).is_err()), "bit {bit}");
         }
+    }
 
+    proptest! {
         #[test]
         fn noise_is_an_error(grant: Vec<u8>, by_root: Vec<u8>, by_token: Vec<u8>, node: [u8; 32], mesh: [u8; 32]) {
             let (by_root, by_token) = (Signature(by_root), Signature(by_token));

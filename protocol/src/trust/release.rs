@@ -296,15 +296,18 @@ mod tests {
         assert_eq!(verified(&codec::decode(&encoded).unwrap()), Ok(header("web")));
     }
 
-    proptest! {
-        #[test]
-        fn any_flipped_bit_is_refused(bit in 0..codec::encode(&publisher(1).sign(&header("web"))).len() * 8) {
-            let mut bytes = codec::encode(&publisher(1).sign(&header("web")));
+    #[test]
+    fn any_flipped_bit_is_refused() {
+        let whole = codec::encode(&publisher(1).sign(&header("web")));
+        for bit in 0..whole.len() * 8 {
+            let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             let read = codec::decode::<SignedHeader>(&bytes);
-            prop_assert!(read.map_or(true, |signed| verified(&signed).is_err()));
+            assert!(read.map_or(true, |signed| verified(&signed).is_err()), "bit {bit}");
         }
+    }
 
+    proptest! {
         #[test]
         fn noise_is_an_error(bytes: Vec<u8>, credential: Vec<u8>, noise: Vec<u8>) {
             let [by_root, by_publisher] = [0, 1].map(|_| Signature(noise.clone()));
