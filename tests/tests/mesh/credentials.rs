@@ -7,6 +7,7 @@ use baton_tests::mesh::{Mesh, wait};
 use baton_tests::programs::{Ended, baton, run, run_with_input};
 
 const GUIDE: &str = include_str!("../../../docs/guide/releases.md");
+const KEYS: &str = include_str!("../../../docs/guide/keys.md");
 
 /// Signs a version of the service `web`, as a machine does that is in no mesh. Returns the release file with the result.
 fn sign(mesh: &Mesh, version: &str, key: &str) -> (String, Ended) {
@@ -92,7 +93,7 @@ fn a_ci_system_releases_its_own_service_until_its_key_is_revoked() {
     mesh.cli(2, &["restart", "-g", "web"]).code(0);
 
     // Another server gets a key of its own, and signs the same files again.
-    let [make_key, store_key] = exact_steps(GUIDE, "Deploy from more than one server");
+    let [make_key, store_key] = exact_steps(KEYS, "Give a server a key");
     store_key.answer_in(&mesh, &make_key.run_in(&mesh).code(0).stdout).code(0);
     let mut mesh = mesh;
     restart(&mut mesh, 1);
@@ -115,7 +116,7 @@ fn a_release_file_is_signed_deployed_and_revoked_as_the_guide_says() {
     deploy.run_in(&mesh).code(0);
     mesh.assert_version("v42");
 
-    let [revoke] = exact_steps(GUIDE, "If the key was stolen");
+    let [revoke] = exact_steps(KEYS, "If a key was stolen");
     revoke.run_in(&mesh).code(0);
     assert!(deploy.run_in(&mesh).code(2).stderr.contains("the key github"));
     mesh.assert_version("v42");

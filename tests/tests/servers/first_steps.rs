@@ -6,15 +6,14 @@ use baton_tests::guide::exact_steps;
 use baton_tests::lab::Lab;
 use baton_tests::mesh::wait;
 
-use crate::TROUBLESHOOTING;
+const SETUP: &str = include_str!("../../../docs/guide/setup.md");
 
 #[test]
 fn each_server_takes_one_command_and_a_closed_port_is_named() {
     let Some(lab) = Lab::of_three() else { return };
     lab.install_baton();
     let (web1, web2) = (&lab["web1"], &lab["web2"]);
-    let [init, make_token, join, join_as_witness] =
-        exact_steps(TROUBLESHOOTING, "Setup without ssh");
+    let [init, make_token, join, join_as_witness] = exact_steps(SETUP, "Setup without ssh");
     init.follow(&lab, 0);
     let token = |options: &str| {
         wait("a token", || {
