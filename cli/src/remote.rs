@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use baton_node::remote::{PORT, connect};
+use baton_node::server::remote::{PORT, connect};
 use baton_protocol::trust::certificate::Certificate;
 use baton_protocol::trust::chain;
 use baton_protocol::trust::credential::Signer;

@@ -8,14 +8,16 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::api::{self, ApiError, Question};
+use crate::api::Question;
 use crate::config::{Config, MonitoringConfig};
 use crate::driver::{self, NodeError, NodeHandle};
 use crate::keys::{self, KeyError, KeyFile};
-use crate::remote::{self, RemoteError};
-use crate::runtime::exec::ShimProgram;
+use crate::monitor::{events, metrics};
+use crate::server::ApiError;
+use crate::server::remote::{self, RemoteError};
+use crate::service::shim::exec::ShimProgram;
 use crate::web::Site;
-use crate::{events, http, metrics};
+use crate::{http, server};
 
 /// Reason why the daemon has ended.
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +53,7 @@ pub async fn run(config: Config) -> Result<(), DaemonError> {
     let monitoring = config.monitoring.clone();
     let (handle, node) = driver::start(config, ShimProgram::default(), Question::answer).await?;
     monitor(&handle, monitoring).await?;
-    let api = api::serve(socket, handle.clone())?;
+    let api = server::serve(socket, handle.clone())?;
     if let Some(address) = remote_listen {
         let key = keys::load_or_create(&data_dir, KeyFile::Node)?;
         let remote = remote::serve(address, key.seed(), &data_dir, handle.clone()).await?;

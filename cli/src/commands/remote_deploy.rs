@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use baton_node::api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
 use baton_node::api::request::Accepted;
 use baton_node::api::view::{Plan, SeededView};
-use baton_node::remote::request::{Draft, DraftRequest, Offered, RemotePlanRequest};
 use baton_node::store::ReleaseFile;
 use baton_protocol::artifact::header::Header;
 use baton_protocol::artifact::origin::Origin;

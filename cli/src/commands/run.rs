@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use baton_node::driver::ServiceEnvironment;
+use baton_node::service::environment::ServiceEnvironment;
 use baton_protocol::id::GroupName;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::sleep;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_node::container::image::archive_in;
+use baton_node::store::image::archive_in;
 use baton_node::store::{SERVICE_FILE, read_service_file};
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GroupName, Version};

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_node::adoption::{OwnFiles, WORKERS_LINK, files};
 use baton_node::api::request::{Accepted, GroupRequest};
 use baton_node::api::view::Status;
 use baton_node::config::{GroupConfig, UnitConfig, edit};
-use baton_node::runtime::systemd::{Systemd, drop_in, unit_file};
+use baton_node::service::adopted::{OwnFiles, WORKERS_LINK, files};
+use baton_node::service::systemd::{Systemd, drop_in, unit_file};
 use baton_node::store::current_link;
 use baton_node::store::release_of_tree;
 use baton_protocol::fleet::policy::PolicyChange;

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use baton_node::api::request::ByPerson;
 use baton_node::api::view::Status;
-use baton_node::web::Link;
+use baton_node::server::access::Link;
 use serde_json::json;
 
 use crate::context::{Shared, person};

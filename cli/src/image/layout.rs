@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
-use baton_node::container::image::LAYERS_MAX;
+use baton_node::store::image::LAYERS_MAX;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

@@ -9,8 +9,8 @@ use std::io::{self, BufReader, BufWriter, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_node::container::image::{config_file, layer_files};
-use baton_node::container::{Engine, layer};
+use baton_node::host::engine::Engine;
+use baton_node::store::image::{config_file, layer, layer_files};
 use baton_node::store::read_service_file;
 use baton_protocol::artifact::service;
 use baton_protocol::id::Version;

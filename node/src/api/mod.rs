@@ -1,77 +1,12 @@
-//! The local API: JSON over HTTP on a unix socket, for the command line and for scripts.
-//!
-//! Anyone who can open the socket can operate the mesh, so only its owner may (mode 0600).
+//! Interface of a node: JSON over HTTP, for the command line and for scripts. [`crate::server`] answers it.
 
-pub(crate) mod calls;
-mod events;
 mod first_forms;
-pub(crate) mod handlers;
-mod openapi;
-pub(crate) mod overview;
 pub mod problem;
 mod question;
+pub mod remote_request;
 pub mod request;
-mod routes;
 #[cfg(test)]
 mod tests;
 pub mod view;
 
-use std::path::{Path, PathBuf};
-
-use tokio::net::UnixListener;
-
-pub use calls::Call;
 pub use question::Question;
-
-use crate::driver::NodeHandle;
-use rustix::fs::Mode;
-
-/// Reason why the API is not served.
-#[derive(Debug, thiserror::Error)]
-pub enum ApiError {
-    /// The socket cannot be created.
-    #[error("cannot listen on the API's socket {path}: {cause}; set `api_socket`")]
-    Socket {
-        /// Path of the socket.
-        path: String,
-        /// System error.
-        cause: std::io::Error,
-    },
-    /// The API server has stopped with an error.
-    #[error("the API has ended: {0}")]
-    Ended(std::io::Error),
-}
-
-/// Binds the socket and answers on it while the returned future is polled. Replaces a socket that a dead daemon
-/// has left.
-///
-/// # Errors
-/// See [`ApiError`].
-pub fn serve(
-    socket: PathBuf,
-    node: NodeHandle,
-) -> Result<impl Future<Output = Result<(), ApiError>>, ApiError> {
-    let refused = |cause| ApiError::Socket { path: socket.display().to_string(), cause };
-    // The data directory is locked, so no other daemon answers here.
-    match std::fs::remove_file(&socket) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(refused(error)),
-        _ => {}
-    }
-    let listener = bind_for_owner(&socket).map_err(refused)?;
-    let routes = routes::all().calls.serve(node, "there is no such path");
-    Ok(async move { axum::serve(listener, routes).await.map_err(ApiError::Ended) })
-}
-
-/// Returns all calls of this API.
-pub fn calls() -> Vec<Call> {
-    routes::all().calls.list()
-}
-
-/// Creates the socket with its final mode, because others could connect before a later change of mode. Files
-/// that other threads create meanwhile also belong to the owner alone, which is harmless.
-fn bind_for_owner(socket: &Path) -> std::io::Result<UnixListener> {
-    let before = rustix::process::umask(Mode::RWXG | Mode::RWXO | Mode::XUSR);
-    let listener = UnixListener::bind(socket);
-    rustix::process::umask(before);
-    listener
-}

@@ -3,7 +3,10 @@
 //! HAProxy reports its state on its stats socket (management guide, section 9.3, "show stat"). A connection
 //! takes one command, so each reading opens its own.
 
+pub mod agent_check;
+pub(crate) mod check_request;
 pub mod checks;
+pub(crate) mod http_check;
 pub mod processes;
 pub mod state_file;
 mod stats;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::net::SocketAddr;
 
-use crate::runtime::tcp_table;
+use crate::host::tcp_table;
 
 /// Returns the ids of all processes of HAProxy, also of those in containers.
 pub fn all() -> Vec<u32> {

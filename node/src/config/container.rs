@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::container::Engine;
+use crate::host::engine::Engine;
 
 /// Placeholder for the port of a slot.
 pub const PORT_VARIABLE: &str = "${port}";

@@ -12,11 +12,11 @@ use baton_protocol::node::{Node, NodeConfig};
 use baton_protocol::swarm::Pace;
 
 use super::identity::Identity;
-use super::{NodeError, disk, own_addresses, upgraded};
+use super::{NodeError, own_addresses, upgraded};
 use crate::config::{Config, GroupConfig};
 use crate::keys::{self, KeyFile};
 use crate::net::NetHandle;
-use crate::{clock, succession};
+use crate::{clock, disk, succession};
 
 /// Node that has started.
 pub(super) struct Begun {

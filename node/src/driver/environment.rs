@@ -1,52 +1,10 @@
-//! Environment of a service, in which a person can run commands.
-
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+//! Requests for the environment of a service.
 
 use baton_protocol::id::GroupName;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::Driver;
-use super::launch::{Launch, Launcher};
-use super::tasks::TaskRunner;
-use crate::runtime::systemd::environment::RUN_PREFIX;
-
-/// Name of the file with the environment variables of such a command. The one of the service may have other variables
-/// already, for its next start.
-const RUN_VARIABLES: &str = "run-variables";
-
-/// Environment of the service that this server runs for a group.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "supervisor", rename_all = "kebab-case")]
-pub enum ServiceEnvironment {
-    /// systemd gives it to a command in a unit of its own.
-    Systemd {
-        /// Name for the unit.
-        unit: String,
-        /// Lines of the unit's section `[Service]`.
-        settings: Vec<String>,
-    },
-    /// An engine runs the command in a new container, from a unit of its own.
-    Container {
-        /// Name for the unit.
-        unit: String,
-        /// Lines of the unit's section `[Service]`.
-        settings: Vec<String>,
-        /// Client of the engine, with its options.
-        client: Vec<String>,
-        /// Name of the image.
-        image: String,
-    },
-    /// The service runs as the daemon's user.
-    Shim {
-        /// Directory of the release.
-        directory: PathBuf,
-        /// Environment variables of the release.
-        variables: BTreeMap<String, String>,
-    },
-}
+use crate::service::environment::{ServiceEnvironment, environment};
 
 impl Driver {
     /// Finds out the environment of a group's service, in the background.
@@ -61,34 +19,4 @@ impl Driver {
         };
         tokio::spawn(async move { answer.send(environment(&launcher, runner).await) });
     }
-}
-
-async fn environment(
-    launcher: &Launcher,
-    runner: TaskRunner,
-) -> Result<ServiceEnvironment, String> {
-    let current = launcher.store.current(launcher.group.as_str()).map_err(|it| it.to_string())?;
-    let launch = current.map(|release| launcher.load(release)).transpose()?;
-    match runner {
-        TaskRunner::Unit(mut unit) => {
-            // No two commands may share the file into which secrets are printed.
-            let name = format!("{RUN_PREFIX}{}.service", crate::clock::wall_ms());
-            if let Some(launch @ Launch { container: Some(service), .. }) = &launch {
-                launch.load_image().await?;
-                return unit.container_environment(&name, launch, service, RUN_VARIABLES);
-            }
-            let settings = unit.settings_of(&name, launch.as_ref(), RUN_VARIABLES).await?;
-            Ok(ServiceEnvironment::Systemd { unit: name, settings: lines(&settings) })
-        }
-        TaskRunner::Shim(..) => {
-            let launch = launch.ok_or("no release is installed on this server yet")?;
-            let (directory, variables) = (launch.tree, launch.spec.run.env);
-            Ok(ServiceEnvironment::Shim { directory, variables })
-        }
-    }
-}
-
-/// Returns the settings in `text`, each in one line. `%%` stands for `%` only in unit files.
-pub(super) fn lines(text: &str) -> Vec<String> {
-    text.replace("%%", "%").lines().map(str::to_owned).collect()
 }

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use baton_protocol::id::GroupName;
 use baton_protocol::node::StartError;
 
-use super::{DiskError, STATE_FILE};
+use super::STATE_FILE;
+use crate::disk::DiskError;
 use crate::joining::JoinError;
 use crate::keys::KeyError;
 use crate::net::NetError;

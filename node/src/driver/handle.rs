@@ -18,17 +18,17 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
 use super::contact::Contact;
-use super::environment::ServiceEnvironment;
-use super::launch::state_dir;
 use super::packing::Packing;
-use super::shutdown::{self, Shutdown};
 use crate::config::{GateConfig, GroupConfig, UnitConfig};
-use crate::events::EventLog;
 use crate::gates::{self, Subject};
-use crate::notifications::Notifier;
-use crate::runtime::{logs, systemd};
+use crate::monitor::events::EventLog;
+use crate::monitor::notifications::Notifier;
+use crate::server::access::Access;
+use crate::service::environment::ServiceEnvironment;
+use crate::service::launch::state_dir;
+use crate::service::shutdown::{self, Shutdown};
+use crate::service::{logs, systemd};
 use crate::store::{PackProgress, Store};
-use crate::web::Access;
 
 /// Timeout for an answer of the leader that a person waits for: some round trips on a long link.
 const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use super::handle::Request;
 use super::requests::QUERY_ANSWER_BYTES_MAX;
 use super::{Driver, NodeHandle};
 use crate::clock;
-use crate::health::{self, MeshHealth, NodeHealth, SelfCheck};
+use crate::monitor::health::{self, MeshHealth, NodeHealth, SelfCheck};
 
 /// Self-checks that run at once: one for each person who runs `baton doctor` at the same time. Each one opens a
 /// connection to every other member.

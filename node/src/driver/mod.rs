@@ -1,26 +1,18 @@
 //! Loop of a node. Turns events into inputs of the [`Node`] and its outputs into I/O. Decides nothing.
 //!
 //! * `identity`, `beginning`, `own_addresses`: keys, first state and addresses of a node that starts
-//! * `disk`: small durable state; `storage`: releases
-//! * `service`: processes, by a `supervisor`; `launch`: how a release is run; `settings`: changes of the configuration
-//! * `gates`: checks of releases between two stages; `tasks`: tasks of releases; `environment`: that of a service, for commands of people
-//! * `network`, `uploads`, `seeding`, `requests`: events of the network, outgoing chunks, new releases, and
-//!   requests of people
-//! * `health`: self-checks of this node and of others
+//! * `network`, `uploads`, `storage`, `seeding`: events of the network, outgoing chunks, releases on the disk, and new ones
+//! * `requests`, `queries`: requests from the rest of the daemon, and questions between nodes
 //! * [`NodeHandle`]: interface for the rest of the daemon
 
-mod attempts;
 mod beginning;
 mod contact;
-pub(crate) mod disk;
 mod environment;
 mod error;
 mod gates;
 mod handle;
 mod health;
-mod hooks;
 mod identity;
-mod launch;
 mod network;
 mod notes;
 mod own_addresses;
@@ -29,20 +21,13 @@ mod queries;
 mod recent_chunks;
 mod requests;
 mod seeding;
-mod service;
-mod settings;
-mod shutdown;
 mod storage;
-mod supervisor;
-mod tasks;
 #[cfg(test)]
 mod tests;
 mod upgraded;
 mod uploads;
 
 pub use contact::Contact;
-pub use disk::{DiskError, read_copy as read_state};
-pub use environment::ServiceEnvironment;
 pub use error::NodeError;
 pub use handle::{NodeHandle, Seed, SeedError, Seeded};
 pub use requests::AnswerQuery;
@@ -71,32 +56,32 @@ use baton_protocol::trust::credential::Signer;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::balancer::agent_check::AgentCheck;
 use crate::balancer::{HaProxy, state_file};
 use crate::config::{BalancerConfig, Config};
-use crate::container::Engines;
-use crate::events::EventLog;
+use crate::monitor::events::EventLog;
+use crate::monitor::notifications::Notifier;
 use crate::net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
-use crate::notifications::Notifier;
-use crate::runtime::agent_check::AgentCheck;
-use crate::runtime::exec::ShimProgram;
-use crate::runtime::secrets::Secrets;
-use crate::runtime::systemd;
+use crate::server::access::Access;
+use crate::service::container::Engines;
+use crate::service::launch::{Launcher, slot_link, state_dir};
+use crate::service::secrets::Secrets;
+use crate::service::settings::SettingsKey;
+use crate::service::shim::exec::ShimProgram;
+use crate::service::shutdown::Shutdown;
+use crate::service::supervisor::shim::ShimSupervisor;
+use crate::service::supervisor::unit::UnitSupervisor;
+use crate::service::tasks::TaskRunner;
+use crate::service::{hooks, instance, systemd, tasks};
 use crate::store::Store;
-use crate::web::Access;
-use crate::{clock, keys};
+use crate::{clock, disk, keys};
 
 use beginning::Begun;
 use handle::Request;
-use launch::{Launcher, slot_link, state_dir};
 use packing::Packing;
 use queries::Queries;
 use requests::Operations;
-use settings::SettingsKey;
-use shutdown::Shutdown;
 use storage::Stored;
-use supervisor::shim::ShimSupervisor;
-use supervisor::unit::UnitSupervisor;
-use tasks::TaskRunner;
 use uploads::{Upload, Uploads};
 
 /// File in the data directory with the small durable state: the log, and what must survive a crash.
@@ -534,7 +519,7 @@ impl Driver {
         let (group, launcher) = (&instance.name, self.launcher(instance)?);
         Some(self.services.entry(instance.clone()).or_insert_with(|| {
             let dir = state_dir(&self.config.run_dir, instance);
-            let setup = service::Setup {
+            let setup = instance::Setup {
                 group: group.clone(),
                 dir: dir.clone(),
                 launcher: launcher.clone(),
@@ -546,10 +531,10 @@ impl Driver {
             };
             if self.means.by_systemd || launcher.config.unit.is_adopted() {
                 let data_dir = self.config.data_dir.clone();
-                service::start(setup, UnitSupervisor::new(launcher, dir, data_dir))
+                instance::start(setup, UnitSupervisor::new(launcher, dir, data_dir))
             } else {
                 let shim = ShimSupervisor::new(group.clone(), dir, self.means.shim.clone());
-                service::start(setup, shim)
+                instance::start(setup, shim)
             }
         }))
     }

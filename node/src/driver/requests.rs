@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 
 use super::Driver;
 use super::handle::Request;
-use crate::{clock, health};
+use crate::clock;
+use crate::monitor::health;
 
 /// Largest answer to another node's query in bytes: a control frame less its header.
 pub(super) const QUERY_ANSWER_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX - 64;

@@ -19,7 +19,7 @@ use super::packing::Packing;
 use super::storage::contents;
 use crate::clock;
 use crate::config::UnitConfig;
-use crate::container::Engines;
+use crate::service::container::Engines;
 use crate::store::{
     PackProgress, PackRequest, ReleaseFile, SourceError, Store, StoreError, check_runnable,
 };

@@ -8,8 +8,8 @@ use baton_protocol::id::{NodeId, ReleaseId};
 use baton_protocol::swarm::{ObjectId, Part};
 use tokio::sync::mpsc;
 
-use crate::container::Engines;
 use crate::net::{BulkEvent, BulkFrame};
+use crate::service::container::Engines;
 use crate::store::{Begun, Store, StoreError};
 
 /// Results that may wait for the node's loop. Beyond that the store waits, and with it the network.

@@ -15,7 +15,8 @@ use tokio::time::timeout;
 
 use crate::config::{GateCheck, GateConfig};
 use crate::curl::CurlOptions;
-use crate::runtime::{command, program};
+use crate::host::program;
+use crate::service::command;
 
 /// Exit code of a command that has found nothing for or against the release: `EX_TEMPFAIL` of `sysexits.h`.
 const INCONCLUSIVE: i32 = 75;

@@ -59,7 +59,7 @@ pub(crate) use release_file::write_release;
 pub use runnable::{SERVICE_FILE, check_runnable, inspect, read_service_file};
 pub use walk::HISTORY;
 
-use crate::private;
+use crate::host::private;
 use error::At;
 use files::Files;
 use layout::{HEADER, Layout, MANIFEST, TREE};
@@ -323,6 +323,7 @@ fn header_of(release: ReleaseId, signed: &SignedHeader) -> Result<Header, StoreE
     checked.map_err(|cause| StoreError::Header { release, cause })
 }
 
+pub mod image;
 #[cfg(test)]
 mod power_cut;
 #[cfg(test)]

@@ -7,7 +7,7 @@ use baton_protocol::id::ReleaseId;
 
 use super::error::{At, in_tree};
 use super::{Store, StoreError};
-use crate::runtime::systemd::user;
+use crate::host::user;
 
 /// Mode bits with which every user can read a file, or use a directory.
 const READABLE: u32 = 0o004;

@@ -12,8 +12,7 @@ use baton_protocol::limits::SERVICE_FILE_BYTES_MAX;
 
 use super::error::At;
 use super::walk::walk;
-use super::{SourceError, StoreError};
-use crate::container::image;
+use super::{SourceError, StoreError, image};
 
 /// Name of the service definition at the root of a release.
 pub const SERVICE_FILE: &str = "baton.toml";

@@ -22,12 +22,11 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 
 use super::{SuccessionError, bequeath, failed, make_private, set_aside, unreadable};
-use crate::STATE_FILE;
-use crate::driver::disk;
 use crate::keys::{self, KeyFile, MeshFile};
-use crate::runtime::shim::SOCKET_FILE;
-use crate::runtime::shim::message::write_frame;
+use crate::service::shim::SOCKET_FILE;
+use crate::service::shim::message::write_frame;
 use crate::store::{self, Store};
+use crate::{STATE_FILE, disk};
 
 /// Directory in the data directory in which the old files stay.
 const OLD_FILES: &str = "format-1";

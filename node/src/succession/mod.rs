@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use baton_protocol::codec;
 use baton_protocol::fleet::Fleet;
 
-use crate::driver::DiskError;
+use crate::disk::DiskError;
 use crate::keys::KeyError;
 use crate::store::{self, StoreError};
 

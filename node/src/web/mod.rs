@@ -1,10 +1,9 @@
 //! Web page of a node: rendered here, and kept current by server-sent events. Without a sign-in, it only shows.
 //!
 //! * `pages`: HTML of each view; `live`: changes for the browsers that have a page open
-//! * `access`: links and sessions of operators; `guard`: protection against other sites in the same browser
+//! * `guard`: protection against other sites in the same browser
 //! * `page.js`, `page.css`: the only other files. They are part of the program, and need no build
 
-mod access;
 mod guard;
 mod live;
 mod pages;
@@ -22,15 +21,13 @@ use futures::future::BoxFuture;
 use serde::Deserialize;
 use tokio::net::TcpListener;
 
-pub use access::{Access, Link};
-
-use crate::api::handlers::{Body, Reply, parsed};
-use crate::api::overview;
 use crate::api::problem::Problem;
 use crate::api::request::{Accepted, ActionRequest};
 use crate::api::view::Overview;
 use crate::driver::NodeHandle;
-use access::Session;
+use crate::monitor::overview;
+use crate::server::access::{Access, Session};
+use crate::server::handlers::{Body, Reply, parsed};
 use live::Latest;
 use pages::Page;
 

@@ -9,9 +9,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use baton_node::runtime::exec::{ExecError, News, ServiceHandle, ShimProgram};
-use baton_node::runtime::shim::Identity;
-use baton_node::runtime::shim::message::{
+use baton_node::service::shim::Identity;
+use baton_node::service::shim::exec::{ExecError, News, ServiceHandle, ShimProgram};
+use baton_node::service::shim::message::{
     Containment, Ended, Exited, LAST_LINES, Refusal, Start, State, Status,
 };
 use baton_protocol::id::ReleaseId;

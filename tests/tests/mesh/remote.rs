@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use baton_node::{api, remote};
+use baton_node::server::remote;
 use baton_protocol::codec;
 use baton_protocol::fleet::command::{Command as LogCommand, Direction, NewRollout};
 use baton_protocol::fleet::signed_command::{OutsideOrder, Statement};
@@ -174,7 +174,7 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
     mesh.deploy("v1");
     mesh.cli(0, &["group", "set", "db", "--max-unavailable", "1"]).code(0);
     let thief = Thief::new(&new_key(&mesh, "github", "web", "web"), &address);
-    for call in api::calls() {
+    for call in baton_node::server::calls() {
         let path = call.path.replace("{group}", "db").replace("{name}", "n3");
         let refused = thief.call(call.method.as_str(), &path, b"{}");
         assert!(refused.is_err(), "{call:?}: {refused:?}");

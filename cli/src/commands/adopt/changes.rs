@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use baton_node::adoption::OwnFiles;
-use baton_node::adoption::files::Difference;
 use baton_node::config::Config;
+use baton_node::service::adopted::OwnFiles;
+use baton_node::service::adopted::files::Difference;
 use baton_node::store::current_link;
 use baton_protocol::id::GroupName;
 

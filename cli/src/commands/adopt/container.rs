@@ -5,9 +5,9 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use baton_node::config::{ContainerConfig, UnitConfig};
-use baton_node::container::image::config_file;
-use baton_node::runtime::systemd::{Systemd, container, unit_file};
+use baton_node::service::systemd::{Systemd, container, unit_file};
 use baton_node::store::SERVICE_FILE;
+use baton_node::store::image::config_file;
 use baton_node::store::read_service_file;
 use baton_protocol::artifact::container::check_variable;
 use baton_protocol::artifact::service::{self, Probe};

@@ -1,7 +1,7 @@
 //! Settings of a container, from the output of `docker inspect` or `podman inspect`.
 
 use baton_node::config::{ContainerConfig, PORT_VARIABLE};
-use baton_node::container::Engine;
+use baton_node::host::engine::Engine;
 use serde_json::Value;
 
 /// Fields of `HostConfig` that become options, each with the values that engines set by themselves.

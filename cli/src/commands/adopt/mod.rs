@@ -14,13 +14,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use baton_node::adoption::OwnFiles;
-use baton_node::adoption::files::Difference;
 use baton_node::api::request::{Accepted, ByPerson, RestartRequest, SeedRequest};
 use baton_node::api::view::{ReleaseView, RolloutView, SeededView, Status};
 use baton_node::config::{Config, GroupConfig};
-use baton_node::container::Engine;
-use baton_node::runtime::systemd::unit_file;
+use baton_node::host::engine::Engine;
+use baton_node::service::adopted::OwnFiles;
+use baton_node::service::adopted::files::Difference;
+use baton_node::service::systemd::unit_file;
 use baton_node::store::current_link;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::fleet::group::Standing;

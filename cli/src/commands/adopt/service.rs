@@ -8,9 +8,9 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use baton_node::config::UnitConfig;
-use baton_node::runtime::probe::probe;
-use baton_node::runtime::secrets::Secrets;
-use baton_node::runtime::systemd::{Systemd, UnitSettings, UnitState};
+use baton_node::service::probe::probe;
+use baton_node::service::secrets::Secrets;
+use baton_node::service::systemd::{Systemd, UnitSettings, UnitState};
 use baton_protocol::artifact::service::Probe;
 
 use super::Arguments;

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_node::adoption::files;
 use baton_node::config::edit;
-use baton_node::runtime::systemd::drop_in;
+use baton_node::service::adopted::files;
+use baton_node::service::systemd::drop_in;
 use baton_node::store::SERVICE_FILE;
 use baton_protocol::id::GroupName;
 

@@ -8,9 +8,10 @@ use std::pin::pin;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use baton_node::runtime::systemd::journal::last_lines;
-use baton_node::runtime::systemd::task::TaskState;
-use baton_node::runtime::systemd::{Systemd, user};
+use baton_node::host::user;
+use baton_node::service::systemd::Systemd;
+use baton_node::service::systemd::journal::last_lines;
+use baton_node::service::systemd::task::TaskState;
 use baton_protocol::artifact::service::BuildSpec;
 use baton_protocol::id::GroupName;
 use tokio::io::{

@@ -2,7 +2,7 @@
 
 use baton_node::api::view::GroupView;
 use baton_node::balancer::FAILS_CHECK;
-use baton_node::health::{BalancerFault, BalancerProblem};
+use baton_node::monitor::health::{BalancerFault, BalancerProblem};
 
 use super::{Finding, Observations};
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use baton_node::api::request::Accepted;
 use baton_node::api::view::{PastRollout, ReleaseView, RolloutState, Status};
 use baton_node::driver::SeedError;
-use baton_node::health::FollowerState;
+use baton_node::monitor::health::FollowerState;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::GroupName;
 use tokio::sync::Notify;

@@ -1,0 +1,170 @@
+//! Small durable state of the node: one table of keys and values, written in atomic batches.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+
+use baton_protocol::codec;
+use baton_protocol::disk::{Batch, Key, Token, Value, Write};
+use redb::backends::InMemoryBackend;
+use redb::{
+    Database, ReadableDatabase as _, ReadableTable as _, StorageBackend as _, TableDefinition,
+};
+use tokio::sync::mpsc;
+
+use crate::host::private;
+
+const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
+
+/// Batches that one sync may cover.
+const BATCHES_PER_SYNC: usize = 256;
+
+/// Reason why the state cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum DiskError {
+    /// The database reports an error.
+    #[error("the state in {path} cannot be used: {cause}")]
+    Database {
+        /// Path.
+        path: String,
+        /// Message of the database.
+        cause: String,
+    },
+    /// A key is unknown to this version.
+    #[error("the state in {path} was written by another version of baton: {cause}")]
+    Foreign {
+        /// Path.
+        path: String,
+        /// Message of the decoder.
+        cause: String,
+    },
+}
+
+/// State on disk, and the channels to change it.
+pub(crate) struct Disk {
+    /// State that was there at the start.
+    pub(crate) stored: BTreeMap<Key, Value>,
+    /// Channel for batches, in order.
+    pub(crate) batches: mpsc::UnboundedSender<Batch>,
+    /// Tokens of the synced batches. The channel closes when the disk fails.
+    pub(crate) synced: mpsc::UnboundedReceiver<Token>,
+}
+
+/// Opens the state in `path`, and creates it if it is not there.
+pub(crate) fn open(path: &Path) -> Result<Disk, DiskError> {
+    let failed = |cause: &dyn Display| unusable(path, cause);
+    // redb itself would create a file that everyone can read.
+    private::open(path).map_err(|it| failed(&it))?;
+    let database = Database::create(path).map_err(|it| failed(&it))?;
+    let stored = decoded(&database, path)?;
+    // The node limits the waiting batches: a voter's `HELD_MAX`, a journal for each group, an address book and
+    // a fleet now and then. If the loop blocked here, it could not take the events
+    // that it waits for.
+    let (batches, taken) = mpsc::unbounded_channel();
+    let (tell, synced) = mpsc::unbounded_channel();
+    std::thread::Builder::new()
+        .name("disk".to_owned())
+        .spawn(move || write_all(&database, taken, &tell))
+        .map_err(|it| failed(&it))?;
+    Ok(Disk { stored, batches, synced })
+}
+
+fn unusable(path: &Path, cause: &dyn Display) -> DiskError {
+    DiskError::Database { path: path.display().to_string(), cause: cause.to_string() }
+}
+
+fn decoded(database: &Database, path: &Path) -> Result<BTreeMap<Key, Value>, DiskError> {
+    let mut decoded = BTreeMap::new();
+    for (key, value) in read(database).map_err(|it| unusable(path, &it))? {
+        let key = codec::decode(&key).map_err(|error| DiskError::Foreign {
+            path: path.display().to_string(),
+            cause: error.to_string(),
+        })?;
+        decoded.insert(key, value.into());
+    }
+    Ok(decoded)
+}
+
+/// Reads the state in `path` from a copy in memory. redb writes to each file that it opens, and this one stays as it is.
+pub fn read_copy(path: &Path) -> Result<BTreeMap<Key, Value>, DiskError> {
+    let (bytes, copy) =
+        (std::fs::read(path).map_err(|it| unusable(path, &it))?, InMemoryBackend::new());
+    copy.set_len(bytes.len() as u64)
+        .and_then(|()| copy.write(0, &bytes))
+        .map_err(|it| unusable(path, &it))?;
+    // redb panics at some kinds of damage.
+    let read = catch_unwind(AssertUnwindSafe(|| {
+        let database = Database::builder().create_with_backend(copy);
+        decoded(&database.map_err(|it| unusable(path, &it))?, path)
+    }));
+    read.unwrap_or_else(|_| Err(unusable(path, &"the file is damaged")))
+}
+
+/// Replaces the state in `path` by these values, in one step. The caller syncs the directory.
+pub(crate) fn replace(path: &Path, writes: Vec<Write>) -> Result<(), DiskError> {
+    let new = path.with_extension("new");
+    private::open(&new).and_then(|file| file.set_len(0)).map_err(|it| unusable(&new, &it))?;
+    let database = Database::create(&new).map_err(|it| unusable(&new, &it))?;
+    write(&database, &[Batch { token: Token::default(), writes }])
+        .map_err(|it| unusable(&new, &it))?;
+    drop(database);
+    std::fs::rename(&new, path).map_err(|it| unusable(path, &it))
+}
+
+type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
+
+fn read(database: &Database) -> Result<Pairs, redb::Error> {
+    let setup = database.begin_write()?;
+    setup.open_table(STATE)?;
+    setup.commit()?;
+    let transaction = database.begin_read()?;
+    let table = transaction.open_table(STATE)?;
+    let mut pairs = Vec::new();
+    for entry in table.iter()? {
+        let (key, value) = entry?;
+        pairs.push((key.value().to_vec(), value.value().to_vec()));
+    }
+    Ok(pairs)
+}
+
+/// Writes batches until the channel closes or the disk fails. After a failure nothing is confirmed, because
+/// later messages would rely on unsaved state.
+fn write_all(
+    database: &Database,
+    mut batches: mpsc::UnboundedReceiver<Batch>,
+    synced: &mpsc::UnboundedSender<Token>,
+) {
+    let mut waiting = Vec::new();
+    while let Some(first) = batches.blocking_recv() {
+        waiting.push(first);
+        while waiting.len() < BATCHES_PER_SYNC {
+            let Ok(next) = batches.try_recv() else { break };
+            waiting.push(next);
+        }
+        if let Err(error) = write(database, &waiting) {
+            tracing::error!(%error, "the state cannot be written");
+            return;
+        }
+        for batch in waiting.drain(..) {
+            let _ = synced.send(batch.token);
+        }
+    }
+}
+
+/// Writes all batches in one commit. redb syncs at the end of it.
+fn write(database: &Database, batches: &[Batch]) -> Result<(), redb::Error> {
+    let transaction = database.begin_write()?;
+    {
+        let mut table = transaction.open_table(STATE)?;
+        for (key, value) in batches.iter().flat_map(|batch| &batch.writes) {
+            let key = codec::encode(key);
+            match value {
+                Some(value) => drop(table.insert(key.as_slice(), &**value)?),
+                None => drop(table.remove(key.as_slice())?),
+            }
+        }
+    }
+    transaction.commit()?;
+    Ok(())
+}

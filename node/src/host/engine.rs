@@ -1,0 +1,116 @@
+//! Docker and podman, by the commands that they have in common.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::str::FromStr;
+use std::time::Duration;
+
+use tokio::process::Command;
+use tokio::time::timeout;
+
+/// Directories in which packages install an engine.
+const DIRECTORIES: [&str; 3] = ["/usr/local/bin", "/usr/bin", "/snap/bin"];
+
+/// Time limit for an answer. An engine that has just started stops its old containers first.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
+
+/// Time limit for loading or saving an image: enough for 20 GiB on a slow disk.
+const COPIES_WITHIN: Duration = Duration::from_secs(30 * 60);
+
+/// Program that runs containers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Engine {
+    /// Docker, whose client talks to a daemon.
+    Docker,
+    /// podman.
+    Podman,
+}
+
+impl Engine {
+    /// All engines.
+    pub const ALL: [Self; 2] = [Self::Docker, Self::Podman];
+
+    /// Returns the full path of the client. A bare name could be that of a file in a release.
+    ///
+    /// # Errors
+    /// The engine is not installed.
+    pub fn program(self) -> Result<PathBuf, String> {
+        let search_path = std::env::var_os("PATH").unwrap_or_default();
+        let directories = std::env::split_paths(&search_path).chain(DIRECTORIES.map(PathBuf::from));
+        let mut paths = directories.map(|directory| directory.join(self.to_string()));
+        paths
+            .find(|path| path.is_absolute() && path.is_file())
+            .ok_or_else(|| format!("{self} is not installed"))
+    }
+
+    /// Runs a short command, and returns its output.
+    ///
+    /// # Errors
+    /// The command has failed, for the reason that the engine gives.
+    pub async fn ask(self, arguments: &[&str]) -> Result<String, String> {
+        self.run(arguments, Stdio::null(), ANSWERS_WITHIN).await
+    }
+
+    /// Writes an image to an archive.
+    ///
+    /// # Errors
+    /// As [`Engine::ask`].
+    pub async fn save(self, image: &str, archive: &Path) -> Result<(), String> {
+        let output = format!("--output={}", archive.display());
+        self.run(&["save", &output, "--", image], Stdio::null(), COPIES_WITHIN).await.map(drop)
+    }
+
+    pub(crate) async fn load(self, archive: Stdio) -> Result<(), String> {
+        self.run(&["load", "--quiet"], archive, COPIES_WITHIN).await.map(drop)
+    }
+
+    /// Returns the directory in which the engine keeps its images.
+    pub(crate) async fn storage(self) -> Result<PathBuf, String> {
+        let format = match self {
+            Self::Docker => "--format={{.DockerRootDir}}",
+            Self::Podman => "--format={{.Store.GraphRoot}}",
+        };
+        self.ask(&["info", format]).await.map(PathBuf::from)
+    }
+
+    async fn run(
+        self,
+        arguments: &[&str],
+        input: Stdio,
+        within: Duration,
+    ) -> Result<String, String> {
+        let failed =
+            |why: &str| format!("{self} {}: {}", arguments.first().unwrap_or(&""), why.trim());
+        let output =
+            Command::new(self.program()?).args(arguments).stdin(input).kill_on_drop(true).output();
+        let output = timeout(within, output)
+            .await
+            .map_err(|_| failed(&format!("no answer within {within:?}")))?;
+        let output = output.map_err(|error| failed(&error.to_string()))?;
+        match (output.status.success(), output.stderr.is_empty()) {
+            (true, _) => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+            (false, true) => Err(failed(&output.status.to_string())),
+            (false, false) => Err(failed(&String::from_utf8_lossy(&output.stderr))),
+        }
+    }
+}
+
+impl fmt::Display for Engine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Docker => "docker",
+            Self::Podman => "podman",
+        })
+    }
+}
+
+impl FromStr for Engine {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let found = Self::ALL.into_iter().find(|engine| engine.to_string() == text);
+        found.ok_or_else(|| format!("\"{text}\" is not an engine: write docker or podman"))
+    }
+}

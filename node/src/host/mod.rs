@@ -1,0 +1,7 @@
+//! Small tools of this machine that several folders need: users, programs, container engines, sockets and private files.
+
+pub mod engine;
+pub(crate) mod private;
+pub(crate) mod program;
+pub(crate) mod tcp_table;
+pub mod user;

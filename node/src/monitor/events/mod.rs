@@ -1,0 +1,216 @@
+//! Events that this node has found. They are kept on disk, so that streams and notifications go on after a restart.
+//!
+//! `watch` finds the events, by `baton_protocol::monitor`.
+
+mod watch;
+
+use core::fmt;
+use std::collections::{BTreeMap, VecDeque};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use baton_protocol::monitor::event::{Event, EventKind};
+use baton_protocol::monitor::observer::Observer;
+use baton_protocol::time::UnixTime;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, watch::Sender};
+
+pub(crate) use watch::watch;
+
+use crate::clock;
+use crate::host::private;
+use crate::store::write_atomically;
+
+/// Number of events that a node keeps.
+const EVENTS_MAX: usize = 500;
+
+/// Number of an event on one node. Later events have higher ones.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(transparent)]
+pub struct EventId(pub u64);
+
+impl EventId {
+    /// Returns when this node has found the event.
+    pub(crate) fn found_at(self) -> UnixTime {
+        UnixTime(self.0 / 1_000)
+    }
+}
+
+impl fmt::Display for EventId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// Event with its number on this node.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NumberedEvent {
+    /// Number of the event.
+    pub id: EventId,
+    /// Event.
+    #[serde(flatten)]
+    pub event: Event,
+}
+
+/// Content of the file.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Kept {
+    events: VecDeque<NumberedEvent>,
+    /// Last event that is no longer kept.
+    forgotten: EventId,
+    /// Observer that has found exactly these events.
+    observer: Option<Observer>,
+    /// Last event that each destination of notifications is done with.
+    notified: BTreeMap<String, EventId>,
+    /// Number of events of each kind since the daemon's start.
+    #[serde(skip)]
+    counts: BTreeMap<EventKind, u64>,
+}
+
+/// Latest events of this node. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct EventLog {
+    kept: Sender<Kept>,
+    /// Path of the file. Whoever changes the events holds the lock.
+    file: Arc<Mutex<PathBuf>>,
+    has_listener: Arc<AtomicBool>,
+}
+
+impl EventLog {
+    /// Reads the events in `directory`. Monitoring must not keep the daemon from starting, so an error only costs the old events.
+    pub(crate) fn open(directory: &Path) -> Self {
+        let file = directory.join("events.json");
+        let read = private::create_directory(directory).and_then(|()| std::fs::read(&file));
+        let kept = read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
+            if error.kind() != std::io::ErrorKind::NotFound {
+                tracing::warn!(%error, "cannot read {}; earlier events are lost", file.display());
+            }
+            Kept::default()
+        });
+        Self {
+            kept: Sender::new(kept),
+            file: Arc::new(Mutex::new(file)),
+            has_listener: Arc::default(),
+        }
+    }
+
+    /// Returns the id of the latest event.
+    pub(crate) fn last(&self) -> EventId {
+        self.kept.borrow().events.back().map(|it| it.id).unwrap_or_default()
+    }
+
+    /// Returns the events after `last`, oldest first.
+    pub(crate) fn after(&self, last: EventId) -> Vec<NumberedEvent> {
+        self.kept.borrow().events.iter().filter(|it| it.id > last).cloned().collect()
+    }
+
+    /// Waits for the first event after `last`.
+    pub(crate) async fn next(&self, last: EventId) -> NumberedEvent {
+        let mut kept = self.kept.subscribe();
+        loop {
+            if let Some(next) = kept.borrow_and_update().events.iter().find(|it| it.id > last) {
+                return next.clone();
+            }
+            let _ = kept.changed().await; // `self` has the sender
+        }
+    }
+
+    /// Returns whether a client that has seen `last` can no longer get all later events.
+    pub(crate) fn has_forgotten_after(&self, last: EventId) -> bool {
+        last != EventId::default() && last < self.kept.borrow().forgotten
+    }
+
+    /// Returns the number of events of a kind since the daemon's start.
+    pub(crate) fn count(&self, kind: EventKind) -> u64 {
+        self.kept.borrow().counts.get(&kind).copied().unwrap_or_default()
+    }
+
+    /// Notes that somebody wants the events of this node.
+    pub(crate) fn note_listener(&self) {
+        self.has_listener.store(true, Relaxed);
+    }
+
+    /// Returns the last event that a destination is done with. A new destination gets no old events.
+    pub(crate) fn notified(&self, destination: &str) -> EventId {
+        self.kept.borrow().notified.get(destination).copied().unwrap_or_else(|| self.last())
+    }
+
+    /// Records that a destination is done with all events up to `last`.
+    pub(crate) async fn set_notified(&self, destination: &str, last: EventId) {
+        self.change(|kept| _ = kept.notified.insert(destination.to_owned(), last)).await;
+    }
+
+    fn observer(&self) -> Option<Observer> {
+        self.kept.borrow().observer.clone()
+    }
+
+    /// Adds the events that `observer` has found.
+    async fn append(&self, observer: Observer, events: Vec<Event>) {
+        // Ids follow the clock, so that they also grow if the file was lost.
+        let mut id = self.last().0.max(u64::try_from(clock::wall_ms()).unwrap_or_default());
+        self.change(|kept| {
+            kept.observer = Some(observer);
+            for event in events {
+                id += 1;
+                *kept.counts.entry(event.kind).or_default() += 1;
+                kept.events.push_back(NumberedEvent { id: EventId(id), event });
+            }
+            let excess = kept.events.len().saturating_sub(EVENTS_MAX);
+            kept.forgotten =
+                kept.events.drain(..excess).next_back().map_or(kept.forgotten, |it| it.id);
+        })
+        .await;
+    }
+
+    /// Writes a change to the file, and only then shows it. Otherwise a client would get an event again after a crash, with another
+    /// id. With a full disk, events and notifications go on from memory.
+    async fn change(&self, change: impl FnOnce(&mut Kept)) {
+        let file = self.file.lock().await;
+        let (mut kept, path) = (self.kept.borrow().clone(), file.clone());
+        change(&mut kept);
+        let bytes = serde_json::to_vec(&kept).unwrap_or_default();
+        let written = tokio::task::spawn_blocking(move || write_atomically(&path, &bytes)).await;
+        if let Ok(Err(error)) = written {
+            tracing::warn!(%error, "cannot store events; after a restart, some may come again");
+        }
+        self.kept.send_replace(kept);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use baton_protocol::fleet::Fleet;
+
+    use super::*;
+
+    async fn append(log: &EventLog, count: usize) {
+        let event = Event::new(EventKind::ServerLost, "", UnixTime(0), String::new());
+        log.append(Observer::new(&Fleet::default(), UnixTime(0)), vec![event; count]).await;
+    }
+
+    #[tokio::test]
+    async fn a_client_resumes_after_a_restart_and_learns_of_a_gap() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = EventLog::open(directory.path());
+        append(&log, 1).await;
+        let seen = log.last();
+        append(&log, 2).await;
+        let log = EventLog::open(directory.path());
+        assert_eq!(log.after(seen).len(), 2);
+        assert!(!log.has_forgotten_after(seen));
+        append(&log, EVENTS_MAX).await;
+        assert_eq!(log.after(seen).len(), EVENTS_MAX);
+        assert!(log.has_forgotten_after(seen));
+    }
+
+    #[test]
+    fn a_damaged_file_costs_only_the_old_events() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("events.json"), "{").unwrap();
+        assert_eq!(EventLog::open(directory.path()).last(), EventId::default());
+    }
+}

@@ -1,0 +1,216 @@
+//! Self-check of a node, for `baton doctor`: what the replicated state does not tell.
+
+mod balancer;
+mod follower;
+mod reach;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use baton_protocol::agent::report::{Condition, ServiceReport};
+use baton_protocol::fleet::group::{Group, Standing};
+use baton_protocol::id::{GroupName, NodeId};
+use baton_protocol::membership::FULL_MESH_MAX;
+use baton_protocol::node::Node;
+use baton_protocol::slot::ServerName;
+use baton_protocol::time::Instant;
+use futures::future::join_all;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use balancer::{BalancerFault, BalancerProblem};
+pub use follower::FollowerState;
+pub use reach::{DialFailure, Unreachable};
+
+use crate::balancer::HaProxy;
+use crate::clock::wall_ms;
+use crate::config::Config;
+use crate::service::systemd;
+use reach::Target;
+
+/// Query by which a node asks another one for its self-check. All other queries are JSON for the leader.
+pub(crate) const QUESTION: &[u8] = b"health";
+
+/// Self-checks of all nodes that were asked.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct MeshHealth {
+    /// Results.
+    pub nodes: Vec<NodeHealth>,
+    /// Names of the nodes that did not answer.
+    pub silent: Vec<String>,
+}
+
+/// Self-check of one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct NodeHealth {
+    /// Name of the node.
+    pub node: String,
+    /// Milliseconds by which the node's clock is ahead of the clock of the node that asked.
+    pub clock_ahead_ms: i64,
+    /// Free bytes on the disk with the data directory, if known.
+    pub disk_free_bytes: Option<u64>,
+    /// Members that accept no new connection from this node.
+    pub unreachable: Vec<Unreachable>,
+    /// Services of this node that are not ready.
+    pub services: Vec<ServiceProblem>,
+    /// Problems of the load balancer beside this node.
+    pub balancer: Vec<BalancerProblem>,
+    /// Sources that this node follows.
+    #[serde(default)]
+    pub followers: Vec<FollowerState>,
+    /// Version of baton.
+    #[serde(default)]
+    pub version: String,
+    /// Destinations to which this node fails to send notifications, each with the error.
+    #[serde(default)]
+    pub undelivered: Vec<String>,
+}
+
+/// Service that is not ready.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ServiceProblem {
+    /// Group of the service.
+    pub group: String,
+    /// Last observed problem.
+    pub reason: String,
+    /// Whether the service was ready before on this node.
+    pub was_ready: bool,
+    /// Unit that systemd has given up.
+    #[serde(default)]
+    pub failed_unit: Option<String>,
+}
+
+/// Result of a self-check on its way to the node that asked.
+#[derive(Serialize, Deserialize)]
+struct Sent {
+    /// Wall-clock time of the sender, in milliseconds since 1970.
+    at_ms: i64,
+    health: NodeHealth,
+}
+
+/// Decodes the answer of another node, and compares its clock with that of this node.
+pub(crate) fn receive(answer: &[u8]) -> Option<NodeHealth> {
+    let Sent { at_ms, health } = serde_json::from_slice(answer).ok()?;
+    Some(NodeHealth { clock_ahead_ms: at_ms.saturating_sub(wall_ms()), ..health })
+}
+
+/// Returns the nodes to ask for a self-check. In a large mesh, these are only the neighbors of this node.
+pub(crate) fn nodes_to_ask(node: &Node) -> Vec<(NodeId, String)> {
+    let members = node.fleet().members();
+    let neighbors: BTreeSet<_> = node.connected().chain([node.id()]).collect();
+    let asked = |id: &NodeId| members.len() <= FULL_MESH_MAX || neighbors.contains(id);
+    let asked = members.iter().filter(|(id, _)| asked(id));
+    asked.map(|(id, member)| (*id, member.name.to_string())).collect()
+}
+
+/// Self-check that has not run yet, with the parts of the node's state that it needs.
+pub(crate) struct SelfCheck {
+    node: String,
+    data_dir: PathBuf,
+    targets: Vec<Target>,
+    services: Vec<ServiceProblem>,
+    /// All groups of the mesh. A node can follow a source for any of them.
+    all_groups: Vec<GroupName>,
+    undelivered: Vec<String>,
+    haproxy: HaProxy,
+    /// Members of the groups whose balancer the node reads.
+    groups: BTreeMap<GroupName, BTreeSet<ServerName>>,
+}
+
+impl SelfCheck {
+    pub(crate) fn new(
+        node: &Node,
+        now: Instant,
+        config: &Config,
+        undelivered: Vec<String>,
+    ) -> Self {
+        let (fleet, own) = (node.fleet(), node.id());
+        // In a large mesh, each node needs the voters, and few others.
+        let needed = |id: &NodeId| {
+            *id != own && (fleet.members().len() <= FULL_MESH_MAX || fleet.votes(*id))
+        };
+        let targets = fleet.members().iter().filter(|(id, _)| needed(id));
+        let names = |group: &Group| {
+            let members = group
+                .members
+                .iter()
+                .filter_map(|(id, it)| Some((fleet.members().get(id)?, it.ports)));
+            members
+                .flat_map(|(member, ports)| ports.balanced().map(|slot| slot.of(&member.name)))
+                .collect()
+        };
+        let backends = &config.balancer.backends;
+        let groups = fleet.groups().iter().filter(|(name, _)| backends.contains_key(name));
+        Self {
+            node: fleet.members().get(&own).map_or_else(|| own.short(), |it| it.name.to_string()),
+            data_dir: config.data_dir.clone(),
+            targets: targets.map(|(_, member)| Target::from(member)).collect(),
+            services: services(node, now, config),
+            all_groups: fleet.groups().keys().cloned().collect(),
+            undelivered,
+            haproxy: HaProxy {
+                socket: config.balancer.haproxy.clone(),
+                backends: backends.clone(),
+            },
+            groups: groups.map(|(name, group)| (name.clone(), names(group))).collect(),
+        }
+    }
+
+    /// Runs the check, and returns the answer to the node that asked.
+    pub(crate) async fn run(self) -> Vec<u8> {
+        let reached = join_all(self.targets.iter().map(Target::dial));
+        let (reached, balancer) =
+            tokio::join!(reached, balancer::problems(&self.haproxy, &self.groups));
+        let disk = rustix::fs::statvfs(&self.data_dir).ok();
+        let health = NodeHealth {
+            node: self.node,
+            clock_ahead_ms: 0,
+            disk_free_bytes: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
+            unreachable: reached.into_iter().flatten().collect(),
+            services: self.services,
+            balancer,
+            followers: FollowerState::load(&self.data_dir, &self.all_groups),
+            version: crate::VERSION.to_owned(),
+            undelivered: self.undelivered,
+        };
+        serde_json::to_vec(&Sent { at_ms: wall_ms(), health }).unwrap_or_default()
+    }
+}
+
+/// Returns the services of this node that are not ready.
+fn services(node: &Node, now: Instant, config: &Config) -> Vec<ServiceProblem> {
+    let fleet = node.fleet();
+    let was_ready = |group: &GroupName| {
+        let member = fleet.groups().get(group).and_then(|group| group.members.get(&node.id()));
+        member.is_some_and(|member| member.standing != Standing::New)
+    };
+    let problem = |(group, service): (GroupName, ServiceReport)| {
+        let is_dead = matches!(service.condition, Condition::Dead { .. });
+        let (Condition::Unready { reason } | Condition::Dead { reason }) = service.condition else {
+            return None;
+        };
+        let settings =
+            config.groups.get(&group).filter(|_| is_dead && systemd::runs_this_process());
+        let failed_unit = settings.map(|settings| settings.unit_of(service.slot).name);
+        Some(ServiceProblem {
+            was_ready: was_ready(&group),
+            group: group.to_string(),
+            reason,
+            failed_unit,
+        })
+    };
+    node.agent().report(now).services.into_iter().filter_map(problem).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clock_of_another_node_is_compared_with_the_own_one() {
+        let sent = Sent { at_ms: wall_ms() - 60_000, health: NodeHealth::default() };
+        let received = receive(&serde_json::to_vec(&sent).unwrap()).unwrap();
+        assert!((-70_000..=-60_000).contains(&received.clock_ahead_ms), "{received:?}");
+        assert!(receive(b"").is_none(), "an empty answer is none");
+    }
+}

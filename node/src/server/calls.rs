@@ -1,0 +1,77 @@
+//! Router that remembers its calls, so that a test can try each of them.
+
+use axum::Router;
+use axum::handler::Handler;
+use axum::http::Method;
+use axum::routing::{MethodFilter, on};
+
+use crate::api::problem::Problem;
+use crate::driver::NodeHandle;
+
+/// Method and path of a call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Call {
+    /// HTTP method.
+    pub method: Method,
+    /// Path, with its parameters in braces.
+    pub path: &'static str,
+}
+
+/// Router with the list of its calls.
+pub(crate) struct Calls {
+    router: Router<NodeHandle>,
+    list: Vec<Call>,
+}
+
+impl Calls {
+    pub(crate) fn new() -> Self {
+        Self { router: Router::new(), list: Vec::new() }
+    }
+
+    pub(crate) fn get<H: Handler<T, NodeHandle>, T: 'static>(
+        self,
+        path: &'static str,
+        handler: H,
+    ) -> Self {
+        self.add(Method::GET, MethodFilter::GET, path, handler)
+    }
+
+    pub(crate) fn post<H: Handler<T, NodeHandle>, T: 'static>(
+        self,
+        path: &'static str,
+        handler: H,
+    ) -> Self {
+        self.add(Method::POST, MethodFilter::POST, path, handler)
+    }
+
+    pub(crate) fn delete<H: Handler<T, NodeHandle>, T: 'static>(
+        self,
+        path: &'static str,
+        handler: H,
+    ) -> Self {
+        self.add(Method::DELETE, MethodFilter::DELETE, path, handler)
+    }
+
+    fn add<H: Handler<T, NodeHandle>, T: 'static>(
+        mut self,
+        method: Method,
+        filter: MethodFilter,
+        path: &'static str,
+        handler: H,
+    ) -> Self {
+        self.list.push(Call { method, path });
+        Self { router: self.router.route(path, on(filter, handler)), list: self.list }
+    }
+
+    pub(crate) fn list(self) -> Vec<Call> {
+        self.list
+    }
+
+    /// Returns the router. `unknown` is the answer to every other call.
+    pub(crate) fn serve(self, node: NodeHandle, unknown: &'static str) -> Router {
+        self.router
+            .fallback(async move || Problem::unknown(unknown))
+            .method_not_allowed_fallback(async move || Problem::refused(unknown))
+            .with_state(node)
+    }
+}

@@ -1,0 +1,58 @@
+//! Events of the mesh, as a list and as a stream that a client can resume.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use futures::{StreamExt as _, stream};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::{Node, Query, parsed};
+use crate::api::problem::Problem;
+use crate::monitor::events::{EventId, NumberedEvent};
+
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct After {
+    /// Id of the last event that the client has. With 0, it gets all that the node has kept.
+    after: Option<EventId>,
+}
+
+/// Answer that never ends.
+pub(crate) struct EventStream(Response);
+
+impl IntoResponse for EventStream {
+    fn into_response(self) -> Response {
+        self.0
+    }
+}
+
+pub(crate) async fn list(
+    State(node): Node,
+    Query(query): Query<After>,
+) -> Json<Vec<NumberedEvent>> {
+    node.events.note_listener();
+    Json(node.events.after(query.after.unwrap_or_default()))
+}
+
+/// Sends the events after the one that the client names, or those from now on.
+pub(crate) async fn stream(
+    State(node): Node,
+    Query(query): Query<After>,
+    headers: HeaderMap,
+) -> Result<EventStream, Problem> {
+    let log = node.events;
+    log.note_listener();
+    // A browser that reconnects repeats the first address, so the header wins.
+    let resumed = headers.get("last-event-id").map(|id| parsed(id.to_str().unwrap_or_default()));
+    let last = resumed.transpose()?.map(EventId).or(query.after).unwrap_or_else(|| log.last());
+    let batches = stream::unfold((log, last), async |(log, last)| {
+        let next = log.next(last).await;
+        let gap =
+            log.has_forgotten_after(last).then(|| Ok(Event::default().event("gap").data("{}")));
+        let event = Event::default().id(next.id.to_string()).json_data(&next);
+        Some((stream::iter(gap.into_iter().chain([event])), (log, next.id)))
+    });
+    Ok(EventStream(Sse::new(batches.flatten()).keep_alive(KeepAlive::default()).into_response()))
+}

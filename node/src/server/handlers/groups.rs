@@ -1,0 +1,79 @@
+//! Calls about a group and its service.
+
+use axum::Json;
+use axum::extract::{Path, State};
+use baton_protocol::id::{GateName, GroupName};
+use baton_protocol::node::Operation;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::{Body, Node, Query, Reply, look, operate, parsed};
+use crate::api::problem::Problem;
+use crate::api::request::{Accepted, ByPerson, GroupRequest};
+use crate::api::view;
+use crate::service::environment::ServiceEnvironment;
+
+/// Lines of output that one request may ask for.
+const LINES_MAX: u32 = 10_000;
+
+pub(crate) async fn balancer(
+    State(node): Node,
+    Path(group): Path<String>,
+) -> Reply<view::BalancerView> {
+    let name: GroupName = parsed(&group)?;
+    let socket = node.haproxy_socket.clone();
+    let viewed = look(&node, move |this, now| view::balancer(this, now, &name, socket));
+    let found = viewed.await?.0;
+    found.map(Json).ok_or_else(|| Problem::unknown(format!("there is no group {group}")))
+}
+
+pub(crate) async fn set_group(
+    State(node): Node,
+    Path(group): Path<String>,
+    Body(body): Body<GroupRequest>,
+) -> Reply<Accepted> {
+    let (group, GroupRequest { change, person }) = (parsed(&group)?, body);
+    operate(&node, Operation::SetGroup { group, change, person }).await
+}
+
+pub(crate) async fn leave(
+    State(node): Node,
+    Path(group): Path<String>,
+    Body(body): Body<ByPerson>,
+) -> Reply<Accepted> {
+    operate(&node, Operation::LeaveGroup { group: parsed(&group)?, person: body.person }).await
+}
+
+pub(crate) async fn measure_gate(
+    State(node): Node,
+    Path((group, gate)): Path<(String, String)>,
+) -> Reply<view::GateView> {
+    let (group, gate): (GroupName, GateName) = (parsed(&group)?, parsed(&gate)?);
+    let here = look(&node, |this, _| this.config().name.to_string()).await?.0;
+    let result = node.measure(group, &gate).await.map_err(Problem::refused)?;
+    Ok(Json(view::GateView::new(&gate, here, Some(&result))))
+}
+
+pub(crate) async fn environment(
+    State(node): Node,
+    Path(group): Path<String>,
+) -> Reply<ServiceEnvironment> {
+    node.environment(parsed(&group)?).await.map(Json).map_err(Problem::refused)
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct Lines {
+    /// Number of lines; by default 50.
+    lines: Option<u32>,
+}
+
+pub(crate) async fn logs(
+    State(node): Node,
+    Path(group): Path<String>,
+    Query(query): Query<Lines>,
+) -> Reply<Vec<String>> {
+    let group: GroupName = parsed(&group)?;
+    let lines = query.lines.unwrap_or(50).min(LINES_MAX);
+    let read = tokio::task::spawn_blocking(move || node.tail(&group, lines)).await;
+    read.map(Json).map_err(Problem::busy)
+}

@@ -1,0 +1,54 @@
+//! Handlers of the API, and what they share.
+
+pub(crate) mod events;
+pub(crate) mod groups;
+pub(crate) mod members;
+pub(crate) mod monitoring;
+pub(crate) mod plans;
+pub(crate) mod releases;
+pub(crate) mod rollouts;
+pub(crate) mod transfers;
+
+use axum::Json;
+use axum::extract::{FromRequest, FromRequestParts, State};
+use baton_protocol::node::{Answer, Operation};
+use baton_protocol::time::Instant;
+
+use crate::api::problem::Problem;
+use crate::api::request::Accepted;
+use crate::driver::NodeHandle;
+
+pub(crate) type Node = State<NodeHandle>;
+pub(crate) type Reply<T> = Result<Json<T>, Problem>;
+
+/// JSON body of a request. Errors in it are reported as a [`Problem`].
+#[derive(FromRequest)]
+#[from_request(via(Json), rejection(Problem))]
+pub(crate) struct Body<T>(pub(crate) T);
+
+/// Query string of a request.
+#[derive(FromRequestParts)]
+#[from_request(via(axum::extract::Query), rejection(Problem))]
+pub(crate) struct Query<T>(pub(crate) T);
+
+pub(crate) async fn look<T: Send + 'static>(
+    node: &NodeHandle,
+    view: impl FnOnce(&baton_protocol::node::Node, Instant) -> T + Send + 'static,
+) -> Reply<T> {
+    node.look(view).await.map(Json).ok_or_else(|| Problem::busy("the node is shutting down"))
+}
+
+pub(crate) fn parsed<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, Problem> {
+    text.parse().map_err(|error: T::Err| Problem::refused(error.to_string()))
+}
+
+pub(crate) async fn operate(node: &NodeHandle, operation: Operation) -> Reply<Accepted> {
+    let mut accepted = Accepted::default();
+    match node.operate(operation).await? {
+        Answer::Done => {}
+        Answer::Rollout(rollout) => accepted.rollout = Some(rollout.to_string()),
+        Answer::Maintenance(maintenance) => accepted.maintenance = Some(maintenance),
+        Answer::CutOff => accepted.waits_for_quorum = true,
+    }
+    Ok(Json(accepted))
+}

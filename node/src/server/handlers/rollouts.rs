@@ -1,0 +1,143 @@
+//! Calls that start, show and steer rollouts.
+
+use axum::Json;
+use axum::extract::{Path, State};
+use baton_protocol::fleet::group::Group;
+use baton_protocol::id::{GroupName, PermitId, RolloutId};
+use baton_protocol::node::Operation;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::{Body, Node, Query, Reply, look, operate, parsed};
+use crate::api::problem::{Problem, ProblemKind};
+use crate::api::request::{
+    Accepted, ActionRequest, DeployRequest, OrderRequest, OverrideRequest, RestartRequest,
+    TaskRequest,
+};
+use crate::api::{Question, view};
+use crate::driver::NodeHandle;
+use crate::monitor::overview;
+
+/// Times that a rollout is ordered while its group keeps changing.
+const ORDERS_MAX: usize = 4;
+
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct Which {
+    /// Id of the rollout. Without it the latest one is meant.
+    id: Option<String>,
+}
+
+pub(crate) async fn rollout(
+    State(node): Node,
+    Path(group): Path<String>,
+    Query(which): Query<Which>,
+) -> Reply<view::RolloutView> {
+    let name: GroupName = parsed(&group)?;
+    let id = which.id.as_deref().map(parsed::<RolloutId>).transpose()?;
+    let question = Question::Rollout(name.clone(), id);
+    if let Some(Some(view)) = node.ask_leader::<Option<view::RolloutView>>(&question).await {
+        return Ok(Json(view));
+    }
+    let Json(found) = look(&node, move |this, now| view::rollout(this, now, &name, id)).await?;
+    let none = || match id {
+        Some(id) => Problem::unknown(format!("there is no rollout {id} on {group}")),
+        None => Problem::unknown(format!("there was no rollout on {group} yet")),
+    };
+    found.map(Json).ok_or_else(none)
+}
+
+pub(crate) async fn past_rollouts(
+    State(node): Node,
+    Path(group): Path<String>,
+) -> Reply<Vec<view::PastRollout>> {
+    let name: GroupName = parsed(&group)?;
+    let found = look(&node, move |this, _| view::past_rollouts(this, &name)).await?.0;
+    found.map(Json).ok_or_else(|| Problem::unknown(format!("there is no group {group}")))
+}
+
+pub(crate) async fn order(
+    State(node): Node,
+    Path(group): Path<String>,
+    Body(body): Body<OrderRequest>,
+) -> Reply<Accepted> {
+    let OrderRequest { order, person } = body;
+    operate(&node, Operation::Steer { group: parsed(&group)?, order, person }).await
+}
+
+pub(crate) async fn act(
+    State(node): Node,
+    Path(group): Path<String>,
+    Body(body): Body<ActionRequest>,
+) -> Reply<Accepted> {
+    overview::act(&node, parsed(&group)?, body).await.map(Json)
+}
+
+pub(crate) async fn settle_task(
+    State(node): Node,
+    Path((group, task)): Path<(String, String)>,
+    Body(body): Body<TaskRequest>,
+) -> Reply<Accepted> {
+    let (group, task) = (parsed(&group)?, parsed(&task)?);
+    let TaskRequest { is_done, person } = body;
+    operate(&node, Operation::SettleTask { group, task, is_done, person }).await
+}
+
+pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -> Reply<Accepted> {
+    let DeployRequest { group, release: text, direction, person } = body;
+    let (name, wanted) = (group.clone(), text.clone());
+    let Json(found) = look(&node, move |this, _| view::find_release(this, &name, &wanted)).await?;
+    let release = found.ok_or_else(|| {
+        Problem::refused(format!(
+            "{group} has no release {text}; to list those that it has: baton releases"
+        ))
+    })?;
+    let deploy = Operation::Deploy { group: group.clone(), release, direction, person };
+    start_rollout(&node, &group, deploy).await
+}
+
+/// Orders a rollout. The order names the group's generation, so it fails if a new server gets ready at the same moment. The
+/// order is then repeated, unless another rollout has come first.
+pub(crate) async fn start_rollout(
+    node: &NodeHandle,
+    group: &GroupName,
+    order: Operation,
+) -> Reply<Accepted> {
+    let state = async || {
+        let name = group.clone();
+        let of = |group: &Group| {
+            group.active().is_none().then(|| (group.generation, group.last_rollout()))
+        };
+        node.look(move |this, _| of(this.fleet().groups().get(&name)?)).await.flatten()
+    };
+    for _ in 1..ORDERS_MAX {
+        let before = state().await;
+        let answer = operate(node, order.clone()).await;
+        let is_conflict = answer.as_ref().is_err_and(|it| it.kind == ProblemKind::Conflict);
+        let is_overtaken = |(old, new): ((_, _), (_, _))| old.0 != new.0 && old.1 == new.1;
+        if !is_conflict || !before.zip(state().await).is_some_and(is_overtaken) {
+            return answer;
+        }
+    }
+    operate(node, order).await
+}
+
+pub(crate) async fn restart(
+    State(node): Node,
+    Path(group): Path<String>,
+    Body(body): Body<RestartRequest>,
+) -> Reply<Accepted> {
+    let RestartRequest { node: only, person } = body;
+    let group: GroupName = parsed(&group)?;
+    start_rollout(&node, &group, Operation::Restart { group: group.clone(), node: only, person })
+        .await
+}
+
+pub(crate) async fn override_permit(
+    State(node): Node,
+    Path(permit): Path<String>,
+    Body(body): Body<OverrideRequest>,
+) -> Reply<Accepted> {
+    let permit: PermitId = parsed(&permit)?;
+    let OverrideRequest { fenced, reason, person } = body;
+    operate(&node, Operation::Override { permit, fenced, reason, person }).await
+}

@@ -1,0 +1,27 @@
+//! Deployments from outside the mesh, for example by a CI system: HTTP over TLS, on a port of its own.
+//!
+//! The other end has a key whose credential the mesh knows. Both ends prove their keys in the TLS handshake, as nodes do among
+//! themselves. The key can release its services to its groups, and do nothing else: the calls here are only those that this needs.
+//! The order to deploy is signed by the key itself, so that all servers check it, and not only this one.
+//!
+//! * `tls`: connections, on both sides; `listener`: limits for strangers
+//! * `routes`: calls; `upload`: release files that are received; `turns`: limits for each key
+
+mod listener;
+mod routes;
+mod tls;
+mod turns;
+mod upload;
+
+use super::Call;
+
+pub use listener::{RemoteError, serve};
+pub use tls::{ConnectError, TlsStream, connect};
+
+/// Default port for deployments from outside.
+pub const PORT: u16 = 7402;
+
+/// Returns all calls from outside the mesh.
+pub fn calls() -> Vec<Call> {
+    routes::all().list()
+}

@@ -1,0 +1,102 @@
+//! Options of `docker run` and `podman run`, from a release and the configuration of this server.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use baton_protocol::artifact::container::ContainerSpec;
+use baton_protocol::artifact::service::Run;
+use baton_protocol::id::ReleaseId;
+use tokio::time::timeout;
+
+use crate::config::ContainerConfig;
+use crate::store::image::ImageName;
+
+/// Option that names the release of a container.
+const RELEASE_LABEL: &str = "--label=baton.release=";
+
+/// Time limit for finding the process of a container, which holds up the supervision of the service.
+const FOUND_WITHIN: Duration = Duration::from_secs(2);
+
+/// Container of one process of a release.
+#[derive(Clone, Debug)]
+pub struct Container {
+    /// Name in the engine.
+    pub name: String,
+    /// Image that it runs.
+    pub image: ImageName,
+    /// Path of the engine's client.
+    pub client: PathBuf,
+    /// Settings of the release.
+    pub spec: ContainerSpec,
+    /// Settings of the server, with its variables filled in.
+    pub config: ContainerConfig,
+}
+
+impl Container {
+    /// Returns a container for a worker or a task. It has everything but the addresses of the service, and its labels:
+    /// some proxies find services by them.
+    pub(crate) fn beside(&self, name: String) -> Self {
+        let config = ContainerConfig {
+            ports: Vec::new(),
+            ip: None,
+            aliases: Vec::new(),
+            arguments: self
+                .config
+                .arguments
+                .iter()
+                .filter(|it| !it.starts_with("--label="))
+                .cloned()
+                .collect(),
+            ..self.config.clone()
+        };
+        Self { name, config, ..self.clone() }
+    }
+
+    /// Returns the client with its options, up to the image. The settings of the server come last, and so they win.
+    pub(crate) fn options(&self, run: &Run) -> Vec<String> {
+        let Self { name, image, client, spec, config } = self;
+        let mut words =
+            vec![client.display().to_string(), "run".to_owned(), "--pull=never".to_owned()];
+        words.extend([format!("{RELEASE_LABEL}{}", image.release), format!("--name={name}")]);
+        words.push(format!("--stop-timeout={}", run.stop_timeout.as_millis().div_ceil(1000)));
+        words.extend(run.stop_signal.map(|signal| format!("--stop-signal={signal}")));
+        let of_release = [
+            ("entrypoint", &spec.entrypoint),
+            ("user", &spec.user),
+            ("memory", &spec.memory),
+            ("cpus", &spec.cpus),
+        ];
+        words.extend(
+            of_release
+                .iter()
+                .filter_map(|(option, value)| Some(format!("--{option}={}", value.as_ref()?))),
+        );
+        words.into_iter().chain(spec.arguments.clone()).chain(config.options()).collect()
+    }
+
+    /// Returns a command that runs `command` in this container.
+    pub(crate) fn exec(&self, command: &[String]) -> Vec<String> {
+        [&[self.client.display().to_string(), "exec".to_owned(), self.name.clone()], command]
+            .concat()
+    }
+
+    /// Returns the id of the first process in the container. It is no child of the client.
+    pub(crate) async fn process(&self) -> Option<u32> {
+        let question = ["container", "inspect", "--format={{.State.Pid}}", &self.name];
+        timeout(FOUND_WITHIN, self.config.engine.ask(&question)).await.ok()?.ok()?.parse().ok()
+    }
+}
+
+/// Returns the release that a process of an engine's client runs; `None` for other processes.
+///
+/// # Errors
+/// The process has ended.
+pub fn release_of_client(process: u32) -> std::io::Result<Option<ReleaseId>> {
+    let words = std::fs::read(format!("/proc/{process}/cmdline"))?;
+    if words.is_empty() {
+        return Err(std::io::ErrorKind::NotFound.into());
+    }
+    Ok(String::from_utf8_lossy(&words)
+        .split('\0')
+        .find_map(|word| word.strip_prefix(RELEASE_LABEL)?.parse().ok()))
+}

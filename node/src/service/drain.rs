@@ -1,0 +1,309 @@
+//! Connections that a service still has, from the kernel.
+//!
+//! The kernel lists the established TCP sockets of one local port over netlink (sock_diag(7)). It selects them
+//! itself, so other connections of the host cost nothing. If the kernel has no such interface, `/proc/net/tcp`
+//! and `tcp6` are read instead.
+//!
+//! Only established connections count. A connection whose client has closed its half (CLOSE_WAIT) does not: a
+//! service that forgets to close would never be drained. Connections that wait to be accepted are established
+//! to the kernel, and do count.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use rustix::net::sockopt::Timeout;
+use rustix::net::sockopt::set_socket_timeout;
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
+use rustix::net::{recv, send, socket_with};
+
+use crate::host::tcp_table;
+
+const AF_INET: u8 = 2;
+const AF_INET6: u8 = 10;
+const IPPROTO_TCP: u8 = 6;
+
+/// `TCP_ESTABLISHED` of the kernel's `enum`.
+const ESTABLISHED: u8 = 1;
+
+/// linux/netlink.h and linux/sock_diag.h.
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const NLMSG_ERROR: u16 = 2;
+const NLMSG_DONE: u16 = 3;
+const NLM_F_REQUEST_DUMP: u16 = 0x001 | 0x300;
+const HEADER_BYTES: usize = 16;
+
+/// `struct inet_diag_req_v2` with its header (linux/inet_diag.h).
+const REQUEST_BYTES: usize = HEADER_BYTES + 56;
+
+/// Offsets of the port and the address of both ends in `struct inet_diag_msg`.
+const LOCAL_END: (usize, usize) = (4, 8);
+const PEER_END: (usize, usize) = (6, 24);
+
+/// Type of the attribute that holds `struct tcp_info`. The kernel appends it to the `struct inet_diag_msg` of
+/// each socket if the bit of this type is set in `idiag_ext`.
+const INET_DIAG_INFO: u16 = 2;
+const MESSAGE_BYTES: usize = 72;
+
+/// Offsets in `struct tcp_info` (linux/tcp.h): milliseconds since data was last sent and received, and bytes so far.
+const LAST_DATA_SENT: usize = 44;
+const LAST_DATA_RECEIVED: usize = 52;
+const BYTES_ACKED: usize = 120;
+const BYTES_RECEIVED: usize = 128;
+
+/// Buffer for one answer in bytes. The kernel uses no more than 32 KiB.
+const ANSWER_BYTES: usize = 32 * 1024;
+
+/// Answers to one request that are read: enough for some million connections.
+const ANSWERS_MAX: usize = 10_000;
+
+/// Timeout for one answer of the kernel, which needs microseconds.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the clients of the established connections to a service that listens on `listening`. An unspecified
+/// address (`0.0.0.0`, `::`) stands for each address of the host, IPv4 and IPv6 alike.
+///
+/// Blocks for as long as the kernel takes: about a millisecond for a thousand connections.
+///
+/// # Errors
+/// Neither netlink nor `/proc` gives an answer. The service then does not count as drained.
+pub fn established(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+    by_netlink(listening, |_| true).or_else(|_| by_proc(listening))
+}
+
+/// Like [`established`], without the connections that are idle between two requests, on which the service sent
+/// last. A response that is streamed with pauses looks the same. So use this count only for a service that is
+/// stopped in any case.
+///
+/// # Errors
+/// As [`established`].
+pub fn unanswered(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+    by_netlink(listening, waits_for_answer).or_else(|_| by_proc(listening))
+}
+
+/// Returns whether the client sent last on the connection of a `struct inet_diag_msg` and its attributes.
+fn waits_for_answer(message: &[u8]) -> bool {
+    let Some(info) = tcp_info(message) else { return true };
+    let milliseconds = |at: usize| Some(u32::from_ne_bytes(*info.get(at..)?.first_chunk()?));
+    let bytes = |at: usize| Some(u64::from_ne_bytes(*info.get(at..)?.first_chunk()?));
+    let spoke_last = milliseconds(LAST_DATA_RECEIVED) < milliseconds(LAST_DATA_SENT);
+    // These times are too coarse for a first request that comes together with the connection.
+    let first = bytes(BYTES_RECEIVED) > Some(0) && bytes(BYTES_ACKED) == Some(0);
+    spoke_last || first
+}
+
+fn tcp_info(message: &[u8]) -> Option<&[u8]> {
+    let mut attributes = message.get(MESSAGE_BYTES..)?;
+    loop {
+        let length = usize::from(u16::from_ne_bytes(*attributes.first_chunk()?));
+        let kind = u16::from_ne_bytes(*attributes.get(2..)?.first_chunk()?);
+        if kind == INET_DIAG_INFO {
+            return attributes.get(4..length);
+        }
+        attributes = attributes.get(length.max(4).next_multiple_of(4)..)?;
+    }
+}
+
+fn by_netlink(listening: SocketAddr, counts: fn(&[u8]) -> bool) -> io::Result<Vec<SocketAddr>> {
+    Ok([dump(AF_INET, listening, counts)?, dump(AF_INET6, listening, counts)?].concat())
+}
+
+fn dump(
+    family: u8,
+    listening: SocketAddr,
+    counts: fn(&[u8]) -> bool,
+) -> io::Result<Vec<SocketAddr>> {
+    let flags = SocketFlags::CLOEXEC;
+    let protocol = Some(netlink::SOCK_DIAG);
+    let socket = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, protocol)?;
+    set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_TIMEOUT))?;
+    send(&socket, &request(family, listening.port()), SendFlags::empty())?;
+    let mut buffer = vec![0; ANSWER_BYTES];
+    let mut peers = Vec::new();
+    for _ in 0..ANSWERS_MAX {
+        let (size, _) = recv(&socket, buffer.as_mut_slice(), RecvFlags::empty())?;
+        let answer = buffer.get(..size).unwrap_or_default();
+        match read_answer(answer, family, listening, counts)? {
+            Answer::More(found) => peers.extend(found),
+            Answer::Done(found) => return Ok([peers, found].concat()),
+        }
+    }
+    Err(io::Error::other("the kernel's answer has no end"))
+}
+
+fn request(family: u8, port: u16) -> [u8; REQUEST_BYTES] {
+    let mut bytes = [0; REQUEST_BYTES];
+    let mut put = |at: usize, field: &[u8]| {
+        for (to, from) in bytes.iter_mut().skip(at).zip(field) {
+            *to = *from;
+        }
+    };
+    put(0, &(REQUEST_BYTES as u32).to_ne_bytes());
+    put(4, &SOCK_DIAG_BY_FAMILY.to_ne_bytes());
+    put(6, &NLM_F_REQUEST_DUMP.to_ne_bytes());
+    put(HEADER_BYTES, &[family, IPPROTO_TCP, 1 << (INET_DIAG_INFO - 1)]);
+    put(HEADER_BYTES + 4, &(1u32 << ESTABLISHED).to_ne_bytes());
+    put(HEADER_BYTES + 8, &port.to_be_bytes());
+    bytes
+}
+
+enum Answer {
+    More(Vec<SocketAddr>),
+    Done(Vec<SocketAddr>),
+}
+
+fn read_answer(
+    mut bytes: &[u8],
+    family: u8,
+    listening: SocketAddr,
+    counts: fn(&[u8]) -> bool,
+) -> io::Result<Answer> {
+    let mut peers = Vec::new();
+    while let Some((kind, body, rest)) = next_message(bytes) {
+        match kind {
+            SOCK_DIAG_BY_FAMILY => {
+                let ours = end_of(body, family, LOCAL_END).is_some_and(|it| belongs(it, listening));
+                peers.extend(end_of(body, family, PEER_END).filter(|_| ours && counts(body)));
+            }
+            NLMSG_DONE => return Ok(Answer::Done(peers)),
+            NLMSG_ERROR => return Err(io::Error::other("sock_diag is refused")),
+            _ => {}
+        }
+        bytes = rest;
+    }
+    Ok(Answer::More(peers))
+}
+
+/// Splits off the first message: its type, its body, and the rest after padding to 4 bytes.
+fn next_message(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
+    let length = u32::from_ne_bytes(*bytes.first_chunk()?) as usize;
+    let kind = u16::from_ne_bytes(*bytes.get(4..)?.first_chunk()?);
+    let body = bytes.get(HEADER_BYTES..length)?;
+    let rest = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
+    Some((kind, body, rest))
+}
+
+/// Reads one end of a connection in a `struct inet_diag_msg`, by the offsets of its port and its address.
+fn end_of(body: &[u8], family: u8, (port, address): (usize, usize)) -> Option<SocketAddr> {
+    let port = u16::from_be_bytes(*body.get(port..)?.first_chunk()?);
+    let address = body.get(address..)?;
+    let ip = if family == AF_INET {
+        IpAddr::V4(Ipv4Addr::from(*address.first_chunk::<4>()?))
+    } else {
+        IpAddr::V6(Ipv6Addr::from(*address.first_chunk::<16>()?))
+    };
+    Some(SocketAddr::new(ip, port))
+}
+
+/// Returns whether a socket with the local address `source` was accepted by this listening socket.
+fn belongs(source: SocketAddr, listening: SocketAddr) -> bool {
+    let wanted = listening.ip().to_canonical();
+    let any = listening.ip().is_unspecified();
+    source.port() == listening.port() && (any || source.ip().to_canonical() == wanted)
+}
+
+/// Returns the clients of the established connections to a port in the network of `process`, such as that of a container.
+///
+/// # Errors
+/// The process has ended.
+pub fn established_in(process: u32, port: u16) -> io::Result<Vec<SocketAddr>> {
+    in_table(process, (Ipv4Addr::UNSPECIFIED, port).into())
+}
+
+fn by_proc(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+    in_table(std::process::id(), listening)
+}
+
+fn in_table(process: u32, listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+    let all = tcp_table::connections(process)?.into_iter();
+    Ok(all.filter(|it| belongs(it.local, listening)).map(|it| it.peer).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::net::{TcpListener, TcpStream};
+    use std::time::Instant;
+
+    use super::*;
+
+    /// Waits until both sources agree, because the kernel takes a moment to close a connection.
+    fn assert_count(address: SocketAddr, expected: usize) {
+        let deadline = Instant::now() + Duration::from_secs(5);
+        loop {
+            let mut found = [established(address).unwrap(), by_proc(address).unwrap()];
+            found.iter_mut().for_each(|peers| peers.sort());
+            if found[0] == found[1] && found[0].len() == expected {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{found:?} instead of {expected}");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    #[test]
+    fn connections_are_counted_until_they_are_closed() {
+        for any in ["127.0.0.1:0", "0.0.0.0:0", "[::]:0", "[::1]:0"] {
+            let Ok(listener) = TcpListener::bind(any) else { continue };
+            let bound = listener.local_addr().unwrap();
+            let host = if any.contains("::1") { "[::1]" } else { "127.0.0.1" };
+            let target = format!("{host}:{}", bound.port());
+            assert_count(bound, 0);
+            let clients: Vec<TcpStream> =
+                (0..3).map(|_| TcpStream::connect(&target).unwrap()).collect();
+            // Two are accepted; the third still waits in the queue.
+            let accepted: Vec<TcpStream> = (0..2).map(|_| listener.accept().unwrap().0).collect();
+            assert_count(bound, 3);
+            drop(clients);
+            drop(accepted);
+            assert_count(bound, 0);
+        }
+    }
+
+    #[test]
+    fn a_connection_waits_for_an_answer_from_each_request_until_it_is_answered() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut client = TcpStream::connect(address).unwrap();
+        let mut server = listener.accept().unwrap().0;
+        // The kernel's times advance in steps of up to 10 ms.
+        let speak = |from: &mut TcpStream, to: &mut TcpStream| {
+            std::thread::sleep(Duration::from_millis(30));
+            from.write_all(b"x").unwrap();
+            to.read_exact(&mut [0]).unwrap();
+            std::thread::sleep(Duration::from_millis(30));
+            by_netlink(address, waits_for_answer).unwrap().len()
+        };
+        assert_eq!(by_netlink(address, waits_for_answer).unwrap().len(), 0);
+        for _ in 0..2 {
+            assert_eq!(speak(&mut client, &mut server), 1);
+            assert_eq!(speak(&mut server, &mut client), 0);
+        }
+        assert_eq!(established(address).unwrap(), [client.local_addr().unwrap()]);
+    }
+
+    #[test]
+    fn another_services_connections_are_not_counted() {
+        let ours = TcpListener::bind("127.0.0.1:0").unwrap();
+        let theirs = TcpListener::bind("127.0.0.1:0").unwrap();
+        // A connection *from* this host has the other's port on its far side only.
+        let _client = TcpStream::connect(theirs.local_addr().unwrap()).unwrap();
+        assert_count(ours.local_addr().unwrap(), 0);
+        assert_count(theirs.local_addr().unwrap(), 1);
+        let elsewhere = SocketAddr::new([127, 0, 0, 2].into(), theirs.local_addr().unwrap().port());
+        assert_count(elsewhere, 0);
+    }
+
+    #[test]
+    fn many_connections_are_cheap() {
+        // Only 400 connections, because a test may not count on more than the usual 1024 descriptors.
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let pairs: Vec<(TcpStream, TcpStream)> = (0..400)
+            .map(|_| (TcpStream::connect(address).unwrap(), listener.accept().unwrap().0))
+            .collect();
+        let begun = Instant::now();
+        assert_eq!(by_netlink(address, |_| true).unwrap().len(), pairs.len());
+        assert!(begun.elapsed() < Duration::from_millis(200), "{:?}", begun.elapsed());
+    }
+}

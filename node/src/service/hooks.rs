@@ -1,0 +1,80 @@
+//! Runs the hooks of one service: one at a time, each with a time limit, and with its output in the daemon's log.
+
+use std::sync::Arc;
+
+use baton_protocol::id::{GroupName, NodeName};
+use tokio::process::Command;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use tracing::Instrument as _;
+
+use super::command;
+use super::launch::{Audience, Launch, Launcher};
+use super::secrets::Secrets;
+use crate::config::{Hook, HooksConfig};
+use crate::host::program;
+
+/// Hooks of one service.
+pub(crate) struct Hooks {
+    config: HooksConfig,
+    node: NodeName,
+    group: GroupName,
+    port: Option<String>,
+    secrets: Secrets,
+    turn: Arc<Mutex<()>>,
+}
+
+impl Hooks {
+    pub(crate) fn new(launcher: &Launcher, node: NodeName) -> Self {
+        let (config, group) = (launcher.config.hooks.clone(), launcher.group.clone());
+        let (port, secrets) = (launcher.port(Audience::Users), launcher.secrets.clone());
+        Self { config, node, group, port, secrets, turn: Arc::default() }
+    }
+
+    /// Runs a hook for the release that runs, or is about to. A hook without a command succeeds.
+    pub(crate) fn run(
+        &self,
+        hook: Hook,
+        launch: Option<&Launch>,
+    ) -> impl Future<Output = Result<(), String>> + use<> {
+        let (command, limit) = (self.command(hook, launch), self.config.timeout);
+        let (turn, secrets) = (Arc::clone(&self.turn), self.secrets.clone());
+        let run = async move {
+            let Some(command) = command else { return Ok(()) };
+            let _turn = turn.lock().await;
+            let program = command.as_std().get_program().display().to_string();
+            let error = match timeout(limit, command::run_logged(command, &secrets)).await {
+                Ok(Ok(ended)) if ended.status.success() => {
+                    tracing::info!("succeeded");
+                    return Ok(());
+                }
+                Ok(Ok(ended)) => ended.without(&secrets),
+                Ok(Err(error)) => format!("{program}: {error}"),
+                Err(_) => format!("killed after {limit:?}"),
+            };
+            tracing::warn!(error, "failed");
+            Err(format!("the hook {hook} failed: {error} (its output: journalctl -u baton)"))
+        };
+        run.instrument(tracing::info_span!("hook", name = %hook, group = %self.group))
+    }
+
+    fn command(&self, hook: Hook, launch: Option<&Launch>) -> Option<Command> {
+        let (program, arguments) = self.config.commands.get(&hook)?.split_first()?;
+        let mut command = Command::new(program);
+        command
+            .args(arguments)
+            .current_dir("/")
+            .env_clear()
+            .envs(program::environment())
+            .envs(self.port.as_ref().map(|port| ("BATON_PORT", port)))
+            .env("BATON_HOOK", hook.to_string())
+            .env("BATON_NODE", self.node.as_str())
+            .env("BATON_GROUP", self.group.as_str());
+        if let Some(launch) = launch {
+            command
+                .env("BATON_VERSION", launch.version.as_str())
+                .env("BATON_RELEASE_DIR", &launch.tree);
+        }
+        Some(command)
+    }
+}

@@ -1,0 +1,421 @@
+//! Task of one instance on this host, between the node and the service's supervisor.
+
+mod arrivals;
+mod changes;
+mod probes;
+mod traffic;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use baton_protocol::agent::controller::{Balance, ServiceAction};
+use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::artifact::service::Run;
+use baton_protocol::failpoint::{self, Failpoint};
+use baton_protocol::fleet::canary::Weight;
+use baton_protocol::id::{GroupName, ReleaseId};
+use baton_protocol::slot::InstanceName;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+
+use super::hooks::Hooks;
+use super::launch::{Audience, Launch, Launcher};
+use super::settings::{Settings, SettingsKey};
+use super::shim::message::Start;
+use super::shutdown::Shutdown;
+use super::supervisor::{ProcessState, Supervisor};
+use crate::balancer::agent_check::AgentCheck;
+use crate::config::Hook;
+use crate::store::{Store, StoreError};
+use arrivals::Arrivals;
+use probes::WarmUp;
+
+/// Pause between two counts of connections while a service drains.
+const COUNT_EVERY: Duration = Duration::from_millis(100);
+
+/// Pause between two comparisons of the settings with those that the service was started with.
+const COMPARE_EVERY: Duration = Duration::from_secs(10);
+
+/// Resources to run one service.
+pub(crate) struct Setup {
+    pub(crate) group: GroupName,
+    pub(crate) dir: PathBuf,
+    pub(crate) launcher: Launcher,
+    pub(crate) hooks: Hooks,
+    pub(crate) settings_key: SettingsKey,
+    pub(crate) agent_check: Option<Arc<AgentCheck>>,
+    pub(crate) shutdown: Shutdown,
+    pub(crate) tell: mpsc::Sender<(InstanceName, ServiceEvent)>,
+}
+
+struct Service<S> {
+    setup: Setup,
+    supervisor: S,
+    running: Option<Launch>,
+    /// Settings that the service was started with; `None` if they could not be read yet.
+    started_with: Option<Settings>,
+    /// Names of the changed settings that were reported last.
+    changed: Option<String>,
+    /// How the process has ended since the service was last ready. This says more than the probes that fail.
+    crash: Option<String>,
+    /// Whether the service has been ready since the daemon last started it.
+    has_arrived: bool,
+    warm_up: WarmUp,
+    /// Connections of the service, while they are counted.
+    arrivals: Option<Arrivals>,
+    probing: bool,
+    /// Whether the service has passed a probe since the daemon started, or since it was last out of use.
+    was_ready: bool,
+    probe_at: Instant,
+    /// Last instruction for the balancer.
+    balance: Option<Balance>,
+    weight: Weight,
+    /// Whether this is the only slot, or the active one of two.
+    is_active: bool,
+    probed: mpsc::Sender<(ReleaseId, Result<(), String>)>,
+}
+
+/// Starts the task of one service. It first reports what is running.
+pub(crate) fn start<S: Supervisor>(
+    setup: Setup,
+    supervisor: S,
+) -> mpsc::UnboundedSender<ServiceAction> {
+    // The queue stays short: the service controller waits for the result of `Start` and `Stop`, sends few other
+    // actions, and takes no further step without an answer.
+    let (actions, taken) = mpsc::unbounded_channel();
+    let tasks = setup.shutdown.services.clone();
+    tasks.spawn(run(setup, supervisor, taken));
+    actions
+}
+
+async fn run<S: Supervisor>(
+    setup: Setup,
+    supervisor: S,
+    mut actions: mpsc::UnboundedReceiver<ServiceAction>,
+) {
+    let (probed, mut answers) = mpsc::channel(1);
+    let mut service = Service {
+        is_active: setup.launcher.config.second.is_none(),
+        setup,
+        supervisor,
+        running: None,
+        started_with: None,
+        changed: None,
+        crash: None,
+        has_arrived: true,
+        warm_up: WarmUp::None,
+        arrivals: None,
+        probing: false,
+        was_ready: false,
+        probe_at: Instant::now(),
+        balance: None,
+        weight: Weight::FULL,
+        probed,
+    };
+    let (ended, shutdown) = (service.setup.tell.clone(), service.setup.shutdown.begun.clone());
+    tokio::select! {
+        () = service.find() => {}
+        () = ended.closed() => return,
+        () = shutdown.cancelled() => return,
+    }
+    let mut counts = interval(COUNT_EVERY);
+    counts.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut comparisons = interval(COMPARE_EVERY);
+    comparisons.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            () = shutdown.cancelled() => return service.shut_down().await,
+            action = actions.recv() => match action {
+                Some(action) => service.act(action).await,
+                None => return,
+            },
+            state = service.supervisor.change() => service.take_change(state).await,
+            Some((release, answer)) = answers.recv() => service.take_answer(release, answer).await,
+            () = sleep_until(service.probe_at) => {
+                service.probe_at = Instant::now() + service.ask();
+            }
+            _ = counts.tick(), if service.arrivals.is_some() => service.count().await,
+            _ = comparisons.tick() => { service.compare_settings().await; service.check_memory().await; }
+        }
+    }
+}
+
+impl<S: Supervisor> Service<S> {
+    async fn tell(&self, event: ServiceEvent) {
+        let _ = self.setup.tell.send((self.setup.launcher.instance(), event)).await;
+    }
+
+    /// Looks for a service that runs already, for example since an earlier daemon.
+    async fn find(&mut self) {
+        let event = match self.supervisor.find().await {
+            ProcessState::Running(release) => ServiceEvent::Found { running: Some(release) },
+            ProcessState::GivenUp(reason) => ServiceEvent::GivenUp { reason },
+            ProcessState::SwitchedOff(reason) => ServiceEvent::SwitchedOff { reason },
+            ProcessState::Ended(_) | ProcessState::Restarting(_) => {
+                ServiceEvent::Found { running: None }
+            }
+        };
+        if let ServiceEvent::Found { running: Some(release) } = event {
+            self.found(release);
+            self.started_with = Settings::load(&self.settings_file());
+            if self.started_with.is_none() {
+                self.record_settings().await;
+            }
+        }
+        self.tell(event).await;
+    }
+
+    /// Records that a process of `release` runs which the daemon has not started.
+    fn found(&mut self, release: ReleaseId) {
+        let is_trial = matches!(self.warm_up, WarmUp::Measuring(_) | WarmUp::Measured(_));
+        match self
+            .setup
+            .launcher
+            .load_for(release, if is_trial { Audience::Probes } else { Audience::Users })
+        {
+            Ok(launch) => self.running = Some(launch),
+            Err(error) => {
+                tracing::error!(group = %self.setup.group, %error, "the running release cannot be read")
+            }
+        }
+    }
+
+    async fn act(&mut self, action: ServiceAction) {
+        match action {
+            ServiceAction::Start { release } => {
+                let started = self.begin(release, Audience::Users).await;
+                self.tell_start(release, started).await;
+            }
+            ServiceAction::Prepare { release } => {
+                let started = self.prepare(release).await;
+                self.tell_start(release, started).await;
+            }
+            ServiceAction::Stop => self.stop().await,
+            ServiceAction::Retire => self.retire().await,
+            ServiceAction::ShareAssets { old, new } => self.share_assets(old, new),
+            ServiceAction::Balance(balance) => {
+                // Maintenance may have restarted the service since its last probe.
+                if self.balance == Some(Balance::Out) {
+                    (self.was_ready, self.probe_at) = (false, Instant::now());
+                }
+                self.balance = Some(balance);
+                self.become_current().await;
+                self.tell_balancer();
+            }
+            ServiceAction::SetWeight(weight) => {
+                self.weight = weight;
+                self.tell_balancer();
+            }
+            ServiceAction::SetActive(is_active) => {
+                self.is_active = is_active;
+                self.become_current().await;
+            }
+            ServiceAction::RunHook(hook) => self.start_hook(hook.into()),
+            ServiceAction::WatchConnections(on) => self.arrivals = on.then(Arrivals::default),
+        }
+    }
+
+    /// Runs a hook in the background, so that the probes go on.
+    fn start_hook(&self, hook: Hook) {
+        let run = self.setup.hooks.run(hook, self.running.as_ref());
+        self.tell_later(async { ServiceEvent::HookEnded(run.await) });
+    }
+
+    fn share_assets(&self, old: ReleaseId, new: ReleaseId) {
+        let shared = self.with_store(move |store| store.share_assets(old, new));
+        self.tell_later(async move { ServiceEvent::AssetsShared(new, shared.await) });
+    }
+
+    fn tell_later(&self, event: impl Future<Output = ServiceEvent> + Send + 'static) {
+        let (tell, instance) = (self.setup.tell.clone(), self.setup.launcher.instance());
+        tokio::spawn(async move { tell.send((instance, event.await)).await });
+    }
+
+    /// Changes the store on a thread that may block.
+    fn with_store<F>(&self, change: F) -> impl Future<Output = Result<(), String>> + use<S, F>
+    where
+        F: FnOnce(&Store) -> Result<(), StoreError> + Send + 'static,
+    {
+        let store = Arc::clone(&self.setup.launcher.store);
+        let changed = tokio::task::spawn_blocking(move || change(&store));
+        async { changed.await.map_err(|it| it.to_string())?.map_err(|it| it.to_string()) }
+    }
+
+    fn is_in_use(&self) -> bool {
+        self.is_active && self.balance == Some(Balance::Up)
+    }
+
+    /// Points the group's link at the release of this slot, if the slot is in use and has a link of its own.
+    async fn become_current(&self) {
+        let Some(running) = self
+            .setup
+            .launcher
+            .config
+            .second
+            .and(self.running.as_ref())
+            .filter(|_| self.is_in_use())
+        else {
+            return;
+        };
+        let (group, release) = (self.setup.group.clone(), running.release);
+        if let Err(error) =
+            self.with_store(move |store| store.set_current(group.as_str(), release)).await
+        {
+            tracing::error!(group = %self.setup.group, error, "the link to the current release cannot be changed");
+        }
+    }
+
+    async fn tell_start(&self, release: ReleaseId, started: Result<(), String>) {
+        self.tell(match started {
+            Ok(()) => ServiceEvent::Started { release },
+            Err(reason) => ServiceEvent::StartFailed { release, reason },
+        })
+        .await;
+    }
+
+    async fn prepare(&mut self, release: ReleaseId) -> Result<(), String> {
+        self.setup.launcher.check_probe(release)?;
+        self.begin(
+            release,
+            self.setup.launcher.socket().map_or(Audience::Users, |_| Audience::Probes),
+        )
+        .await
+    }
+
+    async fn begin(&mut self, release: ReleaseId, audience: Audience) -> Result<(), String> {
+        failpoint::reach(Failpoint::StartRecorded);
+        let launch = self.setup.launcher.load_for(release, audience)?;
+        self.setup.launcher.check_listener(&launch)?;
+        self.setup.hooks.run(Hook::BeforeStart, Some(&launch)).await?;
+        let link = self.setup.launcher.link();
+        self.with_store(move |store| store.set_current(&link, release)).await?;
+        failpoint::reach(Failpoint::CurrentMoved);
+        let start = Start {
+            release,
+            version: launch.version.clone(),
+            group: self.setup.group.clone(),
+            tree: launch.tree.clone(),
+            command: launch.spec.run.command.clone(),
+            env: launch.spec.run.env.clone(),
+        };
+        let started = self.supervisor.start(&start, audience).await;
+        self.warm_up = match (audience, self.warm_up) {
+            (Audience::Probes, _) => WarmUp::Measuring(Instant::now()),
+            (Audience::Users, WarmUp::Measured(time)) => WarmUp::Until(Instant::now() + time),
+            (Audience::Users, _) => WarmUp::None,
+        };
+        started?;
+        (self.running, self.crash, self.has_arrived) = (Some(launch), None, false);
+        self.record_settings().await;
+        self.become_current().await;
+        failpoint::reach(Failpoint::Started);
+        Ok(())
+    }
+
+    async fn stop(&mut self) {
+        let by_default = Run::by_unit();
+        let run = self.running.as_ref().map_or(&by_default, |running| &running.spec.run);
+        failpoint::reach(Failpoint::Drained);
+        let reason = self.supervisor.stop(run).await;
+        failpoint::reach(Failpoint::Stopped);
+        self.ended(reason).await;
+    }
+
+    async fn retire(&mut self) {
+        let run = self.running.take().map_or_else(Run::by_unit, |running| running.spec.run);
+        failpoint::reach(Failpoint::Drained);
+        self.supervisor.retire(&run).await;
+        failpoint::reach(Failpoint::Stopped);
+        (self.balance, self.warm_up) = (None, WarmUp::None);
+        let link = self.setup.launcher.link();
+        if let Err(error) = self.with_store(move |store| store.remove_current(&link)).await {
+            tracing::warn!(group = %self.setup.group, error, "the release of a retired instance stays on the disk");
+        }
+        self.tell(ServiceEvent::Retired).await;
+    }
+
+    async fn ended(&mut self, reason: String) {
+        self.running = None;
+        self.tell(ServiceEvent::Exited { reason }).await;
+    }
+
+    async fn take_change(&mut self, state: ProcessState) {
+        match state {
+            ProcessState::Running(release) => {
+                self.found(release);
+                self.record_settings().await;
+                self.tell(ServiceEvent::Started { release }).await;
+            }
+            ProcessState::Ended(reason) => self.ended(reason.unwrap_or_default()).await,
+            // A release that dies before it was ever ready has failed, however often the supervisor starts it.
+            ProcessState::Restarting(reason) if !self.has_arrived => self.ended(reason).await,
+            ProcessState::Restarting(reason) => {
+                self.crash = Some(reason.clone());
+                self.tell(ServiceEvent::Probed(Err(reason))).await;
+                // The restarts would fail for ever if somebody has pruned the image.
+                if let Some(running) = &self.running
+                    && let Err(error) = running.load_image().await
+                {
+                    tracing::warn!(group = %self.setup.group, error, "the image cannot be loaded again");
+                }
+            }
+            ProcessState::GivenUp(reason) => {
+                self.running = None;
+                self.tell(ServiceEvent::GivenUp { reason }).await;
+            }
+            ProcessState::SwitchedOff(reason) => {
+                self.running = None;
+                self.tell(ServiceEvent::SwitchedOff { reason }).await;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::service::shim::exec::ShimProgram;
+    use crate::service::supervisor::shim::ShimSupervisor;
+    use crate::store::Store;
+
+    #[tokio::test]
+    async fn nothing_is_said_of_a_service_whose_shim_cannot_be_asked() {
+        let dir = tempfile::tempdir().unwrap();
+        let (tell, mut told) = mpsc::channel(8);
+        let group: GroupName = "web".parse().unwrap();
+        let program = ShimProgram { program: dir.path().join("no-such-shim"), options: Vec::new() };
+        let shim = ShimSupervisor::new(group.clone(), dir.path().join("run"), program);
+        let unit = crate::config::UnitConfig::adopted("web.service", "/srv/web", &[]).unwrap();
+        let config = crate::config::GroupConfig {
+            vars: BTreeMap::new(),
+            unit,
+            hooks: Default::default(),
+            second: None,
+            workers: Vec::new(),
+            container: None,
+        };
+        let launcher = Launcher {
+            group: group.clone(),
+            slot: Default::default(),
+            config,
+            store: Arc::new(Store::open(&dir.path().join("data")).unwrap()),
+            secrets: Default::default(),
+        };
+        let setup = Setup {
+            group: group.clone(),
+            dir: dir.path().join("run"),
+            hooks: Hooks::new(&launcher, "web1".parse().unwrap()),
+            launcher,
+            settings_key: [0; 32],
+            agent_check: None,
+            shutdown: Shutdown::default(),
+            tell,
+        };
+        let _actions = start(setup, shim);
+        let said = tokio::time::timeout(Duration::from_secs(1), told.recv()).await;
+        assert!(said.is_err(), "{said:?}");
+    }
+}

@@ -1,0 +1,79 @@
+//! Probes of an instance, and of its workers.
+
+use std::time::Duration;
+
+use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::artifact::service::Probe;
+use baton_protocol::id::ReleaseId;
+use tokio::time::Instant;
+
+use super::{COUNT_EVERY, Service};
+use crate::service::probe::probe;
+use crate::service::supervisor::Supervisor;
+
+/// Time that an instance needs before it accepts connections. On a shared socket, the other instance answers all probes until
+/// then.
+#[derive(Clone, Copy)]
+pub(super) enum WarmUp {
+    None,
+    /// The trial of the instance has started at this time.
+    Measuring(Instant),
+    Measured(Duration),
+    /// Probes prove nothing before this time.
+    Until(Instant),
+}
+
+impl<S: Supervisor> Service<S> {
+    /// Probes the service in the background. Returns the pause before the next probe.
+    pub(super) fn ask(&mut self) -> Duration {
+        let Some(running) = &self.running else { return COUNT_EVERY };
+        let ready = &running.spec.ready;
+        if !self.probing {
+            self.probing = true;
+            let (what, tree): (Probe, _) = (ready.probe.clone(), running.tree.clone());
+            let (within, release) = (ready.timeout, running.release);
+            let (answers, secrets) = (self.probed.clone(), self.setup.launcher.secrets.clone());
+            let user = match what {
+                Probe::Command(_) => self.supervisor.process_user(),
+                Probe::Http(_) | Probe::Tcp(_) => Ok(None),
+            };
+            tokio::spawn(async move {
+                let answer = match user {
+                    Ok(user) => probe(&what, &tree, user, within, &secrets).await,
+                    Err(reason) => Err(reason),
+                };
+                let _ = answers.send((release, answer)).await;
+            });
+        }
+        ready.interval
+    }
+
+    pub(super) async fn take_answer(&mut self, release: ReleaseId, answer: Result<(), String>) {
+        self.probing = false;
+        let is_early = matches!(self.warm_up, WarmUp::Until(until) if Instant::now() < until);
+        if !is_early && self.running.as_ref().is_some_and(|running| running.release == release) {
+            if answer.is_ok() {
+                self.passed_probe();
+                self.tend_workers().await;
+            }
+            let answer = answer.map_err(|seen| self.crash.clone().unwrap_or(seen));
+            self.tell(ServiceEvent::Probed(answer)).await;
+        }
+    }
+
+    async fn tend_workers(&mut self) {
+        let Some(running) = &self.running else { return };
+        let state = self.supervisor.tend_workers(running, self.is_in_use()).await;
+        self.tell(ServiceEvent::Workers(state)).await;
+    }
+
+    fn passed_probe(&mut self) {
+        (self.has_arrived, self.crash) = (true, None);
+        if let WarmUp::Measuring(since) = self.warm_up {
+            self.warm_up = WarmUp::Measured(since.elapsed());
+        }
+        if !std::mem::replace(&mut self.was_ready, true) {
+            self.tell_balancer();
+        }
+    }
+}

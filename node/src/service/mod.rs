@@ -1,0 +1,28 @@
+//! Services on this server: start, supervision, probes, drain and end.
+//!
+//! * `instance`: the task that carries out the node's actions for one slot; `launch`: how a release is run
+//! * `supervisor`: owners of the processes, by [`systemd`] or by a [`shim`]
+//! * [`adopted`]: the own files of a service that ran before baton; [`container`]: releases that are images
+//! * [`probe`]: whether a service answers; [`drain`]: the connections that it still has; `shutdown`: its end with the machine
+//! * `hooks`, `tasks`, [`environment`]: commands beside the service; `command`: a short command whose end is waited for
+//! * `settings`: changes of its configuration; [`secrets`]: values that no report may quote; [`logs`]: its output
+
+pub mod adopted;
+pub(crate) mod attempts;
+pub(crate) mod command;
+pub mod container;
+pub mod drain;
+pub mod environment;
+pub(crate) mod hooks;
+pub(crate) mod instance;
+pub(crate) mod launch;
+pub mod logs;
+pub mod memory;
+pub mod probe;
+pub mod secrets;
+pub(crate) mod settings;
+pub mod shim;
+pub(crate) mod shutdown;
+pub(crate) mod supervisor;
+pub mod systemd;
+pub(crate) mod tasks;

@@ -1,0 +1,73 @@
+//! Launcher: the process that becomes the service.
+//!
+//! The shim starts its own program again as the launcher, and tells it on its stdin which service to start. The
+//! launcher then enters the service's cgroup and a session of its own, and becomes the service by `exec`. So no
+//! code has to run between `fork` and `exec`. The shim writes to stdin only after it has recorded the process,
+//! so no service runs without a record. If the shim dies before, stdin ends early and the launcher exits.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Read};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode, Stdio};
+
+use baton_protocol::codec;
+use serde::{Deserialize, Serialize};
+
+use super::containment::MARK;
+use super::message::Start;
+use crate::host::program;
+
+/// Exit code of a service whose program cannot be run, as in shells.
+const CANNOT_RUN: u8 = 127;
+
+/// Message from the shim to the launcher.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Launch {
+    /// File to write `0` to, to enter the service's cgroup.
+    pub entrance: Option<PathBuf>,
+    pub start: Start,
+}
+
+/// Becomes the service. Returns only if that fails. The reason goes to stderr, which is the service's output.
+pub(super) fn main() -> ExitCode {
+    let mut bytes = Vec::new();
+    let read = io::stdin().lock().read_to_end(&mut bytes);
+    let Ok(launch) = codec::decode::<Launch>(&bytes) else {
+        // The shim died before it sent the service to start, so there is nobody to tell.
+        return ExitCode::from(CANNOT_RUN);
+    };
+    let failed = read.and_then(|_| become_service(&launch));
+    if let Err(error) = failed {
+        let program = launch.start.command.first().map_or("nothing", String::as_str);
+        eprintln!("baton: cannot run {program}: {error}");
+    }
+    ExitCode::from(CANNOT_RUN)
+}
+
+fn become_service(launch: &Launch) -> io::Result<()> {
+    rustix::process::setsid()?;
+    if let Some(entrance) = &launch.entrance {
+        fs::write(entrance, "0")?;
+    }
+    let start = &launch.start;
+    let tree = fs::canonicalize(&start.tree)?;
+    let empty = || io::Error::other("the command is empty");
+    let (name, arguments) = start.command.split_first().ok_or_else(empty)?;
+    let mut command = Command::new(program::resolve(&tree, name));
+    command.arg0(name).args(arguments).current_dir(&tree);
+    command.stdin(Stdio::null()).env_clear().envs(environment(start));
+    Err(command.exec())
+}
+
+fn environment(start: &Start) -> BTreeMap<String, String> {
+    let mut env = BTreeMap::from(program::environment());
+    env.extend(start.env.clone());
+    // The shim finds its service's processes by this variable.
+    env.extend(std::env::var(MARK).map(|mark| (MARK.to_owned(), mark)));
+    env.insert("BATON_RELEASE".to_owned(), start.release.to_string());
+    env.insert("BATON_VERSION".to_owned(), start.version.to_string());
+    env.insert("BATON_GROUP".to_owned(), start.group.to_string());
+    env
+}

@@ -1,0 +1,159 @@
+//! Tasks of releases, each in a unit of its own.
+
+use baton_protocol::artifact::service::Run;
+use baton_protocol::fleet::task::TaskOutcome;
+use tokio::time::sleep;
+
+use super::{LOOK_EVERY, UnitSupervisor};
+use crate::service::container::Container;
+use crate::service::environment::{ServiceEnvironment, lines};
+use crate::service::launch::{Launch, TaskLaunch};
+use crate::service::systemd::task::{TaskState, put, text, unit_name};
+use crate::service::systemd::{container, drop_in, environment, unit_file};
+use crate::service::tasks::lost;
+
+/// Name of the file with the environment variables of a task, which may belong to another release than the service.
+const TASK_VARIABLES: &str = "task-variables";
+
+impl UnitSupervisor {
+    /// Starts a task, and returns how it has ended.
+    pub(crate) async fn run_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
+        let name = unit_name(task.permit);
+        if let Err(reason) = self.prepare_task(task, &name).await {
+            return TaskOutcome::Failed { reason };
+        }
+        if let Err(error) = self.systemd.start(&name).await {
+            let state = self.systemd.task(&name).await;
+            if error.is_refusal() && state.is_ok_and(|state| state == TaskState::Unknown) {
+                return TaskOutcome::Failed { reason: error.to_string() };
+            }
+            // Without an answer, the task may run nevertheless. Its state says more.
+            tracing::warn!(unit = name, %error, "starting a task");
+        }
+        self.find_task(task).await
+    }
+
+    /// Waits for the end of a task that may have been started, and returns how it has ended.
+    pub(crate) async fn find_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
+        let name = unit_name(task.permit);
+        loop {
+            match self.systemd.task(&name).await {
+                Ok(TaskState::Running) => {}
+                Ok(TaskState::Succeeded) => return TaskOutcome::Succeeded,
+                Ok(TaskState::Failed { invocation, code }) => {
+                    let what = match code {
+                        0 => "the env_command in node.toml has failed".to_owned(),
+                        code => format!("exit code {code}"),
+                    };
+                    let reason = self.said(&name, &what, &invocation).await;
+                    return TaskOutcome::Failed { reason };
+                }
+                Ok(TaskState::Interrupted { invocation, result }) => {
+                    let reason = self
+                        .said(&name, &format!("{name} has ended with {result}"), &invocation)
+                        .await;
+                    return TaskOutcome::Unknown { reason };
+                }
+                Ok(TaskState::Unknown) => return TaskOutcome::Unknown { reason: lost() },
+                Err(error) => tracing::warn!(unit = name, %error, "the state of a task"),
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Writes the unit of a task.
+    async fn prepare_task(&mut self, task: &TaskLaunch, name: &str) -> Result<(), String> {
+        let TaskLaunch { launch, spec, .. } = task;
+        let run = Run { command: spec.command.clone(), ..launch.spec.run.clone() };
+        self.prepare_files(launch).await?;
+        let (settings, command) = if let Some(service) = &launch.container {
+            self.task_in_container(name, launch, service, &run)?
+        } else {
+            unit_file::check(&self.unit, &run)?;
+            let command = unit_file::command(&launch.tree, &self.unit.directory, &run.command);
+            (self.settings_of(name, Some(launch), TASK_VARIABLES).await?, command)
+        };
+        let title =
+            format!("task {} of {} {}", spec.title.name, self.launcher.group, launch.version);
+        self.systemd.clear_tasks().await.map_err(|it| it.to_string())?;
+        let written = put(name, &text(&title, &settings, &command, spec.timeout));
+        written.map_err(|error| format!("{name}: {error}"))?;
+        self.systemd.reload().await.map_err(|it| it.to_string())
+    }
+
+    /// Returns the settings and the command of a unit that runs a task beside the container of the `service`.
+    fn task_in_container(
+        &self,
+        name: &str,
+        launch: &Launch,
+        service: &Container,
+        run: &Run,
+    ) -> Result<(String, String), String> {
+        let (unit, variables) =
+            (self.unit.named(name), self.variables_file(launch, TASK_VARIABLES));
+        self.write_variables(launch, run, &variables)?;
+        let own = service.beside(unit.container_name());
+        let settings = container::settings(&unit, &own) + &environment::deletion(&unit);
+        let settings = format!("{settings}ExecStartPost=-{}\n", container::removal(&own));
+        Ok((settings, container::command(&unit, &own, run, &variables)))
+    }
+
+    /// Returns how a person's command runs beside the container of the `service`, in a unit called `name`.
+    pub(crate) fn container_environment(
+        &self,
+        name: &str,
+        launch: &Launch,
+        service: &Container,
+        variables: &str,
+    ) -> Result<ServiceEnvironment, String> {
+        let (unit, variables) = (self.unit.named(name), self.variables_file(launch, variables));
+        self.write_variables(launch, &launch.spec.run, &variables)?;
+        let own = service.beside(unit.container_name());
+        Ok(ServiceEnvironment::Container {
+            settings: lines(&container::settings(&unit, &own)),
+            client: container::options(&unit, &own, &launch.spec.run, &variables),
+            image: own.image.to_string(),
+            unit: unit.name,
+        })
+    }
+
+    /// Returns the lines that give a unit called `name` the user, files and settings of the service, with this release. Its
+    /// environment variables are written into the file `variables`.
+    pub(crate) async fn settings_of(
+        &mut self,
+        name: &str,
+        launch: Option<&Launch>,
+        variables: &str,
+    ) -> Result<String, String> {
+        // With another name, the settings that a command prints get a file of their own.
+        let unit = self.unit.named(name);
+        let deletion = environment::deletion(&unit);
+        let service = &self.unit.name;
+        let written = match unit.is_adopted() {
+            true => drop_in::path(&self.unit),
+            false => unit_file::path(&self.unit),
+        };
+        let inherited = self.systemd.inherited(service, &written).await;
+        let inherited = inherited.map_err(|error| format!("{service}: {error}"))?;
+        if unit.is_adopted() {
+            let inherited = inherited.ok_or_else(|| format!("systemd cannot load {service}"))?;
+            let tree = launch.map(|launch| launch.tree.as_path());
+            let (directory, ours) = (unit.directory.display(), drop_in::settings(&unit, tree));
+            return Ok(format!("WorkingDirectory={directory}\n{inherited}{ours}{deletion}"));
+        }
+        let launch = launch.ok_or("no release is installed on this server yet")?;
+        let variables = self.dir.join(variables);
+        self.write_variables(launch, &launch.spec.run, &variables)?;
+        let program = unit_file::Program {
+            title: String::new(),
+            tree: &launch.tree,
+            run: &launch.spec.run,
+            user: &self.user(),
+            data_dir: &self.data_dir,
+            variables: &variables,
+        };
+        let (ours, inherited) =
+            (unit_file::settings(&unit, &program), inherited.unwrap_or_default());
+        Ok(format!("{ours}{inherited}{deletion}"))
+    }
+}

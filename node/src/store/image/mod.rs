@@ -1,0 +1,144 @@
+//! Image in a release, and its way into an engine.
+//!
+//! ```text
+//! image/config.json     configuration, with the digests of the layers
+//! image/0.headers       first layer, in the two parts of `layer`
+//! image/0.contents
+//! ```
+
+pub mod layer;
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read as _, Write};
+use std::path::{Path, PathBuf};
+
+use baton_protocol::failpoint::{self, Failpoint};
+use baton_protocol::id::{ReleaseId, ServiceName};
+use layer::BLOCK_BYTES;
+
+use crate::host::engine::Engine;
+
+/// Layers of one image. Engines refuse more.
+pub const LAYERS_MAX: usize = 256;
+
+/// Returns the archive with an image that a directory brings. A link does not count, as it could lead anywhere.
+pub fn archive_in(source: &Path) -> Option<PathBuf> {
+    Some(source.join("image.tar"))
+        .filter(|path| path.symlink_metadata().is_ok_and(|it| it.is_file()))
+}
+
+/// Returns the path of the image's configuration among the files of a release.
+pub fn config_file(tree: &Path) -> PathBuf {
+    tree.join("image/config.json")
+}
+
+/// Returns the paths of a layer's headers and contents.
+pub fn layer_files(tree: &Path, number: usize) -> [PathBuf; 2] {
+    ["headers", "contents"].map(|part| tree.join(format!("image/{number}.{part}")))
+}
+
+/// Name of a release's image in an engine: `baton/SERVICE:RELEASE`. Ids differ between engines.
+#[derive(Clone, Debug)]
+pub struct ImageName {
+    /// Service of the release.
+    pub service: ServiceName,
+    /// Release that holds the image.
+    pub release: ReleaseId,
+}
+
+impl fmt::Display for ImageName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Engines allow fewer names than baton.
+        let words = self.service.as_str().split(['.', '_', '-']).filter(|word| !word.is_empty());
+        write!(f, "baton/{}:{}", words.collect::<Vec<_>>().join("-").to_lowercase(), self.release)
+    }
+}
+
+/// Returns the release of an image that an engine lists; `None` if baton has not loaded it.
+pub(crate) fn release_of(listed: &str) -> Option<ReleaseId> {
+    let name = listed.strip_prefix("localhost/").unwrap_or(listed); // as podman has it
+    name.strip_prefix("baton/")?.split_once(':')?.1.parse().ok()
+}
+
+/// Loads the image of a release, unless the engine has it.
+pub(crate) async fn load(engine: Engine, name: &ImageName, tree: &Path) -> Result<(), String> {
+    let (name, tree) = (name.to_string(), tree.to_owned());
+    if engine.ask(&["image", "inspect", "--format={{.Id}}", &name]).await.is_ok() {
+        return Ok(());
+    }
+    tracing::info!(%engine, image = name, "loading an image");
+    let (archive, pipe) = io::pipe().map_err(|error| error.to_string())?;
+    let written =
+        tokio::task::spawn_blocking(move || write_archive(&name, &tree, &mut BufWriter::new(pipe)));
+    let loaded = engine.load(archive.into()).await;
+    match written.await {
+        Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(format!("its image cannot be read: {error}"))
+        }
+        _ => loaded,
+    }
+}
+
+/// Writes an archive like that of `docker save`. The release has no say in its manifest, or it could replace any image.
+fn write_archive(name: &str, tree: &Path, to: &mut impl Write) -> io::Result<()> {
+    let mut layers = Vec::new();
+    for [headers, contents] in
+        (0..LAYERS_MAX).map(|at| layer_files(tree, at)).take_while(|[it, _]| it.exists())
+    {
+        let (headers, contents) = (File::open(headers)?, File::open(contents)?);
+        let (path, size) = (
+            format!("{}.tar", layers.len()),
+            headers.metadata()?.len() + contents.metadata()?.len(),
+        );
+        append(to, &path, size, |to| {
+            layer::join(&mut BufReader::new(headers), &mut BufReader::new(contents), to)
+        })?;
+        layers.push(path);
+    }
+    failpoint::reach(Failpoint::HalfLoaded);
+    let mut config = File::open(config_file(tree))?;
+    append(to, "config.json", config.metadata()?.len(), |to| io::copy(&mut config, to).map(drop))?;
+    // The manifest comes last, so that an interrupted archive names no image.
+    let manifest =
+        serde_json::json!([{ "Config": "config.json", "RepoTags": [name], "Layers": layers }])
+            .to_string();
+    append(to, "manifest.json", manifest.len() as u64, |to| to.write_all(manifest.as_bytes()))?;
+    pad(to, 2 * BLOCK_BYTES)?;
+    to.flush()
+}
+
+fn append<W: Write>(
+    to: &mut W,
+    path: &str,
+    size: u64,
+    write: impl FnOnce(&mut W) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut header = tar::Header::new_gnu();
+    header.set_path(path)?;
+    header.set_size(size);
+    header.set_mode(0o600);
+    header.set_cksum();
+    to.write_all(header.as_bytes())?;
+    write(to)?;
+    pad(to, size.next_multiple_of(BLOCK_BYTES) - size)
+}
+
+fn pad(to: &mut impl Write, bytes: u64) -> io::Result<()> {
+    io::copy(&mut io::repeat(0).take(bytes), to).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_that_baton_gives_belong_to_releases() {
+        let release = ReleaseId([1; 32]);
+        let name = ImageName { service: "My._Shop-".parse().unwrap(), release }.to_string();
+        assert_eq!(name, format!("baton/my-shop:{release}"));
+        assert_eq!(release_of(&format!("localhost/{name}")), Some(release));
+        assert_eq!(release_of(&format!("example.org/{name}")), None);
+        assert_eq!(release_of("baton/shop:v1"), None);
+    }
+}
