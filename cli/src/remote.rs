@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use baton_node::server::remote::{PORT, connect};
+use baton_node::connection::{REMOTE_PORT, connect};
 use baton_protocol::trust::certificate::Certificate;
 use baton_protocol::trust::chain;
 use baton_protocol::trust::credential::Signer;
@@ -135,11 +135,11 @@ impl RemoteServer {
 /// Adds the default port to a host, if there is none.
 fn with_port(server: &str) -> String {
     match server.matches(':').count() {
-        0 => format!("{server}:{PORT}"),
+        0 => format!("{server}:{REMOTE_PORT}"),
         1 => server.to_owned(),
-        _ if server.ends_with(']') => format!("{server}:{PORT}"),
+        _ if server.ends_with(']') => format!("{server}:{REMOTE_PORT}"),
         _ if server.starts_with('[') => server.to_owned(),
-        _ => format!("[{server}]:{PORT}"),
+        _ => format!("[{server}]:{REMOTE_PORT}"),
     }
 }
 

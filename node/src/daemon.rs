@@ -8,13 +8,14 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::api::Question;
 use crate::config::{Config, MonitoringConfig};
-use crate::driver::{self, NodeError, NodeHandle};
+use crate::driver::{self, NodeError};
 use crate::keys::{self, KeyError, KeyFile};
-use crate::monitor::{events, metrics};
-use crate::server::ApiError;
+use crate::monitor::notifications::Notifier;
+use crate::monitor::{Monitor, metrics, queries};
+use crate::server::access::Access;
 use crate::server::remote::{self, RemoteError};
+use crate::server::{ApiError, Served};
 use crate::service::shim::exec::ShimProgram;
 use crate::web::Site;
 use crate::{http, server};
@@ -51,9 +52,13 @@ pub async fn run(config: Config) -> Result<(), DaemonError> {
     let socket = config.api_socket.clone();
     let (remote_listen, data_dir) = (config.remote_listen, config.data_dir.clone());
     let monitoring = config.monitoring.clone();
-    let (handle, node) = driver::start(config, ShimProgram::default(), Question::answer).await?;
-    monitor(&handle, monitoring).await?;
-    let api = server::serve(socket, handle.clone())?;
+    let notifier = Notifier::new(&config);
+    let answerer = queries::answerer(config.clone(), notifier.clone());
+    let (handle, node) = driver::start(config, ShimProgram::default(), answerer).await?;
+    let monitor = Monitor::start(handle.clone(), notifier, monitoring.lost_after);
+    let served = Served { monitor, access: Access::default() };
+    serve_page_and_metrics(&served, monitoring).await?;
+    let api = server::serve(socket, served)?;
     if let Some(address) = remote_listen {
         let key = keys::load_or_create(&data_dir, KeyFile::Node)?;
         let remote = remote::serve(address, key.seed(), &data_dir, handle.clone()).await?;
@@ -75,11 +80,11 @@ pub async fn run(config: Config) -> Result<(), DaemonError> {
     }
 }
 
-/// Starts everything that informs people: events, notifications, the web page and metrics.
-async fn monitor(node: &NodeHandle, config: MonitoringConfig) -> Result<(), DaemonError> {
-    tokio::spawn(events::watch(node.clone(), config.lost_after));
-    tokio::spawn(node.notifier.clone().run(node.clone()));
-    let metrics = Router::new().route("/metrics", get(metrics::scrape)).with_state(node.clone());
+async fn serve_page_and_metrics(
+    Served { monitor, access }: &Served,
+    config: MonitoringConfig,
+) -> Result<(), DaemonError> {
+    let metrics = Router::new().route("/metrics", get(metrics::scrape)).with_state(monitor.clone());
     if let Some(address) = config.metrics_listen {
         let bound = TcpListener::bind(address).await;
         let listener = bound.map_err(|error| DaemonError::Metrics(address, error))?;
@@ -87,8 +92,8 @@ async fn monitor(node: &NodeHandle, config: MonitoringConfig) -> Result<(), Daem
     }
     let Some(address) = config.web_listen else { return Ok(()) };
     // The page is on by default, so another program on its port must not keep the daemon from starting.
-    if let Some(listener) = node.web.bind(address).await {
-        let site = Site::new(Arc::new(node.clone()), node.web.clone(), config.web_names);
+    if let Some(listener) = access.bind(address).await {
+        let site = Site::new(Arc::new(monitor.clone()), access.clone(), config.web_names);
         tokio::spawn(site.serve(listener, metrics));
     }
     Ok(())

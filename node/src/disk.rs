@@ -17,6 +17,9 @@ use crate::host::private;
 
 const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 
+/// File in the data directory with the small durable state: the log, and what must survive a crash.
+pub const STATE_FILE: &str = "state.redb";
+
 /// Batches that one sync may cover.
 const BATCHES_PER_SYNC: usize = 256;
 

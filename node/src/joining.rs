@@ -7,7 +7,7 @@ use baton_protocol::id::{MeshName, NodeId};
 use baton_protocol::trust::certificate::MemberRole;
 use baton_protocol::trust::token::{JoinToken, TokenError};
 
-use crate::STATE_FILE;
+use crate::disk::STATE_FILE;
 use crate::keys::{self, KeyError, KeyFile, MeshFile};
 
 /// Reason why a token was not taken. Nothing was changed.

@@ -4,10 +4,12 @@ pub mod api;
 pub mod balancer;
 mod clock;
 pub mod config;
+pub mod connection;
 pub mod curl;
 pub mod daemon;
 pub mod disk;
 pub mod driver;
+pub mod follow;
 mod gates;
 pub mod host;
 mod http;
@@ -21,8 +23,6 @@ pub mod service;
 pub mod store;
 pub mod succession;
 pub mod web;
-
-pub use driver::STATE_FILE;
 
 /// Version of baton.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

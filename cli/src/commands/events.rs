@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use baton_node::monitor::events::{EventId, NumberedEvent};
+use baton_node::api::monitoring::{EventId, NumberedEvent};
 use http_body_util::BodyExt as _;
 
 use crate::context::Shared;

@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use baton_node::api::export::Export;
 use baton_node::api::request::FetchRequest;
 use baton_node::api::view::{ReleaseView, Transfer};
-use baton_node::succession::archive::{Export, Writer};
+use baton_node::succession::archive::Writer;
 use serde_json::json;
 
 use crate::commands::get;

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use baton_node::api::view::Status;
+use baton_node::disk::STATE_FILE;
 use baton_node::keys::{self, KeyFile, MeshFile};
-use baton_node::{STATE_FILE, succession};
+use baton_node::succession;
 use baton_protocol::id::{MeshId, MeshName, NodeId};
 use baton_protocol::trust::credential::Signer;
 use baton_protocol::trust::key::SecretKey;

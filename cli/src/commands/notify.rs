@@ -1,7 +1,7 @@
 //! `baton notify`: tries the destinations of notifications.
 
+use baton_node::api::monitoring::Trial;
 use baton_node::api::request::ByPerson;
-use baton_node::monitor::notifications::Trial;
 
 use crate::context::{Shared, person};
 use crate::exit::{Exit, Failed, Outcome};

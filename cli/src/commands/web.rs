@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use baton_node::api::monitoring::Link;
 use baton_node::api::request::ByPerson;
 use baton_node::api::view::Status;
-use baton_node::server::access::Link;
 use serde_json::json;
 
 use crate::context::{Shared, person};

@@ -1,6 +1,10 @@
 //! Interface of a node: JSON over HTTP, for the command line and for scripts. [`crate::server`] answers it.
 
+pub mod environment;
+pub mod export;
 mod first_forms;
+pub mod health;
+pub mod monitoring;
 pub mod problem;
 mod question;
 pub mod remote_request;

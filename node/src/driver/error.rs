@@ -6,8 +6,7 @@ use std::path::PathBuf;
 use baton_protocol::id::GroupName;
 use baton_protocol::node::StartError;
 
-use super::STATE_FILE;
-use crate::disk::DiskError;
+use crate::disk::{DiskError, STATE_FILE};
 use crate::joining::JoinError;
 use crate::keys::KeyError;
 use crate::net::NetError;

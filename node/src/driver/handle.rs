@@ -9,7 +9,6 @@ use baton_protocol::agent::gates::GateResult;
 use baton_protocol::artifact::header::SignedHeader;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GateName, GroupName, NodeId, ServiceName, Version};
-use baton_protocol::monitor::claims::{Claim, Turn};
 use baton_protocol::node::{Answer, Failure, Input, Node, Operation};
 use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
@@ -21,9 +20,6 @@ use super::contact::Contact;
 use super::packing::Packing;
 use crate::config::{GateConfig, GroupConfig, UnitConfig};
 use crate::gates::{self, Subject};
-use crate::monitor::events::EventLog;
-use crate::monitor::notifications::Notifier;
-use crate::server::access::Access;
 use crate::service::environment::ServiceEnvironment;
 use crate::service::launch::state_dir;
 use crate::service::shutdown::{self, Shutdown};
@@ -31,7 +27,7 @@ use crate::service::{logs, systemd};
 use crate::store::{PackProgress, Store};
 
 /// Timeout for an answer of the leader that a person waits for: some round trips on a long link.
-const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 /// Age of the data that a person's measurement of a gate takes into account. In a rollout, it is that of the stage.
 const TRIAL_WINDOW: Duration = Duration::from_secs(60);
@@ -45,8 +41,7 @@ pub(super) enum Request {
     Feed(Input),
     Look(View),
     Query(Vec<u8>, oneshot::Sender<Vec<u8>>),
-    Claim(Claim, oneshot::Sender<Vec<u8>>),
-    CheckHealth(NodeId, oneshot::Sender<Vec<u8>>),
+    Ask(NodeId, Vec<u8>, oneshot::Sender<Vec<u8>>),
     Seed(Seed, oneshot::Sender<Result<Seeded, SeedError>>),
     Environment(GroupName, oneshot::Sender<Result<ServiceEnvironment, String>>),
 }
@@ -117,9 +112,6 @@ pub struct NodeHandle {
     pub(super) gates: Arc<BTreeMap<GateName, GateConfig>>,
     /// Stats socket of the HAProxy beside this node.
     pub(crate) haproxy_socket: PathBuf,
-    pub(crate) events: EventLog,
-    pub(crate) notifier: Notifier,
-    pub(crate) web: Access,
 }
 
 impl NodeHandle {
@@ -163,22 +155,28 @@ impl NodeHandle {
     /// Asks the leader. Returns `None` if no other node leads or the leader does not answer in time.
     pub async fn ask_leader<T: DeserializeOwned>(&self, question: &impl Serialize) -> Option<T> {
         let question = serde_json::to_vec(question).ok()?;
-        self.query(|tell| Request::Query(question, tell)).await
+        let answer = self.query(|tell| Request::Query(question, tell), LEADER_ANSWERS_WITHIN);
+        serde_json::from_slice(&answer.await?).ok()
     }
 
-    /// Tells the leader, which may be this node, about a notification. Returns `None` if no leader answers in time.
-    pub(crate) async fn claim(&self, claim: Claim) -> Option<Turn> {
-        self.query(|tell| Request::Claim(claim, tell)).await
+    /// Asks a node, which may be this one. Returns `None` if that node is not connected, or does not answer `within` this time.
+    pub(crate) async fn ask(
+        &self,
+        node: NodeId,
+        question: Vec<u8>,
+        within: Duration,
+    ) -> Option<Vec<u8>> {
+        self.query(|tell| Request::Ask(node, question, tell), within).await
     }
 
-    async fn query<T: DeserializeOwned>(
+    async fn query(
         &self,
         request: impl FnOnce(oneshot::Sender<Vec<u8>>) -> Request,
-    ) -> Option<T> {
+        within: Duration,
+    ) -> Option<Vec<u8>> {
         let (tell, told) = oneshot::channel();
         self.requests.send(request(tell)).await.ok()?;
-        let answer = tokio::time::timeout(LEADER_ANSWERS_WITHIN, told).await.ok()?.ok()?;
-        serde_json::from_slice(&answer).ok()
+        tokio::time::timeout(within, told).await.ok()?.ok()
     }
 
     /// Makes a release of a directory, or reads one from its file, and announces it to the mesh.

@@ -11,7 +11,6 @@ mod environment;
 mod error;
 mod gates;
 mod handle;
-mod health;
 mod identity;
 mod network;
 mod notes;
@@ -29,8 +28,9 @@ mod uploads;
 
 pub use contact::Contact;
 pub use error::NodeError;
+pub(crate) use handle::LEADER_ANSWERS_WITHIN;
 pub use handle::{NodeHandle, Seed, SeedError, Seeded};
-pub use requests::AnswerQuery;
+pub use requests::{AnswerQuery, QueryReply};
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,22 +47,19 @@ use baton_protocol::fleet::task::TaskOutcome;
 use baton_protocol::id::{GroupName, PermitId};
 use baton_protocol::machine::Machine as _;
 use baton_protocol::membership::{Address, ConnectionCommand, Roster};
-use baton_protocol::monitor::claims::Claims;
 use baton_protocol::node::{Input, Node, Output};
 use baton_protocol::slot::{InstanceName, Slot};
 use baton_protocol::swarm::{TransferCommand, TransferEvent};
 use baton_protocol::time::Instant;
 use baton_protocol::trust::credential::Signer;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::balancer::agent_check::AgentCheck;
 use crate::balancer::{HaProxy, state_file};
 use crate::config::{BalancerConfig, Config};
-use crate::monitor::events::EventLog;
-use crate::monitor::notifications::Notifier;
+use crate::disk::STATE_FILE;
 use crate::net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
-use crate::server::access::Access;
 use crate::service::container::Engines;
 use crate::service::launch::{Launcher, slot_link, state_dir};
 use crate::service::secrets::Secrets;
@@ -83,12 +80,6 @@ use queries::Queries;
 use requests::Operations;
 use storage::Stored;
 use uploads::{Upload, Uploads};
-
-/// File in the data directory with the small durable state: the log, and what must survive a crash.
-pub const STATE_FILE: &str = "state.redb";
-
-/// Directory in the data directory with the latest events.
-const EVENTS_DIRECTORY: &str = "events";
 
 /// Purpose of the key that hides settings, for its derivation from the node's key.
 const SETTINGS_KEY_CONTEXT: &str = "baton 2026-12 hashes of a service's settings";
@@ -162,9 +153,6 @@ pub async fn start(
         store: Arc::clone(&store),
         gates: Arc::new(config.gates.clone()),
         haproxy_socket: config.balancer.haproxy.clone(),
-        events: EventLog::open(&config.data_dir.join(EVENTS_DIRECTORY)),
-        notifier: Notifier::new(&config),
-        web: Access::default(),
     };
     let Net { handle: net, events, bulk } = net;
     let (store_commands, stored) = storage::start(Arc::clone(&store), Engines::of(&config), bulk)?;
@@ -201,9 +189,6 @@ pub async fn start(
         uploads,
         reserved: Arc::default(),
         queries: Queries::default(),
-        claims: Claims::default(),
-        notifier: handle.notifier.clone(),
-        self_checks: Arc::new(Semaphore::new(health::SELF_CHECKS_MAX)),
         warn_at: clock::now().after(notes::ALONE_FOR),
     };
     let synced = disk.synced;
@@ -312,10 +297,6 @@ struct Driver {
     /// Roster for whose addresses connection slots are reserved.
     reserved: Arc<Roster>,
     queries: Queries,
-    /// Notifications about which other nodes have told this one as their leader.
-    claims: Claims,
-    notifier: Notifier,
-    self_checks: Arc<Semaphore>,
     /// Time of the next warning that this node reaches no other node.
     warn_at: Instant,
 }

@@ -5,22 +5,31 @@ use std::collections::BTreeMap;
 use baton_protocol::codec;
 use baton_protocol::id::{NodeId, RequestId};
 use baton_protocol::limits::CONTROL_FRAME_BYTES_MAX;
-use baton_protocol::monitor::claims::Claim;
 use baton_protocol::node::{Answer, Failure, Input, Node};
 use baton_protocol::time::Instant;
 use baton_protocol::wire::Message;
+use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::Driver;
 use super::handle::Request;
 use crate::clock;
-use crate::monitor::health;
 
 /// Largest answer to another node's query in bytes: a control frame less its header.
-pub(super) const QUERY_ANSWER_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX - 64;
+const QUERY_ANSWER_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX - 64;
 
-/// Function that answers the query of another node, if this node leads.
-pub type AnswerQuery = fn(&[u8], &Node, Instant) -> Option<Vec<u8>>;
+/// Function that answers a query of another node, or of this one.
+pub type AnswerQuery = Box<dyn FnMut(&[u8], &Node, Instant) -> QueryReply + Send + Sync>;
+
+/// Reply to a query.
+pub enum QueryReply {
+    /// The answer is at hand. An empty one says that this node has none.
+    Now(Vec<u8>),
+    /// The answer needs I/O, which must not hold up the node.
+    Later(BoxFuture<'static, Vec<u8>>),
+    /// The node is too busy to answer.
+    Never,
+}
 
 /// Operations of people that the mesh has not answered yet.
 #[derive(Default)]
@@ -55,13 +64,10 @@ impl Driver {
             Request::Feed(input) => self.feed(input),
             Request::Look(view) => view(&self.node, clock::now()),
             Request::Query(question, answer) => self.ask_leader(question, answer),
-            Request::Claim(claim, answer) if self.node.leads() => {
-                drop(answer.send(self.answer_claim(claim)))
+            Request::Ask(node, question, answer) if node == self.node.id() => {
+                self.reply(&question, move |reply| drop(answer.send(reply)));
             }
-            Request::Claim(claim, answer) => {
-                self.ask_leader(serde_json::to_vec(&claim).unwrap_or_default(), answer)
-            }
-            Request::CheckHealth(node, answer) => self.ask_for_health(node, answer),
+            Request::Ask(node, question, answer) => self.ask(node, question, answer),
             Request::Seed(seed, answer) => self.seed(seed, answer),
             Request::Environment(group, answer) => self.find_environment(group, answer),
         }
@@ -69,28 +75,36 @@ impl Driver {
 
     /// Forwards a question to the leader. If no other node leads, the answer's sender is dropped.
     fn ask_leader(&mut self, question: Vec<u8>, answer: oneshot::Sender<Vec<u8>>) {
-        let leader = self.node.leader().filter(|it| self.node.connected().any(|node| node == *it));
-        if let Some(leader) = leader {
-            let number = self.queries.ask(leader, answer);
-            self.say(leader, &Message::Query(number, question));
+        if let Some(leader) = self.node.leader() {
+            self.ask(leader, question, answer);
+        }
+    }
+
+    /// Asks another node. If that node is not connected, the answer's sender is dropped.
+    fn ask(&mut self, node: NodeId, question: Vec<u8>, answer: oneshot::Sender<Vec<u8>>) {
+        if self.node.connected().any(|it| it == node) {
+            let number = self.queries.ask(node, answer);
+            self.say(node, &Message::Query(number, question));
         }
     }
 
     pub(super) fn answer_query(&mut self, from: NodeId, number: u64, question: &[u8]) {
-        if question == health::QUESTION {
-            return self.answer_about_health(from, number);
-        }
-        let answer = match serde_json::from_slice(question) {
-            Ok(claim) if self.node.leads() => Some(self.answer_claim(claim)),
-            _ => (self.means.answer_query)(question, &self.node, clock::now()),
-        };
-        // An answer too long for a frame is left out. The other node then uses its own view.
-        let answer = answer.filter(|it| it.len() <= QUERY_ANSWER_BYTES_MAX);
-        self.say(from, &Message::QueryAnswer(number, answer.unwrap_or_default()));
+        let net = self.means.net.clone();
+        self.reply(question, move |mut answer| {
+            // An answer too long for a frame is left out. The other node then uses its own view.
+            if answer.len() > QUERY_ANSWER_BYTES_MAX {
+                answer.clear();
+            }
+            net.send_control(from, codec::encode(&Message::QueryAnswer(number, answer)));
+        });
     }
 
-    fn answer_claim(&mut self, claim: Claim) -> Vec<u8> {
-        serde_json::to_vec(&self.claims.answer(clock::now(), claim)).unwrap_or_default()
+    fn reply(&mut self, question: &[u8], deliver: impl FnOnce(Vec<u8>) + Send + 'static) {
+        match (self.means.answer_query)(question, &self.node, clock::now()) {
+            QueryReply::Now(answer) => deliver(answer),
+            QueryReply::Later(answer) => drop(tokio::spawn(async { deliver(answer.await) })),
+            QueryReply::Never => {}
+        }
     }
 
     pub(super) fn say(&self, to: NodeId, message: &Message) {

@@ -36,7 +36,9 @@ fn init(data_dir: &Path) {
 /// Runs a node until it leads its log.
 async fn live(data_dir: &Path) -> Result<(), NodeError> {
     let (handle, node) = loop {
-        match start(config(data_dir), ShimProgram::default(), |_, _, _| None).await {
+        match start(config(data_dir), ShimProgram::default(), Box::new(|_, _, _| QueryReply::Never))
+            .await
+        {
             // The threads of the previous run may not have closed its files yet.
             Err(NodeError::Store(_) | NodeError::Disk(_)) => {
                 tokio::time::sleep(Duration::from_millis(20)).await;

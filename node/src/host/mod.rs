@@ -3,5 +3,6 @@
 pub mod engine;
 pub(crate) mod private;
 pub(crate) mod program;
+pub mod systemctl;
 pub(crate) mod tcp_table;
 pub mod user;

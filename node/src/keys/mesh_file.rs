@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::KeyError;
 use super::file::{Place, put, read};
-use crate::succession::first_format;
+use super::first_mesh_file::is_mesh_file;
 
 /// Name of the file that says which mesh the node is in.
 const MESH_FILE: &str = "mesh";
@@ -79,7 +79,7 @@ impl MeshFile {
     pub fn load(data_dir: &Path, node: NodeId) -> Result<Option<Self>, KeyError> {
         let path = data_dir.join(MESH_FILE);
         let Some((text, _)) = read(&path)? else { return Ok(None) };
-        if first_format::is_mesh_file(&text) {
+        if is_mesh_file(&text) {
             return Err(KeyError::FirstFormat(data_dir.to_owned()));
         }
         Self::parse(&text, node).map(Some).map_err(|why| KeyError::Mesh { path, why })

@@ -10,19 +10,18 @@ use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, TEXT_FORMAT, TextEncoder};
 
+use super::Monitor;
 use crate::api::problem::Problem;
 use crate::api::view::{
     self, GateState, GroupView, MaintenanceState, RolloutState, RolloutView, ServiceState, Status,
 };
-use crate::driver::NodeHandle;
-use crate::server::handlers::look;
 
 /// Answers a request of Prometheus.
-pub(crate) async fn scrape(State(node): State<NodeHandle>) -> Result<Response, Problem> {
-    let (status, own) = look(&node, |this, now| (view::status(this, now), own(this, now))).await?.0;
+pub(crate) async fn scrape(State(monitor): State<Monitor>) -> Result<Response, Problem> {
+    let (status, own) = monitor.look(|this, now| (view::status(this, now), own(this, now))).await?;
     let metrics =
         Metrics { registry: Registry::new(), mesh: status.mesh.clone().unwrap_or_default() };
-    let text = metrics.collect(&node, &status, &own).map_err(Problem::busy)?;
+    let text = metrics.collect(&monitor, &status, &own).map_err(Problem::busy)?;
     Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response())
 }
 
@@ -63,14 +62,14 @@ struct Metrics {
 }
 
 impl Metrics {
-    fn collect(self, node: &NodeHandle, status: &Status, own: &Own) -> prometheus::Result<String> {
-        self.of_server(node, own)?;
+    fn collect(self, monitor: &Monitor, status: &Status, own: &Own) -> prometheus::Result<String> {
+        self.of_server(monitor, own)?;
         self.of_mesh(status)?;
         self.of_groups(&status.groups)?;
         self.of_rollouts(
             &status.groups.iter().flat_map(|it| &it.last_rollout).collect::<Vec<_>>(),
         )?;
-        self.of_events(node)?;
+        self.of_events(monitor)?;
         TextEncoder::new().encode_to_string(&self.registry.gather())
     }
 
@@ -109,14 +108,14 @@ impl Metrics {
         self.gauges((name, help), [], value.map(|value| ([], value)))
     }
 
-    fn of_server(&self, node: &NodeHandle, own: &Own) -> Done {
+    fn of_server(&self, monitor: &Monitor, own: &Own) -> Done {
         let version = [([crate::VERSION.to_owned()], 1.0)];
         self.gauges(("build_info", "Version of baton."), ["version"], version)?;
         self.gauge("is_leader", "Whether this server leads.", Some(number(own.leads)))?;
         self.gauge(
             "disk_free_bytes",
             "Free space for releases on this server.",
-            free_bytes(&node.data_dir),
+            free_bytes(&monitor.node.data_dir),
         )?;
         let missing = Some(own.bytes_to_fetch as f64);
         self.gauge(
@@ -247,10 +246,10 @@ impl Metrics {
         self.gauges(("gate_open_measurements", help), ["group", "gate"], gates)
     }
 
-    fn of_events(&self, node: &NodeHandle) -> Done {
-        let events = EventKind::ALL.map(|kind| ([kind.to_string()], node.events.count(kind)));
+    fn of_events(&self, monitor: &Monitor) -> Done {
+        let events = EventKind::ALL.map(|kind| ([kind.to_string()], monitor.events.count(kind)));
         self.counters(("events_total", "Events that this server has seen."), ["kind"], events)?;
-        let deliveries = node.notifier.deliveries().clone();
+        let deliveries = monitor.notifier.deliveries().clone();
         let attempts = deliveries.iter().flat_map(|(name, it)| {
             [("sent", it.sent), ("failed", it.failed)]
                 .map(|(result, count)| ([name.clone(), result.to_owned()], count))

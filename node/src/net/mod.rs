@@ -34,7 +34,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use crate::quota::Source;
 pub use bulk_frame::BulkFrame;
 use stream::Outlet;
-pub(crate) use task::node_of_peer;
 
 /// Events that may wait for the node's loop. When it lags, reading waits.
 const EVENTS_MAX: usize = 4096;

@@ -22,6 +22,7 @@ use super::stream::{self, Outlet};
 use super::{
     BulkEvent, CONNECTED_ALREADY, NetConfig, NetError, NetEvent, Order, Outlets, transport,
 };
+use crate::connection::{node_of, node_of_peer};
 use crate::quota::Places;
 
 /// Idle timeout of a connection. It never expires, because gossip uses each connection every few seconds.
@@ -376,18 +377,6 @@ fn cause(error: &DialError) -> String {
     let text = text.split(" (os error").next().unwrap_or_default();
     let (first, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));
     first.to_lowercase() + rest
-}
-
-fn node_of(key: &PublicKey) -> Option<NodeId> {
-    key.clone().try_into_ed25519().ok().map(|key| NodeId(key.to_bytes()))
-}
-
-/// Returns the node of a peer id. The id of an Ed25519 key holds the key: an identity multihash of its protobuf
-/// form, which is 4 bytes of type and length and then the key.
-pub(crate) fn node_of_peer(peer: &PeerId) -> Option<NodeId> {
-    let multihash = peer.as_ref();
-    let key = PublicKey::try_decode_protobuf(multihash.digest()).ok()?;
-    node_of(&key)
 }
 
 fn peer_of(node: NodeId) -> Option<PeerId> {

@@ -21,6 +21,7 @@ use libp2p::{PeerId, tcp};
 use super::single_stream::Muxer;
 use super::socket;
 use super::tls::Tls;
+use crate::connection::set_options;
 use crate::quota::Places;
 
 /// Connection whose peer is known by its key.
@@ -42,7 +43,7 @@ pub(super) fn build(
 
 /// Makes a TCP connection usable. Nothing is negotiated, because all nodes use the same layers.
 async fn set_up(stream: TcpStream, is_dialer: bool, tls: Tls) -> io::Result<Connection> {
-    socket::set_options(&stream.0);
+    set_options(&stream.0);
     let secured = if is_dialer {
         tls.connect(stream).await
     } else {

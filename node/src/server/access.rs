@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use baton_protocol::time::Instant;
 use data_encoding::BASE64URL_NOPAD;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::net::TcpListener;
 
+use crate::api::monitoring::Link;
 use crate::api::problem::{Problem, ProblemKind};
 use crate::{clock, keys};
 
@@ -22,17 +22,6 @@ const SESSION_LASTS: Duration = Duration::from_secs(3_600);
 
 /// Number of links, and of sessions. A further one ends the oldest.
 const SECRETS_MAX: usize = 32;
-
-/// Link that signs a person in.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Link {
-    /// Address on which the node serves the page.
-    pub address: SocketAddr,
-    /// Secret that works once: /#sign-in=CODE
-    pub code: String,
-    /// Seconds for which the link works.
-    pub seconds: u64,
-}
 
 /// Session, as the browser keeps it.
 #[derive(Debug, Serialize)]

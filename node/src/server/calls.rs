@@ -6,7 +6,6 @@ use axum::http::Method;
 use axum::routing::{MethodFilter, on};
 
 use crate::api::problem::Problem;
-use crate::driver::NodeHandle;
 
 /// Method and path of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,33 +17,25 @@ pub struct Call {
 }
 
 /// Router with the list of its calls.
-pub(crate) struct Calls {
-    router: Router<NodeHandle>,
+pub(crate) struct Calls<S> {
+    router: Router<S>,
     list: Vec<Call>,
 }
 
-impl Calls {
+impl<S: Clone + Send + Sync + 'static> Calls<S> {
     pub(crate) fn new() -> Self {
         Self { router: Router::new(), list: Vec::new() }
     }
 
-    pub(crate) fn get<H: Handler<T, NodeHandle>, T: 'static>(
-        self,
-        path: &'static str,
-        handler: H,
-    ) -> Self {
+    pub(crate) fn get<H: Handler<T, S>, T: 'static>(self, path: &'static str, handler: H) -> Self {
         self.add(Method::GET, MethodFilter::GET, path, handler)
     }
 
-    pub(crate) fn post<H: Handler<T, NodeHandle>, T: 'static>(
-        self,
-        path: &'static str,
-        handler: H,
-    ) -> Self {
+    pub(crate) fn post<H: Handler<T, S>, T: 'static>(self, path: &'static str, handler: H) -> Self {
         self.add(Method::POST, MethodFilter::POST, path, handler)
     }
 
-    pub(crate) fn delete<H: Handler<T, NodeHandle>, T: 'static>(
+    pub(crate) fn delete<H: Handler<T, S>, T: 'static>(
         self,
         path: &'static str,
         handler: H,
@@ -52,7 +43,7 @@ impl Calls {
         self.add(Method::DELETE, MethodFilter::DELETE, path, handler)
     }
 
-    fn add<H: Handler<T, NodeHandle>, T: 'static>(
+    fn add<H: Handler<T, S>, T: 'static>(
         mut self,
         method: Method,
         filter: MethodFilter,
@@ -68,10 +59,10 @@ impl Calls {
     }
 
     /// Returns the router. `unknown` is the answer to every other call.
-    pub(crate) fn serve(self, node: NodeHandle, unknown: &'static str) -> Router {
+    pub(crate) fn serve(self, state: S, unknown: &'static str) -> Router {
         self.router
             .fallback(async move || Problem::unknown(unknown))
             .method_not_allowed_fallback(async move || Problem::refused(unknown))
-            .with_state(node)
+            .with_state(state)
     }
 }

@@ -14,11 +14,27 @@ pub(crate) mod routes;
 
 use std::path::{Path, PathBuf};
 
+use axum::extract::FromRef;
 use rustix::fs::Mode;
 use tokio::net::UnixListener;
 
 use crate::driver::NodeHandle;
+use crate::monitor::Monitor;
+use access::Access;
 pub use calls::Call;
+
+/// Parts of the daemon from which calls are answered. Cheap to clone.
+#[derive(Clone, FromRef)]
+pub(crate) struct Served {
+    pub(crate) monitor: Monitor,
+    pub(crate) access: Access,
+}
+
+impl FromRef<Served> for NodeHandle {
+    fn from_ref(served: &Served) -> Self {
+        served.monitor.node.clone()
+    }
+}
 
 /// Reason why the API is not served.
 #[derive(Debug, thiserror::Error)]
@@ -41,9 +57,9 @@ pub enum ApiError {
 ///
 /// # Errors
 /// See [`ApiError`].
-pub fn serve(
+pub(crate) fn serve(
     socket: PathBuf,
-    node: NodeHandle,
+    served: Served,
 ) -> Result<impl Future<Output = Result<(), ApiError>>, ApiError> {
     let refused = |cause| ApiError::Socket { path: socket.display().to_string(), cause };
     // The data directory is locked, so no other daemon answers here.
@@ -52,7 +68,7 @@ pub fn serve(
         _ => {}
     }
     let listener = bind_for_owner(&socket).map_err(refused)?;
-    let routes = routes::all().calls.serve(node, "there is no such path");
+    let routes = routes::all().calls.serve(served, "there is no such path");
     Ok(async move { axum::serve(listener, routes).await.map_err(ApiError::Ended) })
 }
 

@@ -8,12 +8,12 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 
+use super::Served;
 use super::calls::Calls;
 use super::handlers::events::EventStream;
 use super::handlers::{Body, Query};
+use crate::api::monitoring::NumberedEvent;
 use crate::api::problem::Problem;
-use crate::driver::NodeHandle;
-use crate::monitor::events::NumberedEvent;
 
 /// Version of the API. The first number is that of its paths. The second one grows when calls or fields are added.
 const VERSION: &str = "1.0.0";
@@ -24,7 +24,7 @@ pub(super) trait Part {
     fn describe(_: &mut Value, _: &mut SchemaGenerator) {}
 }
 
-impl Part for State<NodeHandle> {}
+impl<T> Part for State<T> {}
 impl Part for HeaderMap {}
 /// The parameters of a path are found in its text.
 impl<T> Part for Path<T> {}
@@ -114,7 +114,7 @@ described!(A, B, C);
 
 /// Calls of the API, each with its description.
 pub(super) struct Api {
-    pub(super) calls: Calls,
+    pub(super) calls: Calls<Served>,
     descriptions: Vec<(&'static str, Describe)>,
 }
 
@@ -127,7 +127,7 @@ macro_rules! method {
             handler: H,
         ) -> Self
         where
-            H: Handler<T, NodeHandle> + Described<A>,
+            H: Handler<T, Served> + Described<A>,
             T: 'static,
         {
             self.descriptions.push((summary, H::DESCRIBE));

@@ -4,31 +4,32 @@ use axum::Json;
 use axum::extract::State;
 
 use super::handlers::{
-    Node, events, groups, look, members, monitoring, plans, releases, rollouts, transfers,
+    Monitored, Node, events, groups, look, members, monitoring, plans, releases, rollouts,
+    transfers,
 };
 use super::openapi::Api;
+use crate::api::export::Export;
 use crate::api::view;
 use crate::monitor::overview;
-use crate::succession::archive::Export;
 
 pub(super) fn all() -> Api {
     Api::new()
         .get("/v1/openapi.json", "Describe this API", async || Json(all().document()))
-        .get("/v1/status", "Show the mesh and its groups", async |State(node): Node| {
-            overview::status(&node).await.map(Json)
+        .get("/v1/status", "Show the mesh and its groups", async |State(monitor): Monitored| {
+            overview::status(&monitor).await.map(Json)
         })
         .get(
             "/v1/overview",
             "Show the mesh with all servers and its recent past",
-            async |State(node): Node| overview::overview(&node).await.map(Json),
+            async |State(monitor): Monitored| overview::overview(&monitor).await.map(Json),
         )
         .get("/v1/events", "List the latest events", events::list)
         .get("/v1/events/stream", "Follow the events", events::stream)
         .get("/v1/nodes", "List the members", async |State(node): Node| {
             look(&node, |it, _| view::nodes(it)).await
         })
-        .get("/v1/groups", "List the groups", async |State(node): Node| {
-            overview::status(&node).await.map(|it| Json(it.groups))
+        .get("/v1/groups", "List the groups", async |State(monitor): Monitored| {
+            overview::status(&monitor).await.map(|it| Json(it.groups))
         })
         .get("/v1/releases", "List the releases", async |State(node): Node| {
             look(&node, |it, _| view::releases(it)).await
@@ -47,8 +48,8 @@ pub(super) fn all() -> Api {
         .get("/v1/export", "Show the mesh as an archive has it", async |State(node): Node| {
             look(&node, Export::of).await
         })
-        .get("/v1/health", "Ask all servers for a self-check", async |State(node): Node| {
-            Json(node.check_health().await)
+        .get("/v1/health", "Ask all servers for a self-check", async |State(monitor): Monitored| {
+            Json(monitor.check_health().await)
         })
         .get("/v1/balancers/{group}", "Show a group as its balancer needs it", groups::balancer)
         .get("/v1/rollouts/{group}", "Show a rollout", rollouts::rollout)
@@ -58,9 +59,7 @@ pub(super) fn all() -> Api {
         .post("/v1/rollouts", "Start a rollout", rollouts::deploy)
         .post("/v1/plan", "Preview a rollout", plans::plan)
         .post("/v1/seed", "Make a release", releases::seed)
-        .get("/v1/seeds", "Show the releases in the making", async |State(node): Node| {
-            Json(view::seeds(node.packing()))
-        })
+        .get("/v1/seeds", "Show the releases in the making", releases::seeds)
         .post("/v1/groups/{group}", "Change a policy", groups::set_group)
         .get("/v1/groups/{group}/rollouts", "List past rollouts", rollouts::past_rollouts)
         .post("/v1/groups/{group}/restart", "Restart the services", rollouts::restart)

@@ -1,49 +1,14 @@
 //! Environment of a service, in which a person can run commands.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::launch::{Launch, Launcher};
 use super::systemd::environment::RUN_PREFIX;
 use super::tasks::TaskRunner;
 
+pub use crate::api::environment::ServiceEnvironment;
+
 /// Name of the file with the environment variables of such a command. The one of the service may have other variables
 /// already, for its next start.
 const RUN_VARIABLES: &str = "run-variables";
-
-/// Environment of the service that this server runs for a group.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "supervisor", rename_all = "kebab-case")]
-pub enum ServiceEnvironment {
-    /// systemd gives it to a command in a unit of its own.
-    Systemd {
-        /// Name for the unit.
-        unit: String,
-        /// Lines of the unit's section `[Service]`.
-        settings: Vec<String>,
-    },
-    /// An engine runs the command in a new container, from a unit of its own.
-    Container {
-        /// Name for the unit.
-        unit: String,
-        /// Lines of the unit's section `[Service]`.
-        settings: Vec<String>,
-        /// Client of the engine, with its options.
-        client: Vec<String>,
-        /// Name of the image.
-        image: String,
-    },
-    /// The service runs as the daemon's user.
-    Shim {
-        /// Directory of the release.
-        directory: PathBuf,
-        /// Environment variables of the release.
-        variables: BTreeMap<String, String>,
-    },
-}
 
 /// Finds out the environment of the service that `launcher` starts.
 pub(crate) async fn environment(

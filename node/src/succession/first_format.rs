@@ -17,37 +17,22 @@ use baton_protocol::trust::credential::{Rights, Signer};
 use baton_protocol::trust::key::SecretKey;
 use baton_protocol::trust::token::Contacts;
 use data_encoding::HEXLOWER;
-use serde::Deserialize;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 
 use super::{SuccessionError, bequeath, failed, make_private, set_aside, unreadable};
+use crate::disk::{self, STATE_FILE};
+use crate::keys::first_mesh_file::MeshText;
 use crate::keys::{self, KeyFile, MeshFile};
 use crate::service::shim::SOCKET_FILE;
 use crate::service::shim::message::write_frame;
 use crate::store::{self, Store};
-use crate::{STATE_FILE, disk};
 
 /// Directory in the data directory in which the old files stay.
 const OLD_FILES: &str = "format-1";
 
 /// Time that a shim has to answer, beyond the time that its service has to stop.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
-
-/// File `mesh` of the first format.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct MeshText {
-    mesh: MeshId,
-    name: MeshName,
-    bootstrap: Vec<String>,
-    certificate: String,
-}
-
-/// Returns whether this is the text of a file `mesh` of the first format.
-pub(crate) fn is_mesh_file(text: &str) -> bool {
-    toml::from_str::<MeshText>(text).is_ok()
-}
 
 /// Result of a migration.
 pub struct Migrated {

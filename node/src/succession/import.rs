@@ -13,9 +13,10 @@ use baton_protocol::trust::release;
 
 use super::archive::Archive;
 use super::{INHERITED, SuccessionError, bequeath, failed, set_aside, unreadable};
+use crate::clock;
+use crate::disk::{self, STATE_FILE};
 use crate::keys::{self, MeshFile};
 use crate::store::{self, ReleaseFile, Store};
-use crate::{STATE_FILE, clock, disk};
 
 /// File in the founder's data directory with the id of the mesh that was imported.
 const PREDECESSOR: &str = "imported-from";

@@ -24,9 +24,9 @@ use tokio::net::TcpListener;
 use crate::api::problem::Problem;
 use crate::api::request::{Accepted, ActionRequest};
 use crate::api::view::Overview;
-use crate::driver::NodeHandle;
-use crate::monitor::overview;
+use crate::monitor::{Monitor, overview};
 use crate::server::access::{Access, Session};
+use crate::server::handlers::rollouts::give_offered_order;
 use crate::server::handlers::{Body, Reply, parsed};
 use live::Latest;
 use pages::Page;
@@ -47,7 +47,7 @@ pub trait Source: Send + Sync {
     ) -> BoxFuture<'_, Result<Accepted, Problem>>;
 }
 
-impl Source for NodeHandle {
+impl Source for Monitor {
     fn overview(&self) -> BoxFuture<'_, Result<Overview, Problem>> {
         Box::pin(overview::overview(self))
     }
@@ -57,7 +57,7 @@ impl Source for NodeHandle {
         group: GroupName,
         request: ActionRequest,
     ) -> BoxFuture<'_, Result<Accepted, Problem>> {
-        Box::pin(overview::act(self, group, request))
+        Box::pin(give_offered_order(&self.node, group, request))
     }
 }
 

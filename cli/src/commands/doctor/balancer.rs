@@ -1,8 +1,8 @@
 //! Check of the HAProxy beside a node.
 
+use baton_node::api::health::{BalancerFault, BalancerProblem};
 use baton_node::api::view::GroupView;
 use baton_node::balancer::FAILS_CHECK;
-use baton_node::monitor::health::{BalancerFault, BalancerProblem};
 
 use super::{Finding, Observations};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use baton_node::monitor::health::{DialFailure, Unreachable};
+use baton_node::api::health::{DialFailure, Unreachable};
 
 use super::{Finding, Observations};
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use baton_node::STATE_FILE;
+use baton_node::disk::STATE_FILE;
 
 use super::Finding;
 use crate::context::Shared;

@@ -8,8 +8,8 @@ mod servers;
 
 use std::path::Path;
 
+use baton_node::api::health::MeshHealth;
 use baton_node::api::view::Status;
-use baton_node::monitor::health::MeshHealth;
 use serde::Serialize;
 
 use crate::client::Client;
@@ -121,7 +121,7 @@ fn in_words(report: &Report) -> String {
 
 #[cfg(test)]
 mod tests {
-    use baton_node::monitor::health::NodeHealth;
+    use baton_node::api::health::NodeHealth;
     use serde_json::json;
 
     use super::*;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_node::monitor::health::{FollowerState, NodeHealth, ServiceProblem};
+use baton_node::api::health::{FollowerState, NodeHealth, ServiceProblem};
 
 use super::{Finding, Observations};
 use crate::output::bytes;

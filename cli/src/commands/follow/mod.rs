@@ -10,10 +10,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use baton_node::api::health::FollowerState;
 use baton_node::api::request::Accepted;
 use baton_node::api::view::{PastRollout, ReleaseView, RolloutState, Status};
 use baton_node::driver::SeedError;
-use baton_node::monitor::health::FollowerState;
+use baton_node::follow::state;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::GroupName;
 use tokio::sync::Notify;
@@ -117,7 +118,7 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
         () = follower.follow(arguments.every, &trigger) => {}
         _ = signals.next() => {}
     }
-    let _ = FollowerState::remove(&shared.data_dir, &arguments.group); // none before the first check
+    let _ = state::remove(&shared.data_dir, &arguments.group); // none before the first check
     Ok(Exit::Done)
 }
 
@@ -260,7 +261,7 @@ impl<'a> Follower<'a> {
             waits: frozen.or(self.waits_for.as_ref()).map(|it| first_line(it).to_owned()),
             obstacle: failure.or(refusal).map(|it| first_line(&it).to_owned()),
         };
-        let _ = state.store(&self.shared.data_dir);
+        let _ = state::store(&self.shared.data_dir, &state);
     }
 
     /// Reports the result of the last deployment, and begins the next one. Returns whether a rollout is under way: then only the mesh

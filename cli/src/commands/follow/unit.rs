@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_node::api::view::Status;
-use baton_node::service::systemd::{UNITS, quoted};
+use baton_node::host::systemctl::quoted;
+use baton_node::service::systemd::UNITS;
 use baton_protocol::id::GroupName;
 use serde_json::json;
 

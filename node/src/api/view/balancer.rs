@@ -13,8 +13,6 @@ use baton_protocol::time::Instant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::balancer::state_file;
-
 /// Group, as a load balancer in front of it needs to know it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct BalancerView {
@@ -61,6 +59,7 @@ pub fn balancer(
     now: Instant,
     name: &GroupName,
     socket: PathBuf,
+    state_file: PathBuf,
 ) -> Option<BalancerView> {
     let fleet = this.fleet();
     let group = fleet.groups().get(name)?;
@@ -80,7 +79,7 @@ pub fn balancer(
         watched: !group.watchers.is_empty(),
         read_here: group.watchers.contains(&this.id()),
         strategy: group.policy.strategy,
-        state_file: state_file::path(&socket, name),
+        state_file,
         socket,
         servers,
     })

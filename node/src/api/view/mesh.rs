@@ -24,7 +24,7 @@ use super::notice::Notice;
 use super::overview::{ServiceState, service_state};
 use super::rollout::{RolloutState, RolloutView, phase_and_reason, rollout_summary};
 use super::spread::{SpreadingRelease, spreading};
-use crate::monitor::health::FollowerState;
+use crate::api::health::FollowerState;
 
 /// The mesh, as one node sees it.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::words::{NAMED_MAX, named};
 use super::{GroupView, MaintenanceState, RolloutState, RolloutView, ServiceState, Status};
-use crate::monitor::health::FollowerState;
+use crate::api::health::FollowerState;
 
 /// Sentence about the mesh, with the command that helps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -11,8 +11,6 @@ use baton_protocol::swarm::{ObjectId, Part};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::store::PackProgress;
-
 /// A release.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ReleaseView {
@@ -180,19 +178,6 @@ pub fn transfers(this: &Node) -> Vec<Transfer> {
         transfer
     };
     library.headers().map(view).collect()
-}
-
-/// Returns the seeds under way.
-pub fn seeds(packing: Vec<(PathBuf, PackProgress)>) -> Vec<SeedView> {
-    let view = |(source, progress): (PathBuf, PackProgress)| SeedView {
-        source: source.display().to_string(),
-        directory: source.display().to_string(),
-        files_done: progress.files_done,
-        files: progress.files,
-        bytes_done: progress.bytes_done,
-        bytes: progress.bytes,
-    };
-    packing.into_iter().map(view).collect()
 }
 
 /// Finds a release by its version or id.

@@ -4,7 +4,6 @@
 
 mod watch;
 
-use core::fmt;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,49 +11,18 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use baton_protocol::monitor::event::{Event, EventKind};
 use baton_protocol::monitor::observer::Observer;
-use baton_protocol::time::UnixTime;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch::Sender};
 
 pub(crate) use watch::watch;
 
+use crate::api::monitoring::{EventId, NumberedEvent};
 use crate::clock;
 use crate::host::private;
 use crate::store::write_atomically;
 
 /// Number of events that a node keeps.
 const EVENTS_MAX: usize = 500;
-
-/// Number of an event on one node. Later events have higher ones.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
-#[serde(transparent)]
-pub struct EventId(pub u64);
-
-impl EventId {
-    /// Returns when this node has found the event.
-    pub(crate) fn found_at(self) -> UnixTime {
-        UnixTime(self.0 / 1_000)
-    }
-}
-
-impl fmt::Display for EventId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// Event with its number on this node.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct NumberedEvent {
-    /// Number of the event.
-    pub id: EventId,
-    /// Event.
-    #[serde(flatten)]
-    pub event: Event,
-}
 
 /// Content of the file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -183,6 +151,8 @@ impl EventLog {
 
 #[cfg(test)]
 mod tests {
+    use baton_protocol::time::UnixTime;
+
     use baton_protocol::fleet::Fleet;
 
     use super::*;

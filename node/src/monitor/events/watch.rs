@@ -12,7 +12,7 @@ use serde::de::IgnoredAny;
 
 use crate::api::Question;
 use crate::clock;
-use crate::driver::NodeHandle;
+use crate::monitor::Monitor;
 
 /// Pause between two looks at the log.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -21,13 +21,13 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const QUESTIONS_PER_LOSS: u32 = 12;
 
 /// Finds events until the node ends. A server is lost once it has been silent for `lost_after`.
-pub(crate) async fn watch(node: NodeHandle, lost_after: Duration) {
-    let mut observer = node.events.observer();
+pub(crate) async fn watch(monitor: Monitor, lost_after: Duration) {
+    let mut observer = monitor.events.observer();
     let mut inquiry = Inquiry { asked_at: Instant::ZERO, answered_at: clock::now() };
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let (was_new, presence) = (observer.is_none(), inquiry.ask(&node, lost_after).await);
-        let looked = node.look(move |this, _| {
+        let (was_new, presence) = (observer.is_none(), inquiry.ask(&monitor, lost_after).await);
+        let looked = monitor.node.look(move |this, _| {
             let events = observe(&mut observer, this, presence.as_ref(), lost_after);
             (observer, events)
         });
@@ -40,7 +40,7 @@ pub(crate) async fn watch(node: NodeHandle, lost_after: Duration) {
             }
         }
         if let Some(observer) = observer.as_ref().filter(|_| was_new || !events.is_empty()) {
-            node.events.append(observer.clone(), events).await;
+            monitor.events.append(observer.clone(), events).await;
         }
     }
 }
@@ -73,29 +73,30 @@ struct Inquiry {
 impl Inquiry {
     /// Returns which members answer, if a question is due. Thousands of nodes must not ask in vain, so only voters and nodes
     /// with a listener do.
-    async fn ask(&mut self, node: &NodeHandle, lost_after: Duration) -> Option<Presence> {
+    async fn ask(&mut self, monitor: &Monitor, lost_after: Duration) -> Option<Presence> {
         let now = clock::now();
         if now.since(self.asked_at) < lost_after / QUESTIONS_PER_LOSS {
             return None;
         }
         self.asked_at = now;
-        let look =
-            node.look(|this, now| (this.fleet().votes(this.id()), Question::silent(this, now)));
+        let look = monitor
+            .node
+            .look(|this, now| (this.fleet().votes(this.id()), Question::silent(this, now)));
         let (votes, own) = look.await?;
-        if !votes && !node.events.has_listener.load(Relaxed) {
+        if !votes && !monitor.events.has_listener.load(Relaxed) {
             self.answered_at = now;
             return None;
         }
         let silent: Option<Vec<Silence>> = match own {
-            None => node.ask_leader(&Question::Silent).await,
+            None => monitor.node.ask_leader(&Question::Silent).await,
             own => own,
         };
         let Some(silent) = silent else {
             // During an upgrade, the leader may be too old for the question.
-            if node.ask_leader::<IgnoredAny>(&Question::Maintenance).await.is_some() {
+            if monitor.node.ask_leader::<IgnoredAny>(&Question::Maintenance).await.is_some() {
                 self.answered_at = now;
             }
-            let missing = node.look(|this, _| missing_voters(this)).await?;
+            let missing = monitor.node.look(|this, _| missing_voters(this)).await?;
             return Some(Presence::NoLeader { length: now.since(self.answered_at), missing });
         };
         self.answered_at = now;

@@ -5,55 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_protocol::agent::balancer::{AgentLink, BalancerStatus};
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::{ServerName, Slot};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
+use crate::api::health::{BalancerFault, BalancerProblem};
 use crate::balancer::HaProxy;
 
 /// Weight that each server line needs. The agent's answer is a percentage of it.
 const WEIGHT: u32 = 100;
-
-/// Problem of a load balancer with a group.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct BalancerProblem {
-    /// Name of the group.
-    pub group: String,
-    /// Description.
-    pub fault: BalancerFault,
-}
-
-/// Mistake in the configuration of a load balancer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum BalancerFault {
-    /// The backend cannot be read.
-    Unreadable {
-        /// Cause.
-        reason: String,
-    },
-    /// The backend lacks a member of the group.
-    MissingServer {
-        /// Name of the member.
-        server: String,
-    },
-    /// The server line has no `agent-check`.
-    NoAgentCheck {
-        /// Name of the server.
-        server: String,
-    },
-    /// HAProxy cannot connect to the agent-check.
-    AgentUnreachable {
-        /// Name of the server.
-        server: String,
-    },
-    /// The server line lacks `weight 100`.
-    Weight {
-        /// Name of the server.
-        server: String,
-        /// Weight in the configuration.
-        weight: u32,
-    },
-}
 
 /// Returns the problems of the balancer with each of these groups.
 pub(super) async fn problems(

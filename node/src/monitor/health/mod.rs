@@ -1,7 +1,6 @@
 //! Self-check of a node, for `baton doctor`: what the replicated state does not tell.
 
 mod balancer;
-mod follower;
 mod reach;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,70 +14,18 @@ use baton_protocol::node::Node;
 use baton_protocol::slot::ServerName;
 use baton_protocol::time::Instant;
 use futures::future::join_all;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use balancer::{BalancerFault, BalancerProblem};
-pub use follower::FollowerState;
-pub use reach::{DialFailure, Unreachable};
-
+use crate::api::health::{NodeHealth, ServiceProblem};
 use crate::balancer::HaProxy;
 use crate::clock::wall_ms;
 use crate::config::Config;
+use crate::follow::state;
 use crate::service::systemd;
 use reach::Target;
 
 /// Query by which a node asks another one for its self-check. All other queries are JSON for the leader.
 pub(crate) const QUESTION: &[u8] = b"health";
-
-/// Self-checks of all nodes that were asked.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub struct MeshHealth {
-    /// Results.
-    pub nodes: Vec<NodeHealth>,
-    /// Names of the nodes that did not answer.
-    pub silent: Vec<String>,
-}
-
-/// Self-check of one node.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub struct NodeHealth {
-    /// Name of the node.
-    pub node: String,
-    /// Milliseconds by which the node's clock is ahead of the clock of the node that asked.
-    pub clock_ahead_ms: i64,
-    /// Free bytes on the disk with the data directory, if known.
-    pub disk_free_bytes: Option<u64>,
-    /// Members that accept no new connection from this node.
-    pub unreachable: Vec<Unreachable>,
-    /// Services of this node that are not ready.
-    pub services: Vec<ServiceProblem>,
-    /// Problems of the load balancer beside this node.
-    pub balancer: Vec<BalancerProblem>,
-    /// Sources that this node follows.
-    #[serde(default)]
-    pub followers: Vec<FollowerState>,
-    /// Version of baton.
-    #[serde(default)]
-    pub version: String,
-    /// Destinations to which this node fails to send notifications, each with the error.
-    #[serde(default)]
-    pub undelivered: Vec<String>,
-}
-
-/// Service that is not ready.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ServiceProblem {
-    /// Group of the service.
-    pub group: String,
-    /// Last observed problem.
-    pub reason: String,
-    /// Whether the service was ready before on this node.
-    pub was_ready: bool,
-    /// Unit that systemd has given up.
-    #[serde(default)]
-    pub failed_unit: Option<String>,
-}
 
 /// Result of a self-check on its way to the node that asked.
 #[derive(Serialize, Deserialize)]
@@ -169,7 +116,7 @@ impl SelfCheck {
             unreachable: reached.into_iter().flatten().collect(),
             services: self.services,
             balancer,
-            followers: FollowerState::load(&self.data_dir, &self.all_groups),
+            followers: state::load(&self.data_dir, &self.all_groups),
             version: crate::VERSION.to_owned(),
             undelivered: self.undelivered,
         };

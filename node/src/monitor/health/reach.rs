@@ -7,36 +7,13 @@ use std::time::Duration;
 use baton_protocol::fleet::roster::Member;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::api::health::{DialFailure, Unreachable};
+
 /// Timeout of an attempt: time for a name lookup and one retransmission on a long link.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(2);
-
-/// Member that accepts no new connection.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Unreachable {
-    /// Name of the member.
-    pub node: String,
-    /// First address of the member, as `host:port`.
-    pub address: String,
-    /// Result of the attempt.
-    pub failure: DialFailure,
-}
-
-/// Reason why a connection was not accepted. The first ones say more about the other machine.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum DialFailure {
-    /// The machine answers that nothing listens on the port.
-    Refused,
-    /// Another error, in the system's words.
-    Error(String),
-    /// Nothing came back in time.
-    NoAnswer,
-}
 
 /// Member to connect to.
 pub(super) struct Target {

@@ -15,13 +15,12 @@ use baton_protocol::backoff::Backoff;
 use baton_protocol::monitor::claims::{Claim, NotificationId, SEND_WITHIN, Turn};
 use baton_protocol::monitor::event::{Event, EventKind};
 use futures::future::join_all;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Monitor;
+use crate::api::monitoring::Trial;
 use crate::clock;
 use crate::config::{Config, NotificationConfig};
-use crate::driver::NodeHandle;
 use message::Message;
 
 /// Pauses between the attempts to send a notification.
@@ -41,15 +40,6 @@ const LEADER_WITHIN: Duration = Duration::from_secs(15);
 
 /// Pause between two questions to the leader.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-
-/// Result of a test of one destination.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Trial {
-    /// Name of the destination.
-    pub destination: String,
-    /// Reason why the message was not delivered.
-    pub error: Option<String>,
-}
 
 /// Deliveries to one destination since the daemon's start.
 #[derive(Clone, Debug, Default)]
@@ -94,29 +84,29 @@ impl Notifier {
     }
 
     /// Sends events until the node ends.
-    pub(crate) async fn run(self, node: NodeHandle) {
-        join_all(self.destinations.iter().map(|it| self.serve(&node, it))).await;
+    pub(crate) async fn run(self, monitor: Monitor) {
+        join_all(self.destinations.iter().map(|it| self.serve(&monitor, it))).await;
     }
 
     /// Sends a test message to each destination.
-    pub(crate) async fn try_all(&self, node: &NodeHandle, person: &str) -> Vec<Trial> {
+    pub(crate) async fn try_all(&self, monitor: &Monitor, person: &str) -> Vec<Trial> {
         let now = clock::wall();
         let summary = format!("{person} is testing this destination");
         let event = Event::new(EventKind::Test, &clock::wall_ms().to_string(), now, summary);
         let trial = async |destination: Destination<'_>| {
-            let error = self.attempt(node, destination, &event).await.err();
+            let error = self.attempt(monitor, destination, &event).await.err();
             Trial { destination: destination.0.clone(), error }
         };
         join_all(self.destinations.iter().map(trial)).await
     }
 
-    async fn serve(&self, node: &NodeHandle, destination @ (name, config): Destination<'_>) {
-        node.events.note_listener();
-        let (started, mut last) = (Instant::now(), node.events.notified(name));
+    async fn serve(&self, monitor: &Monitor, destination @ (name, config): Destination<'_>) {
+        monitor.events.note_listener();
+        let (started, mut last) = (Instant::now(), monitor.events.notified(name));
         loop {
             // The place is stored first, so that a restart does not skip the next event.
-            node.events.set_notified(name, last).await;
-            let next = node.events.next(last).await;
+            monitor.events.set_notified(name, last).await;
+            let next = monitor.events.next(last).await;
             last = next.id;
             if !config.events.contains(&next.event.kind) {
                 continue;
@@ -129,7 +119,7 @@ impl Notifier {
             };
             let is_stale = clock::wall().0.saturating_sub(since.0) > STALE_AFTER;
             if is_stale
-                || timeout(GIVE_UP_AFTER, self.deliver(node, destination, &next.event))
+                || timeout(GIVE_UP_AFTER, self.deliver(monitor, destination, &next.event))
                     .await
                     .is_err()
             {
@@ -143,12 +133,12 @@ impl Notifier {
     }
 
     /// Returns once any node has sent the event.
-    async fn deliver(&self, node: &NodeHandle, destination: Destination<'_>, event: &Event) {
+    async fn deliver(&self, monitor: &Monitor, destination: Destination<'_>, event: &Event) {
         let id = NotificationId::new(&destination.1.channel.identity(), &event.key);
         let mut retry = RETRY;
-        while wait_for_turn(node, id, event.kind).await {
-            let sent = self.attempt(node, destination, event).await;
-            node.claim(if sent.is_ok() { Claim::Sent(id) } else { Claim::Failed(id) }).await;
+        while wait_for_turn(monitor, id, event.kind).await {
+            let sent = self.attempt(monitor, destination, event).await;
+            monitor.claim(if sent.is_ok() { Claim::Sent(id) } else { Claim::Failed(id) }).await;
             let Err(error) = sent else { return };
             tracing::warn!(destination = destination.0, error, "cannot send a notification");
             sleep(retry.fail()).await;
@@ -161,11 +151,11 @@ impl Notifier {
 
     async fn attempt(
         &self,
-        node: &NodeHandle,
+        monitor: &Monitor,
         (name, config): Destination<'_>,
         event: &Event,
     ) -> Result<(), String> {
-        let message = node.look(|this, _| {
+        let message = monitor.node.look(|this, _| {
             let mesh = this.fleet().mesh().map(|(_, name)| name.to_string()).unwrap_or_default();
             (mesh, this.fleet().called(this.id()))
         });
@@ -184,10 +174,10 @@ impl Notifier {
 type Destination<'a> = (&'a String, &'a NotificationConfig);
 
 /// Waits until this node may send a notification. Returns `false` if another one has sent it.
-async fn wait_for_turn(node: &NodeHandle, id: NotificationId, kind: EventKind) -> bool {
+async fn wait_for_turn(monitor: &Monitor, id: NotificationId, kind: EventKind) -> bool {
     let mut answered_at = Instant::now();
     loop {
-        match node.claim(Claim::Wanted(id)).await {
+        match monitor.claim(Claim::Wanted(id)).await {
             Some(Turn::Send) => return true,
             Some(Turn::Done) => return false,
             Some(Turn::Wait) => answered_at = Instant::now(),

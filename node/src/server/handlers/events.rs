@@ -9,9 +9,9 @@ use futures::{StreamExt as _, stream};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{Node, Query, parsed};
+use super::{Monitored, Query, parsed};
+use crate::api::monitoring::{EventId, NumberedEvent};
 use crate::api::problem::Problem;
-use crate::monitor::events::{EventId, NumberedEvent};
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct After {
@@ -29,20 +29,20 @@ impl IntoResponse for EventStream {
 }
 
 pub(crate) async fn list(
-    State(node): Node,
+    State(monitor): Monitored,
     Query(query): Query<After>,
 ) -> Json<Vec<NumberedEvent>> {
-    node.events.note_listener();
-    Json(node.events.after(query.after.unwrap_or_default()))
+    monitor.events.note_listener();
+    Json(monitor.events.after(query.after.unwrap_or_default()))
 }
 
 /// Sends the events after the one that the client names, or those from now on.
 pub(crate) async fn stream(
-    State(node): Node,
+    State(monitor): Monitored,
     Query(query): Query<After>,
     headers: HeaderMap,
 ) -> Result<EventStream, Problem> {
-    let log = node.events;
+    let log = monitor.events;
     log.note_listener();
     // A browser that reconnects repeats the first address, so the header wins.
     let resumed = headers.get("last-event-id").map(|id| parsed(id.to_str().unwrap_or_default()));

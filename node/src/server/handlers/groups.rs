@@ -11,6 +11,7 @@ use super::{Body, Node, Query, Reply, look, operate, parsed};
 use crate::api::problem::Problem;
 use crate::api::request::{Accepted, ByPerson, GroupRequest};
 use crate::api::view;
+use crate::balancer::state_file;
 use crate::service::environment::ServiceEnvironment;
 
 /// Lines of output that one request may ask for.
@@ -22,7 +23,8 @@ pub(crate) async fn balancer(
 ) -> Reply<view::BalancerView> {
     let name: GroupName = parsed(&group)?;
     let socket = node.haproxy_socket.clone();
-    let viewed = look(&node, move |this, now| view::balancer(this, now, &name, socket));
+    let state_file = state_file::path(&socket, &name);
+    let viewed = look(&node, move |this, now| view::balancer(this, now, &name, socket, state_file));
     let found = viewed.await?.0;
     found.map(Json).ok_or_else(|| Problem::unknown(format!("there is no group {group}")))
 }

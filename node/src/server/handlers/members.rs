@@ -6,7 +6,7 @@ use baton_protocol::fleet::maintenance::MaintenanceKind;
 use baton_protocol::id::{KeyId, NodeName};
 use baton_protocol::node::Operation;
 
-use super::{Body, Node, Reply, look, operate, parsed};
+use super::{Body, Monitored, Node, Reply, look, operate, parsed};
 use crate::api::problem::Problem;
 use crate::api::request::{
     Accepted, ByPerson, CredentialRequest, MaintenanceRequest, QuarantineRequest, RightsRequest,
@@ -75,15 +75,18 @@ pub(crate) async fn maintain(
 }
 
 /// Raises the level of the mesh. What the leader would refuse is refused here at once, and not after the time limit of a request.
-pub(crate) async fn raise_level(State(node): Node, Body(body): Body<ByPerson>) -> Reply<Accepted> {
-    let status = overview::status(&node).await?;
+pub(crate) async fn raise_level(
+    State(monitor): Monitored,
+    Body(body): Body<ByPerson>,
+) -> Reply<Accepted> {
+    let status = overview::status(&monitor).await?;
     let level = status.level.unwrap_or_default();
     if level.mesh >= level.highest {
         return Ok(Json(Accepted::default()));
     }
     match level.obstacle() {
         Some(obstacle) => Err(Problem::refused(format!("the level cannot rise yet: {obstacle}"))),
-        None => operate(&node, Operation::RaiseLevel { person: body.person }).await,
+        None => operate(&monitor.node, Operation::RaiseLevel { person: body.person }).await,
     }
 }
 

@@ -17,8 +17,10 @@ use baton_protocol::time::Instant;
 use crate::api::problem::Problem;
 use crate::api::request::Accepted;
 use crate::driver::NodeHandle;
+use crate::monitor::Monitor;
 
 pub(crate) type Node = State<NodeHandle>;
+pub(crate) type Monitored = State<Monitor>;
 pub(crate) type Reply<T> = Result<Json<T>, Problem>;
 
 /// JSON body of a request. Errors in it are reported as a [`Problem`].

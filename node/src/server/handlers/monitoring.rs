@@ -3,18 +3,21 @@
 use axum::Json;
 use axum::extract::State;
 
-use super::{Body, Node, Reply};
+use super::{Body, Monitored, Reply};
+use crate::api::monitoring::{Link, Trial};
 use crate::api::request::ByPerson;
-use crate::monitor::notifications::Trial;
-use crate::server::access::Link;
+use crate::server::access::Access;
 
-pub(crate) async fn make_link(State(node): Node, Body(body): Body<ByPerson>) -> Reply<Link> {
-    node.web.link(body.person).map(Json)
+pub(crate) async fn make_link(
+    State(access): State<Access>,
+    Body(body): Body<ByPerson>,
+) -> Reply<Link> {
+    access.link(body.person).map(Json)
 }
 
 pub(crate) async fn try_notifications(
-    State(node): Node,
+    State(monitor): Monitored,
     Body(body): Body<ByPerson>,
 ) -> Json<Vec<Trial>> {
-    Json(node.notifier.try_all(&node, &body.person).await)
+    Json(monitor.notifier.try_all(&monitor, &body.person).await)
 }

@@ -13,6 +13,7 @@ use crate::api::request::SeedRequest;
 use crate::api::view;
 use crate::driver::{NodeHandle, Seed, SeedError};
 use crate::service::systemd;
+use crate::store::PackProgress;
 
 pub(crate) async fn seed(
     State(node): Node,
@@ -78,4 +79,16 @@ pub(crate) async fn build_directory(
          this command on another one: {}",
         others.await?.0.join(", ")
     )))
+}
+
+pub(crate) async fn seeds(State(node): Node) -> Json<Vec<view::SeedView>> {
+    let view = |(source, progress): (PathBuf, PackProgress)| view::SeedView {
+        source: source.display().to_string(),
+        directory: source.display().to_string(),
+        files_done: progress.files_done,
+        files: progress.files,
+        bytes_done: progress.bytes_done,
+        bytes: progress.bytes,
+    };
+    Json(node.packing().into_iter().map(view).collect())
 }

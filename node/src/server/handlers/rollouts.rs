@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
+use baton_protocol::fleet::command::Direction;
 use baton_protocol::fleet::group::Group;
 use baton_protocol::id::{GroupName, PermitId, RolloutId};
 use baton_protocol::node::Operation;
@@ -16,7 +17,6 @@ use crate::api::request::{
 };
 use crate::api::{Question, view};
 use crate::driver::NodeHandle;
-use crate::monitor::overview;
 
 /// Times that a rollout is ordered while its group keeps changing.
 const ORDERS_MAX: usize = 4;
@@ -69,7 +69,7 @@ pub(crate) async fn act(
     Path(group): Path<String>,
     Body(body): Body<ActionRequest>,
 ) -> Reply<Accepted> {
-    overview::act(&node, parsed(&group)?, body).await.map(Json)
+    give_offered_order(&node, parsed(&group)?, body).await.map(Json)
 }
 
 pub(crate) async fn settle_task(
@@ -140,4 +140,34 @@ pub(crate) async fn override_permit(
     let permit: PermitId = parsed(&permit)?;
     let OverrideRequest { fenced, reason, person } = body;
     operate(&node, Operation::Override { permit, fenced, reason, person }).await
+}
+
+/// Gives an order that a person has confirmed, unless the rollout has changed since.
+pub(crate) async fn give_offered_order(
+    node: &NodeHandle,
+    group: GroupName,
+    ActionRequest { order, state, person }: ActionRequest,
+) -> Result<Accepted, Problem> {
+    let name = group.clone();
+    let operation = look(node, move |this, now| {
+        let (group, present) = (name, this.fleet().groups());
+        let view = view::rollout_summary(this, now, &group, None)?;
+        view.actions.iter().find(|it| it.order == order && it.state == state)?;
+        if !view.over {
+            return Some(Operation::Steer { group, order, person });
+        }
+        let release = present.get(&group)?.rollback_target()?;
+        Some(Operation::Deploy { group, release, direction: Direction::Back, person })
+    });
+    let done = match operation.await?.0 {
+        Some(rollback @ Operation::Deploy { .. }) => start_rollout(node, &group, rollback).await,
+        Some(order) => operate(node, order).await,
+        None => {
+            let text = format!(
+                "the rollout of {group} has changed meanwhile, so nothing was done; look at it again"
+            );
+            Err(Problem::new(ProblemKind::Conflict, text))
+        }
+    };
+    done.map(|accepted| accepted.0)
 }

@@ -15,8 +15,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::routes::{self, Caller, Limits};
-use super::tls::{TlsStream, accept, config};
 use super::upload::Uploads;
+use crate::connection::{TlsStream, accept, config};
 use crate::driver::NodeHandle;
 use crate::quota::Places;
 

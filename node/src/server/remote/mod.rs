@@ -4,22 +4,17 @@
 //! themselves. The key can release its services to its groups, and do nothing else: the calls here are only those that this needs.
 //! The order to deploy is signed by the key itself, so that all servers check it, and not only this one.
 //!
-//! * `tls`: connections, on both sides; `listener`: limits for strangers
+//! * `listener`: limits for strangers
 //! * `routes`: calls; `upload`: release files that are received; `turns`: limits for each key
 
 mod listener;
 mod routes;
-mod tls;
 mod turns;
 mod upload;
 
 use super::Call;
 
 pub use listener::{RemoteError, serve};
-pub use tls::{ConnectError, TlsStream, connect};
-
-/// Default port for deployments from outside.
-pub const PORT: u16 = 7402;
 
 /// Returns all calls from outside the mesh.
 pub fn calls() -> Vec<Call> {

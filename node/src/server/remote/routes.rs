@@ -53,7 +53,7 @@ pub(super) struct Limits {
     orders: Turns,
 }
 
-pub(super) fn all() -> Calls {
+pub(super) fn all() -> Calls<NodeHandle> {
     Calls::new()
         .get("/v1/member", member)
         .post("/v1/offers", offer)

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use baton_protocol::artifact::service::Run;
 
+use super::environment;
 use super::unit_file::{Program, frame};
-use super::{environment, quoted};
 use crate::config::UnitConfig;
 use crate::host::engine::Engine;
+use crate::host::systemctl::quoted;
 use crate::service::container::Container;
 
 /// Script that stops and removes the container `$1` with the client `$0`, and keeps its volumes. It fails if the container

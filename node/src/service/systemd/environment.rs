@@ -5,8 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::quoted;
 use crate::config::{Environment, UnitConfig};
+use crate::host::systemctl::quoted;
 
 /// Directory for the output of the commands that print settings. It is in memory, and only root can open it.
 pub(crate) const PRINTED: &str = "/run/baton-env";

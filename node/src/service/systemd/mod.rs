@@ -342,19 +342,3 @@ pub fn runs_this_process() -> bool {
     let is_root = rustix::process::geteuid().is_root();
     is_root && parent_id() == 1 && Path::new("/run/systemd/system").is_dir()
 }
-
-/// Returns a text as one word of a command in a unit file (systemd.service(5), "Command lines").
-pub fn quoted(word: &str) -> String {
-    let mut quoted = String::from("\"");
-    for sign in word.chars() {
-        match sign {
-            '"' | '\\' => quoted.extend(['\\', sign]),
-            '%' => quoted.push_str("%%"),
-            sign if sign.is_ascii_control() => {
-                quoted.push_str(&format!("\\x{:02x}", u32::from(sign)))
-            }
-            sign => quoted.push(sign),
-        }
-    }
-    quoted + "\""
-}

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use baton_protocol::artifact::service::Run;
 
 use super::stop::Stop;
-use super::{UNITS, environment, quoted};
+use super::{UNITS, environment};
 use crate::config::UnitConfig;
+use crate::host::systemctl::quoted;
 use crate::store::write_atomically;
 
 /// Target that systemd reaches at boot, and whose units it starts for this.

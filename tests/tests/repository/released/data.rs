@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-use baton_node::STATE_FILE;
-use baton_node::disk::read_copy as read_state;
+use baton_node::disk::{STATE_FILE, read_copy as read_state};
 use baton_node::keys::{self, KeyFile, MeshFile};
 use baton_node::store::{ReleaseFile, Store};
 use baton_protocol::codec;

@@ -1,24 +1,37 @@
-//! TLS connections on which both ends prove an Ed25519 key, as between nodes.
+//! TCP and TLS for nodes and for machines outside the mesh. Both ends of a connection prove an Ed25519 key.
 
 use std::time::Duration;
 
 use baton_protocol::id::NodeId;
 use baton_protocol::trust::credential::Signer;
 use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade};
-use libp2p::identity::{Keypair, ed25519};
-use libp2p::tls;
+use libp2p::identity::{Keypair, PublicKey, ed25519};
+use libp2p::{PeerId, tls};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _, TokioAsyncReadCompatExt as _};
-
-use crate::net::node_of_peer;
-use crate::net::socket::set_options;
 
 /// Encrypted connection.
 pub type TlsStream = Compat<tls::TlsStream<Compat<TcpStream>>>;
 
 /// Timeout for reaching a server and for the handshake with it, each.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(10);
+
+/// Default port for deployments from outside.
+pub const REMOTE_PORT: u16 = 7402;
+
+/// Unsent bytes that the kernel may hold for one socket. More would only delay what follows: a canceled chunk
+/// could not be taken back, and the node would answer late.
+#[cfg(target_os = "linux")]
+const NOT_SENT_MAX: u32 = 32 * 1024;
+
+/// Time without an acknowledgment of data or a probe after which a connection counts as dead.
+#[cfg(target_os = "linux")]
+const DEAD_AFTER: Duration = Duration::from_secs(10);
+
+/// Pause between two probes of an idle connection.
+const PROBE_EVERY: Duration = Duration::from_secs(3);
 
 /// Reason why there is no connection to a server of the mesh.
 #[derive(Debug, thiserror::Error)]
@@ -66,14 +79,14 @@ pub async fn connect(address: &str, signer: &Signer) -> Result<(NodeId, TlsStrea
 }
 
 /// Returns the settings of all connections with a key.
-pub(super) fn config(mut seed: [u8; 32]) -> Result<tls::Config, String> {
+pub(crate) fn config(mut seed: [u8; 32]) -> Result<tls::Config, String> {
     let secret = ed25519::SecretKey::try_from_bytes(&mut seed).map_err(|it| it.to_string())?;
     let key = Keypair::from(ed25519::Keypair::from(secret));
     tls::Config::new(&key).map_err(|error| error.to_string())
 }
 
 /// Accepts a connection, and returns the key that the other end has proved.
-pub(super) async fn accept(config: tls::Config, stream: TcpStream) -> Option<(NodeId, TlsStream)> {
+pub(crate) async fn accept(config: tls::Config, stream: TcpStream) -> Option<(NodeId, TlsStream)> {
     set_options(&stream);
     let (peer, stream) = config.upgrade_inbound(stream.compat(), "").await.ok()?;
     Some((node_of_peer(&peer)?, stream.compat()))
@@ -86,4 +99,35 @@ fn cause_of(error: &dyn std::error::Error) -> String {
         cause = next;
     }
     cause.to_string()
+}
+
+/// Sets the options of a socket, so that a dead connection is noticed soon. An option that the kernel lacks costs speed or time,
+/// and is no error.
+pub(crate) fn set_options(stream: &TcpStream) {
+    let socket = SockRef::from(stream);
+    let keepalive = TcpKeepalive::new().with_time(PROBE_EVERY).with_interval(PROBE_EVERY);
+    let results = [
+        socket.set_tcp_nodelay(true),
+        #[cfg(target_os = "linux")]
+        socket.set_tcp_notsent_lowat(NOT_SENT_MAX),
+        #[cfg(target_os = "linux")]
+        socket.set_tcp_user_timeout(Some(DEAD_AFTER)),
+        socket.set_tcp_keepalive(&keepalive),
+    ];
+    for error in results.into_iter().filter_map(Result::err) {
+        tracing::debug!(%error, "socket option");
+    }
+}
+
+/// Returns the node of a peer id. The id of an Ed25519 key holds the key: an identity multihash of its protobuf
+/// form, which is 4 bytes of type and length and then the key.
+pub(crate) fn node_of_peer(peer: &PeerId) -> Option<NodeId> {
+    let multihash = peer.as_ref();
+    let key = PublicKey::try_decode_protobuf(multihash.digest()).ok()?;
+    node_of(&key)
+}
+
+/// Returns the node that has this key.
+pub(crate) fn node_of(key: &PublicKey) -> Option<NodeId> {
+    key.clone().try_into_ed25519().ok().map(|key| NodeId(key.to_bytes()))
 }

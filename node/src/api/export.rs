@@ -1,0 +1,70 @@
+//! Mesh at one moment, as an archive keeps it.
+
+use baton_protocol::codec;
+use baton_protocol::node::Node;
+use baton_protocol::time::Instant;
+use data_encoding::BASE64;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::view::{self, AuditView, GroupView, NodeView, PastRollout, ReleaseView};
+use crate::clock;
+
+/// Version of the archive's layout.
+pub(crate) const VERSION: u32 = 1;
+
+/// Mesh at one moment, as a daemon hands it out for an archive.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Export {
+    /// Description for people and their tools.
+    pub index: Index,
+    /// Replicated state as the daemon stores it, in Base64.
+    pub state: String,
+    /// Ids of the releases that a group runs, rolls out or can go back to.
+    pub kept: Vec<String>,
+}
+
+/// Description of the mesh in an archive.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Index {
+    /// Version of the archive's layout.
+    pub archive_version: u32,
+    /// Time of the export, in seconds since 1970.
+    pub exported_at: u64,
+    /// BLAKE3 hash of the file `state`.
+    pub state_blake3: String,
+    /// Members.
+    pub nodes: Vec<NodeView>,
+    /// Groups with their policies.
+    pub groups: Vec<GroupView>,
+    /// Last rollouts of each group, the latest first.
+    pub history: Vec<PastRollout>,
+    /// Audit log, the oldest entry first.
+    pub audit: Vec<AuditView>,
+    /// Releases that the mesh knows. The archive has the files of those that are kept.
+    pub releases: Vec<ReleaseView>,
+}
+
+impl Export {
+    /// Returns the mesh as this node has it.
+    pub(crate) fn of(this: &Node, now: Instant) -> Self {
+        let (fleet, state) = (this.fleet(), codec::encode(this.fleet()));
+        let kept = fleet.groups().values().flat_map(|group| group.kept());
+        let index = Index {
+            archive_version: VERSION,
+            exported_at: clock::wall().0,
+            state_blake3: blake3::hash(&state).to_string(),
+            nodes: view::nodes(this),
+            groups: view::groups(this, now),
+            history: fleet
+                .groups()
+                .keys()
+                .filter_map(|name| view::past_rollouts(this, name))
+                .flatten()
+                .collect(),
+            audit: view::audit(this),
+            releases: view::releases(this),
+        };
+        Self { index, state: BASE64.encode(&state), kept: kept.map(|id| id.to_string()).collect() }
+    }
+}

@@ -1,0 +1,132 @@
+//! Self-checks of the nodes: what the replicated state does not tell.
+
+use baton_protocol::id::GroupName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Self-checks of all nodes that were asked.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct MeshHealth {
+    /// Results.
+    pub nodes: Vec<NodeHealth>,
+    /// Names of the nodes that did not answer.
+    pub silent: Vec<String>,
+}
+
+/// Self-check of one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct NodeHealth {
+    /// Name of the node.
+    pub node: String,
+    /// Milliseconds by which the node's clock is ahead of the clock of the node that asked.
+    pub clock_ahead_ms: i64,
+    /// Free bytes on the disk with the data directory, if known.
+    pub disk_free_bytes: Option<u64>,
+    /// Members that accept no new connection from this node.
+    pub unreachable: Vec<Unreachable>,
+    /// Services of this node that are not ready.
+    pub services: Vec<ServiceProblem>,
+    /// Problems of the load balancer beside this node.
+    pub balancer: Vec<BalancerProblem>,
+    /// Sources that this node follows.
+    #[serde(default)]
+    pub followers: Vec<FollowerState>,
+    /// Version of baton.
+    #[serde(default)]
+    pub version: String,
+    /// Destinations to which this node fails to send notifications, each with the error.
+    #[serde(default)]
+    pub undelivered: Vec<String>,
+}
+
+/// Service that is not ready.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ServiceProblem {
+    /// Group of the service.
+    pub group: String,
+    /// Last observed problem.
+    pub reason: String,
+    /// Whether the service was ready before on this node.
+    pub was_ready: bool,
+    /// Unit that systemd has given up.
+    #[serde(default)]
+    pub failed_unit: Option<String>,
+}
+
+/// Problem of a load balancer with a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BalancerProblem {
+    /// Name of the group.
+    pub group: String,
+    /// Description.
+    pub fault: BalancerFault,
+}
+
+/// Mistake in the configuration of a load balancer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum BalancerFault {
+    /// The backend cannot be read.
+    Unreadable {
+        /// Cause.
+        reason: String,
+    },
+    /// The backend lacks a member of the group.
+    MissingServer {
+        /// Name of the member.
+        server: String,
+    },
+    /// The server line has no `agent-check`.
+    NoAgentCheck {
+        /// Name of the server.
+        server: String,
+    },
+    /// HAProxy cannot connect to the agent-check.
+    AgentUnreachable {
+        /// Name of the server.
+        server: String,
+    },
+    /// The server line lacks `weight 100`.
+    Weight {
+        /// Name of the server.
+        server: String,
+        /// Weight in the configuration.
+        weight: u32,
+    },
+}
+
+/// Member that accepts no new connection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Unreachable {
+    /// Name of the member.
+    pub node: String,
+    /// First address of the member, as `host:port`.
+    pub address: String,
+    /// Result of the attempt.
+    pub failure: DialFailure,
+}
+
+/// Reason why a connection was not accepted. The first ones say more about the other machine.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum DialFailure {
+    /// The machine answers that nothing listens on the port.
+    Refused,
+    /// Another error, in the system's words.
+    Error(String),
+    /// Nothing came back in time.
+    NoAnswer,
+}
+
+/// State of `baton follow` for one group on one server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FollowerState {
+    /// Group that gets the deployments.
+    pub group: GroupName,
+    /// Description of the branch or the releases.
+    pub source: String,
+    /// Reason why the latest push has to wait, in one line.
+    pub waits: Option<String>,
+    /// Reason why the latest push cannot be deployed, in one line. All members can read it, so it has no output of a build.
+    pub obstacle: Option<String>,
+}

@@ -1,0 +1,59 @@
+//! Events, tests of notifications, and links to the web page.
+
+use std::fmt;
+use std::net::SocketAddr;
+
+use baton_protocol::monitor::event::Event;
+use baton_protocol::time::UnixTime;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Number of an event on one node. Later events have higher ones.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(transparent)]
+pub struct EventId(pub u64);
+
+impl EventId {
+    /// Returns when this node has found the event.
+    pub(crate) fn found_at(self) -> UnixTime {
+        UnixTime(self.0 / 1_000)
+    }
+}
+
+impl fmt::Display for EventId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// Event with its number on this node.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NumberedEvent {
+    /// Number of the event.
+    pub id: EventId,
+    /// Event.
+    #[serde(flatten)]
+    pub event: Event,
+}
+
+/// Result of a test of one destination.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Trial {
+    /// Name of the destination.
+    pub destination: String,
+    /// Reason why the message was not delivered.
+    pub error: Option<String>,
+}
+
+/// Link that signs a person in.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Link {
+    /// Address on which the node serves the page.
+    pub address: SocketAddr,
+    /// Secret that works once: /#sign-in=CODE
+    pub code: String,
+    /// Seconds for which the link works.
+    pub seconds: u64,
+}

@@ -1,0 +1,76 @@
+//! Questions between the monitors of nodes: self-checks, claims of notifications, and those that only the leader can answer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use baton_protocol::id::NodeId;
+use baton_protocol::monitor::claims::{Claim, Claims, Turn};
+use futures::future::join_all;
+use tokio::sync::Semaphore;
+
+use super::Monitor;
+use super::health::{self, SelfCheck};
+use super::notifications::Notifier;
+use crate::api::Question;
+use crate::api::health::{MeshHealth, NodeHealth};
+use crate::config::Config;
+use crate::driver::{AnswerQuery, LEADER_ANSWERS_WITHIN, QueryReply};
+
+/// Self-checks that run at once: one for each person who runs `baton doctor` at the same time. Each one opens a
+/// connection to every other member.
+const SELF_CHECKS_MAX: usize = 4;
+
+/// Timeout for a node's answer: its attempts to connect take 2 s, and a balancer's two answers as long.
+const CHECKED_WITHIN: Duration = Duration::from_secs(6);
+
+/// Returns the function with which this node answers.
+pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
+    let (mut claims, self_checks) = (Claims::default(), Arc::new(Semaphore::new(SELF_CHECKS_MAX)));
+    Box::new(move |question, node, now| {
+        if question == health::QUESTION {
+            let Ok(place) = Arc::clone(&self_checks).try_acquire_owned() else {
+                return QueryReply::Never;
+            };
+            let check = SelfCheck::new(node, now, &config, notifier.failures());
+            return QueryReply::Later(Box::pin(async move {
+                let _place = place;
+                check.run().await
+            }));
+        }
+        let answer = match serde_json::from_slice(question) {
+            Ok(claim) if node.leads() => serde_json::to_vec(&claims.answer(now, claim)).ok(),
+            _ => Question::answer(question, node, now),
+        };
+        QueryReply::Now(answer.unwrap_or_default())
+    })
+}
+
+impl Monitor {
+    /// Asks all nodes for their self-checks.
+    pub(crate) async fn check_health(&self) -> MeshHealth {
+        let asked = self.node.look(|node, _| health::nodes_to_ask(node)).await.unwrap_or_default();
+        let checks = asked.into_iter().map(async |(node, name)| (name, self.health_of(node).await));
+        let mut all = MeshHealth::default();
+        for (name, health) in join_all(checks).await {
+            match health {
+                Some(health) => all.nodes.push(health),
+                None => all.silent.push(name),
+            }
+        }
+        all.nodes.sort_by(|a, b| a.node.cmp(&b.node));
+        all.silent.sort();
+        all
+    }
+
+    async fn health_of(&self, node: NodeId) -> Option<NodeHealth> {
+        health::receive(&self.node.ask(node, health::QUESTION.to_vec(), CHECKED_WITHIN).await?)
+    }
+
+    /// Tells the leader, which may be this node, about a notification. Returns `None` if no leader answers in time.
+    pub(super) async fn claim(&self, claim: Claim) -> Option<Turn> {
+        let leader =
+            self.node.look(|this, _| if this.leads() { Some(this.id()) } else { this.leader() });
+        let (leader, claim) = (leader.await??, serde_json::to_vec(&claim).ok()?);
+        serde_json::from_slice(&self.node.ask(leader, claim, LEADER_ANSWERS_WITHIN).await?).ok()
+    }
+}
