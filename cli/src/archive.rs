@@ -6,8 +6,9 @@ use std::io::{self, BufReader, Read as _, Seek as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use baton_node::api::view::bytes;
+
 use crate::exit::Failed;
-use crate::output::bytes;
 
 /// Largest size of the unpacked files. GitHub takes assets of up to 2 GiB, and programs seldom shrink to less than an eighth. An
 /// archive with more was most likely made to fill the disk.

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use baton_node::api::problem::Problem;
+use baton_node::host::paths::DATA_DIR;
+use baton_node::host::systemctl::runs_daemon_for;
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Bytes, Incoming};
@@ -17,8 +19,6 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
-use crate::commands::daemon;
-use crate::context::DATA_DIR;
 use crate::exit::Failed;
 use crate::remote::RemoteServer;
 
@@ -123,7 +123,7 @@ async fn connect(socket: &Path) -> Result<UnixStream, Failed> {
         };
         let is_closed =
             matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused);
-        if !is_closed || Instant::now() >= until || !daemon::is_running_for(socket) {
+        if !is_closed || Instant::now() >= until || !runs_daemon_for(socket) {
             return Err(unreachable(socket, &error));
         }
         tokio::time::sleep(CONNECT_EVERY).await;

@@ -29,6 +29,7 @@ const PACKAGES: [&str; 3] = ["node_modules", "vendor", "site-packages"];
 /// Suspicious paths below a directory.
 #[derive(Debug, Default)]
 pub struct Contents {
+    /// Pointers of Git LFS.
     pub pointers: Vec<PathBuf>,
     settings: Vec<PathBuf>,
     histories: Vec<PathBuf>,

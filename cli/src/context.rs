@@ -1,17 +1,15 @@
-//! Context of a command: the options that all commands share, the node to talk to, and the user.
+//! Options that all commands share.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use baton_node::host::paths::{DATA_DIR, SOCKET};
 use clap::Args;
 
+use crate::caller::Caller;
 use crate::client::Client;
 use crate::output::Format;
-
-/// Data directory of the daemon's package.
-pub const DATA_DIR: &str = "/var/lib/baton";
-
-/// Name of the daemon's socket in its data directory.
-pub const SOCKET: &str = "baton.sock";
+use crate::terminal::Terminal;
 
 /// Options of every command.
 #[derive(Clone, Debug, Args)]
@@ -33,18 +31,30 @@ pub struct Shared {
         value_delimiter = ','
     )]
     pub remote: Vec<String>,
-    /// Connection to that server.
-    #[arg(skip)]
-    pub remote_client: Option<Client>,
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value = "text")]
     pub output: Format,
 }
 
 impl Shared {
-    /// Returns a client for the selected node.
+    /// Returns a client for the node of this machine.
     pub fn client(&self) -> Client {
-        self.remote_client.clone().unwrap_or_else(|| Client::Local(self.socket_path()))
+        Client::Local(self.socket_path())
+    }
+
+    /// Returns this command as the code that works for it sees it.
+    pub fn caller(&self) -> Caller {
+        Caller {
+            client: self.client(),
+            data_dir: self.data_dir.clone(),
+            socket: self.socket_path(),
+            console: Arc::new(Terminal(self.output)),
+        }
+    }
+
+    /// Prints a line about the progress, if a person reads the output.
+    pub fn tell(&self, text: impl FnOnce() -> String) {
+        self.caller().tell(text);
     }
 
     /// Returns the path of the socket on which the node of this machine answers.
@@ -52,14 +62,4 @@ impl Shared {
         let socket = self.socket.clone();
         socket.unwrap_or_else(|| self.data_dir.join(SOCKET))
     }
-}
-
-/// Variables with the name of the user. CI systems name the person who has started the job.
-const PERSON: [&str; 5] =
-    ["SUDO_USER", "GITHUB_ACTOR", "GITLAB_USER_LOGIN", "CIRCLE_USERNAME", "USER"];
-
-/// Returns the name of the user, for the audit log.
-pub fn person() -> String {
-    let name = PERSON.iter().find_map(|variable| std::env::var(variable).ok());
-    name.unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()))
 }

@@ -9,7 +9,6 @@ use baton_protocol::id::Version;
 
 use crate::contents::{self, Contents};
 use crate::exit::Failed;
-use crate::output::tell_line;
 
 /// Prefix of a repository on GitHub: `github:OWNER/REPOSITORY@REFERENCE`.
 const GITHUB: &str = "github:";
@@ -46,6 +45,8 @@ pub struct Checkout {
     pub origin: Origin,
     /// Name of the tag, or the first digits of the commit's id.
     pub version: Version,
+    /// Warning about files that nobody may mean to release.
+    pub warning: Option<String>,
 }
 
 impl Repository {
@@ -183,16 +184,14 @@ impl Repository {
             )));
         }
         // With Git LFS, the repository has left these out on purpose, for example by `lfs.fetchexclude`.
-        if let Some(warning) = contents::pointer_warning(&pointers) {
-            tell_line(&format!("warning: {warning}"));
-        }
+        let warning = contents::pointer_warning(&pointers);
         let fetched = std::fs::read_to_string(directory.join(".git/FETCH_HEAD"));
         let is_tag = fetched.is_ok_and(|text| text.contains(&format!("\ttag '{reference}' of ")));
         let origin = origin_of(directory)
             .ok_or_else(|| Failed::error(format!("git shows no commit of {address}")))?;
         let version = version_of(is_tag.then_some(reference), &origin)?;
         remove_history(directory).map_err(Failed::error)?;
-        Ok(Checkout { origin: Origin { repository: Some(address), ..origin }, version })
+        Ok(Checkout { origin: Origin { repository: Some(address), ..origin }, version, warning })
     }
 }
 

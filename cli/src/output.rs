@@ -7,8 +7,6 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use clap::ValueEnum;
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
 use serde::Serialize;
 
 /// Width up to which the cells of a table are padded. A longer cell of another server must not stretch all rows.
@@ -146,26 +144,6 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     lines.join("\n")
 }
 
-/// Formats a number of bytes for people.
-pub fn bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut value = count as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    let digits = usize::from(unit > 0);
-    format!("{value:.digits$} {}", UNITS.get(unit).unwrap_or(&"B"))
-}
-
-/// Returns the local time of a moment that is given in seconds since 1970.
-pub fn local_time(unix: u64) -> String {
-    let moment = i64::try_from(unix).ok().and_then(|it| Timestamp::from_second(it).ok());
-    let local = moment.map(|it| it.to_zoned(TimeZone::system()));
-    local.map_or_else(|| unix.to_string(), |it| it.strftime("%F %T").to_string())
-}
-
 /// Returns the value as text, or a dash.
 pub fn or_dash<T: ToString>(value: Option<&T>) -> String {
     value.map_or_else(|| "-".to_owned(), ToString::to_string)
@@ -179,11 +157,6 @@ pub fn joined_or_dash(values: &[String]) -> String {
 /// Returns the first digits of an id, which are enough to tell it from the others in a table.
 pub fn short_id(id: &str) -> String {
     id.chars().take(10).collect()
-}
-
-/// Returns the first line of a text.
-pub fn first_line(text: &str) -> &str {
-    text.lines().next().unwrap_or_default()
 }
 
 /// Returns yes or no.
@@ -202,6 +175,8 @@ pub fn listed(names: Option<&Vec<String>>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use baton_node::api::view::{bytes, local_time};
+
     use super::*;
 
     #[test]

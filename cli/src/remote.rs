@@ -8,12 +8,11 @@ use baton_node::connection::{REMOTE_PORT, connect};
 use baton_protocol::trust::certificate::Certificate;
 use baton_protocol::trust::chain;
 use baton_protocol::trust::credential::Signer;
-use futures::stream;
+use futures::{TryStreamExt as _, stream};
 use http_body_util::{BodyExt, Empty, StreamBody};
 use hyper::body::{Bytes, Frame};
 use hyper::client::conn::http1::SendRequest;
 use hyper::{Method, Request};
-use indicatif::ProgressBar;
 use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::Mutex;
@@ -68,24 +67,27 @@ impl RemoteServer {
         answer.unwrap_or_else(|_| Err(Failed::error("the server does not answer any more")))
     }
 
-    /// Sends a file as the body of a POST request.
+    /// Sends a file as the body of a POST request. `progress` gets the bytes that are sent, and the size of the file.
     pub async fn send_file(
         &self,
         path: &str,
         file: &Path,
-        bar: Option<ProgressBar>,
+        progress: impl Fn(u64, u64) + Send + Sync + 'static,
     ) -> Result<Answer, Failed> {
         let read = File::open(file).await;
         let opened = read.map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
         let length = opened.metadata().await.map_err(Failed::error)?.len();
-        let pieces = stream::try_unfold((opened, bar), async |(mut file, bar)| {
+        let pieces = stream::try_unfold(opened, async |mut file| {
             let mut piece = vec![0; PIECE_BYTES];
             let count = file.read(&mut piece).await?;
             piece.truncate(count);
-            if let Some(bar) = &bar {
-                bar.inc(count as u64);
-            }
-            Ok((count > 0).then(|| (Frame::data(Bytes::from(piece)), (file, bar))))
+            Ok((count > 0).then(|| (Bytes::from(piece), file)))
+        });
+        let mut sent = 0;
+        let pieces = pieces.map_ok(move |piece| {
+            sent += piece.len() as u64;
+            progress(sent, length);
+            Frame::data(piece)
         });
         let request = Request::builder()
             .method(Method::POST)

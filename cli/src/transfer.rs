@@ -1,12 +1,17 @@
 //! Progress of a release on its way to this server: share, rate, peers and time left.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use baton_node::api::view::Transfer;
+use baton_node::api::request::FetchRequest;
+use baton_node::api::view::{Fetch, Transfer, bytes};
 use indicatif::{HumanDuration, ProgressBar};
 
-use crate::output::{Format, bytes, tell_line};
+use crate::context::Shared;
+use crate::exit::{Exit, Failed};
+use crate::output::{Format, tell_line};
 use crate::progress::bar;
 
 /// Pause between two looks at a transfer.
@@ -87,6 +92,44 @@ fn in_words(before: &Transfer, now: &Transfer, passed: Duration) -> String {
         HumanDuration(Duration::try_from_secs_f64(missing as f64 / rate).unwrap_or_default());
     let peers = if peers == 1 { "1 peer".to_owned() } else { format!("{peers} peers") };
     format!("{share}, {}/s from {peers}, {left} left", bytes(rate as u64))
+}
+
+/// Pause between two requests for the release while it is being copied.
+const KEEP_EVERY: Duration = Duration::from_secs(5);
+
+/// Asks for the release again and again, because the node removes a release that nobody asks for.
+pub async fn keep(shared: &Shared, request: &FetchRequest) -> Infallible {
+    loop {
+        tokio::time::sleep(KEEP_EVERY).await;
+        let _ = shared.client().post::<Fetch>("/v1/transfers", request).await;
+    }
+}
+
+/// Waits until the release is staged here. Returns its transfer and its directory.
+pub async fn fetch(
+    shared: &Shared,
+    request: &FetchRequest,
+    timeout: Duration,
+) -> Result<(Transfer, PathBuf), Failed> {
+    let mut view = TransferView::new(shared.output);
+    loop {
+        let Fetch { transfer, directory } = shared.client().post("/v1/transfers", request).await?;
+        if let Some(directory) = directory {
+            return Ok((transfer, directory));
+        }
+        view.show(&transfer);
+        if view.idle() > timeout {
+            let cause = transfer
+                .trouble
+                .unwrap_or_else(|| "no neighbor of this server offers it".to_owned());
+            let message = format!(
+                "{} does not arrive: {cause}. To see which servers have it: baton releases",
+                request.release
+            );
+            return Err(Failed { message, exit: Exit::TimedOut });
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
 }
 
 #[cfg(test)]

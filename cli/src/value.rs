@@ -1,6 +1,6 @@
-//! Parsers of option values, and the time from which some are counted.
+//! Parsers of option values.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use baton_protocol::artifact::duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -10,11 +10,6 @@ use serde::de::value::{Error, StringDeserializer};
 /// Parses a duration such as 500ms, 10s, 5m or 1h.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     duration::parse(text).map_err(|error| error.to_string())
-}
-
-/// Returns the time by the clock of this machine.
-pub fn since_1970() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Parses a value of an enum by its name in the API.

@@ -22,6 +22,7 @@ pub mod server;
 pub mod service;
 pub mod store;
 pub mod succession;
+pub mod wall_clock;
 pub mod web;
 
 /// Version of baton.

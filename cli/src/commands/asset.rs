@@ -3,39 +3,32 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use baton_node::api::view::bytes;
 use baton_node::store::SERVICE_FILE;
 
 use crate::archive::{Archive, Format};
+use crate::caller::Caller;
 use crate::checksum::Checksum;
-use crate::commands::deploy::tell;
 use crate::commands::source::CHECKOUTS;
-use crate::context::Shared;
 use crate::exit::Failed;
 use crate::git::{Checkout, Repository, version_of};
 use crate::github::release::Asset;
 use crate::github::{self, Github, read_token};
-use crate::output::bytes;
-use crate::progress::bar;
 
-/// Options that name an asset of a GitHub release.
-#[derive(Clone, Debug, Default, clap::Args)]
-pub struct AssetArguments {
-    /// Archive to deploy, which is attached to the GitHub release of the tag. Without a tag, to the latest release. In the name,
-    /// * stands for any characters: 'shop-*.tar.gz'.
-    #[arg(long, value_name = "NAME")]
+/// Asset of a GitHub release, if one is named.
+#[derive(Clone, Debug, Default)]
+pub struct AssetChoice {
+    /// Name of the archive, in which `*` stands for any characters.
     pub asset: Option<String>,
     /// SHA-256 of the asset, instead of the one that GitHub states.
-    #[arg(long, value_name = "HEX", requires = "asset")]
     pub sha256: Option<Checksum>,
     /// File with a GitHub token, for an asset of a private repository. The token needs the right "Contents: read".
-    #[arg(long, requires = "asset")]
     pub token_file: Option<PathBuf>,
-    /// Address of GitHub's API [default: https://api.github.com]. For GitHub Enterprise: https://HOST/api/v3
-    #[arg(long, requires = "asset")]
+    /// Address of GitHub's API, if that is not the one of github.com.
     pub api: Option<String>,
 }
 
-impl AssetArguments {
+impl AssetChoice {
     /// Adds the token from the file to a repository.
     pub fn authorize(&self, repository: Repository) -> Result<Repository, Failed> {
         let token = self.token_file.as_deref().map(read_token).transpose()?;
@@ -56,7 +49,7 @@ impl AssetArguments {
     /// Downloads the asset `name` of a release, and unpacks it below an empty directory. Returns the path of its files.
     pub fn fetch(
         &self,
-        shared: &Shared,
+        caller: &Caller,
         repository: &Repository,
         name: &str,
         directory: &Path,
@@ -67,16 +60,16 @@ impl AssetArguments {
         let (format, expected) = (Format::of(&asset.name)?, self.checksum(asset)?);
         let origin = github.commit_of(&release.tag, repository.address())?;
         let version = version_of(Some(&release.tag), &origin)?;
-        tell(shared, || {
+        caller.tell(|| {
             let (name, size, tag) = (&asset.name, bytes(asset.size), &release.tag);
             format!("downloading {name} ({size}) of release {tag}")
         });
         let archive = directory.join("archive");
-        download(shared, &github, asset, &archive)?;
+        download(caller, &github, asset, &archive)?;
         check(&archive, &asset.name, expected)?;
         let files = unpack(&archive, format)?;
-        tell(shared, || format!("commit {} by {}", origin.commit, origin.author));
-        Ok((files, Checkout { origin, version }))
+        caller.tell(|| format!("commit {} by {}", origin.commit, origin.author));
+        Ok((files, Checkout { origin, version, warning: None }))
     }
 
     fn checksum(&self, asset: &Asset) -> Result<Checksum, Failed> {
@@ -91,18 +84,12 @@ impl AssetArguments {
     }
 }
 
-fn download(shared: &Shared, github: &Github, asset: &Asset, to: &Path) -> Result<(), Failed> {
+fn download(caller: &Caller, github: &Github, asset: &Asset, to: &Path) -> Result<(), Failed> {
     check_room(asset.size)?;
-    let bar = bar(shared.output).inspect(|bar| {
-        bar.set_length(asset.size);
-        bar.set_message("bytes downloaded");
-    });
-    let mut progress = |size| bar.iter().for_each(|bar| bar.set_position(size));
-    let downloaded = github.download_asset(asset, to, &mut progress);
-    if let Some(bar) = bar {
-        bar.finish_and_clear();
-    }
-    downloaded.map_err(Failed::from)
+    let meter = caller.console.meter();
+    let mut progress =
+        |size| meter.iter().for_each(|it| it.show(size, asset.size, "bytes downloaded"));
+    Ok(github.download_asset(asset, to, &mut progress)?)
 }
 
 /// Refuses a file with another checksum.

@@ -3,20 +3,20 @@
 use std::io::{IsTerminal as _, Read as _};
 use std::time::Duration;
 
-use baton_node::api::request::{Accepted, CredentialRequest};
-use baton_node::api::view::CredentialView;
-use baton_node::keys::{self, KeyFile, MeshFile};
-use baton_protocol::id::{GroupName, KeyName, MeshId, NodeId, ServiceName};
+use baton_node::api::view::{CredentialView, local_time};
+use baton_node::keys;
+use baton_node::wall_clock::since_1970;
+use baton_protocol::id::{GroupName, KeyName, MeshId, ServiceName};
 use baton_protocol::time::UnixTime;
 use baton_protocol::trust::credential::{Credential, Rights, Scope, SignedCredential, Signer};
-use baton_protocol::trust::key::SecretKey;
 use serde_json::json;
 
-use crate::commands::{daemon, join, token};
-use crate::context::{Shared, person};
+use crate::admission::{credential, token};
+use crate::commands::daemon;
+use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{done, listed, local_time, short_id, show, table, yes};
-use crate::value::{parse_duration, since_1970};
+use crate::output::{done, listed, short_id, show, table, yes};
+use crate::value::parse_duration;
 
 /// Commands about signing keys.
 #[derive(Debug, clap::Subcommand)]
@@ -104,29 +104,9 @@ fn scope<T: Ord>(names: Vec<T>, all: bool) -> Scope<T> {
 
 async fn create(shared: &Shared, name: KeyName, rights: Rights, ttl: Option<Duration>) -> Outcome {
     let expires = ttl.map(|ttl| UnixTime(since_1970().saturating_add(ttl).as_secs()));
-    let text = issue(shared, name, rights, expires).await?.to_secret_text();
+    let text = credential::issue(&shared.caller(), name, rights, expires).await?.to_secret_text();
     show(shared.output, &json!({ "key": text }), |_| text.clone());
     Ok(Exit::Done)
-}
-
-/// Makes a key with these rights, and announces it to the mesh.
-pub async fn issue(
-    shared: &Shared,
-    name: KeyName,
-    rights: Rights,
-    expires: Option<UnixTime>,
-) -> Result<Signer, Failed> {
-    let root = token::mesh_key(shared)?;
-    let key = SecretKey::from_seed(keys::random().map_err(Failed::error)?);
-    let signer = Signer::appoint(&root, key, name, rights, expires);
-    // Without this entry, the key could not be listed or revoked before its first use.
-    announce(shared, signer.signed_credential().clone()).await?;
-    Ok(signer)
-}
-
-async fn announce(shared: &Shared, credential: SignedCredential) -> Result<(), Failed> {
-    let request = CredentialRequest { credential, person: person() };
-    shared.client().post::<Accepted>("/v1/credentials", &request).await.map(drop)
 }
 
 async fn list(shared: &Shared) -> Outcome {
@@ -150,7 +130,7 @@ async fn list(shared: &Shared) -> Outcome {
 }
 
 async fn revoke(shared: &Shared, which: &str) -> Outcome {
-    let root = token::mesh_key(shared)?;
+    let root = token::mesh_key(&shared.caller())?;
     let all: Vec<CredentialView> = shared.client().get("/v1/credentials").await?;
     let is_meant = |it: &&CredentialView| {
         !it.is_revoked && (it.name == which || (which.len() >= 4 && it.key.starts_with(which)))
@@ -178,7 +158,11 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
         expires: None,
         rights: Rights::all(),
     };
-    announce(shared, SignedCredential::issue(&root, &credential.revocation())).await?;
+    credential::announce(
+        &shared.caller(),
+        SignedCredential::issue(&root, &credential.revocation()),
+    )
+    .await?;
     let words = format!(
         "the key {} is revoked. Its orders are refused, and nobody can deploy its releases or go back to them. Each group keeps its \
          present release. To make a release valid again: baton seed DIRECTORY --version VERSION",
@@ -188,21 +172,9 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
     Ok(Exit::Done)
 }
 
-fn mesh_here(shared: &Shared) -> Result<MeshFile, Failed> {
-    let dir = &shared.data_dir;
-    let node = keys::load_or_create(dir, KeyFile::Node).map_err(Failed::error)?;
-    let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(Failed::error)?;
-    mesh.ok_or_else(|| Failed::refused("this server is in no mesh yet: baton join"))
-}
-
-/// Returns the key with which this server signs releases and orders, if it has one.
-pub fn signer_here(shared: &Shared) -> Result<Option<Signer>, Failed> {
-    keys::load_signer(&shared.data_dir, mesh_here(shared)?.mesh).map_err(Failed::refused)
-}
-
 /// Stores the key from standard input, so that it appears in no list of processes and no shell history.
 async fn store(shared: &Shared) -> Outcome {
-    let (dir, mesh) = (&shared.data_dir, mesh_here(shared)?);
+    let (dir, mesh) = (&shared.data_dir, credential::mesh_here(&shared.caller())?);
     if std::io::stdin().is_terminal() {
         eprintln!(
             "Paste the key that baton credential new has printed, then press Enter and Ctrl-D:"
@@ -215,8 +187,8 @@ async fn store(shared: &Shared) -> Outcome {
         return Err(Failed::refused(format!("this is a key of another mesh than {}", mesh.name)));
     }
     keys::store_signer(dir, &signer).map_err(Failed::refused)?;
-    let next = match daemon::restart(shared)? {
-        true => join::admitted(shared).await.map(|_| "")?,
+    let next = match daemon::restart(&shared.caller())? {
+        true => daemon::admitted(&shared.caller()).await.map(|_| "")?,
         false => "; restart the daemon now",
     };
     let Credential { name, rights, .. } = signer.credential();

@@ -1,45 +1,47 @@
-//! Controls the daemon's systemd unit, if one is installed.
+//! Daemon on this machine: its systemd unit, if one is installed, and the wait for its admission.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
+use baton_node::api::view::Status;
+use baton_node::host::paths::DATA_DIR;
+use baton_node::host::systemctl::{DAEMON_UNIT, systemctl};
 use baton_node::keys::MeshFile;
 use baton_node::store::StoreError;
 
-use crate::context::{DATA_DIR, SOCKET, Shared};
+use crate::caller::Caller;
 use crate::exit::Failed;
-
-/// The unit that baton's package installs.
-const UNIT: &str = "baton.service";
 
 /// Instruction for starting the daemon where no unit is installed.
 pub const BY_HAND: &str = "baton node, as root, under your init system";
 
 /// Enables and restarts the unit, so that the daemon reads the files that the command has written. Returns whether
 /// there is a unit for this data directory.
-pub fn restart(shared: &Shared) -> Result<bool, Failed> {
-    if !is_installed(shared) {
+pub fn restart(caller: &Caller) -> Result<bool, Failed> {
+    if !is_installed(caller) {
         return Ok(false);
     }
-    systemctl(&["enable", UNIT]).and_then(|()| systemctl(&["restart", UNIT])).map_err(|why| {
-        Failed::error(format!("the daemon does not start: {why} (journalctl -u baton -n 20)"))
-    })?;
+    systemctl(&["enable", DAEMON_UNIT])
+        .and_then(|()| systemctl(&["restart", DAEMON_UNIT]))
+        .map_err(|why| {
+            Failed::error(format!("the daemon does not start: {why} (journalctl -u baton -n 20)"))
+        })?;
     Ok(true)
 }
 
 /// Stops the unit, if there is one. The services keep running.
-pub fn stop(shared: &Shared) -> Result<(), Failed> {
-    if !is_installed(shared) {
+pub fn stop(caller: &Caller) -> Result<(), Failed> {
+    if !is_installed(caller) {
         return Ok(());
     }
-    systemctl(&["stop", UNIT])
+    systemctl(&["stop", DAEMON_UNIT])
         .map_err(|why| Failed::error(format!("the daemon does not stop: {why}")))
 }
 
 /// Starts the unit again after [`stop`], if this server is in a mesh.
-pub fn resume(shared: &Shared) -> Result<(), Failed> {
-    match MeshFile::mesh_in(&shared.data_dir) {
-        Ok(Some(_)) => restart(shared).map(drop),
+pub fn resume(caller: &Caller) -> Result<(), Failed> {
+    match MeshFile::mesh_in(&caller.data_dir) {
+        Ok(Some(_)) => restart(caller).map(drop),
         _ => Ok(()),
     }
 }
@@ -55,21 +57,40 @@ pub fn must_be_stopped(error: StoreError) -> Failed {
 }
 
 /// Whether there is a unit for this data directory.
-pub fn is_installed(shared: &Shared) -> bool {
-    shared.data_dir == Path::new(DATA_DIR) && systemctl(&["cat", UNIT]).is_ok()
+pub fn is_installed(caller: &Caller) -> bool {
+    caller.data_dir == Path::new(DATA_DIR) && systemctl(&["cat", DAEMON_UNIT]).is_ok()
 }
 
-/// Whether the unit runs a daemon that is meant to answer on `socket`.
-pub fn is_running_for(socket: &Path) -> bool {
-    socket == Path::new(DATA_DIR).join(SOCKET) && systemctl(&["is-active", UNIT]).is_ok()
-}
+/// Time after which an address that cannot be reached is reported, enough to dial it several times.
+const REACHED_WITHIN: Duration = Duration::from_secs(8);
 
-/// Runs `systemctl`, and returns its error.
-pub fn systemctl(arguments: &[&str]) -> Result<(), String> {
-    let ended = Command::new("systemctl").args(arguments).stdin(Stdio::null()).output();
-    match ended {
-        Ok(ended) if ended.status.success() => Ok(()),
-        Ok(ended) => Err(String::from_utf8_lossy(&ended.stderr).trim().to_owned()),
-        Err(error) => Err(format!("systemctl: {error}")),
+/// Time limit for the admission, on busy servers and with an election. The daemon keeps trying afterwards.
+const ADMITTED_WITHIN: Duration = Duration::from_secs(30);
+
+/// Interval at which the daemon's status is polled.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Waits until the daemon is a member, and returns its name in the mesh.
+pub async fn admitted(caller: &Caller) -> Result<String, Failed> {
+    let begun = Instant::now();
+    loop {
+        let status = caller.client.get::<Status>("/v1/status").await;
+        if let Ok(Status { node: Some(name), .. }) = status {
+            return Ok(name);
+        }
+        let refused = status.as_ref().is_ok_and(|it| it.refused.is_some());
+        let is_on_its_way =
+            status.as_ref().is_ok_and(|it| it.connected > 1 || it.unreachable.is_empty());
+        let limit = if is_on_its_way { ADMITTED_WITHIN } else { REACHED_WITHIN };
+        if refused || begun.elapsed() >= limit {
+            return Err(match status {
+                Ok(status) => Failed::error(format!(
+                    "{}\nThe daemon goes on trying: baton status",
+                    status.why_no_member()
+                )),
+                Err(_) => Failed::error("the daemon does not answer: journalctl -u baton -n 20"),
+            });
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
     }
 }

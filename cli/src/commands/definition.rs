@@ -6,7 +6,7 @@ use baton_node::api::view::{ReleaseView, Status};
 use baton_node::store::SERVICE_FILE;
 use baton_protocol::id::GroupName;
 
-use crate::context::Shared;
+use crate::caller::Caller;
 use crate::exit::Failed;
 
 /// Returns the directory with the files of a release that is staged on this node.
@@ -17,7 +17,7 @@ pub fn files_of(data_dir: &Path, release: &ReleaseView) -> PathBuf {
 /// Copies `baton.toml` from the present release of the group into a directory that has none, as after an adoption.
 /// Returns the version of that release, if the file was copied.
 pub async fn complete(
-    shared: &Shared,
+    caller: &Caller,
     group: &GroupName,
     directory: &Path,
 ) -> Result<Option<String>, Failed> {
@@ -26,19 +26,19 @@ pub async fn complete(
     if missing.symlink_metadata().is_ok() {
         return Ok(None);
     }
-    let status: Status = shared.client().get("/v1/status").await?;
+    let status: Status = caller.client.get("/v1/status").await?;
     let present = status.group(group);
     let Some((service, version)) =
         present.and_then(|it| Some((it.service.as_ref()?, it.version.as_ref()?)))
     else {
         return Ok(None);
     };
-    let releases: Vec<ReleaseView> = shared.client().get("/v1/releases").await?;
+    let releases: Vec<ReleaseView> = caller.client.get("/v1/releases").await?;
     let release = releases
         .iter()
         .find(|it| it.staged_here && it.service == *service && it.version == *version);
     let Some(release) = release else { return Ok(None) };
-    let source = files_of(&shared.data_dir, release).join(SERVICE_FILE);
+    let source = files_of(&caller.data_dir, release).join(SERVICE_FILE);
     std::fs::copy(&source, &missing).map_err(|error| {
         Failed::refused(format!("{} cannot be written: {error}", missing.display()))
     })?;

@@ -4,11 +4,12 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use baton_node::api::monitoring::{EventId, NumberedEvent};
+use baton_node::api::view::{first_line, local_time};
 use http_body_util::BodyExt as _;
 
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{Format, first_line, in_one_line, local_time, printable, tell_line};
+use crate::output::{Format, in_one_line, printable, tell_line};
 
 /// How long the daemon may be away, as during its upgrade.
 const AWAY_FOR: Duration = Duration::from_secs(60);

@@ -9,10 +9,10 @@ use baton_node::api::view::{ReleaseView, Transfer};
 use baton_node::succession::archive::Writer;
 use serde_json::json;
 
-use crate::commands::get;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{done, tell_line};
+use crate::transfer;
 
 /// Time without progress after which a release counts as one that no server has.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(30);
@@ -52,11 +52,11 @@ pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
     for release in export.index.releases.iter().filter(is_kept) {
         let name = format!("{}@{}", release.service, release.version);
         let request = FetchRequest { release: release.id.clone() };
-        match get::fetch(shared, &request, ARRIVES_WITHIN).await {
+        match transfer::fetch(shared, &request, ARRIVES_WITHIN).await {
             Ok((_, tree)) => {
                 let id = release.id.parse().map_err(Failed::error)?;
                 let (shared, request) = (shared.clone(), request.clone());
-                let keeping = tokio::spawn(async move { get::keep(&shared, &request).await });
+                let keeping = tokio::spawn(async move { transfer::keep(&shared, &request).await });
                 let added = tokio::task::block_in_place(|| writer.add(id, &tree));
                 keeping.abort();
                 added.map_err(|error| {

@@ -6,6 +6,7 @@ use baton_protocol::id::{GateName, GroupName};
 use crate::context::Shared;
 use crate::exit::{Exit, Outcome};
 use crate::output::show;
+use crate::views::gate_in_words;
 
 /// Measure a gate of this server now, as after a stage of a rollout.
 ///
@@ -27,16 +28,10 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let Arguments { gate, group } = arguments;
     let path = format!("/v1/groups/{group}/gates/{gate}");
     let view: GateView = shared.client().post(&path, &()).await?;
-    show(shared.output, &view, in_words);
+    show(shared.output, &view, gate_in_words);
     Ok(match view.state {
         GateState::Passed => Exit::Done,
         GateState::Failed => Exit::RolledBack,
         GateState::Inconclusive | GateState::Measuring => Exit::Paused,
     })
-}
-
-/// Describes a gate with its last result.
-pub fn in_words(gate: &GateView) -> String {
-    let finding = gate.finding.as_ref().map(|finding| format!(": {finding}"));
-    format!("gate {} on {}: {}{}", gate.name, gate.node, gate.state, finding.unwrap_or_default())
 }

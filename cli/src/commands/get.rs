@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use baton_node::api::request::FetchRequest;
-use baton_node::api::view::{Fetch, Transfer};
+use baton_node::api::view::Transfer;
 use baton_node::store::{StoreError, copy_release};
 use serde_json::json;
 use tokio::task::spawn_blocking;
@@ -16,11 +16,8 @@ use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::done;
 use crate::signals::Signals;
-use crate::transfer::{LOOK_EVERY, TransferView};
+use crate::transfer::{fetch, keep};
 use crate::value::parse_duration;
-
-/// Pause between two requests for the release while it is being copied.
-const KEEP_EVERY: Duration = Duration::from_secs(5);
 
 /// Fetch a release from the mesh, and copy its files into a directory.
 ///
@@ -75,14 +72,6 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// Asks for the release again and again, because the node removes a release that nobody asks for.
-pub async fn keep(shared: &Shared, request: &FetchRequest) -> Infallible {
-    loop {
-        tokio::time::sleep(KEEP_EVERY).await;
-        let _ = shared.client().post::<Fetch>("/v1/transfers", request).await;
-    }
-}
-
 /// Stops the copy at a signal, instead of the process, so that its directory is still removed.
 async fn stop_at_signal(mut signals: Signals, stop: &AtomicBool) -> Infallible {
     loop {
@@ -104,31 +93,4 @@ fn directory_beside(to: &Path) -> Result<tempfile::TempDir, Failed> {
     let made =
         made.and_then(|()| tempfile::Builder::new().prefix(".baton-get-").tempdir_in(parent));
     made.map_err(|error| Failed::error(format!("cannot write to {}: {error}", parent.display())))
-}
-
-/// Waits until the release is staged here. Returns its transfer and its directory.
-pub async fn fetch(
-    shared: &Shared,
-    request: &FetchRequest,
-    timeout: Duration,
-) -> Result<(Transfer, PathBuf), Failed> {
-    let mut view = TransferView::new(shared.output);
-    loop {
-        let Fetch { transfer, directory } = shared.client().post("/v1/transfers", request).await?;
-        if let Some(directory) = directory {
-            return Ok((transfer, directory));
-        }
-        view.show(&transfer);
-        if view.idle() > timeout {
-            let cause = transfer
-                .trouble
-                .unwrap_or_else(|| "no neighbor of this server offers it".to_owned());
-            let message = format!(
-                "{} does not arrive: {cause}. To see which servers have it: baton releases",
-                request.release
-            );
-            return Err(Failed { message, exit: Exit::TimedOut });
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
 }

@@ -8,12 +8,12 @@ use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
 use baton_protocol::id::{GateName, GroupName};
 
-use crate::commands::deploy::tell;
-use crate::commands::show::short_commit;
-use crate::context::{Shared, person};
+use crate::caller::person;
+use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{joined_or_dash, or_dash, show, table};
+use crate::output::show;
 use crate::value::{named, parse_duration};
+use crate::views::groups::groups_table;
 
 /// Subcommands of `baton group`.
 #[derive(Debug, clap::Subcommand)]
@@ -113,7 +113,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let set: Vec<_> = groups.into_iter().filter(|it| it.name == arguments.group.as_str()).collect();
     show(shared.output, &set, |groups| groups_table(groups));
     if let Some(time) = arguments.min_healthy {
-        tell(shared, || {
+        shared.tell(|| {
             format!(
                 "{}: a service counts as available after {time:?} of readiness",
                 arguments.group
@@ -123,7 +123,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     if arguments.strategy == Some(Strategy::Canary) {
         let apply =
             format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", arguments.group);
-        tell(shared, || {
+        shared.tell(|| {
             format!("next, to keep each user on one version, on HAProxy's server: {apply}")
         });
     }
@@ -152,90 +152,6 @@ fn time_zone(name: &str) -> Result<TimeZone, String> {
     let rule = String::from_utf8_lossy(&file).lines().last().unwrap_or_default().to_owned();
     let zone = Some(TimeZone { name: name.to_owned(), rule }).filter(TimeZone::is_valid);
     zone.ok_or_else(|| "this machine has no such time zone; to list those of the package tzdata: timedatectl list-timezones".to_owned())
-}
-
-/// Describes the stages and the freeze windows of a group, if it has any.
-fn policy_lines(group: &GroupView) -> String {
-    let (name, Some(policy)) = (&group.name, &group.policy) else { return String::new() };
-    let mut lines = String::new();
-    if let Some(obstacle) = &group.obstacle {
-        lines += &format!("\n{name}: {}", obstacle.replace("GROUP", name));
-    }
-    if policy.stages.len() > 1 {
-        let stages: Vec<_> = policy.stages.iter().map(|stage| format!("{stage} %")).collect();
-        let whom = if policy.strategy == Strategy::Canary { "users" } else { "servers" };
-        lines +=
-            &format!("\n{name}: a new release goes to {} of the {whom}", stages.join(", then "));
-    }
-    let is_blue_green = policy.strategy == Strategy::BlueGreen;
-    if is_blue_green {
-        lines += &format!(
-            "\n{name}: blue-green; blue is kept for {} s after the switch",
-            policy.keep_ms / 1000
-        );
-    }
-    if !policy.gates.is_empty() {
-        let gates: Vec<_> = policy.gates.iter().map(GateName::as_str).collect();
-        let when = if is_blue_green { "before the switch" } else { "after each stage" };
-        lines += &format!("\n{name}: gates {when}: {}", gates.join(", "));
-    }
-    for window in &policy.freeze {
-        lines += &format!("\n{name}: freeze window {window} ({})", policy.time_zone);
-    }
-    lines
-}
-
-/// Formats a number that only the leader knows.
-fn or_unknown(number: Option<usize>) -> String {
-    number.map_or_else(|| "?".to_owned(), |it| it.to_string())
-}
-
-/// Names the group's version, and the others that some members run.
-fn versions(group: &GroupView) -> String {
-    let mut versions = or_dash(group.version.as_ref());
-    // The version of a branch's release begins with the commit.
-    let commit = group.origin.as_ref().map(short_commit);
-    if let Some(commit) = commit.filter(|commit| !versions.starts_with(commit.as_str())) {
-        versions.push_str(&format!(" ({commit})"));
-    }
-    for (other, members) in &group.other_versions {
-        versions.push_str(&format!(", {members} on {other}"));
-    }
-    versions
-}
-
-/// Formats the groups as a table.
-pub fn groups_table(groups: &[GroupView]) -> String {
-    let row = |group: &GroupView| {
-        let limit = match &group.limit {
-            Some(limit) => format!("{limit} of {}", group.members),
-            None => "none".to_owned(),
-        };
-        vec![
-            group.name.clone(),
-            versions(group),
-            format!("{}/{}", or_unknown(group.serving), group.members),
-            group.max_unavailable.clone(),
-            limit,
-            joined_or_dash(&group.quarantined),
-            group.permits.to_string(),
-            or_dash(group.rollout.as_ref()),
-            or_dash(Some(group.watchers.join(",")).filter(|it| !it.is_empty()).as_ref()),
-        ]
-    };
-    let rows: Vec<_> = groups.iter().map(row).collect();
-    let head = [
-        "GROUP",
-        "VERSION",
-        "IN SERVICE",
-        "MAX UNAVAILABLE",
-        "AT MOST DOWN",
-        "QUARANTINED",
-        "PERMITS",
-        "ROLLOUT",
-        "BALANCER READ BY",
-    ];
-    table(&head, &rows) + &groups.iter().map(policy_lines).collect::<String>()
 }
 
 #[cfg(test)]

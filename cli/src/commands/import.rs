@@ -11,9 +11,10 @@ use baton_node::succession::import::{self, Offer};
 use baton_protocol::fleet::Fleet;
 use baton_protocol::id::ReleaseId;
 
-use crate::commands::{daemon, init};
+use crate::commands::daemon;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
+use crate::founding::Keys;
 use crate::output::{is_affirmed, joined_or_dash, table, tell_line};
 
 /// Found a new mesh from an archive of `baton export`.
@@ -52,18 +53,18 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     if arguments.confirm.is_empty() && !changes.is_empty() && !is_affirmed("Found the mesh?") {
         return Err(Failed::refused("nothing was changed"));
     }
-    let store =
-        daemon::stop(shared).and_then(|()| Store::open(dir).map_err(daemon::must_be_stopped))?;
+    let store = daemon::stop(&shared.caller())
+        .and_then(|()| Store::open(dir).map_err(daemon::must_be_stopped))?;
     if let Err(error) = archive.stage(&store, &confirmed) {
         drop(store);
-        daemon::resume(shared)?;
+        daemon::resume(&shared.caller())?;
         return Err(Failed::refused(format!(
             "{}: {error}. No mesh was founded",
             arguments.file.display()
         )));
     }
     let old_files = import::leave(&store, archive.mesh).map_err(Failed::error)?;
-    let keys = init::Keys::create(dir)?;
+    let keys = Keys::create(dir)?;
     archive.hand_down(&store, &keys.signer, &confirmed).map_err(Failed::error)?;
     drop(store);
     let started = keys.found(shared, archive.name.clone()).await?;

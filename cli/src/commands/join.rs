@@ -2,9 +2,7 @@
 
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
-use baton_node::api::view::Status;
 use baton_node::joining::{self, JoinError};
 use baton_node::keys::MeshFile;
 use baton_node::store::Store;
@@ -14,19 +12,10 @@ use baton_protocol::trust::certificate::MemberRole;
 use baton_protocol::trust::token::JoinToken;
 use serde::Serialize;
 
-use crate::commands::{daemon, status};
+use crate::commands::daemon;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{show, tell_line};
-
-/// Time after which an address that cannot be reached is reported, enough to dial it several times.
-const REACHED_WITHIN: Duration = Duration::from_secs(8);
-
-/// Time limit for the admission, on busy servers and with an election. The daemon keeps trying afterwards.
-const ADMITTED_WITHIN: Duration = Duration::from_secs(30);
-
-/// Interval at which the daemon's status is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Maximum number of bytes read from a token file. Every token is shorter.
 const TOKEN_BYTES_MAX: u64 = 16 * 1024;
@@ -75,8 +64,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         JoinError::Member(_) | JoinError::Token(_) => Failed::refused(error),
         _ => Failed::error(error),
     })?;
-    let started = daemon::restart(shared)?;
-    let name = if started { Some(admitted(shared).await?) } else { None };
+    let started = daemon::restart(&shared.caller())?;
+    let name = if started { Some(daemon::admitted(&shared.caller()).await?) } else { None };
     let (mesh, node) = (mesh.name.to_string(), mesh.certificate.node.to_string());
     show(shared.output, &Joined { mesh, node, name }, |it| match &it.name {
         Some(name) => format!("{name} is a member of mesh {}", it.mesh),
@@ -90,7 +79,7 @@ fn leave(shared: &Shared, old: MeshId) -> Result<(), Failed> {
     if MeshFile::mesh_in(&shared.data_dir).map_err(Failed::error)? != Some(old) {
         return Ok(());
     }
-    daemon::stop(shared)?;
+    daemon::stop(&shared.caller())?;
     let store = Store::open(&shared.data_dir).map_err(daemon::must_be_stopped)?;
     import::leave(&store, old).map(drop).map_err(Failed::error)
 }
@@ -120,29 +109,4 @@ fn read_token(arguments: &Arguments) -> Result<JoinToken, Failed> {
         }
     }
     text.parse().map_err(Failed::refused)
-}
-
-/// Waits until the daemon is a member, and returns its name in the mesh.
-pub async fn admitted(shared: &Shared) -> Result<String, Failed> {
-    let begun = Instant::now();
-    loop {
-        let status = shared.client().get::<Status>("/v1/status").await;
-        if let Ok(Status { node: Some(name), .. }) = status {
-            return Ok(name);
-        }
-        let refused = status.as_ref().is_ok_and(|it| it.refused.is_some());
-        let is_on_its_way =
-            status.as_ref().is_ok_and(|it| it.connected > 1 || it.unreachable.is_empty());
-        let limit = if is_on_its_way { ADMITTED_WITHIN } else { REACHED_WITHIN };
-        if refused || begun.elapsed() >= limit {
-            return Err(match status {
-                Ok(status) => Failed::error(format!(
-                    "{}\nThe daemon goes on trying: baton status",
-                    status::not_a_member(&status)
-                )),
-                Err(_) => Failed::error("the daemon does not answer: journalctl -u baton -n 20"),
-            });
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
 }

@@ -4,7 +4,8 @@ use baton_node::api::request::{Accepted, ByPerson};
 use baton_node::api::view::{LevelView, Status};
 use baton_protocol::level::Level;
 
-use crate::context::{Shared, person};
+use crate::caller::person;
+use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{print_line, show};
 

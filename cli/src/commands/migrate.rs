@@ -6,9 +6,10 @@ use baton_node::succession::SuccessionError;
 use baton_node::succession::first_format::{Migrated, migrate};
 use serde_json::json;
 
-use crate::commands::{daemon, node};
+use crate::commands::daemon;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
+use crate::node_config::load_config;
 use crate::output::done;
 
 /// Convert the data directory of the first format, which the daemon has asked for.
@@ -29,7 +30,7 @@ pub struct Arguments {
 }
 
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let config = node::load_config(shared, arguments.config, |_| None)?;
+    let config = load_config(shared, arguments.config, |_| None)?;
     let migrated =
         migrate(&config.data_dir, &config.run_dir, arguments.as_is).await.map_err(|error| {
             match error {

@@ -1,16 +1,20 @@
 //! Commands, each in its own file.
 
 pub mod adopt;
-mod asset;
-mod build;
+pub mod adopt_service;
+pub mod asset;
+pub mod balancer;
+pub mod build;
 pub mod credential;
 pub mod daemon;
-mod definition;
+pub mod definition;
 pub mod deploy;
 pub mod doctor;
 pub mod events;
+pub mod examine;
 pub mod export;
 pub mod follow;
+pub mod follow_branch;
 pub mod gate;
 pub mod get;
 pub mod group;

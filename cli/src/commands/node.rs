@@ -1,6 +1,6 @@
 //! `baton node`: runs the daemon.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use baton_node::config::Config;
 use baton_node::daemon::DaemonError;
@@ -10,10 +10,8 @@ use baton_node::keys::KeyError;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::key_flags::KeyFlags;
+use crate::node_config::load_config;
 use crate::output::tell_line;
-
-/// Config file that is read if no other is named.
-pub const DEFAULT_CONFIG: &str = "/etc/baton/node.toml";
 
 /// Run the daemon until it is told to stop.
 ///
@@ -70,22 +68,4 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         },
     })?;
     Ok(Exit::Done)
-}
-
-/// Reads the config of the daemon. `flag` returns the value that the command line gives to a key.
-pub fn load_config(
-    shared: &Shared,
-    file: Option<PathBuf>,
-    flag: impl Fn(&str) -> Option<String>,
-) -> Result<Config, Failed> {
-    let default = Path::new(DEFAULT_CONFIG);
-    let file = file.or_else(|| default.exists().then(|| default.to_owned()));
-    // The default data directory must not override that of the config file.
-    let given = std::env::args().any(|it| it.starts_with("--data-dir"));
-    let flag = |key: &str| match key {
-        "data_dir" => (given || file.is_none()).then(|| shared.data_dir.display().to_string()),
-        "api_socket" => shared.socket.as_ref().map(|socket| socket.display().to_string()),
-        key => flag(key),
-    };
-    Config::load(file.as_deref(), |key| std::env::var(key).ok(), flag).map_err(Failed::refused)
 }

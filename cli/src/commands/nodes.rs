@@ -8,9 +8,10 @@ use baton_protocol::trust::certificate::ServerRights;
 use serde::Serialize;
 use serde_json::json;
 
+use crate::admission::token;
+use crate::caller::person;
 use crate::client::Client;
-use crate::commands::token;
-use crate::context::{Shared, person};
+use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{done, joined_or_dash, or_dash, short_id, show, table, yes};
 
@@ -129,10 +130,10 @@ async fn replace(shared: &Shared, name: &NodeName) -> Result<(), Failed> {
     let node = node.ok_or_else(|| Failed::refused(format!("there is no node {name}")))?;
     check_dead(&status, node)?;
     // Issue the token before the removal, so that a failure here changes nothing.
-    let token = match token::can_issue(shared) {
+    let token = match token::can_issue(&shared.caller()) {
         true => {
             let new = token::NewToken::for_one(node.role, &node.rights);
-            Some(token::issue(shared, new).await?.to_string())
+            Some(token::issue(&shared.caller(), new).await?.to_string())
         }
         false => None,
     };

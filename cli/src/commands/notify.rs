@@ -3,7 +3,8 @@
 use baton_node::api::monitoring::Trial;
 use baton_node::api::request::ByPerson;
 
-use crate::context::{Shared, person};
+use crate::caller::person;
+use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::show;
 

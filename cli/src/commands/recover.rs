@@ -15,8 +15,9 @@ use baton_protocol::trust::recovery;
 use baton_protocol::trust::takeover::{ENTRIES_SKIPPED, SignedTakeover, Takeover};
 use serde_json::json;
 
-use crate::commands::{daemon, join};
-use crate::context::{Shared, person};
+use crate::caller::person;
+use crate::commands::daemon;
+use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::done;
 
@@ -64,7 +65,7 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
     };
     let mut facts = Vec::new();
     if !had_key {
-        facts.push(match daemon::restart(shared)? {
+        facts.push(match daemon::restart(&shared.caller())? {
             true => "this server can make tokens and deploy releases".to_owned(),
             false => {
                 let text =
@@ -73,7 +74,7 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
                 return Ok(Exit::Done);
             }
         });
-        join::admitted(shared).await?;
+        daemon::admitted(&shared.caller()).await?;
     }
     if let Some(leader) = leader(shared).await? {
         if had_key && arguments.lost.is_empty() {

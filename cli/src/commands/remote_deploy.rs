@@ -1,12 +1,13 @@
-//! `baton --remote HOST deploy`: deploys from a machine that is in no mesh, such as a CI runner.
+//! Deployments from a machine that is in no mesh, such as a CI runner.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use baton_node::api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
 use baton_node::api::request::Accepted;
-use baton_node::api::view::{Plan, SeededView};
+use baton_node::api::view::{Plan, SeededView, bytes};
 use baton_node::store::ReleaseFile;
+use baton_node::wall_clock::since_1970;
 use baton_protocol::artifact::header::Header;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::codec;
@@ -17,56 +18,59 @@ use baton_protocol::swarm::Bitmap;
 use baton_protocol::trust::credential::{KnownCredentials, Signer};
 use baton_protocol::trust::release::{self, TrustedRelease};
 
+use crate::caller::{Caller, person};
 use crate::client::Client;
-use crate::commands::deploy::{self, Arguments, tell};
-use crate::commands::sign::{self, NewRelease, SignedRelease};
+use crate::commands::build;
 use crate::commands::source::Source;
-use crate::commands::{build, rollout};
-use crate::context::{Shared, person};
-use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{Format, bytes, tell_line};
-use crate::progress::bar;
+use crate::deploy::signed::{self, NewRelease, SignedRelease};
+use crate::deploy::{Request, plan};
+use crate::exit::{Exit, Failed};
 use crate::remote::RemoteServer;
-use crate::value::since_1970;
 
-/// Uploads a release, signs the order to deploy it, and waits for the end of the rollout.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    if arguments.ignore_freeze {
-        return Err(Failed::refused(
-            "--ignore-freeze works only on a server of the mesh, without --remote",
-        ));
+/// Machine outside the mesh, with its key and its connection to a server.
+pub struct Outside {
+    signer: Signer,
+    server: Arc<RemoteServer>,
+}
+
+impl Outside {
+    /// Reads the key from the environment, and makes `caller` talk to the first of `servers` that answers.
+    pub fn connect(caller: &mut Caller, servers: &[String]) -> Result<Self, Failed> {
+        let signer = signed::signer(None)?;
+        let server = Arc::new(RemoteServer::new(servers, signer.clone()));
+        caller.client = Client::Remote(Arc::clone(&server));
+        Ok(Self { signer, server })
     }
-    let signer = sign::signer(None)?;
-    let server = Arc::new(RemoteServer::new(&shared.remote, signer.clone()));
-    let shared =
-        &Shared { remote_client: Some(Client::Remote(Arc::clone(&server))), ..shared.clone() };
-    let group = &arguments.group;
-    // Packing can take long, so first refuse what would be refused for any release.
-    deploy::check_plan(&planned(shared, group, None).await?)?;
-    let release = match arguments.has_files() {
-        true => upload(shared, &server, &signer, &arguments).await?,
-        false => {
-            Chosen { id: arguments.what.clone(), version: arguments.what.clone(), service: None }
-        }
-    };
-    let plan = planned(shared, group, Some(&release.id)).await?;
-    deploy::announce(shared, &plan)?;
-    let (wanted, release) = (release.clone(), release.id);
-    let request = DraftRequest { group: group.clone(), release, person: person() };
-    let draft: Draft = shared.client().post("/v1/drafts", &request).await?;
-    check_draft(&draft, signer.credential().mesh, group, &wanted)?;
-    let order = OutsideOrder::sign(&signer, draft.statement);
-    let started: Accepted = shared.client().post("/v1/orders", &order).await?;
-    rollout::follow(shared, group, started, arguments.no_wait, arguments.timeout).await
+
+    /// Uploads a release, and signs the order to deploy it.
+    pub async fn begin(&self, caller: &Caller, request: &Request) -> Result<Accepted, Failed> {
+        let (Self { signer, server }, group) = (self, &request.group);
+        // Packing can take long, so first refuse what would be refused for any release.
+        plan::check_plan(&planned(caller, group, None).await?)?;
+        let release = match request.has_files() {
+            true => upload(caller, server, signer, request).await?,
+            false => {
+                Chosen { id: request.what.clone(), version: request.what.clone(), service: None }
+            }
+        };
+        let plan = planned(caller, group, Some(&release.id)).await?;
+        plan::announce(caller, &plan)?;
+        let (wanted, release) = (release.clone(), release.id);
+        let wish = DraftRequest { group: group.clone(), release, person: person() };
+        let draft: Draft = caller.client.post("/v1/drafts", &wish).await?;
+        check_draft(&draft, signer.credential().mesh, group, &wanted)?;
+        let order = OutsideOrder::sign(signer, draft.statement);
+        caller.client.post("/v1/orders", &order).await
+    }
 }
 
 async fn planned(
-    shared: &Shared,
+    caller: &Caller,
     group: &GroupName,
     release: Option<&String>,
 ) -> Result<Plan, Failed> {
     let request = RemotePlanRequest { group: group.clone(), release: release.cloned() };
-    shared.client().post("/v1/plan", &request).await
+    caller.client.post("/v1/plan", &request).await
 }
 
 /// Release to deploy.
@@ -131,27 +135,27 @@ fn check_draft(
 
 /// Makes a release of the source, and sends the chunks that the mesh lacks.
 async fn upload(
-    shared: &Shared,
+    caller: &Caller,
     server: &RemoteServer,
     signer: &Signer,
-    arguments: &Arguments,
+    request: &Request,
 ) -> Result<Chosen, Failed> {
-    let source = Source::find(shared, &arguments.what, &arguments.asset)?
-        .with_image(shared, &arguments.image, None)
+    let source = Source::find(caller, &request.what, &request.asset)?
+        .with_image(caller, &request.image, None)
         .await?;
     build::refuse(&source)?;
-    source.check(arguments.version.as_ref())?;
+    source.check(caller, request.version.as_ref())?;
     if source.path.is_file() {
         let file = ReleaseFile::open(&source.path).map_err(Failed::refused)?;
         let header = file.signed.header().map_err(Failed::refused)?;
-        let answer = server.send_file("/v1/releases", &source.path, bar(shared.output)).await?;
+        let answer = server.send_file("/v1/releases", &source.path, uploaded(caller)).await?;
         return Chosen::uploaded(&header, answer.decode()?);
     }
-    let version = arguments.version.clone().or_else(|| source.version.clone());
+    let version = request.version.clone().or_else(|| source.version.clone());
     let version = version.map_or_else(|| version_of(source.origin.as_ref()), Ok)?;
     let new = NewRelease {
         directory: source.path.clone(),
-        service: arguments.service.clone(),
+        service: request.service.clone(),
         version,
         origin: source.origin.clone(),
     };
@@ -159,7 +163,7 @@ async fn upload(
     let named = format!("{} {}", release.header().service, release.header().version);
     let file = release.temporary_file();
     release.write(Some(&Bitmap::empty(release.chunks())), &file)?;
-    let chunks = match server.send_file("/v1/offers", &file, None).await?.decode()? {
+    let chunks = match server.send_file("/v1/offers", &file, |_, _| {}).await?.decode()? {
         Offered::Known { release: id, is_identical } => {
             let files = match is_identical {
                 true => "",
@@ -168,19 +172,20 @@ async fn upload(
                 }
             };
             let text = format!("release {named} is in the mesh already{files}");
-            match shared.output {
+            if is_identical || caller.console.is_for_people() {
+                caller.tell(|| text);
+            } else {
                 // A CI job must also learn that its own files are not deployed.
-                Format::Json if !is_identical => tell_line(&format!("warning: {text}")),
-                _ => tell(shared, || text),
+                caller.console.warn(&format!("warning: {text}"));
             }
             return Ok(Chosen::of(release.header(), id.to_string()));
         }
         Offered::Missing(chunks) => chunks,
     };
-    let seeded = match send(shared, server, &release, &chunks, &file).await {
+    let seeded = match send(caller, server, &release, &chunks, &file).await {
         // Some of the chunks that the server had are gone or damaged by now.
         Err(failed) if failed.exit == Exit::Conflict && !chunks.is_full() => {
-            send(shared, server, &release, &Bitmap::full(release.chunks()), &file).await
+            send(caller, server, &release, &Bitmap::full(release.chunks()), &file).await
         }
         result => result,
     };
@@ -188,7 +193,7 @@ async fn upload(
 }
 
 async fn send(
-    shared: &Shared,
+    caller: &Caller,
     server: &RemoteServer,
     release: &SignedRelease,
     chunks: &Bitmap,
@@ -197,7 +202,7 @@ async fn send(
     release.write(Some(chunks), file)?;
     let size = file.metadata().map_err(Failed::error)?.len();
     let header = release.header();
-    tell(shared, || {
+    caller.tell(|| {
         format!(
             "release {} {} ({} files, {}): uploading {}",
             header.service,
@@ -207,15 +212,13 @@ async fn send(
             bytes(size)
         )
     });
-    let bar = bar(shared.output).inspect(|bar| {
-        bar.set_length(size);
-        bar.set_message("bytes uploaded");
-    });
-    let answer = server.send_file("/v1/releases", file, bar.clone()).await;
-    if let Some(bar) = bar {
-        bar.finish_and_clear();
-    }
-    answer?.decode()
+    server.send_file("/v1/releases", file, uploaded(caller)).await?.decode()
+}
+
+/// Returns the function that shows the progress of an upload.
+fn uploaded(caller: &Caller) -> impl Fn(u64, u64) + Send + Sync + use<> {
+    let meter = caller.console.meter();
+    move |done, total| meter.iter().for_each(|it| it.show(done, total, "bytes uploaded"))
 }
 
 /// Returns the version of a release that nobody named: its commit, or else the time.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use baton_node::api::request::{Accepted, RestartRequest};
 use baton_protocol::id::{GroupName, NodeName};
 
-use crate::commands::rollout::follow;
-use crate::context::{Shared, person};
+use crate::commands::rollout::report::follow;
+use crate::context::Shared;
+use crate::deploy;
 use crate::exit::Outcome;
 use crate::value::parse_duration;
 
@@ -36,9 +36,7 @@ pub struct Arguments {
 
 /// Requests the restart, and waits for its end.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let group = &arguments.group;
-    let path = format!("/v1/groups/{group}/restart");
-    let request = RestartRequest { node: arguments.node, person: person() };
-    let started: Accepted = shared.client().post(&path, &request).await?;
-    follow(shared, group, started, arguments.no_wait, arguments.timeout).await
+    let (caller, group) = (shared.caller(), &arguments.group);
+    let started = deploy::restart(&caller, group, arguments.node).await?;
+    follow(&caller, shared.output, group, started, arguments.no_wait, arguments.timeout).await
 }

@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
+use baton_node::host::systemctl::escaped;
 use baton_node::service::environment::ServiceEnvironment;
 use baton_protocol::id::GroupName;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -91,11 +92,6 @@ fn in_unit(unit: &str, settings: &[String], command: &[OsString]) -> Command {
     let words = command.iter().map(|word| escaped(&word.to_string_lossy()));
     run.arg("--").args(words);
     run
-}
-
-/// Returns a word of a command for `systemd-run`. systemd replaces variables in it, and `$$` by `$`.
-pub fn escaped(word: &str) -> String {
-    word.replace('$', "$$")
 }
 
 /// Waits for the end of a command without a terminal. Stops it if this process is interrupted, or if nobody reads its

@@ -1,13 +1,13 @@
 //! Commands that only show information.
 
-use baton_node::api::view::{AuditView, PermitView, PurposeView, ReleaseView};
-use baton_protocol::artifact::origin::Origin;
+use baton_node::api::view::{AuditView, PermitView, PurposeView, ReleaseView, bytes};
 use baton_protocol::id::GroupName;
 
 use crate::context::Shared;
 use crate::exit::{Exit, Outcome};
-use crate::output::{Format, bytes, local_time, or_dash, short_id, show, table, yes};
+use crate::output::{Format, or_dash, short_id, show, table, yes};
 use crate::ssh::{Remote, destination};
+use crate::views::{audit_in_rows, commit_in_words};
 
 /// Maximum number of nodes that a table lists by name; more are counted.
 const NAMED_MAX: usize = 4;
@@ -39,7 +39,7 @@ pub async fn releases(shared: &Shared) -> Outcome {
                 it.files.to_string(),
                 held(it),
                 yes(it.registered),
-                or_dash(it.origin.as_ref().map(short_commit).as_ref()),
+                or_dash(it.origin.as_ref().map(commit_in_words).as_ref()),
                 short_id(&it.id),
             ]
         };
@@ -58,11 +58,6 @@ pub async fn releases(shared: &Shared) -> Outcome {
         table(&head, &rows)
     });
     Ok(Exit::Done)
-}
-
-/// Returns the first digits of a commit's id, with a plus sign if files had changed since.
-pub fn short_commit(origin: &Origin) -> String {
-    format!("{}{}", origin.short_commit(), if origin.is_modified { "+" } else { "" })
 }
 
 /// Names the nodes that have all of a release. Only the leader knows this for every node.
@@ -123,21 +118,4 @@ pub async fn audit(shared: &Shared) -> Outcome {
     let entries: Vec<AuditView> = shared.client().get("/v1/audit").await?;
     show(shared.output, &entries, |entries| audit_in_rows(entries));
     Ok(Exit::Done)
-}
-
-/// Formats entries of the audit log as a table.
-pub fn audit_in_rows(entries: &[AuditView]) -> String {
-    let row = |it: &AuditView| {
-        let refused = it.refused.as_ref().map(|why| format!(" (refused: {why})"));
-        vec![
-            it.index.to_string(),
-            local_time(it.at),
-            it.node.clone(),
-            or_dash(it.person.as_ref()),
-            or_dash(it.key.as_ref()),
-            format!("{}{}", it.what, refused.unwrap_or_default()).replace('\n', " | "),
-        ]
-    };
-    let rows: Vec<_> = entries.iter().map(row).collect();
-    table(&["ENTRY", "TIME", "NODE", "PERSON", "KEY", "WHAT"], &rows)
 }

@@ -8,15 +8,13 @@ use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GroupName, Version};
 use tempfile::TempDir;
 
-use crate::commands::asset::AssetArguments;
+use crate::caller::Caller;
+use crate::commands::asset::AssetChoice;
 use crate::commands::definition;
-use crate::commands::deploy::tell;
 use crate::contents;
-use crate::context::Shared;
 use crate::exit::Failed;
 use crate::git::{self, Checkout, Repository};
-use crate::image::{self, ImageArguments};
-use crate::output::tell_line;
+use crate::image::{self, ImageChoice};
 
 /// Directory of temporary checkouts. The system itself removes what an interrupted command leaves there.
 pub const CHECKOUTS: &str = "/var/tmp";
@@ -44,20 +42,20 @@ impl Source {
     }
 
     /// Finds a directory or a file. Fetches a commit or an asset if `what` names a repository.
-    pub fn find(shared: &Shared, what: &str, asset: &AssetArguments) -> Result<Self, Failed> {
+    pub fn find(caller: &Caller, what: &str, asset: &AssetChoice) -> Result<Self, Failed> {
         let Some(repository) = Repository::parse(what) else {
             asset.refuse_for(what)?;
             return Self::here(what);
         };
-        Self::fetch(shared, &asset.authorize(repository)?, asset)
+        Self::fetch(caller, &asset.authorize(repository)?, asset)
     }
 
     /// Returns the files for an image instead, if one is named or lies in the directory. Its `baton.toml` is that of this source, or else that of the
     /// release that `group` runs.
     pub async fn with_image(
         self,
-        shared: &Shared,
-        arguments: &ImageArguments,
+        caller: &Caller,
+        arguments: &ImageChoice,
         group: Option<&GroupName>,
     ) -> Result<Self, Failed> {
         let brought =
@@ -72,9 +70,9 @@ impl Source {
         if let Some(text) = read_service_file(&self.path).map_err(Failed::refused)? {
             std::fs::write(path.join(SERVICE_FILE), text).map_err(Failed::error)?;
         } else if let Some(group) = group
-            && let Some(from) = definition::complete(shared, group, &path).await?
+            && let Some(from) = definition::complete(caller, group, &path).await?
         {
-            tell(shared, || {
+            caller.tell(|| {
                 format!(
                     "using the baton.toml of release {from}, as {} has none",
                     self.path.display()
@@ -82,7 +80,7 @@ impl Source {
             });
         }
         image::check_definition(&path, &self.path.to_string_lossy())?;
-        tell(shared, || format!("reading the image {name}"));
+        caller.tell(|| format!("reading the image {name}"));
         let version = self.version.or(Some(image::add(name, arguments.engine, &path).await?));
         Ok(Self {
             path,
@@ -95,7 +93,7 @@ impl Source {
 
     /// Refuses a directory with pointers of Git LFS, and warns of other files that nobody means to release as `version`. The files
     /// of a commit were checked when they were fetched.
-    pub fn check(&self, version: Option<&Version>) -> Result<(), Failed> {
+    pub fn check(&self, caller: &Caller, version: Option<&Version>) -> Result<(), Failed> {
         if self.is_commit || !self.path.is_dir() {
             return Ok(());
         }
@@ -110,32 +108,33 @@ impl Source {
                 origin.commit
             ));
         }
-        warnings.iter().for_each(|warning| tell_line(&format!("warning: {warning}")));
+        warnings.iter().for_each(|warning| caller.console.warn(&format!("warning: {warning}")));
         Ok(())
     }
 
     /// Fetches a commit, or the asset of a release.
     pub fn fetch(
-        shared: &Shared,
+        caller: &Caller,
         repository: &Repository,
-        asset: &AssetArguments,
+        asset: &AssetChoice,
     ) -> Result<Self, Failed> {
-        let Some(name) = &asset.asset else { return Self::check_out(shared, repository) };
+        let Some(name) = &asset.asset else { return Self::check_out(caller, repository) };
         let directory = temporary_directory()?;
-        let (path, checkout) = asset.fetch(shared, repository, name, directory.path())?;
+        let (path, checkout) = asset.fetch(caller, repository, name, directory.path())?;
         let (origin, version) = (Some(checkout.origin), Some(checkout.version));
         Ok(Self { path, origin, version, is_commit: false, _checkout: Some(directory) })
     }
 
     /// Fetches a commit.
-    fn check_out(shared: &Shared, repository: &Repository) -> Result<Self, Failed> {
-        tell(shared, || format!("fetching {repository}"));
+    fn check_out(caller: &Caller, repository: &Repository) -> Result<Self, Failed> {
+        caller.tell(|| format!("fetching {repository}"));
         let checkout = temporary_directory()?;
         // A build gets these files. The directory above stays closed to everybody but root.
         let path = checkout.path().join("files");
         std::fs::create_dir(&path).map_err(Failed::error)?;
-        let Checkout { origin, version } = repository.check_out(&path)?;
-        tell(shared, || format!("commit {} by {}", origin.commit, origin.author));
+        let Checkout { origin, version, warning } = repository.check_out(&path)?;
+        warning.inspect(|warning| caller.console.warn(&format!("warning: {warning}")));
+        caller.tell(|| format!("commit {} by {}", origin.commit, origin.author));
         let (origin, version) = (Some(origin), Some(version));
         Ok(Self { path, origin, version, is_commit: true, _checkout: Some(checkout) })
     }

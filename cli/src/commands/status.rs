@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use baton_node::api::view::{GroupView, Level, Overview, ServiceState, Status, span};
+use baton_node::api::view::{GroupView, Level, Overview, ServiceState, Status, local_time, span};
+use baton_node::wall_clock::since_1970;
 
-use crate::commands::group::groups_table;
 use crate::context::Shared;
 use crate::exit::{Exit, Outcome};
-use crate::output::{Format, in_one_line, local_time, or_dash, print_line, show};
-use crate::value::since_1970;
+use crate::output::{Format, in_one_line, or_dash, print_line, show};
+use crate::views::groups::groups_table;
 
 /// Number of servers in one state that are named. Further ones are counted.
 const NAMED_MAX: usize = 6;
@@ -25,24 +25,10 @@ pub async fn run(shared: &Shared) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// Explains why a node is not a member of a mesh yet.
-pub fn not_a_member(it: &Status) -> String {
-    let mut lines = vec!["not a member of a mesh yet".to_owned()];
-    lines.extend(it.refused.iter().map(|why| format!("the mesh does not admit this node: {why}")));
-    lines.extend(it.unreachable.iter().map(ToString::to_string));
-    if lines.len() == 1 {
-        lines.push(match it.connected {
-            0 | 1 => "looking for the mesh".to_owned(),
-            _ => "connected; waiting for the quorum of the mesh to admit this node".to_owned(),
-        });
-    }
-    lines.join("\n")
-}
-
 fn in_words(overview: &Overview) -> String {
     let it = &overview.status;
     if it.node.is_none() {
-        return not_a_member(it);
+        return it.why_no_member();
     }
     let mesh = format!(
         "mesh     {}\nnode     {}\nmembers  {}, {} connected\nleader   {}\nvoters   {} ({})",

@@ -4,7 +4,8 @@ use baton_node::api::request::{Accepted, TaskRequest};
 use baton_protocol::id::{GroupName, TaskName};
 use serde_json::json;
 
-use crate::context::{Shared, person};
+use crate::caller::person;
+use crate::context::Shared;
 use crate::exit::{Exit, Outcome};
 use crate::output::done;
 

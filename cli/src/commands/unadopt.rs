@@ -1,4 +1,4 @@
-//! `baton unadopt`: gives an adopted service back to its unit alone.
+//! End of an adoption: the service goes back to its own unit and its own directory.
 
 use std::path::{Path, PathBuf};
 
@@ -12,35 +12,12 @@ use baton_node::store::release_of_tree;
 use baton_protocol::fleet::policy::PolicyChange;
 use baton_protocol::id::GroupName;
 
+use crate::caller::{Caller, person};
 use crate::commands::adopt::{changes, leave, load, restart_here};
-use crate::commands::node::DEFAULT_CONFIG;
-use crate::context::{Shared, person};
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::print_line;
 
-/// Give an adopted service back to its unit.
-///
-/// The files of the present release go to the directory of the service. After one restart under a permit, the service
-/// runs without baton. A container needs no restart: it runs on in the unit that baton has written.
-///
-/// Example:  baton unadopt -g web
-#[derive(Debug, clap::Args)]
-pub struct Arguments {
-    /// Group of the service.
-    #[arg(short, long)]
-    group: GroupName,
-    /// Restart the service although this is the last server of the group. Make sure that the balancer sends requests
-    /// to the servers that were given back before.
-    #[arg(long)]
-    last: bool,
-    /// Config file of this node.
-    #[arg(long, default_value = DEFAULT_CONFIG)]
-    config: PathBuf,
-}
-
-/// Ends the adoption on this server.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let Arguments { group, last, config: config_file } = &arguments;
+/// Ends the adoption on this server. With `last`, its service restarts although no other server of the group is left.
+pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &Path) -> Outcome {
     let config = load(config_file)?;
     let settings =
         config.groups.get(group).filter(|it| it.unit.is_adopted() || it.container.is_some());
@@ -60,27 +37,27 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let current = current_link(&config.data_dir, group);
     // Before the first deployment, the service runs from its own files.
     if unit.is_adopted() && current.exists() {
-        check_last(shared, group, *last).await?;
+        check_last(caller, group, last).await?;
         if let Some(warning) = changes::describe(
             &config,
             group,
             "The release replaces them, and they are kept beside the directory",
         ) {
-            print_line(&format!("warning: {warning}"));
+            caller.console.print(&format!("warning: {warning}"));
         }
-        let exit = give_back(shared, group, unit, &current, &state).await?;
+        let exit = give_back(caller, group, unit, &current, &state).await?;
         if exit != Exit::Done {
             return Ok(exit);
         }
     }
     let text = std::fs::read_to_string(config_file).map_err(Failed::error)?;
     let text = edit::without_group(&text, group).map_err(Failed::error)?;
-    leave(shared, group, config_file, &text).await?;
+    leave(caller, group, config_file, &text).await?;
     clean_up(settings, &current, &state).await?;
-    if *last {
-        allow_downtime(shared, group, false).await?;
+    if last {
+        allow_downtime(caller, group, false).await?;
     }
-    print_line(&match settings.container {
+    caller.console.print(&match settings.container {
         None => format!("{} runs without baton, from {}", unit.name, unit.directory.display()),
         Some(_) if current.exists() => {
             format!("the container runs without baton, in {}", unit_file::path(unit).display())
@@ -92,11 +69,11 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 
 /// Checks whether another server of the group is there while this one restarts. baton does not know the servers that were
 /// given back.
-async fn check_last(shared: &Shared, group: &GroupName, last: bool) -> Result<(), Failed> {
+async fn check_last(caller: &Caller, group: &GroupName, last: bool) -> Result<(), Failed> {
     if last {
-        return allow_downtime(shared, group, true).await;
+        return allow_downtime(caller, group, true).await;
     }
-    let status: Status = shared.client().get("/v1/status").await?;
+    let status: Status = caller.client.get("/v1/status").await?;
     let known = status.group(group);
     if known.is_some_and(|group| group.counted > 1) {
         return Ok(());
@@ -107,16 +84,16 @@ async fn check_last(shared: &Shared, group: &GroupName, last: bool) -> Result<()
     )))
 }
 
-async fn allow_downtime(shared: &Shared, group: &GroupName, allow: bool) -> Result<(), Failed> {
+async fn allow_downtime(caller: &Caller, group: &GroupName, allow: bool) -> Result<(), Failed> {
     let path = format!("/v1/groups/{group}");
     let change = PolicyChange { allow_downtime: Some(allow), ..PolicyChange::default() };
     let request = GroupRequest { change, person: person() };
-    shared.client().post(&path, &request).await.map(|_: Accepted| ())
+    caller.client.post(&path, &request).await.map(|_: Accepted| ())
 }
 
 /// Puts the files of the present release into the service's own directory, and restarts the service there.
 async fn give_back(
-    shared: &Shared,
+    caller: &Caller,
     group: &GroupName,
     unit: &UnitConfig,
     current: &Path,
@@ -130,16 +107,20 @@ async fn give_back(
     let moved = files::renew(&unit.directory, current, &unit.persist, &replaced);
     let moved =
         moved.map_err(|error| Failed::error(format!("{}: {error}", unit.directory.display())))?;
-    print_line(&format!("{} has the files of the present release", unit.directory.display()));
+    caller
+        .console
+        .print(&format!("{} has the files of the present release", unit.directory.display()));
     if moved > 0 {
-        print_line(&format!("the files that were there before are in {}", replaced.display()));
+        caller
+            .console
+            .print(&format!("the files that were there before are in {}", replaced.display()));
     }
     let own = OwnFiles { release, leaves: true };
     own.store(state).map_err(Failed::error)?;
-    let restarted = restart_here(shared, group).await;
+    let restarted = restart_here(caller, group).await;
     if !matches!(restarted, Ok(Exit::Done)) {
         OwnFiles { leaves: false, ..own }.store(state).map_err(Failed::error)?;
-        print_line("baton keeps the service, because the restart has not succeeded");
+        caller.console.print("baton keeps the service, because the restart has not succeeded");
     }
     restarted
 }

@@ -7,7 +7,8 @@ use baton_node::api::request::ByPerson;
 use baton_node::api::view::Status;
 use serde_json::json;
 
-use crate::context::{Shared, person};
+use crate::caller::person;
+use crate::context::Shared;
 use crate::exit::{Exit, Outcome};
 use crate::output::done;
 

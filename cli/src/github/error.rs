@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use baton_node::api::view::local_time;
+use baton_node::wall_clock::since_1970;
+
 use crate::exit::Failed;
-use crate::output::local_time;
-use crate::value::since_1970;
 
 /// Reason why a request to GitHub has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]

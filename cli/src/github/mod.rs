@@ -8,12 +8,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use baton_node::wall_clock::since_1970;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::exit::Failed;
 use crate::git::Repository;
-use crate::value::since_1970;
 use curl::Request;
 
 pub use error::GithubError;

@@ -23,24 +23,22 @@ use crate::exit::Failed;
 use layout::Layout;
 pub use layout::read_json;
 
+/// Image to release, if one is named.
+#[derive(Clone, Debug, Default)]
+pub struct ImageChoice {
+    /// Image to release: its name in Docker or podman on this machine, a file of `docker save`, or an OCI layout. Only
+    /// baton.toml is then taken from the directory, by default the present one.
+    pub image: Option<String>,
+    /// Engine that has the image, if both have one of this name: docker or podman.
+    pub engine: Option<Engine>,
+}
+
 /// Smallest `baton.toml` for an image.
 const LEAST_FILE: &str =
     "service = \"shop\"\n[container]\nport = 80\n[ready]\nhttp = \"http://127.0.0.1:${port}/\"";
 
 /// First bytes of a compressed layer, and the program that unpacks it.
 const COMPRESSIONS: [(&[u8], &str); 2] = [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd")];
-
-/// Options that name an image.
-#[derive(Clone, Debug, Default, clap::Args)]
-pub struct ImageArguments {
-    /// Image to release: its name in Docker or podman on this machine, a file of `docker save`, or an OCI layout. Only
-    /// baton.toml is then taken from the directory, by default the present one.
-    #[arg(long)]
-    pub image: Option<String>,
-    /// Engine that has the image, if both have one of this name: docker or podman.
-    #[arg(long, requires = "image")]
-    pub engine: Option<Engine>,
-}
 
 /// Refuses a directory whose `baton.toml` cannot run an image. People know the directory as `named`.
 pub fn check_definition(directory: &Path, named: &str) -> Result<(), Failed> {

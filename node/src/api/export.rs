@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::view::{self, AuditView, GroupView, NodeView, PastRollout, ReleaseView};
-use crate::clock;
+use crate::wall_clock::since_1970;
 
 /// Version of the archive's layout.
 pub(crate) const VERSION: u32 = 1;
@@ -52,7 +52,7 @@ impl Export {
         let kept = fleet.groups().values().flat_map(|group| group.kept());
         let index = Index {
             archive_version: VERSION,
-            exported_at: clock::wall().0,
+            exported_at: since_1970().as_secs(),
             state_blake3: blake3::hash(&state).to_string(),
             nodes: view::nodes(this),
             groups: view::groups(this, now),

@@ -1,16 +1,14 @@
 //! Files that somebody has changed in the directory of an adopted service, for example with `git pull`.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use baton_node::config::Config;
+use baton_node::host::paths::DEFAULT_CONFIG;
 use baton_node::service::adopted::OwnFiles;
 use baton_node::service::adopted::files::Difference;
 use baton_node::store::current_link;
 use baton_protocol::id::GroupName;
-
-use super::{in_words, load};
-use crate::commands::node::DEFAULT_CONFIG;
-use crate::context::Shared;
 
 /// Names the changed files of a group on this server, if there are any, and what becomes of them.
 pub fn describe(config: &Config, group: &GroupName, consequence: &str) -> Option<String> {
@@ -23,8 +21,10 @@ pub fn describe(config: &Config, group: &GroupName, consequence: &str) -> Option
     })
 }
 
-fn config_here(shared: &Shared) -> Option<Config> {
-    load(Path::new(DEFAULT_CONFIG)).ok().filter(|it| it.data_dir == shared.data_dir)
+fn config_here(data_dir: &Path) -> Option<Config> {
+    let config =
+        Config::load(Some(Path::new(DEFAULT_CONFIG)), |key| std::env::var(key).ok(), |_| None);
+    config.ok().filter(|it| it.data_dir == data_dir)
 }
 
 /// Whether the service on this server runs from a release, and no longer from its own directory.
@@ -33,8 +33,8 @@ fn is_deployed(config: &Config, group: &GroupName) -> bool {
 }
 
 /// Returns why the first deployment after an adoption must not begin: its rollback would bring back older files than those in use.
-pub fn obstacle(shared: &Shared, group: &GroupName, source: &str) -> Option<String> {
-    let config = config_here(shared).filter(|config| !is_deployed(config, group))?;
+pub fn obstacle(data_dir: &Path, group: &GroupName, source: &str) -> Option<String> {
+    let config = config_here(data_dir).filter(|config| !is_deployed(config, group))?;
     let directory = &config.groups.get(group)?.unit.directory;
     if Path::new(source).canonicalize().is_ok_and(|source| source == *directory) {
         return None;
@@ -47,8 +47,8 @@ pub fn obstacle(shared: &Shared, group: &GroupName, source: &str) -> Option<Stri
 }
 
 /// Returns warnings of changed files on this server that a release hides from its service, in one group or in all.
-pub fn describe_hidden(shared: &Shared, only: Option<&GroupName>) -> Vec<String> {
-    let Some(config) = config_here(shared) else { return Vec::new() };
+pub fn describe_hidden(data_dir: &Path, only: Option<&GroupName>) -> Vec<String> {
+    let Some(config) = config_here(data_dir) else { return Vec::new() };
     let groups = config
         .groups
         .keys()
@@ -59,4 +59,21 @@ pub fn describe_hidden(shared: &Shared, only: Option<&GroupName>) -> Vec<String>
         .filter_map(|group| describe(&config, group, consequence))
         .map(|it| format!("warning: {it}"))
         .collect()
+}
+
+/// Differences that are named. Further ones are counted.
+const NAMED_MAX: usize = 10;
+
+/// Lists differences between files, one in each line.
+pub fn in_words(differences: &BTreeSet<Difference>) -> String {
+    let line = |difference: &Difference| match difference {
+        Difference::Changed(path) => format!("  differs      {}", path.display()),
+        Difference::Added(path) => format!("  only here    {}", path.display()),
+        Difference::Missing(path) => format!("  missing here {}", path.display()),
+    };
+    let mut lines: Vec<_> = differences.iter().take(NAMED_MAX).map(line).collect();
+    if differences.len() > NAMED_MAX {
+        lines.push(format!("  and {} more", differences.len() - NAMED_MAX));
+    }
+    lines.join("\n")
 }

@@ -14,7 +14,7 @@ use baton_protocol::artifact::service::{self, Probe};
 use serde_json::Value;
 use tempfile::{NamedTempFile, TempDir};
 
-use super::Arguments;
+use super::Request;
 use super::inspected::{Inspected, text, texts};
 use super::service::{definition, only_port, ports_in, readiness, ready_in_words};
 use crate::commands::source::temporary_directory;
@@ -41,15 +41,15 @@ pub(super) struct RunningContainer {
 }
 
 impl RunningContainer {
-    /// Asks the engine for everything that the arguments leave open.
-    pub(super) async fn inspect(arguments: &Arguments, name: &str) -> Result<Self, Failed> {
-        let (engine, container) = image::inspect(arguments.engine, "container", name).await?;
+    /// Asks the engine for everything that the request leaves open.
+    pub(super) async fn inspect(request: &Request, name: &str) -> Result<Self, Failed> {
+        let (engine, container) = image::inspect(request.engine, "container", name).await?;
         let (_, image) = image::inspect(Some(engine), "image", &text(&container, "/Image")).await?;
         let inspected = Inspected { engine, container, image };
         check(&inspected, name)?;
-        let port = arguments.port.map_or_else(|| only_port(&ports(&inspected)), Ok)?;
+        let port = request.port.map_or_else(|| only_port(&ports(&inspected)), Ok)?;
         let (config, ready) =
-            (inspected.config(port), readiness(arguments.ready.as_deref(), port).await?);
+            (inspected.config(port), readiness(request.ready.as_deref(), port).await?);
         if config.has_proxy() && matches!(ready, Probe::Tcp(_)) {
             return Err(Failed::refused(format!(
                 "no usual path answers at http://127.0.0.1:{port}: name one with --ready"
@@ -64,7 +64,7 @@ impl RunningContainer {
             .map(str::to_owned)
             .collect();
         let name = config.name.clone().unwrap_or_default();
-        let env_file = arguments.config.with_file_name(format!("container-{name}.env"));
+        let env_file = request.config.with_file_name(format!("container-{name}.env"));
         Ok(Self { config, port, env_file, name, ready, inspected, written })
     }
 

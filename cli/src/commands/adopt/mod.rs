@@ -1,4 +1,4 @@
-//! `baton adopt`: takes over a service that runs under systemd or in a container, without a restart.
+//! Adoption: baton takes over a service that runs under systemd or in a container, without a restart. [`give_back`] ends it.
 //!
 //! * `service`: what the unit and its processes say about the service
 //! * `container`, `inspected`: the same from an engine; `subject`: either of the two
@@ -6,20 +6,18 @@
 pub mod changes;
 mod container;
 mod inspected;
-mod others;
 mod service;
 mod subject;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use baton_node::api::request::{Accepted, ByPerson, RestartRequest, SeedRequest};
-use baton_node::api::view::{ReleaseView, RolloutView, SeededView, Status};
+use baton_node::api::request::{Accepted, ByPerson, SeedRequest};
+use baton_node::api::view::{ReleaseView, RolloutView, SeededView, Status, bytes};
 use baton_node::config::{Config, GroupConfig};
 use baton_node::host::engine::Engine;
+use baton_node::host::paths::DATA_DIR;
 use baton_node::service::adopted::OwnFiles;
-use baton_node::service::adopted::files::Difference;
 use baton_node::service::systemd::unit_file;
 use baton_node::store::current_link;
 use baton_protocol::fleet::command::Direction;
@@ -27,18 +25,15 @@ use baton_protocol::fleet::group::Standing;
 use baton_protocol::id::{GroupName, ReleaseId};
 use tempfile::TempDir;
 
-use crate::commands::credential::signer_here;
+use crate::admission::credential::signer_here;
+use crate::caller::{Caller, person};
+use crate::commands::daemon;
 use crate::commands::definition::files_of;
-use crate::commands::node::DEFAULT_CONFIG;
-use crate::commands::rollout::{follow, start};
+use crate::commands::rollout::wait::wait;
 use crate::commands::unadopt::clean_up;
-use crate::commands::{daemon, join};
-use crate::context::{DATA_DIR, Shared, person};
+use crate::deploy;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::file::replace;
-use crate::output::{bytes, is_confirmed, print_line};
-use crate::ssh::destination;
-use others::Others;
 use subject::Subject;
 
 /// Version of the files that a service had before its adoption.
@@ -56,66 +51,34 @@ const FETCHED_WITHIN: Duration = Duration::from_secs(60 * 60);
 /// How long the service may take to count as a member of the group, which needs `min_healthy` and a few seconds.
 const COUNTED_WITHIN: Duration = Duration::from_secs(120);
 
-/// Differences that are named. Further ones are counted.
-const NAMED_MAX: usize = 10;
-
-/// Adopt a service that runs under systemd or in a container, without a restart.
-///
-/// The files of the service become the first release of the group. The unit keeps its user, limits, environment and
-/// log, and from now on `baton deploy` replaces the files. The other servers of the group need the same command:
-/// --with runs it there over ssh. --balancer lets HAProxy drain the servers before each restart.
-///
-/// The image of a container becomes the first release. Later containers get its name, volumes, ports and variables.
-///
-/// Examples:
-///
-///   baton adopt shop.service -g web --with web2 --balancer lb1
-///
-///   baton adopt --container shop -g web --with web2 --balancer lb1
-#[derive(Debug, clap::Args)]
-pub struct Arguments {
+/// Service that a person wants baton to take over.
+#[derive(Clone, Debug)]
+pub struct Request {
     /// Unit of the service, and then the units of workers that use the same files.
-    #[arg(value_name = "UNIT", required_unless_present = "container")]
-    units: Vec<String>,
+    pub units: Vec<String>,
     /// Container to adopt instead of a unit.
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["units", "directory", "persist"])]
-    container: Option<String>,
+    pub container: Option<String>,
     /// Engine that runs the container, if both have one of this name: docker or podman.
-    #[arg(long, requires = "container")]
-    engine: Option<Engine>,
+    pub engine: Option<Engine>,
     /// Group of the servers that run this service.
-    #[arg(short, long)]
-    group: GroupName,
-    /// Directory with the files of the service [default: the unit's WorkingDirectory].
-    #[arg(long)]
-    directory: Option<String>,
+    pub group: GroupName,
+    /// Directory with the files of the service; by default the unit's WorkingDirectory.
+    pub directory: Option<String>,
     /// Files and directories that belong to the server and not to a release, such as uploads.
-    #[arg(long, value_name = "PATH", value_delimiter = ',')]
-    persist: Vec<String>,
-    /// Port of the service [default: the port at which it listens].
-    #[arg(long)]
-    port: Option<u16>,
-    /// HTTP path that answers with status 200 while the service is ready [default: /ready, /health, /healthz or /].
-    #[arg(long, value_name = "PATH")]
-    ready: Option<String>,
+    pub persist: Vec<String>,
+    /// Port of the service; by default the port at which it listens.
+    pub port: Option<u16>,
+    /// HTTP path that answers with status 200 while the service is ready; by default /ready, /health, /healthz or /.
+    pub ready: Option<String>,
     /// If the files differ from the group's release, replace them by a restart under a permit.
-    #[arg(long)]
-    replace: bool,
-    /// Server on which to adopt the same service over ssh; separate several by commas.
-    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = destination)]
-    with: Vec<String>,
-    /// Server with the HAProxy in front of the group, to be configured over ssh.
-    #[arg(long, value_name = "HOST", value_parser = destination)]
-    balancer: Option<String>,
+    pub replace: bool,
     /// Print what would be written, and change nothing.
-    #[arg(long)]
-    dry_run: bool,
+    pub dry_run: bool,
     /// Config file of this node.
-    #[arg(long, default_value = DEFAULT_CONFIG)]
-    config: PathBuf,
+    pub config: PathBuf,
 }
 
-impl Arguments {
+impl Request {
     /// Returns the name of the service's unit or container.
     fn name(&self) -> &str {
         self.units.first().or(self.container.as_ref()).map_or("", String::as_str)
@@ -124,7 +87,7 @@ impl Arguments {
 
 /// Adoption on this server.
 struct Adoption<'a> {
-    shared: &'a Shared,
+    caller: &'a Caller,
     group: &'a GroupName,
     subject: Subject,
     settings: GroupConfig,
@@ -136,49 +99,43 @@ struct Adoption<'a> {
     data_dir: PathBuf,
 }
 
-/// Adopts the service, here and on the other servers.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let others = Others::connect(&arguments)?;
-    let exit = if is_adopted(&arguments)? {
-        print_line(&format!("{} was adopted here already", arguments.name()));
-        Exit::Done
-    } else {
-        adopt(shared, &arguments).await?
-    };
-    if exit == Exit::Done && !arguments.dry_run {
-        others.adopt(&arguments)?;
+/// Adopts the service on this server, unless that is done already.
+pub async fn run(caller: &Caller, request: &Request) -> Outcome {
+    if is_adopted(request)? {
+        caller.console.print(&format!("{} was adopted here already", request.name()));
+        return Ok(Exit::Done);
     }
-    Ok(exit)
+    adopt(caller, request).await
 }
 
 /// Whether an earlier adoption of this service was completed. Refuses a group whose service baton runs already.
-fn is_adopted(arguments: &Arguments) -> Result<bool, Failed> {
-    let (group, config) = (&arguments.group, load(&arguments.config)?);
+fn is_adopted(request: &Request) -> Result<bool, Failed> {
+    let (group, config) = (&request.group, load(&request.config)?);
     let Some(GroupConfig { unit, container, workers, .. }) = config.groups.get(group) else {
         return Ok(false);
     };
     let name = container.as_ref().and_then(|it| it.name.as_ref()).unwrap_or(&unit.name);
     let is_done =
-        name == arguments.name() && OwnFiles::load(&config.run_dir.join(group.as_str())).is_some();
+        name == request.name() && OwnFiles::load(&config.run_dir.join(group.as_str())).is_some();
     let has_release = current_link(&config.data_dir, group).exists();
     if !is_done && !unit.is_adopted() && has_release && unit_file::path(unit).exists() {
         let text = format!("{group} is the group of {}, which runs here already", unit.name);
         return Err(Failed::refused(text));
     }
-    match arguments.units.iter().skip(1).find(|worker| is_done && !workers.contains(worker)) {
+    match request.units.iter().skip(1).find(|worker| is_done && !workers.contains(worker)) {
         Some(worker) => Err(Failed::refused(format!(
             "{name} was adopted without {worker}. In {}, write units = {:?}, and run: systemctl restart baton",
-            arguments.config.display(),
-            arguments.units
+            request.config.display(),
+            request.units
         ))),
         None => Ok(is_done),
     }
 }
 
-async fn adopt(shared: &Shared, arguments: &Arguments) -> Outcome {
-    let Arguments { group, config: config_file, .. } = arguments;
-    let subject = Subject::inspect(arguments).await?;
-    let status: Status = shared.client().get("/v1/status").await?;
+async fn adopt(caller: &Caller, request: &Request) -> Outcome {
+    let Request { group, config: config_file, .. } = request;
+    let subject = Subject::inspect(request).await?;
+    let status: Status = caller.client.get("/v1/status").await?;
     let known = status.group(group);
     let version = known.and_then(|group| group.version.clone());
     let before = std::fs::read_to_string(config_file).map_err(|error| {
@@ -188,21 +145,21 @@ async fn adopt(shared: &Shared, arguments: &Arguments) -> Outcome {
     let after =
         after.map_err(|error| Failed::refused(format!("{}: {error}", config_file.display())))?;
     let definition = subject.missing_definition().filter(|_| version.is_none());
-    print_line(&subject.in_words());
-    if arguments.dry_run {
-        print_line(&format!("\nwould write {}:\n\n{after}", config_file.display()));
+    caller.console.print(&subject.in_words());
+    if request.dry_run {
+        caller.console.print(&format!("\nwould write {}:\n\n{after}", config_file.display()));
         if let Some((path, text)) = &definition {
-            print_line(&format!("would write {}:\n\n{text}", path.display()));
+            caller.console.print(&format!("would write {}:\n\n{text}", path.display()));
         }
-        print_line(&subject.preview());
+        caller.console.print(&subject.preview());
         return Ok(Exit::Done);
     }
-    if version.is_none() && signer_here(shared)?.is_none() {
+    if version.is_none() && signer_here(caller)?.is_none() {
         return Err(Failed::refused(format!(
             "{group} has no release yet, and this server has no key to make one. Adopt the service on the server that founded the mesh first, and then repeat this command"
         )));
     }
-    if !is_confirmed("Adopt it like this? To change something: baton adopt --help") {
+    if !caller.console.confirm("Adopt it like this? To change something: baton adopt --help") {
         return Err(Failed::refused("nothing was changed"));
     }
     if let Some((path, text)) = definition {
@@ -217,7 +174,7 @@ async fn adopt(shared: &Shared, arguments: &Arguments) -> Outcome {
         }
     };
     let adoption = Adoption {
-        shared,
+        caller,
         group,
         subject,
         settings: config
@@ -230,7 +187,7 @@ async fn adopt(shared: &Shared, arguments: &Arguments) -> Outcome {
         state: config.run_dir.join(group.as_str()),
         data_dir: config.data_dir,
     };
-    let adopted = adoption.complete(version, arguments.replace).await;
+    let adopted = adoption.complete(version, request.replace).await;
     // After a timeout or Ctrl-C, a restart may still be under way. The server must stay in the group until it is over.
     if adopted.as_ref().is_err_and(|failed| failed.exit != Exit::TimedOut) {
         adoption.undo().await?;
@@ -244,7 +201,7 @@ impl Adoption<'_> {
         if let Subject::Container(container) = &self.subject {
             container.watch(&self.settings.unit, &self.data_dir).await?;
         }
-        restart_daemon(self.shared).await?;
+        restart_daemon(self.caller).await?;
         match version {
             None => self.first().await,
             Some(version) => self.further(&version, replace).await,
@@ -254,7 +211,7 @@ impl Adoption<'_> {
     /// Makes the files of this server the first release of the group.
     async fn first(&self) -> Outcome {
         self.joined().await?;
-        let client = self.shared.client();
+        let client = &self.caller.client;
         let releases: Vec<ReleaseView> = client.get("/v1/releases").await?;
         // After an earlier adoption there is another release 0. The new one is named after the time.
         let is_taken = releases.iter().any(|release| release.version == FIRST);
@@ -272,15 +229,18 @@ impl Adoption<'_> {
             Some(_) => format!("the image of the container ({})", bytes(seeded.size_bytes)),
             None => format!("{} ({} files)", directory.display(), seeded.files),
         };
-        print_line(&format!("release {} = {content}; nothing was restarted", seeded.version));
+        self.caller
+            .console
+            .print(&format!("release {} = {content}; nothing was restarted", seeded.version));
         let started =
-            start(self.shared, self.group.clone(), seeded.release, Direction::Forward).await?;
-        follow(self.shared, self.group, started, false, COUNTED_WITHIN).await
+            deploy::start(self.caller, self.group.clone(), seeded.release, Direction::Forward)
+                .await?;
+        wait(self.caller, self.group, started.rollout, COUNTED_WITHIN).await
     }
 
     async fn image(&self) -> Result<Option<TempDir>, Failed> {
         let Subject::Container(container) = &self.subject else { return Ok(None) };
-        print_line("reading the image");
+        self.caller.console.print("reading the image");
         container.files().await.map(Some)
     }
 
@@ -296,18 +256,20 @@ impl Adoption<'_> {
         self.record(release)?;
         self.counted().await?;
         if difference.is_none() {
-            print_line(&format!("identical to release {version}; nothing was restarted"));
+            self.caller
+                .console
+                .print(&format!("identical to release {version}; nothing was restarted"));
             return Ok(Exit::Done);
         }
-        print_line(&format!("restarting with release {version} under a permit"));
-        restart_here(self.shared, self.group).await
+        self.caller.console.print(&format!("restarting with release {version} under a permit"));
+        restart_here(self.caller, self.group).await
     }
 
     /// Waits until the log has the group, which this node joins after the start of its daemon.
     async fn joined(&self) -> Result<(), Failed> {
         let until = Instant::now() + JOINED_WITHIN;
         loop {
-            let status: Status = self.shared.client().get("/v1/status").await?;
+            let status: Status = self.caller.client.get("/v1/status").await?;
             if status.groups.iter().any(|it| it.name == self.group.as_str() && it.members > 0) {
                 return Ok(());
             }
@@ -323,10 +285,10 @@ impl Adoption<'_> {
     async fn fetched(&self, version: &str) -> Result<(ReleaseId, PathBuf), Failed> {
         let until = Instant::now() + FETCHED_WITHIN;
         loop {
-            let status: Status = self.shared.client().get("/v1/status").await?;
+            let status: Status = self.caller.client.get("/v1/status").await?;
             let group = status.group(self.group);
             let service = group.and_then(|group| group.service.clone());
-            let releases: Vec<ReleaseView> = self.shared.client().get("/v1/releases").await?;
+            let releases: Vec<ReleaseView> = self.caller.client.get("/v1/releases").await?;
             let staged = releases.iter().find(|it| {
                 it.staged_here && it.version == version && Some(&it.service) == service.as_ref()
             });
@@ -343,10 +305,10 @@ impl Adoption<'_> {
     /// Waits until the service counts as a member of the group.
     async fn counted(&self) -> Result<(), Failed> {
         let until = Instant::now() + COUNTED_WITHIN;
-        let me = join::admitted(self.shared).await?;
+        let me = daemon::admitted(self.caller).await?;
         loop {
             let path = format!("/v1/rollouts/{}", self.group);
-            let rollout: RolloutView = self.shared.client().get(&path).await?;
+            let rollout: RolloutView = self.caller.client.get(&path).await?;
             let here = rollout.nodes.iter().find(|node| node.name == me);
             if here.is_some_and(|node| node.standing == Standing::Counted) {
                 return Ok(());
@@ -368,42 +330,40 @@ impl Adoption<'_> {
 
     /// Takes this server out of the group again. The service was not touched.
     async fn undo(&self) -> Result<(), Failed> {
-        leave(self.shared, self.group, self.config_file, &self.before).await?;
+        leave(self.caller, self.group, self.config_file, &self.before).await?;
         let current = current_link(&self.data_dir, self.group);
         clean_up(&self.settings, &current, &self.state).await
     }
 }
 
 /// Restarts the service on this server alone, under a permit.
-pub async fn restart_here(shared: &Shared, group: &GroupName) -> Outcome {
-    let node = join::admitted(shared).await?.parse().map_err(Failed::error)?;
-    let path = format!("/v1/groups/{group}/restart");
-    let request = RestartRequest { node: Some(node), person: person() };
-    let started = shared.client().post(&path, &request).await?;
-    follow(shared, group, started, false, FETCHED_WITHIN).await
+pub async fn restart_here(caller: &Caller, group: &GroupName) -> Outcome {
+    let node = daemon::admitted(caller).await?.parse().map_err(Failed::error)?;
+    let started = deploy::restart(caller, group, Some(node)).await?;
+    wait(caller, group, started.rollout, FETCHED_WITHIN).await
 }
 
 /// Takes this server out of a group. The config must not name the group any more, or the node would join it again.
 pub async fn leave(
-    shared: &Shared,
+    caller: &Caller,
     group: &GroupName,
     config_file: &Path,
     config: &str,
 ) -> Result<(), Failed> {
     write(config_file, config)?;
-    restart_daemon(shared).await?;
+    restart_daemon(caller).await?;
     let path = format!("/v1/groups/{group}/leave");
     let request = ByPerson { person: person() };
-    shared.client().post(&path, &request).await.map(|_: Accepted| ())
+    caller.client.post(&path, &request).await.map(|_: Accepted| ())
 }
 
 /// Makes the daemon read its config file. The services go on.
-async fn restart_daemon(shared: &Shared) -> Result<(), Failed> {
-    if !daemon::restart(shared)? {
+async fn restart_daemon(caller: &Caller) -> Result<(), Failed> {
+    if !daemon::restart(caller)? {
         let text = format!("this needs the daemon under systemd, with its data in {DATA_DIR}");
         return Err(Failed::refused(text));
     }
-    join::admitted(shared).await.map(drop)
+    daemon::admitted(caller).await.map(drop)
 }
 
 /// Loads the config file of this node.
@@ -417,17 +377,4 @@ fn write(path: &Path, text: &str) -> Result<(), Failed> {
 
 fn parsed(release: &str) -> Result<ReleaseId, Failed> {
     release.parse().map_err(Failed::error)
-}
-
-fn in_words(differences: &BTreeSet<Difference>) -> String {
-    let line = |difference: &Difference| match difference {
-        Difference::Changed(path) => format!("  differs      {}", path.display()),
-        Difference::Added(path) => format!("  only here    {}", path.display()),
-        Difference::Missing(path) => format!("  missing here {}", path.display()),
-    };
-    let mut lines: Vec<_> = differences.iter().take(NAMED_MAX).map(line).collect();
-    if differences.len() > NAMED_MAX {
-        lines.push(format!("  and {} more", differences.len() - NAMED_MAX));
-    }
-    lines.join("\n")
 }

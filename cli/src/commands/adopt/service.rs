@@ -13,7 +13,7 @@ use baton_node::service::secrets::Secrets;
 use baton_node::service::systemd::{Systemd, UnitSettings, UnitState};
 use baton_protocol::artifact::service::Probe;
 
-use super::Arguments;
+use super::Request;
 use crate::exit::Failed;
 
 /// Paths at which services usually say whether they are ready.
@@ -38,18 +38,18 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// Asks systemd and the kernel for everything that the arguments leave open.
-    pub(super) async fn inspect(arguments: &Arguments) -> Result<Self, Failed> {
+    /// Asks systemd and the kernel for everything that the request leaves open.
+    pub(super) async fn inspect(request: &Request) -> Result<Self, Failed> {
         let (name, workers) =
-            (arguments.name(), arguments.units.iter().skip(1).cloned().collect::<Vec<_>>());
+            (request.name(), request.units.iter().skip(1).cloned().collect::<Vec<_>>());
         let mut systemd = Systemd::default();
         let process = process_of(&mut systemd, name).await?;
         for worker in &workers {
             process_of(&mut systemd, worker).await?;
         }
         let settings = systemd.settings(name).await.map_err(Failed::error)?;
-        let directory = directory(arguments, &settings)?;
-        let persist = match arguments.persist.as_slice() {
+        let directory = directory(request, &settings)?;
+        let persist = match request.persist.as_slice() {
             [] => kept_by_server(&directory, process),
             named => named.to_vec(),
         };
@@ -58,11 +58,11 @@ impl Service {
             let text = format!("--persist {}: is not in {directory}", missing.display());
             return Err(Failed::refused(text));
         }
-        let port = match arguments.port {
+        let port = match request.port {
             Some(port) => port,
             None => only_port(&ports_in(&settings.cgroup))?,
         };
-        let ready = readiness(arguments.ready.as_deref(), port).await?;
+        let ready = readiness(request.ready.as_deref(), port).await?;
         let user = if settings.user.is_empty() { "root".to_owned() } else { settings.user };
         Ok(Self { unit, workers, port, user, ready })
     }
@@ -119,18 +119,17 @@ pub(super) fn definition(name: &str, ready: &Probe, port: u16) -> String {
     )
 }
 
-fn directory(arguments: &Arguments, settings: &UnitSettings) -> Result<String, Failed> {
+fn directory(request: &Request, settings: &UnitSettings) -> Result<String, Failed> {
     if !settings.root.is_empty() {
-        let text = format!("{} has a RootDirectory, which is not supported", arguments.name());
+        let text = format!("{} has a RootDirectory, which is not supported", request.name());
         return Err(Failed::refused(text));
     }
-    let named = arguments.directory.clone().or_else(|| {
+    let named = request.directory.clone().or_else(|| {
         let directory = settings.directory.trim_start_matches('!');
         (!directory.is_empty() && directory != "~").then(|| directory.to_owned())
     });
     named.ok_or_else(|| {
-        let text =
-            format!("{} has no WorkingDirectory: name it with --directory", arguments.name());
+        let text = format!("{} has no WorkingDirectory: name it with --directory", request.name());
         Failed::refused(text)
     })
 }

@@ -8,9 +8,10 @@ use baton_node::service::systemd::drop_in;
 use baton_node::store::SERVICE_FILE;
 use baton_protocol::id::GroupName;
 
+use super::Request;
 use super::container::RunningContainer;
 use super::service::Service;
-use super::{Arguments, in_words};
+use crate::commands::adopt::changes::in_words;
 use crate::exit::Failed;
 use crate::image;
 
@@ -21,12 +22,12 @@ pub(super) enum Subject {
 }
 
 impl Subject {
-    pub(super) async fn inspect(arguments: &Arguments) -> Result<Self, Failed> {
-        Ok(match &arguments.container {
+    pub(super) async fn inspect(request: &Request) -> Result<Self, Failed> {
+        Ok(match &request.container {
             Some(name) => {
-                Self::Container(Box::new(RunningContainer::inspect(arguments, name).await?))
+                Self::Container(Box::new(RunningContainer::inspect(request, name).await?))
             }
-            None => Self::Unit(Box::new(Service::inspect(arguments).await?)),
+            None => Self::Unit(Box::new(Service::inspect(request).await?)),
         })
     }
 

@@ -16,12 +16,11 @@ use baton_node::store::read_service_file;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::artifact::path::SafePath;
 use baton_protocol::artifact::service::{self, ServiceFile};
-use baton_protocol::id::{ServiceName, Version};
+use baton_protocol::id::{GroupName, ServiceName, Version};
 
+use crate::caller::Caller;
 use crate::commands::definition::files_of;
-use crate::commands::deploy::{Arguments, tell};
 use crate::commands::source::Source;
-use crate::context::Shared;
 use crate::exit::{Exit, Failed};
 
 /// Files that are ready to be released.
@@ -32,45 +31,59 @@ pub enum Built {
     Release(String),
 }
 
+/// Release that a build is to make.
+pub struct Wanted<'a> {
+    /// Group that is to run the release.
+    pub group: &'a GroupName,
+    /// Service, instead of the one in `baton.toml`.
+    pub service: Option<&'a ServiceName>,
+    /// Version, instead of the one that the commit suggests.
+    pub version: Option<&'a Version>,
+}
+
 /// Runs the build of a repository, if it has one. Other files are released as they are.
 ///
 /// # Errors
 /// The build has failed, or cannot run on this server.
-pub async fn run(shared: &Shared, arguments: &Arguments, source: &Source) -> Result<Built, Failed> {
+pub async fn run(
+    caller: &Caller,
+    source: &Source,
+    Wanted { group, service, version }: Wanted<'_>,
+) -> Result<Built, Failed> {
     let (text, file) = definition_of(source)?;
-    let service = arguments.service.as_ref().or(file.service.as_ref());
+    let service = service.or(file.service.as_ref());
     // Without a service and its definition, the daemon refuses the files, and says why.
     let (Some(build), Some(service), true) = (file.build, service, file.spec.is_some()) else {
         return Ok(Built::Directory(source.path.clone()));
     };
-    let version = arguments.version.as_ref().or(source.version.as_ref());
+    let version = version.or(source.version.as_ref());
     if let (Some(version), Some(origin)) = (version, &source.origin)
-        && let Some(release) = earlier(shared, service, version).await?
+        && let Some(release) = earlier(caller, service, version).await?
     {
-        return reuse(shared, &release, origin);
+        return reuse(caller, &release, origin);
     }
-    let directory = format!("/v1/build-directories/{}", arguments.group);
-    let directory: PathBuf = shared.client().get(&directory).await?;
-    tell(shared, || format!("building {service} in {}", directory.display()));
-    unit::run(shared, &arguments.group, &directory, &source.path, &build).await?;
+    let directory = format!("/v1/build-directories/{group}");
+    let directory: PathBuf = caller.client.get(&directory).await?;
+    caller.tell(|| format!("building {service} in {}", directory.display()));
+    unit::run(caller, group, &directory, &source.path, &build).await?;
     let output = output(&source.path, build.output.as_ref(), &text)?;
     Ok(Built::Directory(output))
 }
 
 /// Returns the release that has this version already.
 async fn earlier(
-    shared: &Shared,
+    caller: &Caller,
     service: &ServiceName,
     version: &Version,
 ) -> Result<Option<ReleaseView>, Failed> {
-    let releases: Vec<ReleaseView> = shared.client().get("/v1/releases").await?;
+    let releases: Vec<ReleaseView> = caller.client.get("/v1/releases").await?;
     let is_same =
         |it: &ReleaseView| it.service == service.as_str() && it.version == version.as_str();
     Ok(releases.into_iter().find(is_same))
 }
 
 /// Uses a release instead of a build. Hardly any build makes the same files twice, and the files of a version never change.
-fn reuse(shared: &Shared, release: &ReleaseView, origin: &Origin) -> Result<Built, Failed> {
+fn reuse(caller: &Caller, release: &ReleaseView, origin: &Origin) -> Result<Built, Failed> {
     let ReleaseView { service, version, .. } = release;
     let is_of_commit = |it: &Origin| !it.is_modified && it.commit == origin.commit;
     if !release.origin.as_ref().is_some_and(is_of_commit) {
@@ -78,7 +91,7 @@ fn reuse(shared: &Shared, release: &ReleaseView, origin: &Origin) -> Result<Buil
             "release {service} {version} was made from other files; choose another --version"
         )));
     }
-    tell(shared, || {
+    caller.tell(|| {
         format!(
             "release {service} {version} was built before; to build it again, choose another --version"
         )
@@ -86,7 +99,7 @@ fn reuse(shared: &Shared, release: &ReleaseView, origin: &Origin) -> Result<Buil
     match (release.registered, release.staged_here) {
         (true, _) => Ok(Built::Release(release.id.clone())),
         // An earlier attempt has ended before the mesh knew the release.
-        (false, true) => Ok(Built::Directory(files_of(&shared.data_dir, release))),
+        (false, true) => Ok(Built::Directory(files_of(&caller.data_dir, release))),
         (false, false) => Err(Failed {
             message: "another server has built this release, and the mesh does not know it yet; run the same command again"
                 .to_owned(),

@@ -8,10 +8,12 @@ use std::pin::pin;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use baton_node::host::systemctl::{escaped, systemctl};
 use baton_node::host::user;
 use baton_node::service::systemd::Systemd;
 use baton_node::service::systemd::journal::last_lines;
 use baton_node::service::systemd::task::TaskState;
+use baton_node::wall_clock::since_1970;
 use baton_protocol::artifact::service::BuildSpec;
 use baton_protocol::id::GroupName;
 use tokio::io::{
@@ -20,12 +22,8 @@ use tokio::io::{
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use crate::commands::daemon::systemctl;
-use crate::commands::run::escaped;
-use crate::context::Shared;
+use crate::caller::Caller;
 use crate::exit::{Exit, Failed};
-use crate::output::tell_line;
-use crate::value::since_1970;
 
 /// Directory of the files that stay for the next build, below `/var/cache`.
 const CACHE: &str = "baton";
@@ -91,7 +89,7 @@ const SETTINGS: [&str; 23] = [
 /// # Errors
 /// The build has failed. The message has its last lines.
 pub async fn run(
-    shared: &Shared,
+    caller: &Caller,
     group: &GroupName,
     directory: &Path,
     checkout: &Path,
@@ -103,7 +101,7 @@ pub async fn run(
     let guard = Guard::start(&unit, checkout)?;
     user::ensure(&user).map_err(|error| Failed::error(format!("the user {user}: {error}")))?;
     give(checkout, &user)?;
-    let settings = settings(shared, group, directory, checkout, build);
+    let settings = settings(caller, group, directory, checkout, build);
     let mut command = tokio::process::Command::new("systemd-run");
     command.args(["--quiet", "--wait", "--pipe", &format!("--unit={unit}")]);
     for setting in SETTINGS.into_iter().chain(settings.iter().map(String::as_str)) {
@@ -120,7 +118,7 @@ pub async fn run(
     let ended = match running.stdout.take() {
         None => running.wait().await,
         Some(output) => {
-            let mut shown = pin!(show(output, &mut lines));
+            let mut shown = pin!(show(|line| caller.console.warn(line), output, &mut lines));
             tokio::select! {
                 () = &mut shown => running.wait().await,
                 ended = running.wait() => {
@@ -153,7 +151,7 @@ async fn last_words(errors: impl AsyncRead + Unpin) -> String {
 
 /// Returns the settings that differ from build to build.
 fn settings(
-    shared: &Shared,
+    caller: &Caller,
     group: &GroupName,
     directory: &Path,
     checkout: &Path,
@@ -168,8 +166,8 @@ fn settings(
         format!("Environment=HOME=/var/cache/{CACHE}/{group}"),
         // Python then writes bytecode that stays valid on other servers, where the files have other times.
         format!("Environment=SOURCE_DATE_EPOCH={}", since_1970().as_secs()),
-        format!("InaccessiblePaths=-{}", shared.socket_path().display()),
-        format!("TemporaryFileSystem={}:ro", shared.data_dir.display()),
+        format!("InaccessiblePaths=-{}", caller.socket.display()),
+        format!("TemporaryFileSystem={}:ro", caller.data_dir.display()),
         format!("BindPaths={checkout}:{directory}"),
         format!("WorkingDirectory={directory}"),
     ]
@@ -177,7 +175,7 @@ fn settings(
 
 /// Prints the output of a build as it comes, and keeps its last lines. Standard output is for results, so this goes to standard
 /// error.
-async fn show(output: impl AsyncRead + Unpin, last: &mut VecDeque<String>) {
+async fn show(warn: impl Fn(&str), output: impl AsyncRead + Unpin, last: &mut VecDeque<String>) {
     let mut output = BufReader::new(output);
     loop {
         let mut line = Vec::new();
@@ -188,7 +186,7 @@ async fn show(output: impl AsyncRead + Unpin, last: &mut VecDeque<String>) {
         let line = String::from_utf8_lossy(&line);
         // A progress bar writes over its line again and again.
         let line = line.trim_end().rsplit('\r').next().unwrap_or_default();
-        tell_line(line);
+        warn(line);
         if last.len() == LINES {
             last.pop_front();
         }
@@ -290,7 +288,7 @@ mod tests {
         let output: String = (0..20).map(|number| format!("line {number}\n")).collect();
         let output = format!("{output}10 %\r100 %\nlast");
         let mut lines = VecDeque::new();
-        show(output.as_bytes(), &mut lines).await;
+        show(|_| {}, output.as_bytes(), &mut lines).await;
         assert_eq!(lines.len(), LINES);
         assert_eq!(lines.iter().skip(7).collect::<Vec<_>>(), ["line 19", "100 %", "last"]);
     }

@@ -8,7 +8,7 @@ use std::path::Path;
 use baton_node::disk::STATE_FILE;
 
 use super::Finding;
-use crate::context::Shared;
+use crate::caller::Caller;
 use crate::exit::Failed;
 
 /// Files that only the daemon's user may read.
@@ -57,13 +57,13 @@ fn judge(directory: Access, file: Access, path: &Path) -> Option<Finding> {
 ///
 /// # Errors
 /// Fails if the caller may not talk to the daemon.
-pub fn check_daemon(shared: &Shared) -> Result<Option<Finding>, Failed> {
-    let Err(error) = UnixStream::connect(shared.socket_path()) else { return Ok(None) };
+pub fn check_daemon(caller: &Caller) -> Result<Option<Finding>, Failed> {
+    let Err(error) = UnixStream::connect(&caller.socket) else { return Ok(None) };
     if error.kind() == ErrorKind::PermissionDenied {
         return Err(Failed::refused("only the user of the daemon may do this: sudo baton doctor"));
     }
-    let (problem, fix) = match shared.data_dir.join("mesh").exists() {
-        true if is_full(&shared.data_dir) => (
+    let (problem, fix) = match caller.data_dir.join("mesh").exists() {
+        true if is_full(&caller.data_dir) => (
             "the daemon does not run, and the disk of its data directory is full",
             "make room there; the daemon then starts by itself",
         ),

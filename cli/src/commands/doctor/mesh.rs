@@ -1,16 +1,14 @@
 //! Checks of the mesh as a whole.
 
-use baton_node::api::view::{GroupView, RolloutState, Status};
+use baton_node::api::view::{GroupView, RolloutState, Status, first_line};
 
 use super::{Finding, Observations};
-use crate::commands::status::not_a_member;
-use crate::output::first_line;
 
 /// Explains why this server is not a member of a mesh.
 pub fn membership(status: &Status) -> Option<Finding> {
     let name = "this server";
     let fix = "open tcp/7400 on the servers of the mesh; for a new token, run there: baton token";
-    status.node.is_none().then(|| Finding::of("membership", name, not_a_member(status), fix))
+    status.node.is_none().then(|| Finding::of("membership", name, status.why_no_member(), fix))
 }
 
 /// Checks that the voters have a leader.

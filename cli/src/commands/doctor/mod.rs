@@ -1,4 +1,4 @@
-//! `baton doctor`: finds common mistakes, and names the command that corrects each.
+//! Rules that say whether all is well.
 
 mod balancer;
 pub mod connections;
@@ -12,10 +12,9 @@ use baton_node::api::health::MeshHealth;
 use baton_node::api::view::Status;
 use serde::Serialize;
 
+use crate::caller::Caller;
 use crate::client::Client;
-use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
-use crate::output::show;
+use crate::exit::Failed;
 
 /// Problem, and the way to correct it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -52,7 +51,9 @@ const REBOOT_TIMER: &str = "/etc/systemd/system/timers.target.wants/baton-reboot
 
 /// State of the mesh that the checks judge.
 pub struct Observations {
+    /// State of the mesh.
     pub status: Status,
+    /// Self-checks of the servers.
     pub health: MeshHealth,
     /// Whether the package's timer for reboots is enabled on this server.
     pub reboots_by_timer: bool,
@@ -67,25 +68,17 @@ impl Observations {
     }
 }
 
-#[derive(Serialize)]
-struct Report {
-    well: bool,
-    findings: Vec<Finding>,
-}
-
 /// Checks this server, and with the help of the others the whole mesh.
-pub async fn run(shared: &Shared) -> Outcome {
-    let mut findings = files::check(&shared.data_dir);
-    match files::check_daemon(shared)? {
+pub async fn examine(caller: &Caller) -> Result<Vec<Finding>, Failed> {
+    let mut findings = files::check(&caller.data_dir);
+    match files::check_daemon(caller)? {
         Some(finding) => findings.push(finding),
         None => {
-            let seen = Observations::collect(&shared.client()).await?;
+            let seen = Observations::collect(&caller.client).await?;
             findings.extend(judge(&seen));
         }
     }
-    let report = Report { well: findings.is_empty(), findings };
-    show(shared.output, &report, in_words);
-    Ok(if report.well { Exit::Done } else { Exit::Paused })
+    Ok(findings)
 }
 
 fn judge(seen: &Observations) -> Vec<Finding> {
@@ -110,13 +103,6 @@ fn judge(seen: &Observations) -> Vec<Finding> {
         balancer::reboots,
     ];
     checks.into_iter().flat_map(|check| check(seen)).collect()
-}
-
-fn in_words(report: &Report) -> String {
-    if report.well {
-        return "all is well".to_owned();
-    }
-    report.findings.iter().map(Finding::to_text).collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]
@@ -144,7 +130,6 @@ mod tests {
     #[test]
     fn three_servers_without_a_problem_are_well() {
         assert_eq!(judge(&three_servers()), []);
-        assert_eq!(in_words(&Report { well: true, findings: Vec::new() }), "all is well");
     }
 
     #[test]

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use baton_node::api::health::{FollowerState, NodeHealth, ServiceProblem};
+use baton_node::api::view::bytes;
 
 use super::{Finding, Observations};
-use crate::output::bytes;
 
 /// Free space below which a disk is nearly full. A release with its unpacked files often needs that much.
 const DISK_FREE_MIN: u64 = 1 << 30;

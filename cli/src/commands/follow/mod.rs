@@ -1,4 +1,7 @@
-//! `baton follow`: deploys each push to a branch, or each release on GitHub, without a CI system.
+//! Deployment of each push to a branch, or of each release on GitHub, without a CI system. This runs in a process of its own.
+//!
+//! * `source`: what is followed; `webhook`: starts a check early; `report`: tells GitHub the results
+//! * `unit`: the systemd unit of the process; [`state`]: what the daemon learns of it
 
 mod report;
 mod source;
@@ -12,27 +15,25 @@ use std::time::{Duration, Instant};
 
 use baton_node::api::health::FollowerState;
 use baton_node::api::request::Accepted;
-use baton_node::api::view::{PastRollout, ReleaseView, RolloutState, Status};
+use baton_node::api::view::{PastRollout, ReleaseView, RolloutState, Status, first_line};
 use baton_node::driver::SeedError;
 use baton_node::follow::state;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::GroupName;
 use tokio::sync::Notify;
 
-use crate::commands::asset::AssetArguments;
-use crate::commands::credential::signer_here;
-use crate::commands::deploy;
-use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
+use crate::admission::credential::signer_here;
+use crate::caller::Caller;
+use crate::commands::asset::AssetChoice;
+use crate::deploy;
+use crate::deploy::{Request, plan};
+use crate::exit::{Exit, Failed};
 use crate::git::Repository;
-use crate::github::{self, Github, read_token};
-use crate::output::{first_line, print_line};
-use crate::signals::Signals;
-use crate::value::parse_duration;
+use crate::github::{Github, read_token};
 use report::{Report, Reporter, State};
 use source::{Latest, Source, Target};
 
-pub use unit::{UnfollowArguments, unfollow};
+pub use unit::uninstall;
 
 /// Shortest pause between two checks, however many webhooks arrive. Also the pause while a rollout is under way.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -40,92 +41,60 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// Longest pause between two attempts to deploy a push or a release that is refused.
 const RETRY_MAX: Duration = Duration::from_secs(3600);
 
-/// Deploy each push to a branch, or each release on GitHub.
-///
-/// This server looks for new commits, and deploys the latest one. A commit is deployed once: after it has failed, or after you have
-/// gone back to an older release, the next push is the next deployment. For safety, several servers can follow the same branch: the
-/// mesh lets one of them deploy. The same holds for releases.
-///
-/// Examples:
-///
-///   baton follow github:acme/shop#main -g web
-///
-///   baton follow github:acme/shop --releases --asset 'shop-*.tar.gz' -g web
-///
-///   baton unfollow -g web
-#[derive(Debug, clap::Args)]
-pub struct Arguments {
-    /// Branch to follow: github:OWNER/REPOSITORY#BRANCH, or git+URL#BRANCH. With --releases: github:OWNER/REPOSITORY.
-    source: String,
-    /// Deploy the release that GitHub marks as the latest, whenever that changes.
-    #[arg(long)]
-    releases: bool,
-    /// Archive to deploy, which is attached to each release. baton waits until it is there. In the name, * stands for any
-    /// characters: 'shop-*.tar.gz'.
-    #[arg(long, value_name = "NAME", requires = "releases")]
-    asset: Option<String>,
+/// Source that a server follows for a group.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Branch or repository, as a person has written it.
+    pub source: String,
+    /// Whether the releases on GitHub are followed, and not a branch.
+    pub releases: bool,
+    /// Name of the archive that is attached to each release.
+    pub asset: Option<String>,
     /// Group to deploy to.
-    #[arg(short, long)]
-    group: GroupName,
-    /// Deploy a commit only when this other group runs it, for example because both migrate the same database.
-    #[arg(long, value_name = "GROUP")]
-    after: Option<GroupName>,
-    /// Time between two checks. At least 3m for releases without --token-file, because GitHub then answers few requests.
-    #[arg(long, default_value = "1m", value_parser = parse_duration)]
-    every: Duration,
-    /// Address for webhooks, such as 0.0.0.0:7404. Each webhook starts a check at once, whoever sends it and whatever it says.
-    #[arg(long, value_name = "IP:PORT")]
-    webhook: Option<SocketAddr>,
-    /// File with a GitHub token, to read a private repository and to report the result of each deployment. The token needs the rights
-    /// "Contents: read", "Commit statuses: write" and "Deployments: write".
-    #[arg(long)]
-    token_file: Option<PathBuf>,
-    /// Address of GitHub's API. For GitHub Enterprise: https://HOST/api/v3
-    #[arg(long, default_value = github::API)]
-    api: String,
-    /// Check from here until Ctrl-C, instead of in the background.
-    #[arg(long)]
-    foreground: bool,
+    pub group: GroupName,
+    /// Group that gets each push first.
+    pub after: Option<GroupName>,
+    /// Time between two checks.
+    pub every: Duration,
+    /// Address for webhooks.
+    pub webhook: Option<SocketAddr>,
+    /// Full path of the file with a token of GitHub.
+    pub token_file: Option<PathBuf>,
+    /// Address of GitHub's API.
+    pub api: String,
 }
 
-/// Follows a source here, or installs a systemd unit that does.
-pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
-    check_key(shared, &arguments.group)?;
-    if arguments.after.as_ref() == Some(&arguments.group) {
-        return Err(Failed::refused("--after needs another group than -g"));
+/// Installs and starts a systemd unit that follows the source. Returns the name of the unit.
+pub async fn install(caller: &Caller, settings: &Settings) -> Result<String, Failed> {
+    let mut follower = Follower::new(caller, settings)?;
+    // This finds a wrong address or a missing right before anything is installed.
+    if let Latest::Incomplete(why) = follower.latest().await? {
+        caller.tell(|| why);
     }
-    if let Some(path) = &mut arguments.token_file {
-        // The unit runs in another directory.
-        let full = path.canonicalize();
-        *path = full.map_err(|error| Failed::refused(format!("{}: {error}", path.display())))?;
-    }
-    let mut follower = Follower::new(shared, &arguments)?;
-    if !arguments.foreground {
-        // This finds a wrong address or a missing right before anything is installed.
-        if let Latest::Incomplete(why) = follower.latest().await? {
-            deploy::tell(shared, || why);
-        }
-        follower.past().await?;
-        follower.past_of(follower.after.unwrap_or(follower.group)).await?;
-        return unit::install(shared, &arguments, follower.source.repository()).await;
-    }
+    follower.past().await?;
+    follower.past_of(follower.after.unwrap_or(follower.group)).await?;
+    unit::install(caller, settings, follower.source.repository()).await
+}
+
+/// Follows the source in this process, until `end` completes.
+pub async fn run(caller: &Caller, settings: &Settings, end: impl Future) -> Result<(), Failed> {
+    let mut follower = Follower::new(caller, settings)?;
     let trigger = Arc::new(Notify::new());
-    if let Some(address) = arguments.webhook {
+    if let Some(address) = settings.webhook {
         tokio::spawn(webhook::listen(address, Arc::clone(&trigger)).await?);
     }
-    let mut signals = Signals::catch()?;
     tokio::select! {
-        () = follower.follow(arguments.every, &trigger) => {}
-        _ = signals.next() => {}
+        () = follower.follow(settings.every, &trigger) => {}
+        _ = end => {}
     }
-    let _ = state::remove(&shared.data_dir, &arguments.group); // none before the first check
-    Ok(Exit::Done)
+    let _ = state::remove(&caller.data_dir, &settings.group); // none before the first check
+    Ok(())
 }
 
 /// Checks that this server may make releases and deploy them. Otherwise it would report each push as a failure, although another
 /// server may deploy it.
-fn check_key(shared: &Shared, group: &GroupName) -> Result<(), Failed> {
-    let signer = signer_here(shared)?;
+fn check_key(caller: &Caller, group: &GroupName) -> Result<(), Failed> {
+    let signer = signer_here(caller)?;
     let rights = signer.as_ref().map(|signer| &signer.credential().rights);
     let may_deploy = rights.is_some_and(|rights| {
         let may_order = rights.groups.contains(group) || rights.deployments.contains(group);
@@ -136,7 +105,7 @@ fn check_key(shared: &Shared, group: &GroupName) -> Result<(), Failed> {
 
 /// Checks a source, and deploys what is new there.
 struct Follower<'a> {
-    shared: &'a Shared,
+    caller: &'a Caller,
     source: Source,
     group: &'a GroupName,
     /// Group that gets each target first.
@@ -169,34 +138,39 @@ struct Attempts {
 }
 
 impl<'a> Follower<'a> {
-    fn new(shared: &'a Shared, arguments: &'a Arguments) -> Result<Self, Failed> {
-        let Arguments { source, group, api, .. } = arguments;
+    fn new(caller: &'a Caller, settings: &'a Settings) -> Result<Self, Failed> {
+        let Settings { source, group, api, .. } = settings;
+        check_key(caller, group)?;
         let repository = Repository::parse(source).ok_or_else(|| {
             let text = format!(
                 "{source} names no repository: write github:OWNER/REPOSITORY#BRANCH, or put git+ before an address of git: git+URL#BRANCH"
             );
             Failed::refused(text)
         })?;
-        let token = arguments.token_file.as_deref().map(read_token).transpose()?;
+        let token = settings.token_file.as_deref().map(read_token).transpose()?;
         let repository = repository.with_token(token);
         let reporter = match repository.token() {
-            Some(_) => Some(Reporter::new(Github::of(&repository, api)?, group)),
+            Some(_) => Some(Reporter::new(
+                Github::of(&repository, api)?,
+                group,
+                Arc::clone(&caller.console),
+            )),
             None => None,
         };
-        let source = match arguments.releases {
+        let source = match settings.releases {
             true => {
-                let (asset, api) = (arguments.asset.clone(), Some(api.clone()));
-                let asset = AssetArguments { asset, api, ..AssetArguments::default() };
+                let (asset, api) = (settings.asset.clone(), Some(api.clone()));
+                let asset = AssetChoice { asset, api, ..AssetChoice::default() };
                 Source::releases(repository, asset)?
             }
             false => Source::Branch(repository),
         };
         let (latest, under_way, settled, refused) = (None, None, None, None);
         Ok(Self {
-            shared,
+            caller,
             source,
             group,
-            after: arguments.after.as_ref(),
+            after: settings.after.as_ref(),
             reporter,
             latest,
             under_way,
@@ -208,13 +182,13 @@ impl<'a> Follower<'a> {
 
     /// Checks the source again and again.
     async fn follow(&mut self, every: Duration, trigger: &Notify) {
-        print_line(&format!("following {} for {}", self.source, self.group));
+        self.caller.console.print(&format!("following {} for {}", self.source, self.group));
         let mut last_obstacle = String::new();
         loop {
             let waited = self.waits_for.take();
             let checked = self.check().await;
             if let Some(reason) = self.waits_for.as_ref().filter(|_| self.waits_for != waited) {
-                print_line(reason);
+                self.caller.console.print(reason);
             }
             self.record(checked.as_ref().err());
             let waits = match checked {
@@ -225,7 +199,7 @@ impl<'a> Follower<'a> {
                 Err(failed) => {
                     // An obstacle that lasts is reported once.
                     if failed.message != last_obstacle {
-                        print_line(&failed.message);
+                        self.caller.console.print(&failed.message);
                         last_obstacle = failed.message;
                     }
                     false
@@ -261,7 +235,7 @@ impl<'a> Follower<'a> {
             waits: frozen.or(self.waits_for.as_ref()).map(|it| first_line(it).to_owned()),
             obstacle: failure.or(refusal).map(|it| first_line(&it).to_owned()),
         };
-        let _ = state::store(&self.shared.data_dir, &state);
+        let _ = state::store(&self.caller.data_dir, &state);
     }
 
     /// Reports the result of the last deployment, and begins the next one. Returns whether a rollout is under way: then only the mesh
@@ -323,7 +297,7 @@ impl<'a> Follower<'a> {
     }
 
     async fn past_of(&self, group: &GroupName) -> Result<Vec<PastRollout>, Failed> {
-        self.shared.client().get(&format!("/v1/groups/{group}/rollouts")).await
+        self.caller.client.get(&format!("/v1/groups/{group}/rollouts")).await
     }
 
     /// Returns whether the group that goes first runs the target.
@@ -346,9 +320,9 @@ impl<'a> Follower<'a> {
             return Ok(false);
         }
         // The first check after a freeze window deploys whatever is the latest by then.
-        deploy::check_freeze(&deploy::planned(&self.shared.client(), self.group, None).await?)?;
+        plan::check_freeze(&plan::planned(&self.caller.client, self.group, None).await?)?;
         let last = self.refused.take().filter(is_same);
-        print_line(&format!("new {target}"));
+        self.caller.console.print(&format!("new {target}"));
         let known = self.release_of(target).await?;
         let started = Instant::now();
         let Err(failed) = self.begin(target, known.clone()).await else {
@@ -381,27 +355,27 @@ impl<'a> Follower<'a> {
 
     /// Starts the rollout of the release `known`, or else of a new one.
     async fn begin(&self, target: &Target, known: Option<String>) -> Result<Accepted, Failed> {
-        let (shared, group) = (self.shared, self.group.clone());
+        let (caller, group) = (self.caller, self.group.clone());
         if let Some(release) = known {
-            let arguments = deploy::Arguments::of(release, group);
-            return deploy::begin(shared, &arguments, None, Direction::Once).await;
+            let request = Request::of(release, group);
+            return deploy::begin(caller, &request, None, Direction::Once).await;
         }
         let repository = self.source.repository().at(target.reference());
-        let arguments = deploy::Arguments::of(format!("{repository}"), group);
-        let arguments = deploy::Arguments { asset: self.source.asset(), ..arguments };
-        deploy::begin(shared, &arguments, Some(&repository), Direction::Once).await
+        let request = Request::of(format!("{repository}"), group);
+        let request = Request { asset: self.source.asset(), ..request };
+        deploy::begin(caller, &request, Some(&repository), Direction::Once).await
     }
 
     /// Returns the id of the group's release of a target, if the mesh has one.
     async fn release_of(&self, target: &Target) -> Result<Option<String>, Failed> {
-        let status: Status = self.shared.client().get("/v1/status").await?;
+        let status: Status = self.caller.client.get("/v1/status").await?;
         let service_of = |name: &GroupName| status.group(name)?.service.clone();
         // Before its first deployment, a group has no service. Without an asset of its own, it gets that of the first group.
         let first = self.after.filter(|_| self.source.asset().asset.is_none());
         let Some(service) = service_of(self.group).or_else(|| service_of(first?)) else {
             return Ok(None);
         };
-        let releases: Vec<ReleaseView> = self.shared.client().get("/v1/releases").await?;
+        let releases: Vec<ReleaseView> = self.caller.client.get("/v1/releases").await?;
         let is_meant = |it: &ReleaseView| {
             let origin = it.origin.as_ref().filter(|origin| !origin.is_modified);
             let commit = origin.map(|origin| origin.commit.as_str());
@@ -412,7 +386,7 @@ impl<'a> Follower<'a> {
 
     /// Reports the result of a target here and on GitHub. The next deployment does not wait for GitHub.
     fn tell(&self, target: &Target, begun: Option<Report>, state: State, why: &str) {
-        print_line(&format!("{target}: {state}: {why}"));
+        self.caller.console.print(&format!("{target}: {state}: {why}"));
         if let Some(reporter) = &self.reporter {
             reporter.end(target.commit(), begun, state, why);
         }

@@ -1,6 +1,7 @@
 //! Reports to GitHub which commit was deployed, and with which result.
 
 use std::fmt;
+use std::sync::Arc;
 
 use baton_protocol::id::GroupName;
 use baton_protocol::text;
@@ -8,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
+use crate::caller::Console;
 use crate::github::{Github, GithubError};
-use crate::output::print_line;
 
 /// Maximum length of a description, in characters. Counted in bytes here, of which there are no fewer.
 const DESCRIPTION_MAX: usize = 140;
@@ -39,6 +40,7 @@ impl fmt::Display for State {
 pub struct Reporter {
     github: Github,
     group: GroupName,
+    console: Arc<dyn Console>,
 }
 
 /// Report about a deployment under way. It yields the id that GitHub has given to the deployment.
@@ -50,8 +52,8 @@ struct Created {
 }
 
 impl Reporter {
-    pub fn new(github: Github, group: &GroupName) -> Self {
-        Self { github, group: group.clone() }
+    pub fn new(github: Github, group: &GroupName, console: Arc<dyn Console>) -> Self {
+        Self { github, group: group.clone(), console }
     }
 
     /// Reports that a deployment has begun. The rollout does not wait for this.
@@ -97,7 +99,9 @@ impl Reporter {
         let (github, to) = (self.github.clone(), path.to_owned());
         let sent = tokio::task::spawn_blocking(move || github.post(&to, &body)).await;
         let answer = sent.unwrap_or_else(|error| Err(GithubError::Failed(error.to_string())));
-        answer.inspect_err(|why| print_line(&format!("GitHub was not told: {path}: {why}"))).ok()
+        answer
+            .inspect_err(|why| self.console.print(&format!("GitHub was not told: {path}: {why}")))
+            .ok()
     }
 }
 

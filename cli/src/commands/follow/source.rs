@@ -6,7 +6,7 @@ use std::time::Duration;
 use baton_protocol::id::Version;
 
 use super::PAUSE;
-use crate::commands::asset::AssetArguments;
+use crate::commands::asset::AssetChoice;
 use crate::exit::Failed;
 use crate::git::{Repository, version_of};
 use crate::github::Github;
@@ -27,7 +27,7 @@ pub enum Source {
         /// Client for its API.
         github: Github,
         /// Asset to deploy, instead of the files of the tag.
-        asset: AssetArguments,
+        asset: AssetChoice,
     },
 }
 
@@ -60,7 +60,7 @@ pub enum Latest {
 
 impl Source {
     /// Returns the source that follows the releases of a repository.
-    pub fn releases(repository: Repository, asset: AssetArguments) -> Result<Self, Failed> {
+    pub fn releases(repository: Repository, asset: AssetChoice) -> Result<Self, Failed> {
         if let Some(reference) = repository.reference() {
             return Err(Failed::refused(format!(
                 "releases belong to the whole repository: leave out {reference}, or leave out --releases to follow a branch"
@@ -86,9 +86,9 @@ impl Source {
     }
 
     /// Returns the asset to deploy.
-    pub fn asset(&self) -> AssetArguments {
+    pub fn asset(&self) -> AssetChoice {
         match self {
-            Self::Branch(_) => AssetArguments::default(),
+            Self::Branch(_) => AssetChoice::default(),
             Self::Releases { asset, .. } => asset.clone(),
         }
     }

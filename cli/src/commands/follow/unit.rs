@@ -4,33 +4,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_node::api::view::Status;
-use baton_node::host::systemctl::quoted;
+use baton_node::host::systemctl::{quoted, systemctl};
 use baton_node::service::systemd::UNITS;
 use baton_protocol::id::GroupName;
-use serde_json::json;
 
-use super::Arguments;
-use crate::commands::daemon::{BY_HAND, is_installed, systemctl};
-use crate::commands::deploy::tell;
-use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
+use super::Settings;
+use crate::caller::Caller;
+use crate::commands::daemon::{BY_HAND, is_installed};
+use crate::exit::Failed;
 use crate::git::Repository;
-use crate::output::done;
 
 /// Time after which a unit that cannot start has failed.
 const STARTED_WITHIN: Duration = Duration::from_secs(1);
-
-/// Stop deploying the pushes to a branch, or the releases.
-///
-/// Services and releases stay as they are.
-///
-/// Example:  baton unfollow -g web
-#[derive(Debug, clap::Args)]
-pub struct UnfollowArguments {
-    /// Group to which they were deployed.
-    #[arg(short, long)]
-    group: GroupName,
-}
 
 /// Name of the unit for a group. No group has an @ in its name, so no service has this unit.
 fn name(group: &GroupName) -> String {
@@ -42,21 +27,25 @@ fn path(group: &GroupName) -> PathBuf {
 }
 
 /// Writes and starts the unit, in place of an earlier one for the same group.
-pub async fn install(shared: &Shared, arguments: &Arguments, repository: &Repository) -> Outcome {
-    let Arguments { source, group, releases, .. } = arguments;
+pub async fn install(
+    caller: &Caller,
+    settings: &Settings,
+    repository: &Repository,
+) -> Result<String, Failed> {
+    let Settings { source, group, .. } = settings;
     if repository.has_password() {
         return Err(Failed::refused(
             "every user of this server could read the password in the address: store it in /root/.netrc, or use ssh and a key",
         ));
     }
-    if !is_installed(shared) {
+    if !is_installed(caller) {
         return Err(Failed::refused(format!(
             "only the Debian package can follow {source} in the background. Elsewhere, run this command with --foreground, beside \
              {BY_HAND}"
         )));
     }
     let file = path(group);
-    let written = std::fs::write(&file, text(arguments));
+    let written = std::fs::write(&file, text(settings));
     written.map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
     let unit = name(group);
     let started = systemctl(&["daemon-reload"])
@@ -67,42 +56,34 @@ pub async fn install(shared: &Shared, arguments: &Arguments, repository: &Reposi
     started.map_err(|why| {
         Failed::error(format!("{unit} does not run: {why} (journalctl -u {unit} -n 20)"))
     })?;
-    if let Some(other) = unordered_group(shared, arguments).await? {
-        tell(shared, || {
+    if let Some(other) = unordered_group(caller, settings).await? {
+        caller.tell(|| {
             format!(
                 "warning: {other} follows the same source, so both groups run its tasks at once. To take turns, repeat this command with --after {other}"
             )
         });
     }
-    let what = if *releases { "release" } else { "push" };
-    let words = format!(
-        "{group} follows {source}: this server deploys each {what}. Its messages: journalctl -u {unit}"
-    );
-    let answer = json!({"group": group, "branch": source, "releases": releases, "unit": unit});
-    done(shared.output, answer, &words);
-    Ok(Exit::Done)
+    Ok(unit)
 }
 
 /// Returns another group that gets the same source from this server, if neither waits for the other.
 async fn unordered_group(
-    shared: &Shared,
-    arguments: &Arguments,
+    caller: &Caller,
+    settings: &Settings,
 ) -> Result<Option<GroupName>, Failed> {
-    let status: Status = shared.client().get("/v1/status").await?;
+    let status: Status = caller.client.get("/v1/status").await?;
     let is_unordered = |group: &GroupName| {
         std::fs::read_to_string(path(group)).is_ok_and(|unit| {
-            unit.contains(&quoted(&arguments.source)) && !unit.contains("--after=")
+            unit.contains(&quoted(&settings.source)) && !unit.contains("--after=")
         })
     };
     let mut groups = status.groups.iter().filter_map(|group| group.name.parse().ok());
-    Ok(groups.find(|group| {
-        arguments.after.is_none() && *group != arguments.group && is_unordered(group)
-    }))
+    Ok(groups
+        .find(|group| settings.after.is_none() && *group != settings.group && is_unordered(group)))
 }
 
 /// Stops and removes the unit.
-pub fn unfollow(shared: &Shared, arguments: &UnfollowArguments) -> Outcome {
-    let group = &arguments.group;
+pub fn uninstall(group: &GroupName) -> Result<(), Failed> {
     let (file, unit) = (path(group), name(group));
     if !file.exists() {
         return Err(Failed::refused(format!("this server follows nothing for {group}")));
@@ -110,15 +91,11 @@ pub fn unfollow(shared: &Shared, arguments: &UnfollowArguments) -> Outcome {
     systemctl(&["disable", "--now", &unit]).map_err(Failed::error)?;
     std::fs::remove_file(&file)
         .map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
-    systemctl(&["daemon-reload"]).map_err(Failed::error)?;
-    let words = format!("this server no longer deploys to {group} by itself");
-    done(shared.output, json!({"group": group, "branch": null}), &words);
-    Ok(Exit::Done)
+    systemctl(&["daemon-reload"]).map_err(Failed::error)
 }
 
-fn text(arguments: &Arguments) -> String {
-    let Arguments { source, group, releases, asset, every, webhook, token_file, api, .. } =
-        arguments;
+fn text(settings: &Settings) -> String {
+    let Settings { source, group, releases, asset, every, webhook, token_file, api, .. } = settings;
     let mut words = vec![
         "follow".to_owned(),
         source.clone(),
@@ -127,7 +104,7 @@ fn text(arguments: &Arguments) -> String {
         format!("--api={api}"),
         "--foreground".to_owned(),
     ];
-    words.extend(arguments.after.as_ref().map(|first| format!("--after={first}")));
+    words.extend(settings.after.as_ref().map(|first| format!("--after={first}")));
     words.extend(releases.then(|| "--releases".to_owned()));
     words.extend(asset.as_ref().map(|name| format!("--asset={name}")));
     words.extend(webhook.map(|address| format!("--webhook={address}")));

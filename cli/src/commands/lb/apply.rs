@@ -6,17 +6,15 @@ use std::process::Command;
 use baton_node::api::view::{BalancerView, Status};
 use baton_node::balancer::checks::Checks;
 use baton_node::balancer::state_file;
+use baton_node::host::paths::DEFAULT_CONFIG;
+use baton_node::host::systemctl::systemctl;
 use baton_protocol::agent::balancer::AgentLink;
 
 use super::installation::Installation;
 use super::trial::{LOADS_WITHIN, Trial, Verdict};
-use super::{Arguments, existing, reader, section, settings};
-use crate::commands::daemon;
-use crate::commands::deploy::tell;
-use crate::commands::node::DEFAULT_CONFIG;
-use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
-use crate::output::done;
+use super::{Request, existing, reader, section, settings};
+use crate::caller::Caller;
+use crate::exit::Failed;
 
 /// Default of `--reload`. It starts no HAProxy that is stopped: another program may be the balancer here.
 pub const RELOAD: &str = "systemctl try-reload-or-restart haproxy";
@@ -24,10 +22,24 @@ pub const RELOAD: &str = "systemctl try-reload-or-restart haproxy";
 /// Times that the backend is written if the group changes meanwhile, as just after a restart of its daemons.
 const ATTEMPTS_MAX: usize = 3;
 
+/// Result of a change.
+pub struct Applied {
+    /// Name of the group's backend.
+    pub backend: String,
+    /// Whether the text of the file is another one than before.
+    pub changed: bool,
+    /// Whether a frontend names the backend.
+    pub used: bool,
+    /// Problems that a person should mend.
+    pub warnings: Vec<String>,
+    /// All of this, for people.
+    pub words: String,
+}
+
 /// Change of one file.
 struct Change<'a> {
-    shared: &'a Shared,
-    arguments: &'a Arguments,
+    caller: &'a Caller,
+    request: &'a Request,
     haproxy: Installation,
     /// Text of the file, and state of HAProxy, before the change.
     original: String,
@@ -39,35 +51,34 @@ struct Change<'a> {
 }
 
 /// Writes the backend into the file, lets HAProxy load it, and lets the node read HAProxy.
-pub async fn run(shared: &Shared, arguments: &Arguments, file: &Path) -> Outcome {
-    let (client, group, haproxy) = (shared.client(), &arguments.group, Installation::of(file)?);
+pub async fn apply(caller: &Caller, request: &Request, file: &Path) -> Result<Applied, Failed> {
+    let (client, group, haproxy) = (&caller.client, &request.group, Installation::of(file)?);
     let original = haproxy.read()?;
-    let (mut view, socket) = arguments.view_for(shared, &haproxy, &original).await?;
-    let (was_read, reads) = (view.read_here, view.read_here || reader::can_let_node_read(shared));
+    let (mut view, socket) = request.view_for(caller, &haproxy, &original).await?;
+    let (was_read, reads) = (view.read_here, view.read_here || reader::can_let_node_read(caller));
     let other_socket = socket.clone().filter(|socket| *socket != view.socket);
     if reads {
-        check_socket(shared, &haproxy, &view, socket.as_deref()).await?;
+        check_socket(caller, &haproxy, &view, socket.as_deref()).await?;
     }
     let before = look(socket.as_deref()).await;
     let (is_loaded, warnings) = (false, Vec::new());
     let mut change =
-        Change { shared, arguments, haproxy, original, before, socket, is_loaded, warnings };
+        Change { caller, request, haproxy, original, before, socket, is_loaded, warnings };
     for _ in 0..ATTEMPTS_MAX {
         let present = change.haproxy.read()?;
-        let (name, after) = arguments.changed(&change.haproxy, &present, &view)?;
+        let (name, after) = request.changed(&change.haproxy, &present, &view)?;
         let after = change.with_other_groups(after).await?;
         change.load(&view, &name, &present, &after).await?;
         if reads {
             // A node that reads a silent HAProxy would block all rollouts of the group.
             change.check_answers(&view).await?;
-            reader::let_node_read(shared, group, &name, other_socket.as_deref()).await?;
-            reader::wait_until_seen(&client, &view).await?;
-            reader::wait_until_reported(&client, group).await?;
+            reader::let_node_read(caller, group, &name, other_socket.as_deref()).await?;
+            reader::wait_until_seen(client, &view).await?;
+            reader::wait_until_reported(client, group).await?;
         }
-        (view, _) = arguments.view_for(shared, &change.haproxy, &after).await?;
-        if arguments.changed(&change.haproxy, &after, &view)?.1 == after {
-            change.report(file, &name, &after, reads && !was_read);
-            return Ok(Exit::Done);
+        (view, _) = request.view_for(caller, &change.haproxy, &after).await?;
+        if request.changed(&change.haproxy, &after, &view)?.1 == after {
+            return Ok(change.result(file, name, &after, reads && !was_read));
         }
     }
     Err(Failed::error(format!("the servers of {group} are still changing: repeat this command")))
@@ -79,7 +90,7 @@ async fn look(socket: Option<&Path>) -> Option<Checks> {
 
 /// Refuses a configuration whose HAProxy the node could not read.
 async fn check_socket(
-    shared: &Shared,
+    caller: &Caller,
     haproxy: &Installation,
     view: &BalancerView,
     socket: Option<&Path>,
@@ -94,7 +105,7 @@ async fn check_socket(
     if socket == view.socket {
         return Ok(());
     }
-    let status: Status = shared.client().get("/v1/status").await?;
+    let status: Status = caller.client.get("/v1/status").await?;
     let reads_any = status
         .groups
         .iter()
@@ -108,7 +119,7 @@ async fn check_socket(
             "this node reads the HAProxy at {own}, and {file} is for another one, at {socket}. A node reads only one \
              HAProxy. Nothing was changed"
         ))),
-        _ if reader::can_let_node_read(shared) => Ok(()),
+        _ if reader::can_let_node_read(caller) => Ok(()),
         _ => Err(Failed::refused(format!(
             "this node looks for HAProxy at {own}, but its stats socket is {socket}. Nothing was changed. Write haproxy = \
              \"{socket}\" under [balancer] in the node's configuration, restart the node, and repeat this command"
@@ -132,7 +143,7 @@ impl Change<'_> {
         } else if !running.as_ref().is_some_and(|running| lacks_servers(running, backend, view)) {
             return Ok(());
         }
-        reload(&self.arguments.reload)?;
+        reload(self.reload_command())?;
         self.warnings.clear();
         let Some(socket) =
             self.socket.as_deref().filter(|_| running.is_some() || self.haproxy.runs())
@@ -143,16 +154,16 @@ impl Change<'_> {
             );
             return Ok(());
         };
-        let (client, before) = (&self.shared.client(), self.before.as_ref());
+        let (client, before) = (&self.caller.client, self.before.as_ref());
         let trial = Trial { client, view, socket, backend, before };
         let checks_take = settings::time_of_checks(&self.haproxy.whole(after), backend);
-        tell(self.shared, || format!("waiting {checks_take:?} for HAProxy's checks"));
+        self.caller.tell(|| format!("waiting {checks_take:?} for HAProxy's checks"));
         match trial.run(running.map(|it| it.process), checks_take).await {
             Verdict::Passes(warnings) => (self.is_loaded, self.warnings) = (true, warnings),
             Verdict::Harms(harm) => return Err(self.restore(&trial, after, &harm).await),
             Verdict::NotLoaded => {
                 let why = format!("no new process of HAProxy has answered within {LOADS_WITHIN:?}");
-                if self.arguments.reload == RELOAD {
+                if self.reload_command() == RELOAD {
                     return Err(not_loaded(&format!(
                         "{why}; for the cause: journalctl -u haproxy"
                     )));
@@ -209,14 +220,14 @@ impl Change<'_> {
     async fn load_earlier(&self, view: &BalancerView, tried: &str) -> Result<String, Failed> {
         let mut text = self.original.clone();
         if let Err(refusal) = self.haproxy.write(&text) {
-            let plain = Arguments { httpchk: None, ..self.arguments.clone() };
+            let plain = Request { httpchk: None, ..self.request.clone() };
             text = self.with_other_groups(plain.changed(&self.haproxy, &text, view)?.1).await?;
             if text == tried {
                 return Err(refusal);
             }
             self.haproxy.write(&text)?;
         }
-        reload(&self.arguments.reload).map(|()| text)
+        reload(self.reload_command()).map(|()| text)
     }
 
     /// Creates the server-state file if the text names it. With `zero-warning`, HAProxy refuses the text otherwise.
@@ -230,10 +241,14 @@ impl Change<'_> {
         if path.parent().is_some_and(Path::is_dir) {
             state_file::create(path).map_err(failed)?;
         }
-        if reader::can_let_node_read(self.shared) {
-            state_file::create_at_boot(path, &self.arguments.group).map_err(failed)?;
+        if reader::can_let_node_read(self.caller) {
+            state_file::create_at_boot(path, &self.request.group).map_err(failed)?;
         }
         Ok(())
+    }
+
+    fn reload_command(&self) -> &str {
+        self.request.reload.as_deref().unwrap_or(RELOAD)
     }
 
     async fn check_answers(&self, view: &BalancerView) -> Result<(), Failed> {
@@ -243,7 +258,7 @@ impl Change<'_> {
 
     /// Adds an empty backend for each other group that a frontend names. HAProxy would refuse the whole file without it.
     async fn with_other_groups(&self, mut config: String) -> Result<String, Failed> {
-        let status: Status = self.shared.client().get("/v1/status").await?;
+        let status: Status = self.caller.client.get("/v1/status").await?;
         for name in status.groups.iter().map(|group| &group.name) {
             let whole = self.haproxy.whole(&config);
             if existing::is_used(&whole, name) && !existing::has_backend(&whole, name) {
@@ -256,7 +271,7 @@ impl Change<'_> {
                     }
                     empty => empty,
                 };
-                tell(self.shared, || {
+                self.caller.tell(|| {
                     format!(
                         "backend {name} has no servers yet: baton lb haproxy -g {name} --apply {}",
                         self.haproxy.file.display()
@@ -267,7 +282,8 @@ impl Change<'_> {
         Ok(config)
     }
 
-    fn report(&self, file: &Path, name: &str, after: &str, begins_to_read: bool) {
+    fn result(&self, file: &Path, backend: String, after: &str, begins_to_read: bool) -> Applied {
+        let name = backend.as_str();
         let (before, whole) = (self.original.as_str(), self.haproxy.whole(after));
         let state = match (before == after, self.is_loaded) {
             (true, false) => "is unchanged",
@@ -287,8 +303,7 @@ impl Change<'_> {
         let warnings = [self.warnings.clone(), warnings(&whole, name, [before, after])].concat();
         words.extend(warnings.iter().map(|warning| format!("\nwarning: {warning}")));
         let (changed, used) = (before != after, existing::is_used(&whole, name));
-        let result = serde_json::json!({"backend": name, "changed": changed, "used": used, "warnings": warnings});
-        done(self.shared.output, result, &words);
+        Applied { backend, changed, used, warnings, words }
     }
 }
 
@@ -313,8 +328,8 @@ fn warnings(whole: &str, name: &str, [before, after]: [&str; 2]) -> Vec<String> 
             "{tool} seems to manage this file, and would undo the change. Copy the backend {name} into your template"
         ));
     }
-    if daemon::systemctl(&["is-active", "haproxy"]).is_ok()
-        && daemon::systemctl(&["is-enabled", "haproxy"]).is_err()
+    if systemctl(&["is-active", "haproxy"]).is_ok()
+        && systemctl(&["is-enabled", "haproxy"]).is_err()
     {
         warnings.push("HAProxy does not start at boot: systemctl enable haproxy".to_owned());
     }
@@ -341,7 +356,7 @@ fn not_loaded(why: &str) -> Failed {
 
 /// Runs the command that makes HAProxy load its configuration, without a shell.
 fn reload(command: &str) -> Result<(), Failed> {
-    if command == RELOAD && daemon::systemctl(&["is-active", "haproxy"]).is_err() {
+    if command == RELOAD && systemctl(&["is-active", "haproxy"]).is_err() {
         return Err(not_loaded("haproxy.service does not run, and baton does not start it"));
     }
     let failed = |why: String| not_loaded(&format!("{command}: {why}"));

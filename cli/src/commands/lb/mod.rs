@@ -1,4 +1,8 @@
-//! `baton lb`: the configuration of the load balancer in front of a group, as the mesh knows it.
+//! Configuration of HAProxy: the backend of a group, as the mesh knows it.
+//!
+//! * `backend`, `health_check`, `canary`: lines that baton writes; `section`: their place in the file; `existing`: backends of other people
+//! * `installation`, `settings`, `socket`: what the files of this HAProxy say
+//! * `apply`: changes a running HAProxy, with a `trial`; `reader`: lets the node read it from then on
 
 mod apply;
 mod backend;
@@ -12,103 +16,74 @@ mod settings;
 mod socket;
 mod trial;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use baton_node::api::view::BalancerView;
 use baton_node::balancer::state_file;
 use baton_protocol::id::GroupName;
 
-use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
-use crate::output::print_line;
+use crate::caller::Caller;
+use crate::exit::Failed;
 use health_check::{HealthCheck, chooses_kind};
 use installation::Installation;
 
-/// Supported load balancers.
-#[derive(Debug, clap::Subcommand)]
-pub enum Command {
-    /// Print a group's backend for HAProxy, or write it into HAProxy's configuration.
-    ///
-    /// Run it on the machine of the balancer:
-    ///
-    ///   baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg
-    Haproxy(Arguments),
-}
+pub use apply::{Applied, RELOAD, apply};
 
-/// Arguments of `baton lb haproxy`.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Arguments {
+/// Backend that a person wants for a group.
+#[derive(Clone, Debug)]
+pub struct Request {
     /// Group whose servers the backend contains.
-    #[arg(short, long)]
-    group: GroupName,
-    /// Name of the backend [default: the backend that has the group's servers, or else the name of the group].
-    #[arg(long)]
-    backend: Option<String>,
-    /// Path, or method and path, for an HTTP check in a backend that baton writes [default: the check that the backend has.
-    /// In a new one, HAProxy only tries to connect, and baton's agent says whether the service is ready].
-    #[arg(long)]
-    httpchk: Option<String>,
-    /// Set no cookie in a group with canaries. Each request may then reach either version.
-    #[arg(long)]
-    no_cookie: bool,
-    /// Show how this configuration file would change, without changing it.
-    #[arg(long, value_name = "FILE")]
-    diff: Option<PathBuf>,
-    /// Write the backend into this configuration file. HAProxy checks the file before it is replaced, and then
-    /// loads it. If its checks then take a healthy server down, the old file is restored. The node on this machine reads HAProxy from then on.
-    #[arg(long, value_name = "FILE", conflicts_with = "diff")]
-    apply: Option<PathBuf>,
-    /// Command that makes HAProxy load its configuration.
-    #[arg(long, env = "BATON_HAPROXY_RELOAD", default_value = apply::RELOAD)]
-    reload: String,
+    pub group: GroupName,
+    /// Name of the backend. Without one, it is the backend that has the group's servers, or else the name of the group.
+    pub backend: Option<String>,
+    /// Path, or method and path, for an HTTP check in a backend that baton writes.
+    pub httpchk: Option<String>,
+    /// Whether a group with canaries gets no cookie.
+    pub no_cookie: bool,
+    /// Command that makes HAProxy load its configuration; `None` if the backend is only shown.
+    pub reload: Option<String>,
 }
 
-/// Prints, compares or applies the backend.
-pub async fn run(shared: &Shared, command: Command) -> Outcome {
-    let Command::Haproxy(arguments) = command;
-    if let Some(file) = &arguments.apply {
-        return apply::run(shared, &arguments, file).await;
-    }
-    if let Some(file) = &arguments.diff {
-        let haproxy = Installation::of(file)?;
-        let before = haproxy.read()?;
-        let (view, _) = arguments.view_for(shared, &haproxy, &before).await?;
-        print_line(&section::difference(&before, &arguments.changed(&haproxy, &before, &view)?.1));
-    } else {
-        let view = arguments.view(shared).await?;
-        let check = HealthCheck { asked: arguments.httpchk.as_deref(), ..HealthCheck::default() };
-        let backend = backend::text(arguments.name(), &view, &check).map_err(Failed::refused)?;
-        print_line(
-            canary::placed(&backend, arguments.name(), &view, !arguments.no_cookie).trim_end(),
-        );
-    }
-    Ok(Exit::Done)
+/// Returns the text of the backend.
+pub async fn backend(caller: &Caller, request: &Request) -> Result<String, Failed> {
+    let (name, view) = (request.name(), request.view(caller).await?);
+    let check = HealthCheck { asked: request.httpchk.as_deref(), ..HealthCheck::default() };
+    let backend = backend::text(name, &view, &check).map_err(Failed::refused)?;
+    Ok(canary::placed(&backend, name, &view, !request.no_cookie).trim_end().to_owned())
 }
 
-impl Arguments {
+/// Returns how [`apply`] would change a configuration file.
+pub async fn difference(caller: &Caller, request: &Request, file: &Path) -> Result<String, Failed> {
+    let haproxy = Installation::of(file)?;
+    let before = haproxy.read()?;
+    let (view, _) = request.view_for(caller, &haproxy, &before).await?;
+    Ok(section::difference(&before, &request.changed(&haproxy, &before, &view)?.1))
+}
+
+impl Request {
     fn name(&self) -> &str {
         self.backend.as_deref().unwrap_or(self.group.as_str())
     }
 
-    async fn view(&self, shared: &Shared) -> Result<BalancerView, Failed> {
+    async fn view(&self, caller: &Caller) -> Result<BalancerView, Failed> {
         let mut view: BalancerView =
-            shared.client().get(&format!("/v1/balancers/{}", self.group)).await?;
-        view.watched |= self.apply.is_some() && reader::can_let_node_read(shared);
+            caller.client.get(&format!("/v1/balancers/{}", self.group)).await?;
+        view.watched |= self.reload.is_some() && reader::can_let_node_read(caller);
         Ok(view)
     }
 
     /// Returns the group as this HAProxy is to know it, and its stats socket. `own` is the text of its file.
     async fn view_for(
         &self,
-        shared: &Shared,
+        caller: &Caller,
         haproxy: &Installation,
         own: &str,
     ) -> Result<(BalancerView, Option<PathBuf>), Failed> {
-        let mut view = self.view(shared).await?;
+        let mut view = self.view(caller).await?;
         let socket = socket::choose(haproxy, own, &view).await;
         // A node that reads HAProxy, and whose configuration stays, keeps the file beside its own socket.
         if let Some(socket) =
-            socket.as_ref().filter(|_| !view.read_here || reader::can_let_node_read(shared))
+            socket.as_ref().filter(|_| !view.read_here || reader::can_let_node_read(caller))
         {
             view.state_file = state_file::path(socket, &self.group);
         }

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use baton_node::api::view::{BalancerView, Status};
 use baton_node::config::edit;
+use baton_node::host::paths::DEFAULT_CONFIG;
 use baton_protocol::id::GroupName;
 
+use crate::caller::Caller;
 use crate::client::Client;
-use crate::commands::node::DEFAULT_CONFIG;
-use crate::commands::{daemon, join};
-use crate::context::Shared;
+use crate::commands::daemon;
 use crate::exit::{Exit, Failed};
 use crate::file::replace;
 
@@ -25,14 +25,14 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Returns whether [`let_node_read`] can change the configuration of the node on this machine.
-pub fn can_let_node_read(shared: &Shared) -> bool {
-    Path::new(DEFAULT_CONFIG).exists() && daemon::is_installed(shared)
+pub fn can_let_node_read(caller: &Caller) -> bool {
+    Path::new(DEFAULT_CONFIG).exists() && daemon::is_installed(caller)
 }
 
 /// Makes the node on this machine read HAProxy, where the package's unit runs it. `socket` replaces the one that
 /// the node has.
 pub async fn let_node_read(
-    shared: &Shared,
+    caller: &Caller,
     group: &GroupName,
     backend: &str,
     socket: Option<&Path>,
@@ -40,7 +40,7 @@ pub async fn let_node_read(
     let file = Path::new(DEFAULT_CONFIG);
     let failed =
         |error: &dyn std::fmt::Display| Failed::error(format!("{}: {error}", file.display()));
-    if !can_let_node_read(shared) {
+    if !can_let_node_read(caller) {
         return Ok(());
     }
     let before = std::fs::read_to_string(file).map_err(|error| failed(&error))?;
@@ -48,8 +48,8 @@ pub async fn let_node_read(
         edit::with_balancer(&before, group, backend, socket).map_err(|error| failed(&error))?;
     if before != after {
         replace(file, &after).map_err(|error| failed(&error))?;
-        daemon::restart(shared)?;
-        join::admitted(shared).await?;
+        daemon::restart(caller)?;
+        daemon::admitted(caller).await?;
     }
     Ok(())
 }

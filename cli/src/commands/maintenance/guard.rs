@@ -3,36 +3,27 @@
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitCode, ExitStatus};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_node::api::view::{NodeView, Status};
 use baton_protocol::fleet::maintenance::WorkState;
-use baton_protocol::id::{GroupName, MaintenanceId};
+use baton_protocol::id::GroupName;
 use baton_protocol::text;
 use baton_protocol::trust::certificate::MemberRole;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
-use super::wait::{End, Goal, wait};
-use super::{Work, check_services, reboot, report, request};
+use super::{Work, reboot};
 use crate::commands::adopt::changes;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, code_of};
+use crate::maintenance_permit::{finish, report_surely, take_permit};
 use crate::output::tell_line;
 use crate::signals::Signals;
 use crate::value::parse_duration;
 
-/// How long the services have to get ready after the command.
-const READY_WITHIN: Duration = Duration::from_secs(300);
-
-/// How long to repeat a report that does not reach the log. The command may have restarted the daemon.
-const REPORT_WITHIN: Duration = Duration::from_secs(60);
-
 /// Maximum bytes of the command in every status.
 const WORK_BYTES_MAX: usize = 200;
-
-/// Pause before a report is repeated.
-const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Run a command or reboot while this server is out of service, once the caps allow it.
 ///
@@ -92,7 +83,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
     }
     // Only now, so that Ctrl-C ends the question.
     let mut signals = Signals::catch()?;
-    changes::describe_hidden(shared, arguments.group.as_ref())
+    changes::describe_hidden(&shared.data_dir, arguments.group.as_ref())
         .iter()
         .for_each(|warning| tell_line(warning));
     let id =
@@ -116,50 +107,6 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
             let program = arguments.command.first().map(|it| it.to_string_lossy());
             let program = program.unwrap_or_default();
             Err(Failed::refused(format!("cannot run {program}: {error}; {server} returns")))
-        }
-    }
-}
-
-/// Requests maintenance of this server, and waits until the work may begin.
-pub async fn take_permit(
-    shared: &Shared,
-    signals: &mut Signals,
-    server: &str,
-    work: Work,
-    timeout: Duration,
-) -> Result<MaintenanceId, Failed> {
-    let not_done =
-        if matches!(work, Work::Reboot) { "there is no reboot" } else { "the command was not run" };
-    let id = request(&shared.client(), None, work).await?;
-    await_permit(shared, signals, (server, id), not_done, timeout).await
-}
-
-/// Waits for the permit of a request, and withdraws the request if it does not come. `not_done` says what then fails to happen.
-pub async fn await_permit(
-    shared: &Shared,
-    signals: &mut Signals,
-    (server, id): (&str, MaintenanceId),
-    not_done: &str,
-    timeout: Duration,
-) -> Result<MaintenanceId, Failed> {
-    match wait(shared, signals, id, Goal::Out, timeout).await {
-        Ok(End::Reached) => Ok(id),
-        Ok(End::Returned) => {
-            let text = format!("somebody has returned {server}; {not_done}");
-            Err(Failed::error(text))
-        }
-        Ok(End::Interrupted(obstacle)) => {
-            report_surely(shared, id, WorkState::Returned, server).await?;
-            let obstacle = obstacle.map(|it| format!(" ({it})")).unwrap_or_default();
-            let message = format!("{not_done}, and the request is withdrawn{obstacle}");
-            Err(Failed { message, exit: Exit::TimedOut })
-        }
-        Err(failed) => {
-            let message = format!(
-                "{}; {not_done}, and the request stands; to withdraw it: baton return {server}",
-                failed.message
-            );
-            Err(Failed { message, ..failed })
         }
     }
 }
@@ -208,58 +155,6 @@ fn pass_on(signal: Signal, child: &Child) {
     let id = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
     if let Some(id) = id.filter(|_| signal != Signal::INT) {
         let _ = kill_process(id, signal); // the command may have ended by now
-    }
-}
-
-/// Returns the services of the server after the command has succeeded.
-pub async fn finish(
-    shared: &Shared,
-    signals: &mut Signals,
-    id: MaintenanceId,
-    server: &str,
-) -> Result<ExitCode, Failed> {
-    report_surely(shared, id, WorkState::Succeeded, server).await?;
-    match wait(shared, signals, id, Goal::Over, READY_WITHIN).await? {
-        End::Reached | End::Returned => {
-            check_services(&shared.client(), server).await?;
-            tell_line(&format!("{server} is back in service"));
-            Ok(Exit::Done.into())
-        }
-        End::Interrupted(obstacle) => {
-            let obstacle = obstacle.map(|it| format!(": {it}")).unwrap_or_default();
-            let message = format!(
-                "the command has succeeded, but {server} is not back{obstacle}. Its permit closes once all \
-                 services are ready. To leave them to the next rollout: baton return {server}"
-            );
-            Err(Failed { message, exit: Exit::Paused })
-        }
-    }
-}
-
-/// Reports the state of the work, and repeats this while the log cannot be reached.
-pub async fn report_surely(
-    shared: &Shared,
-    id: MaintenanceId,
-    state: WorkState,
-    server: &str,
-) -> Result<(), Failed> {
-    let since = Instant::now();
-    loop {
-        let Err(failed) = report(&shared.client(), None, Some(id), state.clone()).await else {
-            return Ok(());
-        };
-        // Refused: the maintenance is over already.
-        if failed.exit == Exit::Refused {
-            return Ok(());
-        }
-        if since.elapsed() > REPORT_WITHIN {
-            let message = format!(
-                "{}; {server} stays out of service; when the work is over: baton return {server}",
-                failed.message
-            );
-            return Err(Failed { message, ..failed });
-        }
-        tokio::time::sleep(REPORT_AGAIN_AFTER).await;
     }
 }
 

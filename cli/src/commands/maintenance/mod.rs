@@ -6,16 +6,16 @@
 
 pub mod drain;
 pub mod guard;
-mod reboot;
-mod wait;
+pub mod reboot;
+pub mod wait;
 
 use baton_node::api::request::{Accepted, MaintenanceRequest, WorkReport};
 use baton_node::api::view::{PermitView, Status};
 use baton_protocol::fleet::maintenance::{MaintenanceKind, UPGRADE, WorkState};
 use baton_protocol::id::{MaintenanceId, NodeName};
 
+use crate::caller::person;
 use crate::client::Client;
-use crate::context::person;
 use crate::exit::{Exit, Failed};
 
 /// Work for which a server needs a permit.
@@ -28,7 +28,7 @@ pub enum Work {
 }
 
 /// Requests maintenance of a server, by default of the one whose daemon is asked.
-async fn request(
+pub async fn request(
     client: &Client,
     node: Option<NodeName>,
     work: Work,
@@ -57,7 +57,7 @@ async fn request(
 }
 
 /// Checks that all services of a server are in use after its maintenance. The permit may have closed without them.
-async fn check_services(client: &Client, server: &str) -> Result<(), Failed> {
+pub async fn check_services(client: &Client, server: &str) -> Result<(), Failed> {
     let status: Status = client.get("/v1/status").await?;
     let ill = status
         .groups
@@ -78,7 +78,7 @@ async fn check_services(client: &Client, server: &str) -> Result<(), Failed> {
 }
 
 /// Reports the state of the work on a server.
-async fn report(
+pub async fn report(
     client: &Client,
     node: Option<NodeName>,
     maintenance: Option<MaintenanceId>,

@@ -8,21 +8,21 @@ use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::MaintenanceId;
 use tokio::process::Command;
 
-use super::guard::report_surely;
 use crate::context::Shared;
 use crate::exit::{Exit, Failed};
+use crate::maintenance_permit::report_surely;
 use crate::output::{is_insisted_on, tell_line};
 
 /// File that the packages of Debian and Ubuntu create if an update needs a reboot.
 const REQUIRED: &str = "/run/reboot-required";
 
 /// Returns whether an update needs a reboot.
-pub(super) fn is_required() -> bool {
+pub fn is_required() -> bool {
     Path::new(REQUIRED).exists()
 }
 
 /// Warns if the reboot takes a site down, which no permit can prevent, and asks a person at a terminal.
-pub(super) async fn confirm(shared: &Shared, server: &str) -> Result<(), Failed> {
+pub async fn confirm(shared: &Shared, server: &str) -> Result<(), Failed> {
     let status: Status = shared.client().get("/v1/status").await?;
     let Some(outage) = status.outage_without(server) else { return Ok(()) };
     tell_line(&format!("warning: {outage}"));
@@ -33,11 +33,7 @@ pub(super) async fn confirm(shared: &Shared, server: &str) -> Result<(), Failed>
 }
 
 /// Orders the reboot. The daemon returns the server after its next boot.
-pub(super) async fn run(
-    shared: &Shared,
-    id: MaintenanceId,
-    server: &str,
-) -> Result<ExitCode, Failed> {
+pub async fn run(shared: &Shared, id: MaintenanceId, server: &str) -> Result<ExitCode, Failed> {
     let ordered = Command::new("systemctl").arg("reboot").output().await;
     let error = match ordered {
         Ok(answer) if answer.status.success() => {

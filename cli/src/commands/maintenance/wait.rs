@@ -21,7 +21,7 @@ const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Awaited state of a maintenance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Goal {
+pub enum Goal {
     /// Nobody uses the server.
     Out,
     /// The permit is closed.
@@ -30,7 +30,7 @@ pub(super) enum Goal {
 
 /// End of a wait.
 #[derive(Debug)]
-pub(super) enum End {
+pub enum End {
     /// The maintenance has reached its goal.
     Reached,
     /// The maintenance ended before it reached its goal, because a person has returned the server.
@@ -41,7 +41,7 @@ pub(super) enum End {
 
 /// Waits until the maintenance reaches `goal`, and reports each change on standard error. The command under guard owns
 /// standard output.
-pub(super) async fn wait(
+pub async fn wait(
     shared: &Shared,
     signals: &mut Signals,
     id: MaintenanceId,

@@ -1,27 +1,29 @@
 //! `baton rollout`: shows, awaits and controls rollouts.
 
-mod report;
-mod wait;
+pub mod report;
+pub mod wait;
 
 use std::time::Duration;
 
-use baton_node::api::request::{Accepted, DeployRequest, OrderRequest, OverrideRequest};
+use baton_node::api::request::{Accepted, OrderRequest, OverrideRequest};
 use baton_node::api::view::{
-    GateView, InstanceView, PastRollout, RolloutNode, RolloutState, RolloutView, TaskView, span,
+    GateView, InstanceView, PastRollout, RolloutNode, RolloutState, RolloutView, TaskView,
+    first_line, span,
 };
-use baton_protocol::artifact::origin::short_commit;
+use baton_node::wall_clock::since_1970;
 use baton_protocol::fleet::command::{Direction, Order};
 use baton_protocol::id::{GroupName, PermitId};
 use serde_json::json;
 
-pub use wait::wait;
-
-use crate::commands::deploy::tell;
-use crate::commands::gate;
-use crate::context::{Shared, person};
+use crate::caller::person;
+use crate::context::Shared;
+use crate::deploy;
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{done, first_line, local_time, or_dash, show, table, tell_line, yes};
-use crate::value::{parse_duration, since_1970};
+use crate::output::{done, or_dash, show, table, tell_line, yes};
+use crate::value::parse_duration;
+use crate::views::{gate_in_words, past_in_rows};
+use report::follow;
+use wait::wait;
 
 /// Subcommands of `baton rollout`.
 #[derive(Debug, clap::Subcommand)]
@@ -84,6 +86,7 @@ pub struct On {
 
 /// Shows or controls a rollout.
 pub async fn run(shared: &Shared, command: Command) -> Outcome {
+    let caller = shared.caller();
     match command {
         Command::Status { on, wait: true, timeout } => {
             // After a push, this is often still the rollout before the one that the person means.
@@ -95,7 +98,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
                     "no rollout is under way; the last one, of {version}, ended {ago} ago"
                 ));
             }
-            wait(shared, &on.group, None, timeout).await
+            wait(&caller, &on.group, None, timeout).await
         }
         Command::Status { on, .. } => {
             show(shared.output, &latest(shared, &on.group).await?, in_rows);
@@ -126,9 +129,10 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
                 Some(version) => version,
                 None => before(&last, &past(shared, &on.group).await?)?,
             };
-            let started = start(shared, on.group.clone(), version.clone(), Direction::Back).await?;
-            tell(shared, || format!("{} goes back to {version}", on.group));
-            follow(shared, &on.group, started, no_wait, timeout).await
+            let started =
+                deploy::start(&caller, on.group.clone(), version.clone(), Direction::Back).await?;
+            shared.tell(|| format!("{} goes back to {version}", on.group));
+            follow(&caller, shared.output, &on.group, started, no_wait, timeout).await
         }
         Command::Override { permit, fenced, reason } => {
             let request = OverrideRequest { fenced, reason, person: person() };
@@ -139,35 +143,6 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             Ok(Exit::Done)
         }
     }
-}
-
-/// Starts a rollout of `release` on a group.
-pub async fn start(
-    shared: &Shared,
-    group: GroupName,
-    release: String,
-    direction: Direction,
-) -> Result<Accepted, Failed> {
-    let request = DeployRequest { group, release, direction, person: person() };
-    shared.client().post("/v1/rollouts", &request).await
-}
-
-/// Waits for the end of a rollout that this command has started, or says how to wait for it later.
-pub async fn follow(
-    shared: &Shared,
-    group: &GroupName,
-    started: Accepted,
-    no_wait: bool,
-    timeout: Duration,
-) -> Outcome {
-    if !no_wait {
-        return wait(shared, group, started.rollout, timeout).await;
-    }
-    let words = format!(
-        "the rollout is in progress. To wait for its end: baton rollout status -g {group} --wait"
-    );
-    done(shared.output, json!({"rollout": started.rollout, "group": group}), &words);
-    Ok(Exit::Done)
 }
 
 async fn latest(shared: &Shared, group: &GroupName) -> Result<RolloutView, Failed> {
@@ -211,7 +186,7 @@ fn before(last: &RolloutView, past: &[PastRollout]) -> Result<String, Failed> {
 async fn reverse(shared: &Shared, group: &GroupName, id: String, timeout: Duration) -> Outcome {
     order(shared, group, Order::Rollback).await?;
     // Here a rollback is the requested result, not a failure.
-    match wait(shared, group, Some(id), timeout).await? {
+    match wait(&shared.caller(), group, Some(id), timeout).await? {
         Exit::RolledBack => Ok(Exit::Done),
         other => Ok(other),
     }
@@ -253,25 +228,6 @@ async fn order(shared: &Shared, group: &GroupName, order: Order) -> Result<(), F
     shared.client().post::<Accepted>(&path, &request).await.map(drop)
 }
 
-/// Formats past rollouts as a table, with or without their groups.
-pub fn past_in_rows(past: &[PastRollout], with_groups: bool) -> String {
-    let row = |it: &PastRollout| {
-        let cells = [
-            it.group.clone(),
-            local_time(it.created_at),
-            it.version.clone(),
-            or_dash(it.commit.as_deref().map(short_commit).as_ref()),
-            or_dash(it.phase.as_ref()),
-            it.ordered_by(),
-            it.reason.as_deref().map_or("-", first_line).to_owned(),
-        ];
-        cells.into_iter().skip((!with_groups).into()).collect()
-    };
-    let head = ["GROUP", "STARTED", "VERSION", "COMMIT", "STATE", "BY", "REASON"];
-    let head: Vec<_> = head.into_iter().skip((!with_groups).into()).collect();
-    table(&head, &past.iter().map(row).collect::<Vec<_>>())
-}
-
 fn in_rows(view: &RolloutView) -> String {
     let row = |node: &RolloutNode| {
         vec![
@@ -300,7 +256,7 @@ fn in_rows(view: &RolloutView) -> String {
             node.unwrap_or_default()
         )
     };
-    let gate = |gate: &GateView| format!("\n{}", gate::in_words(gate));
+    let gate = |gate: &GateView| format!("\n{}", gate_in_words(gate));
     let tasks: String = view.tasks.iter().map(task).chain(view.gates.iter().map(gate)).collect();
     format!(
         "{} of {} on {}: {}{}, {}, permits {} of {}{}{tasks}\n\n{}",

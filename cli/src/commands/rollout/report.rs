@@ -1,21 +1,27 @@
 //! Progress of a rollout, told while a command waits for the end.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use baton_node::api::request::Accepted;
 use baton_node::api::view::{
-    GateState, GateView, RolloutNode, RolloutState, RolloutView, TaskState, span,
+    GateState, GateView, RolloutNode, RolloutState, RolloutView, TaskState, first_line, span,
 };
 use baton_protocol::agent::report::{WAITS_FOR_CONNECTIONS, left_open_in_words};
 use baton_protocol::fleet::switch::SwitchStep;
+use baton_protocol::id::GroupName;
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use crate::commands::gate;
-use crate::output::{Format, first_line, in_one_line, or_dash, print_line};
+use crate::caller::{Caller, RolloutReport};
+use crate::commands::rollout::wait::wait;
+use crate::exit::{Exit, Outcome};
+use crate::output::{Format, done, in_one_line, or_dash, print_line};
 use crate::progress::bar;
+use crate::views::gate_in_words;
 
 /// Reports the progress of a rollout: as a bar on a terminal, and elsewhere as one line or JSON object per event.
-pub(super) struct Report {
+pub struct Report {
     format: Format,
     bar: Option<ProgressBar>,
     last: Option<RolloutView>,
@@ -28,7 +34,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub(super) fn new(format: Format) -> Self {
+    pub fn new(format: Format) -> Self {
         Self {
             format,
             bar: bar(format),
@@ -37,28 +43,6 @@ impl Report {
             left_open: BTreeMap::new(),
             gates: BTreeMap::new(),
         }
-    }
-
-    pub(super) fn update(&mut self, view: &RolloutView) {
-        let left_open = self.newly_left_open(view);
-        if let Some(bar) = &self.bar {
-            left_open.iter().for_each(|line| bar.suspend(|| print_line(line)));
-            bar.set_length(view.nodes.len() as u64);
-            bar.set_position(there(view));
-            bar.set_message(in_one_line(&headline(view)).into_owned());
-        } else {
-            let before = self.last.as_ref().map(events);
-            let before = before.unwrap_or_default();
-            let news = events(view).into_iter().filter(|event| !before.contains(event));
-            let found = [self.newly_staged(view), left_open, self.new_results(view)].concat();
-            for event in found.into_iter().chain(news) {
-                match self.format {
-                    Format::Text => print_line(&event),
-                    Format::Json => print_line(&json!({"event": event}).to_string()),
-                }
-            }
-        }
-        self.last = Some(view.clone());
     }
 
     fn newly_staged(&mut self, view: &RolloutView) -> Vec<String> {
@@ -84,10 +68,34 @@ impl Report {
             let key = (gate.name.clone(), gate.node.clone());
             self.gates.insert(key, gate.state) != Some(gate.state)
         });
-        new.map(|gate| first_line(&gate::in_words(gate)).to_owned()).collect()
+        new.map(|gate| first_line(&gate_in_words(gate)).to_owned()).collect()
+    }
+}
+
+impl RolloutReport for Report {
+    fn update(&mut self, view: &RolloutView) {
+        let left_open = self.newly_left_open(view);
+        if let Some(bar) = &self.bar {
+            left_open.iter().for_each(|line| bar.suspend(|| print_line(line)));
+            bar.set_length(view.nodes.len() as u64);
+            bar.set_position(there(view));
+            bar.set_message(in_one_line(&headline(view)).into_owned());
+        } else {
+            let before = self.last.as_ref().map(events);
+            let before = before.unwrap_or_default();
+            let news = events(view).into_iter().filter(|event| !before.contains(event));
+            let found = [self.newly_staged(view), left_open, self.new_results(view)].concat();
+            for event in found.into_iter().chain(news) {
+                match self.format {
+                    Format::Text => print_line(&event),
+                    Format::Json => print_line(&json!({"event": event}).to_string()),
+                }
+            }
+        }
+        self.last = Some(view.clone());
     }
 
-    pub(super) fn finish(&mut self, view: &RolloutView) {
+    fn finish(&mut self, view: &RolloutView) {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();
         }
@@ -126,7 +134,7 @@ fn headline(view: &RolloutView) -> String {
 }
 
 /// Names the current stage, if there are several, or the step of a blue-green rollout.
-pub(super) fn stage(view: &RolloutView) -> String {
+pub fn stage(view: &RolloutView) -> String {
     view.stage_in_words().map(|words| format!(", {words}")).unwrap_or_default()
 }
 
@@ -213,8 +221,27 @@ fn last_word(view: &RolloutView) -> String {
     }
 }
 
+/// Waits for the end of a rollout that this command has started, or says how to wait for it later.
+pub async fn follow(
+    caller: &Caller,
+    format: Format,
+    group: &GroupName,
+    started: Accepted,
+    no_wait: bool,
+    timeout: Duration,
+) -> Outcome {
+    if !no_wait {
+        return wait(caller, group, started.rollout, timeout).await;
+    }
+    let words = format!(
+        "the rollout is in progress. To wait for its end: baton rollout status -g {group} --wait"
+    );
+    done(format, json!({"rollout": started.rollout, "group": group}), &words);
+    Ok(Exit::Done)
+}
+
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use baton_protocol::fleet::group::Standing;
     use serde_json::json;
 

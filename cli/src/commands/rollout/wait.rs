@@ -2,13 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use baton_node::api::view::{RolloutState, RolloutView};
+use baton_node::api::view::{RolloutState, RolloutView, first_line};
 use baton_protocol::id::GroupName;
 
-use super::report::Report;
-use crate::context::Shared;
+use crate::caller::Caller;
 use crate::exit::{Exit, Failed, Outcome};
-use crate::output::first_line;
 
 /// Interval at which a rollout is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -25,27 +23,27 @@ const LEADERLESS_FOR: Duration = Duration::from_secs(30);
 /// Waits for the end of a rollout, and reports its progress. Without an id, this is the group's last rollout.
 /// Ctrl-C ends only the wait.
 pub async fn wait(
-    shared: &Shared,
+    caller: &Caller,
     group: &GroupName,
     id: Option<String>,
     timeout: Duration,
 ) -> Outcome {
     let until = Instant::now() + timeout;
-    let mut report = Report::new(shared.output);
+    let mut report = caller.console.rollout_report();
     let mut id = id;
     let (mut blocked_since, mut leaderless_since) = (None, None);
     let (mut seen_at, mut reason) = (Instant::now(), None);
     loop {
         let query = id.as_ref().map(|id| format!("?id={id}")).unwrap_or_default();
         let path = format!("/v1/rollouts/{group}{query}");
-        match shared.client().get::<RolloutView>(&path).await {
+        match caller.client.get::<RolloutView>(&path).await {
             Ok(view) => {
                 seen_at = Instant::now();
                 report.update(&view);
                 reason = view.reason.as_deref().map(|it| format!(" ({})", first_line(it)));
                 // Keep the id: a later rollout of this group is somebody else's.
                 id.get_or_insert_with(|| view.id.clone());
-                if let Some(exit) = end(&view) {
+                if let Some(exit) = exit_of(view.phase, view.back, view.paused_by_person) {
                     report.finish(&view);
                     return Ok(exit);
                 }
@@ -98,13 +96,11 @@ fn no_quorum(group: &GroupName) -> String {
 }
 
 /// Returns the exit code of a rollout that needs no more waiting.
-fn end(view: &RolloutView) -> Option<Exit> {
-    match view.phase {
+fn exit_of(phase: RolloutState, back: bool, paused_by_person: bool) -> Option<Exit> {
+    match phase {
         RolloutState::Done => Some(Exit::Done),
         RolloutState::RolledBack => Some(Exit::RolledBack),
-        RolloutState::Paused if view.back && !view.paused_by_person => {
-            Some(Exit::RollbackIncomplete)
-        }
+        RolloutState::Paused if back && !paused_by_person => Some(Exit::RollbackIncomplete),
         RolloutState::Paused => Some(Exit::Paused),
         RolloutState::Aborted => Some(Exit::Error),
         RolloutState::Forward | RolloutState::Blocked | RolloutState::RollingBack => None,
@@ -113,14 +109,11 @@ fn end(view: &RolloutView) -> Option<Exit> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::tests::view;
     use super::*;
 
     #[test]
     fn a_rollback_that_a_person_pauses_is_paused_and_one_that_fails_is_incomplete() {
-        let paused = |back, paused_by_person| {
-            end(&RolloutView { back, paused_by_person, ..view("paused") }).unwrap()
-        };
+        let paused = |back, by_person| exit_of(RolloutState::Paused, back, by_person).unwrap();
         assert_eq!(paused(false, false), Exit::Paused);
         assert_eq!(paused(true, true), Exit::Paused);
         assert_eq!(paused(true, false), Exit::RollbackIncomplete);

@@ -6,7 +6,7 @@ use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::trust::credential::{Rights, Scope};
 
 use super::package::{self, Package};
-use crate::commands::{credential, token};
+use crate::admission::{credential, token};
 use crate::context::Shared;
 use crate::exit::Failed;
 use crate::ssh::{Input, Remote, last_line, without_user};
@@ -76,9 +76,10 @@ pub async fn is_member(shared: &Shared, server: &Remote) -> Result<bool, Failed>
 
 /// Lets the server into the mesh of this node.
 pub async fn join(shared: &Shared, server: &Remote, role: MemberRole) -> Result<(), Failed> {
-    let token = token::issue(shared, token::NewToken::for_one(role, &ServerRights::all()))
-        .await?
-        .to_string();
+    let token =
+        token::issue(&shared.caller(), token::NewToken::for_one(role, &ServerRights::all()))
+            .await?
+            .to_string();
     let instead = import::predecessor(&shared.data_dir).map(|old| format!(" --instead-of {old}"));
     let ended =
         server.run(&format!("baton join{}", instead.unwrap_or_default()), Input::Text(&token))?;
@@ -105,7 +106,7 @@ pub async fn let_give_orders(shared: &Shared, server: &Remote) -> Result<bool, F
     // An IPv6 address is no name.
     let name = without_user(host).parse().or_else(|_| "operator".parse()).map_err(Failed::error)?;
     let rights = Rights::orders(Scope::All);
-    let key = credential::issue(shared, name, rights, None).await?.to_secret_text();
+    let key = credential::issue(&shared.caller(), name, rights, None).await?.to_secret_text();
     let ended = server.run("baton credential use", Input::Text(&key))?;
     ended.succeeded.then_some(true).ok_or_else(|| failed(last_line(&ended.stderr)))
 }

@@ -12,7 +12,8 @@ use baton_node::api::view::{Action, Overview, RolloutView};
 use baton_protocol::fleet::command::Order;
 use console::{Key, style};
 
-use crate::context::{Shared, person};
+use crate::caller::person;
+use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{Format, in_one_line, show};
 use crate::signals::Signals;

@@ -3,14 +3,12 @@
 use std::collections::BTreeMap;
 
 use baton_node::api::view::{
-    GroupView, Level, Overview, RolloutView, ServerView, ServiceState, ServiceView,
+    GroupView, Level, Overview, RolloutView, ServerView, ServiceState, ServiceView, first_line,
 };
 use console::{Color, measure_text_width, style};
 
-use crate::commands::rollout::past_in_rows;
-use crate::commands::show::audit_in_rows;
-use crate::commands::{gate, status};
-use crate::output::{first_line, in_one_line, or_dash, table};
+use crate::output::{in_one_line, or_dash, table};
+use crate::views::{audit_in_rows, gate_in_words, past_in_rows};
 
 /// Number of servers up to which each is named. In a larger group, each is one sign.
 const NAMED_MAX: usize = 30;
@@ -44,7 +42,9 @@ impl View {
     ) -> Vec<String> {
         let text = match self {
             _ if overview.status.node.is_none() => {
-                return status::not_a_member(&overview.status)
+                return overview
+                    .status
+                    .why_no_member()
                     .lines()
                     .flat_map(|it| wrap(it, width))
                     .collect();
@@ -130,7 +130,7 @@ fn rollout(view: &RolloutView, width: usize) -> Vec<String> {
     let permits = format!("permits {} of {}", view.permits, or_dash(view.limit.as_ref()));
     let mut texts =
         vec![format!("{bar} {}: {}, {permits}", view.title(), view.phase), view.progress()];
-    texts.extend(view.gates.iter().map(|it| first_line(&gate::in_words(it)).to_owned()));
+    texts.extend(view.gates.iter().map(|it| first_line(&gate_in_words(it)).to_owned()));
     texts.extend(view.tasks.iter().map(|task| format!("task {}: {}", task.name, task.state)));
     texts.iter().flat_map(|text| wrap(text, width)).collect()
 }

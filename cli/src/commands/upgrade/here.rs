@@ -10,10 +10,10 @@ use baton_protocol::id::MaintenanceId;
 use tempfile::NamedTempFile;
 
 use crate::commands::maintenance::Work;
-use crate::commands::maintenance::guard::{await_permit, finish, report_surely, take_permit};
 use crate::commands::setup::package::{self, Package};
 use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
+use crate::maintenance_permit::{await_permit, finish, report_surely, take_permit};
 use crate::output::tell_line;
 use crate::signals::Signals;
 use crate::ssh::{Input, quoted, run_here};

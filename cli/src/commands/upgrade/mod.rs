@@ -11,8 +11,9 @@ use baton_node::api::view::{LevelView, NodeView, Status};
 use baton_protocol::level::Level;
 use serde_json::json;
 
+use crate::caller::person;
 use crate::commands::setup::package::Package;
-use crate::context::{Shared, person};
+use crate::context::Shared;
 use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{done, tell_line};
 use crate::ssh::{self, Remote, destination};

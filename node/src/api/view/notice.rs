@@ -240,6 +240,24 @@ impl Notices {
     }
 }
 
+impl Status {
+    /// Explains why a node is not a member of a mesh yet.
+    pub fn why_no_member(&self) -> String {
+        let mut lines = vec!["not a member of a mesh yet".to_owned()];
+        lines.extend(
+            self.refused.iter().map(|why| format!("the mesh does not admit this node: {why}")),
+        );
+        lines.extend(self.unreachable.iter().map(ToString::to_string));
+        if lines.len() == 1 {
+            lines.push(match self.connected {
+                0 | 1 => "looking for the mesh".to_owned(),
+                _ => "connected; waiting for the quorum of the mesh to admit this node".to_owned(),
+            });
+        }
+        lines.join("\n")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};

@@ -12,12 +12,12 @@ use baton_protocol::fleet::task::{Task, TaskOutcome};
 use baton_protocol::id::{GateName, GroupName, NodeId, ReleaseId, ServiceName};
 use baton_protocol::node::Node;
 use baton_protocol::slot::SideBySide;
-use baton_protocol::time::Instant;
+use baton_protocol::time::{Instant, UnixTime};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::find_release;
-use crate::clock;
+use crate::wall_clock::since_1970;
 
 /// Number of earlier rollouts whose duration is shown.
 const TIMED_MAX: usize = 3;
@@ -133,7 +133,7 @@ pub fn plan(
     let in_stages = group.stable.is_some() && !is_known && group.policy.stages.len() > 1;
     let switches =
         release.map_or(group.is_blue_green(), |it| group.first_switch_step(it).is_some());
-    let window = group.freeze_at(clock::wall()).filter(|_| !is_known);
+    let window = group.freeze_at(UnixTime(since_1970().as_secs())).filter(|_| !is_known);
     let mut plan = Plan {
         group: group_name.to_string(),
         version: release.map(|release| fleet.version_of(release)),
@@ -371,7 +371,7 @@ fn refusal(
 ) -> Option<Refusal> {
     let (group_name, expected, person) = (name.clone(), group.generation, String::new());
     let new = NewRollout { group: group_name, release, expected, direction, person };
-    let refusal = this.fleet().check_rollout(group, &new, clock::wall()).err();
+    let refusal = this.fleet().check_rollout(group, &new, UnixTime(since_1970().as_secs())).err();
     refusal.filter(|it| !matches!(it, Refusal::Frozen { .. }))
 }
 

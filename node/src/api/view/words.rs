@@ -4,6 +4,8 @@ use core::cmp::Ordering;
 use core::fmt;
 
 use baton_protocol::fleet::switch::SwitchStep;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 
 use super::{PlannedStage, RolloutState, RolloutView};
 
@@ -103,6 +105,31 @@ pub(super) fn named<T: std::borrow::Borrow<str>>(names: &[T]) -> String {
         Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
         _ => names.join(", "),
     }
+}
+
+/// Formats a number of bytes for people.
+pub fn bytes(count: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
+    let mut value = count as f64;
+    let mut unit = 0;
+    while value >= 1024.0 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
+        unit += 1;
+    }
+    let digits = usize::from(unit > 0);
+    format!("{value:.digits$} {}", UNITS.get(unit).unwrap_or(&"B"))
+}
+
+/// Returns the local time of a moment that is given in seconds since 1970.
+pub fn local_time(unix: u64) -> String {
+    let moment = i64::try_from(unix).ok().and_then(|it| Timestamp::from_second(it).ok());
+    let local = moment.map(|it| it.to_zoned(TimeZone::system()));
+    local.map_or_else(|| unix.to_string(), |it| it.strftime("%F %T").to_string())
+}
+
+/// Returns the first line of a text.
+pub fn first_line(text: &str) -> &str {
+    text.lines().next().unwrap_or_default()
 }
 
 #[cfg(test)]

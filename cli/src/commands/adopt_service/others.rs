@@ -3,6 +3,7 @@
 use baton_protocol::id::GroupName;
 
 use super::Arguments;
+use crate::commands::adopt::Request;
 use crate::exit::Failed;
 use crate::output::{is_confirmed, print_line};
 use crate::ssh::{Input, Remote, quoted};
@@ -27,12 +28,12 @@ impl Others {
     }
 
     /// Adopts the same service on each server. Then lets the balancer drain them.
-    pub(super) fn adopt(&self, arguments: &Arguments) -> Result<(), Failed> {
+    pub(super) fn adopt(&self, request: &Request) -> Result<(), Failed> {
         for server in &self.servers {
-            run(server, &command(arguments))?;
+            run(server, &command(request))?;
         }
         let Some(balancer) = &self.balancer else { return Ok(()) };
-        let command = |action| balancer_command(&arguments.group, action);
+        let command = |action| balancer_command(&request.group, action);
         run(balancer, &command("--diff"))?;
         if !is_confirmed("Apply this and reload HAProxy?") {
             let (host, later) = (&balancer.host, command("--apply"));
@@ -48,10 +49,10 @@ fn balancer_command(group: &GroupName, action: &str) -> String {
 }
 
 /// Returns the command that adopts the service on another server, with the same options.
-fn command(arguments: &Arguments) -> String {
-    let Arguments {
+fn command(request: &Request) -> String {
+    let Request {
         units, container, engine, group, directory, persist, port, ready, replace, ..
-    } = arguments;
+    } = request;
     let mut words = vec!["baton adopt".to_owned(), format!("-g {group}")];
     words.extend(units.iter().map(|unit| quoted(unit)));
     words.extend(engine.map(|engine| format!("--engine {engine}")));

@@ -1,0 +1,135 @@
+//! `baton adopt` and `baton unadopt`: take over a service that runs already, and give it back.
+
+mod others;
+
+use std::path::PathBuf;
+
+use baton_node::host::engine::Engine;
+use baton_node::host::paths::DEFAULT_CONFIG;
+use baton_protocol::id::GroupName;
+
+use crate::commands::adopt::{self, Request};
+use crate::commands::unadopt;
+use crate::context::Shared;
+use crate::exit::{Exit, Outcome};
+use crate::ssh::destination;
+use others::Others;
+
+/// Adopt a service that runs under systemd or in a container, without a restart.
+///
+/// The files of the service become the first release of the group. The unit keeps its user, limits, environment and
+/// log, and from now on `baton deploy` replaces the files. The other servers of the group need the same command:
+/// --with runs it there over ssh. --balancer lets HAProxy drain the servers before each restart.
+///
+/// The image of a container becomes the first release. Later containers get its name, volumes, ports and variables.
+///
+/// Examples:
+///
+///   baton adopt shop.service -g web --with web2 --balancer lb1
+///
+///   baton adopt --container shop -g web --with web2 --balancer lb1
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Unit of the service, and then the units of workers that use the same files.
+    #[arg(value_name = "UNIT", required_unless_present = "container")]
+    units: Vec<String>,
+    /// Container to adopt instead of a unit.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["units", "directory", "persist"])]
+    container: Option<String>,
+    /// Engine that runs the container, if both have one of this name: docker or podman.
+    #[arg(long, requires = "container")]
+    engine: Option<Engine>,
+    /// Group of the servers that run this service.
+    #[arg(short, long)]
+    group: GroupName,
+    /// Directory with the files of the service [default: the unit's WorkingDirectory].
+    #[arg(long)]
+    directory: Option<String>,
+    /// Files and directories that belong to the server and not to a release, such as uploads.
+    #[arg(long, value_name = "PATH", value_delimiter = ',')]
+    persist: Vec<String>,
+    /// Port of the service [default: the port at which it listens].
+    #[arg(long)]
+    port: Option<u16>,
+    /// HTTP path that answers with status 200 while the service is ready [default: /ready, /health, /healthz or /].
+    #[arg(long, value_name = "PATH")]
+    ready: Option<String>,
+    /// If the files differ from the group's release, replace them by a restart under a permit.
+    #[arg(long)]
+    replace: bool,
+    /// Server on which to adopt the same service over ssh; separate several by commas.
+    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = destination)]
+    with: Vec<String>,
+    /// Server with the HAProxy in front of the group, to be configured over ssh.
+    #[arg(long, value_name = "HOST", value_parser = destination)]
+    balancer: Option<String>,
+    /// Print what would be written, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Config file of this node.
+    #[arg(long, default_value = DEFAULT_CONFIG)]
+    config: PathBuf,
+}
+
+/// Give an adopted service back to its unit.
+///
+/// The files of the present release go to the directory of the service. After one restart under a permit, the service
+/// runs without baton. A container needs no restart: it runs on in the unit that baton has written.
+///
+/// Example:  baton unadopt -g web
+#[derive(Debug, clap::Args)]
+pub struct UnadoptArguments {
+    /// Group of the service.
+    #[arg(short, long)]
+    group: GroupName,
+    /// Restart the service although this is the last server of the group. Make sure that the balancer sends requests
+    /// to the servers that were given back before.
+    #[arg(long)]
+    last: bool,
+    /// Config file of this node.
+    #[arg(long, default_value = DEFAULT_CONFIG)]
+    config: PathBuf,
+}
+
+/// Adopts the service, here and on the other servers.
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let others = Others::connect(&arguments)?;
+    let Arguments {
+        units,
+        container,
+        engine,
+        group,
+        directory,
+        persist,
+        port,
+        ready,
+        replace,
+        dry_run,
+        config,
+        ..
+    } = arguments;
+    let request = Request {
+        units,
+        container,
+        engine,
+        group,
+        directory,
+        persist,
+        port,
+        ready,
+        replace,
+        dry_run,
+        config,
+    };
+    let exit = adopt::run(&shared.caller(), &request).await?;
+    if exit == Exit::Done && !dry_run {
+        others.adopt(&request)?;
+    }
+    Ok(exit)
+}
+
+/// Ends the adoption on this server.
+pub async fn unadopt(shared: &Shared, arguments: UnadoptArguments) -> Outcome {
+    let UnadoptArguments { group, last, config } = arguments;
+    unadopt::run(&shared.caller(), &group, last, &config).await
+}

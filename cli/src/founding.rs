@@ -1,0 +1,84 @@
+//! Founding of a mesh, by `baton init` and `baton import`.
+
+use std::path::Path;
+
+use baton_node::keys::{self, KeyFile, MeshFile};
+use baton_protocol::id::{MeshId, MeshName, NodeId};
+use baton_protocol::trust::credential::Signer;
+use baton_protocol::trust::key::SecretKey;
+use baton_protocol::trust::token::Contacts;
+use baton_protocol::trust::{self, recovery};
+use serde::Serialize;
+
+use crate::commands::daemon;
+use crate::context::Shared;
+use crate::exit::Failed;
+use crate::output::show;
+
+/// Keys of a mesh that is about to be founded.
+pub struct Keys {
+    node: NodeId,
+    root: SecretKey,
+    pub signer: Signer,
+}
+
+impl Keys {
+    /// Creates the keys. Those without a mesh file are left over from an interrupted attempt. Its recovery key was never shown, and
+    /// no mesh depends on them, so this attempt can use them.
+    pub fn create(dir: &Path) -> Result<Self, Failed> {
+        let node =
+            NodeId(keys::load_or_create(dir, KeyFile::Node).map_err(Failed::error)?.public());
+        let root = keys::load_or_create(dir, KeyFile::Root).map_err(Failed::error)?;
+        let signer = match keys::load_signer(dir, MeshId(root.public())).map_err(Failed::error)? {
+            Some(signer) => signer,
+            None => keys::appoint_signer(dir, &root, "founder".parse().map_err(Failed::error)?)
+                .map_err(Failed::error)?,
+        };
+        Ok(Self { node, root, signer })
+    }
+
+    /// Writes the mesh file, and starts the daemon. Returns whether it runs.
+    pub async fn found(self, shared: &Shared, name: MeshName) -> Result<bool, Failed> {
+        let Self { node, root, .. } = self;
+        let secret = keys::random().map_err(Failed::error)?;
+        let mesh = MeshFile {
+            mesh: MeshId(root.public()),
+            name,
+            certificate: trust::founder(&root, secret, node),
+            contacts: Contacts::default(),
+            admitted: true,
+        };
+        mesh.store(&shared.data_dir).map_err(Failed::error)?;
+        let founded = Founded {
+            mesh: mesh.name.to_string(),
+            id: mesh.mesh.to_string(),
+            recovery_key: recovery::to_text(&root),
+        };
+        // Print the recovery key before anything else can fail: it is never shown again.
+        show(shared.output, &founded, |it| {
+            format!(
+                "mesh {}. Recovery key, shown once; keep it off this machine. If this machine is lost, `baton recover` \
+                 needs it:\n\n    {}\n",
+                it.mesh, it.recovery_key
+            )
+        });
+        start(shared).await
+    }
+}
+
+#[derive(Serialize)]
+struct Founded {
+    mesh: String,
+    id: String,
+    recovery_key: String,
+}
+
+/// Starts the daemon if its unit is installed, and returns whether it runs.
+pub async fn start(shared: &Shared) -> Result<bool, Failed> {
+    let started = daemon::restart(&shared.caller())?;
+    if started {
+        // The next command, such as `baton token`, needs a daemon that answers.
+        daemon::admitted(&shared.caller()).await?;
+    }
+    Ok(started)
+}

@@ -1,0 +1,27 @@
+//! Configuration of the daemon, from its file, the environment and the options.
+
+use std::path::{Path, PathBuf};
+
+use baton_node::config::Config;
+use baton_node::host::paths::DEFAULT_CONFIG;
+
+use crate::context::Shared;
+use crate::exit::Failed;
+
+/// Reads the config of the daemon. `flag` returns the value that the command line gives to a key.
+pub fn load_config(
+    shared: &Shared,
+    file: Option<PathBuf>,
+    flag: impl Fn(&str) -> Option<String>,
+) -> Result<Config, Failed> {
+    let default = Path::new(DEFAULT_CONFIG);
+    let file = file.or_else(|| default.exists().then(|| default.to_owned()));
+    // The default data directory must not override that of the config file.
+    let given = std::env::args().any(|it| it.starts_with("--data-dir"));
+    let flag = |key: &str| match key {
+        "data_dir" => (given || file.is_none()).then(|| shared.data_dir.display().to_string()),
+        "api_socket" => shared.socket.as_ref().map(|socket| socket.display().to_string()),
+        key => flag(key),
+    };
+    Config::load(file.as_deref(), |key| std::env::var(key).ok(), flag).map_err(Failed::refused)
+}

@@ -1,0 +1,55 @@
+//! Console of the command line: standard output, standard error and the terminal.
+
+use std::sync::Arc;
+
+use indicatif::ProgressBar;
+
+use crate::caller::{Console, Meter, RolloutReport};
+use crate::commands::rollout::report::Report;
+use crate::output::{Format, is_confirmed, print_line, tell_line};
+use crate::progress::bar;
+
+/// Console whose standard output has this format.
+pub struct Terminal(pub Format);
+
+impl Console for Terminal {
+    fn is_for_people(&self) -> bool {
+        self.0 == Format::Text
+    }
+
+    fn print(&self, line: &str) {
+        print_line(line);
+    }
+
+    fn warn(&self, line: &str) {
+        tell_line(line);
+    }
+
+    fn confirm(&self, question: &str) -> bool {
+        is_confirmed(question)
+    }
+
+    fn meter(&self) -> Option<Arc<dyn Meter>> {
+        Some(Arc::new(Bar(bar(self.0)?)))
+    }
+
+    fn rollout_report(&self) -> Box<dyn RolloutReport> {
+        Box::new(Report::new(self.0))
+    }
+}
+
+struct Bar(ProgressBar);
+
+impl Meter for Bar {
+    fn show(&self, done: u64, total: u64, label: &str) {
+        self.0.set_length(total);
+        self.0.set_position(done);
+        self.0.set_message(label.to_owned());
+    }
+}
+
+impl Drop for Bar {
+    fn drop(&mut self) {
+        self.0.finish_and_clear();
+    }
+}

@@ -1,0 +1,92 @@
+//! Table of the groups, with their policies.
+
+use baton_node::api::view::GroupView;
+use baton_protocol::fleet::policy::Strategy;
+use baton_protocol::id::GateName;
+
+use super::commit_in_words;
+use crate::output::{joined_or_dash, or_dash, table};
+
+/// Formats the groups as a table.
+pub fn groups_table(groups: &[GroupView]) -> String {
+    let row = |group: &GroupView| {
+        let limit = match &group.limit {
+            Some(limit) => format!("{limit} of {}", group.members),
+            None => "none".to_owned(),
+        };
+        vec![
+            group.name.clone(),
+            versions(group),
+            format!("{}/{}", or_unknown(group.serving), group.members),
+            group.max_unavailable.clone(),
+            limit,
+            joined_or_dash(&group.quarantined),
+            group.permits.to_string(),
+            or_dash(group.rollout.as_ref()),
+            or_dash(Some(group.watchers.join(",")).filter(|it| !it.is_empty()).as_ref()),
+        ]
+    };
+    let rows: Vec<_> = groups.iter().map(row).collect();
+    let head = [
+        "GROUP",
+        "VERSION",
+        "IN SERVICE",
+        "MAX UNAVAILABLE",
+        "AT MOST DOWN",
+        "QUARANTINED",
+        "PERMITS",
+        "ROLLOUT",
+        "BALANCER READ BY",
+    ];
+    table(&head, &rows) + &groups.iter().map(policy_lines).collect::<String>()
+}
+
+/// Describes the stages and the freeze windows of a group, if it has any.
+fn policy_lines(group: &GroupView) -> String {
+    let (name, Some(policy)) = (&group.name, &group.policy) else { return String::new() };
+    let mut lines = String::new();
+    if let Some(obstacle) = &group.obstacle {
+        lines += &format!("\n{name}: {}", obstacle.replace("GROUP", name));
+    }
+    if policy.stages.len() > 1 {
+        let stages: Vec<_> = policy.stages.iter().map(|stage| format!("{stage} %")).collect();
+        let whom = if policy.strategy == Strategy::Canary { "users" } else { "servers" };
+        lines +=
+            &format!("\n{name}: a new release goes to {} of the {whom}", stages.join(", then "));
+    }
+    let is_blue_green = policy.strategy == Strategy::BlueGreen;
+    if is_blue_green {
+        lines += &format!(
+            "\n{name}: blue-green; blue is kept for {} s after the switch",
+            policy.keep_ms / 1000
+        );
+    }
+    if !policy.gates.is_empty() {
+        let gates: Vec<_> = policy.gates.iter().map(GateName::as_str).collect();
+        let when = if is_blue_green { "before the switch" } else { "after each stage" };
+        lines += &format!("\n{name}: gates {when}: {}", gates.join(", "));
+    }
+    for window in &policy.freeze {
+        lines += &format!("\n{name}: freeze window {window} ({})", policy.time_zone);
+    }
+    lines
+}
+
+/// Formats a number that only the leader knows.
+fn or_unknown(number: Option<usize>) -> String {
+    number.map_or_else(|| "?".to_owned(), |it| it.to_string())
+}
+
+/// Names the group's version, and the others that some members run.
+fn versions(group: &GroupView) -> String {
+    let mut versions = or_dash(group.version.as_ref());
+    // The version of a branch's release begins with the commit.
+    let commit = group.origin.as_ref().map(commit_in_words);
+    if let Some(commit) = commit.filter(|commit| !versions.starts_with(commit.as_str())) {
+        versions.push_str(&format!(" ({commit})"));
+    }
+    for (other, members) in &group.other_versions {
+        versions.push_str(&format!(", {members} on {other}"));
+    }
+    versions
+}

@@ -1,0 +1,55 @@
+//! Tables and reports that several commands print.
+
+pub mod groups;
+
+use baton_node::api::view::{AuditView, GateView, PastRollout, first_line, local_time};
+use baton_protocol::artifact::origin::{Origin, short_commit};
+
+use crate::output::{or_dash, table};
+
+/// Formats past rollouts as a table, with or without their groups.
+pub fn past_in_rows(past: &[PastRollout], with_groups: bool) -> String {
+    let row = |it: &PastRollout| {
+        let cells = [
+            it.group.clone(),
+            local_time(it.created_at),
+            it.version.clone(),
+            or_dash(it.commit.as_deref().map(short_commit).as_ref()),
+            or_dash(it.phase.as_ref()),
+            it.ordered_by(),
+            it.reason.as_deref().map_or("-", first_line).to_owned(),
+        ];
+        cells.into_iter().skip((!with_groups).into()).collect()
+    };
+    let head = ["GROUP", "STARTED", "VERSION", "COMMIT", "STATE", "BY", "REASON"];
+    let head: Vec<_> = head.into_iter().skip((!with_groups).into()).collect();
+    table(&head, &past.iter().map(row).collect::<Vec<_>>())
+}
+
+/// Formats entries of the audit log as a table.
+pub fn audit_in_rows(entries: &[AuditView]) -> String {
+    let row = |it: &AuditView| {
+        let refused = it.refused.as_ref().map(|why| format!(" (refused: {why})"));
+        vec![
+            it.index.to_string(),
+            local_time(it.at),
+            it.node.clone(),
+            or_dash(it.person.as_ref()),
+            or_dash(it.key.as_ref()),
+            format!("{}{}", it.what, refused.unwrap_or_default()).replace('\n', " | "),
+        ]
+    };
+    let rows: Vec<_> = entries.iter().map(row).collect();
+    table(&["ENTRY", "TIME", "NODE", "PERSON", "KEY", "WHAT"], &rows)
+}
+
+/// Returns the first digits of a commit's id, with a plus sign if files had changed since.
+pub fn commit_in_words(origin: &Origin) -> String {
+    format!("{}{}", origin.short_commit(), if origin.is_modified { "+" } else { "" })
+}
+
+/// Describes a gate with its last result.
+pub fn gate_in_words(gate: &GateView) -> String {
+    let finding = gate.finding.as_ref().map(|finding| format!(": {finding}"));
+    format!("gate {} on {}: {}{}", gate.name, gate.node, gate.state, finding.unwrap_or_default())
+}

@@ -1,0 +1,10 @@
+//! Places at which the Debian package keeps the files of a node.
+
+/// Data directory of the daemon's package.
+pub const DATA_DIR: &str = "/var/lib/baton";
+
+/// Name of the daemon's socket in its data directory.
+pub const SOCKET: &str = "baton.sock";
+
+/// Config file that is read if no other is named.
+pub const DEFAULT_CONFIG: &str = "/etc/baton/node.toml";
