@@ -4,17 +4,16 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use baton_node::exit::{Exit, Failed, Outcome};
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::commands::maintenance::{drain, guard};
 use crate::commands::{
-    self, adopt_service, balancer, credential, deploy, events, examine, export, follow_branch,
-    gate, get, group, import, init, join, level, migrate, node, notify, recover, restart, rollout,
-    run, scrub, sign, status, task, token, top, upgrade, web,
+    self, adopt, credential, deploy, doctor, drain, events, export, follow, gate, get, group,
+    guard, import, init, join, lb, level, migrate, node, notify, recover, restart, rollout, run,
+    scrub, sign, status, task, token, top, upgrade, web,
 };
 use crate::context::Shared;
 use crate::demo;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::printable;
 
 /// Deploys to your own servers, with no moment of downtime and no cluster manager.
@@ -47,7 +46,7 @@ enum Command {
     Group(group::Command),
     /// Configure the load balancer in front of a group.
     #[command(subcommand)]
-    Lb(balancer::Command),
+    Lb(lb::Command),
     /// Create a release from a directory or an image, or read it from its file, and spread it without activating it.
     Seed(deploy::SeedArguments),
     Sign(sign::Arguments),
@@ -57,8 +56,8 @@ enum Command {
     /// Show what a deployment would do, without changing anything.
     Plan(deploy::PlanArguments),
     Deploy(deploy::Arguments),
-    Follow(follow_branch::Arguments),
-    Unfollow(follow_branch::UnfollowArguments),
+    Follow(follow::Arguments),
+    Unfollow(follow::UnfollowArguments),
     /// Show or control a rollout.
     #[command(subcommand)]
     Rollout(rollout::Command),
@@ -71,8 +70,8 @@ enum Command {
     Guard(guard::Arguments),
     Drain(drain::DrainArguments),
     Return(drain::ReturnArguments),
-    Adopt(adopt_service::Arguments),
-    Unadopt(adopt_service::UnadoptArguments),
+    Adopt(adopt::Arguments),
+    Unadopt(adopt::UnadoptArguments),
     Upgrade(upgrade::Arguments),
     Level(level::Arguments),
     Export(export::Arguments),
@@ -194,22 +193,22 @@ async fn act(shared: Shared, command: Command) -> Outcome {
         Command::Join(arguments) => join::run(&shared, arguments).await,
         Command::Node(arguments) => node::run(&shared, *arguments).await,
         Command::Group(command) => group::run(&shared, command).await,
-        Command::Lb(command) => balancer::run(&shared, command).await,
+        Command::Lb(command) => lb::run(&shared, command).await,
         Command::Seed(arguments) => deploy::seed(&shared, arguments).await,
         Command::Sign(arguments) => sign::run(&shared, arguments).await,
         Command::Credential(command) => credential::run(&shared, command).await,
         Command::Plan(arguments) => deploy::plan(&shared, arguments).await,
         Command::Deploy(arguments) => deploy::run(&shared, arguments).await,
-        Command::Follow(arguments) => follow_branch::run(&shared, arguments).await,
-        Command::Unfollow(arguments) => follow_branch::unfollow(&shared, &arguments),
+        Command::Follow(arguments) => follow::run(&shared, arguments).await,
+        Command::Unfollow(arguments) => follow::unfollow(&shared, &arguments),
         Command::Rollout(command) => rollout::run(&shared, command).await,
         Command::Task(command) => task::run(&shared, command).await,
         Command::Gate(arguments) => gate::run(&shared, arguments).await,
         Command::Restart(arguments) => restart::run(&shared, arguments).await,
         Command::Drain(arguments) => drain::run(&shared, arguments).await,
         Command::Return(arguments) => drain::bring_back(&shared, arguments).await,
-        Command::Adopt(arguments) => adopt_service::run(&shared, arguments).await,
-        Command::Unadopt(arguments) => adopt_service::unadopt(&shared, arguments).await,
+        Command::Adopt(arguments) => adopt::run(&shared, arguments).await,
+        Command::Unadopt(arguments) => adopt::unadopt(&shared, arguments).await,
         Command::Upgrade(arguments) => upgrade::run(&shared, arguments).await,
         Command::Level(arguments) => level::run(&shared, arguments).await,
         Command::Export(arguments) => export::run(&shared, arguments).await,
@@ -220,7 +219,7 @@ async fn act(shared: Shared, command: Command) -> Outcome {
         Command::Web(_) => web::run(&shared).await,
         Command::Events(arguments) => events::run(&shared, arguments).await,
         Command::Notify(_) => notify::run(&shared).await,
-        Command::Doctor => examine::run(&shared).await,
+        Command::Doctor => doctor::run(&shared).await,
         Command::Nodes(arguments) => commands::nodes::run(&shared, arguments).await,
         Command::Releases => commands::show::releases(&shared).await,
         Command::Get(arguments) => get::run(&shared, arguments).await,

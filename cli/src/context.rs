@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use baton_node::api::client::Client;
+use baton_node::caller::Caller;
 use baton_node::host::paths::{DATA_DIR, SOCKET};
 use clap::Args;
 
-use crate::caller::Caller;
-use crate::client::Client;
 use crate::output::Format;
 use crate::terminal::Terminal;
 

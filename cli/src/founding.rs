@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use baton_node::caller::daemon;
+use baton_node::exit::Failed;
 use baton_node::keys::{self, KeyFile, MeshFile};
 use baton_protocol::id::{MeshId, MeshName, NodeId};
 use baton_protocol::trust::credential::Signer;
@@ -10,9 +12,7 @@ use baton_protocol::trust::token::Contacts;
 use baton_protocol::trust::{self, recovery};
 use serde::Serialize;
 
-use crate::commands::daemon;
 use crate::context::Shared;
-use crate::exit::Failed;
 use crate::output::show;
 
 /// Keys of a mesh that is about to be founded.

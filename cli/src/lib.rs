@@ -1,32 +1,17 @@
 //! Program `baton`: the daemon and the command line. It is also a library, so that the tests can build the same
 //! program with failpoints.
 
-pub mod admission;
-mod archive;
-mod caller;
-mod checksum;
 mod cli;
-mod client;
 mod commands;
-mod contents;
 mod context;
 mod demo;
-pub mod deploy;
-mod exit;
-mod file;
 mod founding;
-mod git;
-mod github;
-mod haproxy;
-mod image;
 mod key_flags;
 mod logging;
-mod login;
-mod maintenance_permit;
+mod maintenance;
 mod node_config;
 mod output;
 mod progress;
-mod remote;
 mod signals;
 mod source_options;
 mod ssh;

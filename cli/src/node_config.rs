@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use baton_node::config::Config;
+use baton_node::exit::Failed;
 use baton_node::host::paths::DEFAULT_CONFIG;
 
 use crate::context::Shared;
-use crate::exit::Failed;
 
 /// Reads the config of the daemon. `flag` returns the value that the command line gives to a key.
 pub fn load_config(

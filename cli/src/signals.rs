@@ -2,10 +2,9 @@
 
 use std::future::{pending, ready};
 
+use baton_node::exit::Failed;
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
-
-use crate::exit::Failed;
 
 /// Ctrl-C, SIGTERM and SIGHUP, which ends a lost SSH session. From its creation on, no signal is missed, even if nobody
 /// waits for it at the moment.

@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use baton_node::host::engine::Engine;
-
-use crate::checksum::Checksum;
-use crate::commands::asset::AssetChoice;
-use crate::image::ImageChoice;
+use baton_node::source::asset::AssetChoice;
+use baton_node::source::checksum::Checksum;
+use baton_node::source::image::ImageChoice;
 
 /// Options that name an asset of a GitHub release.
 #[derive(Clone, Debug, Default, clap::Args)]

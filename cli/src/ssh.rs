@@ -1,12 +1,16 @@
 //! Runs commands on other servers through the caller's own `ssh`, with the caller's keys, agent and configuration.
 
+pub mod login;
+pub mod package;
+pub mod setup;
+
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitStatus, Output, Stdio};
 
-use crate::exit::Failed;
-use crate::login::Login;
+use baton_node::exit::Failed;
+use login::Login;
 
 /// Options that keep `ssh` from asking questions, from trusting an unknown server, and from waiting for ever.
 const OPTIONS: [&str; 5] = [

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use baton_node::caller::{Console, Meter, RolloutReport};
 use indicatif::ProgressBar;
 
-use crate::caller::{Console, Meter, RolloutReport};
-use crate::commands::rollout::report::Report;
 use crate::output::{Format, is_confirmed, print_line, tell_line};
 use crate::progress::bar;
+use crate::views::rollout::Report;
 
 /// Console whose standard output has this format.
 pub struct Terminal(pub Format);

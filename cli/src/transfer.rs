@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use baton_node::api::request::FetchRequest;
 use baton_node::api::view::{Fetch, Transfer, bytes};
+use baton_node::exit::{Exit, Failed};
 use indicatif::{HumanDuration, ProgressBar};
 
 use crate::context::Shared;
-use crate::exit::{Exit, Failed};
 use crate::output::{Format, tell_line};
 use crate::progress::bar;
 

@@ -1,14 +1,19 @@
 //! Daemon: sockets, disk, processes and the local API around the state machines of `baton-protocol`.
 
+pub mod admission;
+pub mod adoption;
 pub mod api;
 pub mod balancer;
+pub mod caller;
 mod clock;
 pub mod config;
 pub mod connection;
 pub mod curl;
 pub mod daemon;
+pub mod deploy;
 pub mod disk;
 pub mod driver;
+pub mod exit;
 pub mod follow;
 mod gates;
 pub mod host;
@@ -20,6 +25,7 @@ pub mod net;
 mod quota;
 pub mod server;
 pub mod service;
+pub mod source;
 pub mod store;
 pub mod succession;
 pub mod wall_clock;

@@ -3,7 +3,10 @@
 use std::io::{IsTerminal as _, Read as _};
 use std::time::Duration;
 
+use baton_node::admission::{credential, token};
 use baton_node::api::view::{CredentialView, local_time};
+use baton_node::caller::daemon;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::keys;
 use baton_node::wall_clock::since_1970;
 use baton_protocol::id::{GroupName, KeyName, MeshId, ServiceName};
@@ -11,10 +14,7 @@ use baton_protocol::time::UnixTime;
 use baton_protocol::trust::credential::{Credential, Rights, Scope, SignedCredential, Signer};
 use serde_json::json;
 
-use crate::admission::{credential, token};
-use crate::commands::daemon;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{done, listed, short_id, show, table, yes};
 use crate::value::parse_duration;
 

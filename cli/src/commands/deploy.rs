@@ -2,22 +2,21 @@
 
 use std::time::Duration;
 
+use baton_node::deploy::remote::Outside;
+use baton_node::deploy::{self, Request, plan, seeding};
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::service::adopted::changes;
+use baton_node::source::{Source, build};
 use baton_protocol::artifact::service;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::{GroupName, ServiceName, Version};
 use clap::builder::ArgPredicate;
 
-use crate::commands::adopt::changes;
-use crate::commands::build;
-use crate::commands::remote_deploy::Outside;
-use crate::commands::rollout::report::follow;
-use crate::commands::source::Source;
 use crate::context::Shared;
-use crate::deploy::{self, Request, plan, seeding};
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{print_line, show};
 use crate::source_options::{AssetArguments, ImageArguments};
 use crate::value::parse_duration;
+use crate::views::rollout::follow;
 
 /// Arguments of `baton seed`.
 #[derive(Debug, clap::Args)]

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use baton_node::api::monitoring::{EventId, NumberedEvent};
 use baton_node::api::view::{first_line, local_time};
+use baton_node::exit::{Exit, Failed, Outcome};
 use http_body_util::BodyExt as _;
 
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{Format, in_one_line, printable, tell_line};
 
 /// How long the daemon may be away, as during its upgrade.

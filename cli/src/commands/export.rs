@@ -6,11 +6,11 @@ use std::time::Duration;
 use baton_node::api::export::Export;
 use baton_node::api::request::FetchRequest;
 use baton_node::api::view::{ReleaseView, Transfer};
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::succession::archive::Writer;
 use serde_json::json;
 
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{done, tell_line};
 use crate::transfer;
 

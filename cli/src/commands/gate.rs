@@ -1,10 +1,10 @@
 //! `baton gate`: measures a gate once, to try its configuration.
 
 use baton_node::api::view::{GateState, GateView};
+use baton_node::exit::{Exit, Outcome};
 use baton_protocol::id::{GateName, GroupName};
 
 use crate::context::Shared;
-use crate::exit::{Exit, Outcome};
 use crate::output::show;
 use crate::views::gate_in_words;
 

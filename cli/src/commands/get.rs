@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use baton_node::api::request::FetchRequest;
 use baton_node::api::view::Transfer;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::store::{StoreError, copy_release};
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::done;
 use crate::signals::Signals;
 use crate::transfer::{fetch, keep};

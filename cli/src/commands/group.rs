@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use baton_node::api::request::{Accepted, GroupRequest};
 use baton_node::api::view::GroupView;
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
 use baton_protocol::id::{GateName, GroupName};
 
-use crate::caller::person;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::show;
 use crate::value::{named, parse_duration};
 use crate::views::groups::groups_table;

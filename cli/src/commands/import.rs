@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
+use baton_node::caller::daemon;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::keys::MeshFile;
 use baton_node::store::Store;
 use baton_node::succession::archive::Archive;
@@ -11,9 +13,7 @@ use baton_node::succession::import::{self, Offer};
 use baton_protocol::fleet::Fleet;
 use baton_protocol::id::ReleaseId;
 
-use crate::commands::daemon;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::founding::Keys;
 use crate::output::{is_affirmed, joined_or_dash, table, tell_line};
 

@@ -1,18 +1,18 @@
 //! `baton init`: founds a mesh.
 
+use baton_node::admission::token;
 use baton_node::api::view::Status;
+use baton_node::caller::daemon;
 use baton_node::disk::STATE_FILE;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::keys::{self, KeyFile, MeshFile};
 use baton_node::succession;
 use baton_protocol::id::{MeshName, NodeId};
 
-use crate::admission::token;
-use crate::commands::daemon;
-use crate::commands::setup::Servers;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::founding::{Keys, start};
 use crate::output::{Format, print_line};
+use crate::ssh::setup::Servers;
 
 /// Found a mesh on this machine.
 ///

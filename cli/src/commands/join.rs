@@ -3,6 +3,8 @@
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 use std::path::PathBuf;
 
+use baton_node::caller::daemon;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::joining::{self, JoinError};
 use baton_node::keys::MeshFile;
 use baton_node::store::Store;
@@ -12,9 +14,7 @@ use baton_protocol::trust::certificate::MemberRole;
 use baton_protocol::trust::token::JoinToken;
 use serde::Serialize;
 
-use crate::commands::daemon;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{show, tell_line};
 
 /// Maximum number of bytes read from a token file. Every token is shorter.

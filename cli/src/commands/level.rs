@@ -2,11 +2,11 @@
 
 use baton_node::api::request::{Accepted, ByPerson};
 use baton_node::api::view::{LevelView, Status};
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::level::Level;
 
-use crate::caller::person;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{print_line, show};
 
 /// Show or raise the level of the mesh: the formats and rules that all of its servers use.

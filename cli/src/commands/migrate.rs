@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
+use baton_node::caller::daemon;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::succession::SuccessionError;
 use baton_node::succession::first_format::{Migrated, migrate};
 use serde_json::json;
 
-use crate::commands::daemon;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::node_config::load_config;
 use crate::output::done;
 

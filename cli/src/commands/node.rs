@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use baton_node::config::Config;
 use baton_node::daemon::DaemonError;
 use baton_node::driver::NodeError;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::keys::KeyError;
 
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::key_flags::KeyFlags;
 use crate::node_config::load_config;
 use crate::output::tell_line;

@@ -1,18 +1,18 @@
 //! `baton nodes`: lists and changes the members.
 
+use baton_node::admission::token;
+use baton_node::api::client::Client;
 use baton_node::api::request::{Accepted, ByPerson, QuarantineRequest, RightsRequest};
 use baton_node::api::view::{NodeView, PermitView, Status};
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::membership::FULL_MESH_MAX;
 use baton_protocol::trust::certificate::ServerRights;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::admission::token;
-use crate::caller::person;
-use crate::client::Client;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{done, joined_or_dash, or_dash, short_id, show, table, yes};
 
 /// Arguments of `baton nodes`.

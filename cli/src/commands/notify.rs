@@ -2,10 +2,10 @@
 
 use baton_node::api::monitoring::Trial;
 use baton_node::api::request::ByPerson;
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
 
-use crate::caller::person;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::show;
 
 /// Send a test message to each destination of notifications on this server.

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use baton_node::api::request::{Accepted, TakeoverRequest};
 use baton_node::api::view::{NodeView, Status};
+use baton_node::caller::{daemon, person};
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::keys::{self, KeyFile, MeshFile};
 use baton_protocol::id::{LogIndex, MeshId, NodeId, NodeName};
 use baton_protocol::membership::FULL_MESH_MAX;
@@ -15,10 +17,7 @@ use baton_protocol::trust::recovery;
 use baton_protocol::trust::takeover::{ENTRIES_SKIPPED, SignedTakeover, Takeover};
 use serde_json::json;
 
-use crate::caller::person;
-use crate::commands::daemon;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::done;
 
 /// Time in which a mesh elects a new leader after one was lost, with a margin.

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use baton_node::deploy;
+use baton_node::exit::Outcome;
 use baton_protocol::id::{GroupName, NodeName};
 
-use crate::commands::rollout::report::follow;
 use crate::context::Shared;
-use crate::deploy;
-use crate::exit::Outcome;
 use crate::value::parse_duration;
+use crate::views::rollout::follow;
 
 /// Restart a group's services, so that a changed configuration takes effect.
 ///

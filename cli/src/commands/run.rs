@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
+use baton_node::exit::{Failed, code_of};
 use baton_node::host::systemctl::escaped;
 use baton_node::service::environment::ServiceEnvironment;
 use baton_protocol::id::GroupName;
@@ -13,7 +14,6 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::sleep;
 
 use crate::context::Shared;
-use crate::exit::{Failed, code_of};
 use crate::signals::Signals;
 use crate::ssh::{Remote, destination, quoted};
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use baton_node::api::view::Transfer;
+use baton_node::exit::{Exit, Failed, Outcome};
 
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{show, table};
 use crate::transfer::{LOOK_EVERY, TransferView};
 use crate::value::parse_duration;

@@ -1,10 +1,10 @@
 //! Commands that only show information.
 
 use baton_node::api::view::{AuditView, PermitView, PurposeView, ReleaseView, bytes};
+use baton_node::exit::{Exit, Outcome};
 use baton_protocol::id::GroupName;
 
 use crate::context::Shared;
-use crate::exit::{Exit, Outcome};
 use crate::output::{Format, or_dash, short_id, show, table, yes};
 use crate::ssh::{Remote, destination};
 use crate::views::{audit_in_rows, commit_in_words};

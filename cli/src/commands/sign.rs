@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use baton_node::api::view::bytes;
+use baton_node::deploy::signed::{NewRelease, SignedRelease, signer};
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::source::Source;
 use baton_protocol::id::{ServiceName, Version};
 use clap::builder::ArgPredicate;
 use serde::Serialize;
 
-use crate::commands::source::Source;
 use crate::context::Shared;
-use crate::deploy::signed::{NewRelease, SignedRelease, signer};
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::show;
 use crate::source_options::ImageArguments;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use baton_node::api::view::{GroupView, Level, Overview, ServiceState, Status, local_time, span};
+use baton_node::exit::{Exit, Outcome};
 use baton_node::wall_clock::since_1970;
 
 use crate::context::Shared;
-use crate::exit::{Exit, Outcome};
 use crate::output::{Format, in_one_line, or_dash, print_line, show};
 use crate::views::groups::groups_table;
 

@@ -1,12 +1,12 @@
 //! `baton task`: settles a task that has failed or was interrupted.
 
 use baton_node::api::request::{Accepted, TaskRequest};
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Outcome};
 use baton_protocol::id::{GroupName, TaskName};
 use serde_json::json;
 
-use crate::caller::person;
 use crate::context::Shared;
-use crate::exit::{Exit, Outcome};
 use crate::output::done;
 
 /// Subcommands of `baton task`.

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use baton_node::admission::token::{self, NewToken};
 use baton_node::api::request::{Accepted, ByPerson};
 use baton_node::api::view::{TokenView, local_time};
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::wall_clock::since_1970;
 use baton_protocol::id::GroupName;
 use baton_protocol::membership::Address;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::admission::token::{self, NewToken};
-use crate::caller::person;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{done, listed, short_id, show, table};
 use crate::value::parse_duration;
 

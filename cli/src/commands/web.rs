@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use baton_node::api::monitoring::Link;
 use baton_node::api::request::ByPerson;
 use baton_node::api::view::Status;
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Outcome};
 use serde_json::json;
 
-use crate::caller::person;
 use crate::context::Shared;
-use crate::exit::{Exit, Outcome};
 use crate::output::done;
 
 /// Print a link to the web page of this server, which signs you in.

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use baton_node::api::view::{GroupView, RolloutView, Transfer};
+use baton_node::balancer::program::find;
+use baton_node::exit::Exit;
 use tokio::time::sleep;
 
 use super::Args;
@@ -17,8 +19,6 @@ use super::processes::{Processes, said};
 use super::summary::{Summary, mib};
 use super::view::{self, View};
 use super::{haproxy, http, transfers, tree};
-use crate::exit::Exit;
-use crate::haproxy::find;
 use crate::output::Format;
 
 /// Time limits for forming the mesh, and for getting each version onto all nodes.

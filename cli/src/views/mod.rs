@@ -1,6 +1,7 @@
 //! Tables and reports that several commands print.
 
 pub mod groups;
+pub mod rollout;
 
 use baton_node::api::view::{AuditView, GateView, PastRollout, first_line, local_time};
 use baton_protocol::artifact::origin::{Origin, short_commit};

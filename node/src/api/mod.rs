@@ -1,5 +1,6 @@
 //! Interface of a node: JSON over HTTP, for the command line and for scripts. [`crate::server`] answers it.
 
+pub mod client;
 pub mod environment;
 pub mod export;
 mod first_forms;

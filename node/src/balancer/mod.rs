@@ -6,8 +6,10 @@
 pub mod agent_check;
 pub(crate) mod check_request;
 pub mod checks;
+pub mod configuration;
 pub(crate) mod http_check;
 pub mod processes;
+pub mod program;
 pub mod state_file;
 mod stats;
 

@@ -1,6 +1,7 @@
 //! Small tools of this machine that several folders need: users, programs, container engines, sockets and private files.
 
 pub mod engine;
+pub mod file;
 pub mod paths;
 pub(crate) mod private;
 pub(crate) mod program;

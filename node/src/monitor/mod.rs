@@ -10,6 +10,7 @@ pub(crate) mod metrics;
 pub(crate) mod notifications;
 pub(crate) mod overview;
 pub(crate) mod queries;
+pub mod rules;
 
 use std::time::Duration;
 

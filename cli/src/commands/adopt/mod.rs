@@ -1,380 +1,134 @@
-//! Adoption: baton takes over a service that runs under systemd or in a container, without a restart. [`give_back`] ends it.
-//!
-//! * `service`: what the unit and its processes say about the service
-//! * `container`, `inspected`: the same from an engine; `subject`: either of the two
+//! `baton adopt` and `baton unadopt`: take over a service that runs already, and give it back.
 
-pub mod changes;
-mod container;
-mod inspected;
-mod service;
-mod subject;
+mod others;
 
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
 
-use baton_node::api::request::{Accepted, ByPerson, SeedRequest};
-use baton_node::api::view::{ReleaseView, RolloutView, SeededView, Status, bytes};
-use baton_node::config::{Config, GroupConfig};
+use baton_node::adoption::{self, Request, give_back};
+use baton_node::exit::{Exit, Outcome};
 use baton_node::host::engine::Engine;
-use baton_node::host::paths::DATA_DIR;
-use baton_node::service::adopted::OwnFiles;
-use baton_node::service::systemd::unit_file;
-use baton_node::store::current_link;
-use baton_protocol::fleet::command::Direction;
-use baton_protocol::fleet::group::Standing;
-use baton_protocol::id::{GroupName, ReleaseId};
-use tempfile::TempDir;
+use baton_node::host::paths::DEFAULT_CONFIG;
+use baton_protocol::id::GroupName;
 
-use crate::admission::credential::signer_here;
-use crate::caller::{Caller, person};
-use crate::commands::daemon;
-use crate::commands::definition::files_of;
-use crate::commands::rollout::wait::wait;
-use crate::commands::unadopt::clean_up;
-use crate::deploy;
-use crate::exit::{Exit, Failed, Outcome};
-use crate::file::replace;
-use subject::Subject;
+use crate::context::Shared;
+use crate::ssh::destination;
+use others::Others;
 
-/// Version of the files that a service had before its adoption.
-const FIRST: &str = "0";
-
-/// Interval at which the state of the node is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-
-/// How long the node may take to join the group. With a quorum this needs a second.
-const JOINED_WITHIN: Duration = Duration::from_secs(30);
-
-/// How long the release of the group may take to arrive on this server.
-const FETCHED_WITHIN: Duration = Duration::from_secs(60 * 60);
-
-/// How long the service may take to count as a member of the group, which needs `min_healthy` and a few seconds.
-const COUNTED_WITHIN: Duration = Duration::from_secs(120);
-
-/// Service that a person wants baton to take over.
-#[derive(Clone, Debug)]
-pub struct Request {
+/// Adopt a service that runs under systemd or in a container, without a restart.
+///
+/// The files of the service become the first release of the group. The unit keeps its user, limits, environment and
+/// log, and from now on `baton deploy` replaces the files. The other servers of the group need the same command:
+/// --with runs it there over ssh. --balancer lets HAProxy drain the servers before each restart.
+///
+/// The image of a container becomes the first release. Later containers get its name, volumes, ports and variables.
+///
+/// Examples:
+///
+///   baton adopt shop.service -g web --with web2 --balancer lb1
+///
+///   baton adopt --container shop -g web --with web2 --balancer lb1
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
     /// Unit of the service, and then the units of workers that use the same files.
-    pub units: Vec<String>,
+    #[arg(value_name = "UNIT", required_unless_present = "container")]
+    units: Vec<String>,
     /// Container to adopt instead of a unit.
-    pub container: Option<String>,
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["units", "directory", "persist"])]
+    container: Option<String>,
     /// Engine that runs the container, if both have one of this name: docker or podman.
-    pub engine: Option<Engine>,
+    #[arg(long, requires = "container")]
+    engine: Option<Engine>,
     /// Group of the servers that run this service.
-    pub group: GroupName,
-    /// Directory with the files of the service; by default the unit's WorkingDirectory.
-    pub directory: Option<String>,
+    #[arg(short, long)]
+    group: GroupName,
+    /// Directory with the files of the service [default: the unit's WorkingDirectory].
+    #[arg(long)]
+    directory: Option<String>,
     /// Files and directories that belong to the server and not to a release, such as uploads.
-    pub persist: Vec<String>,
-    /// Port of the service; by default the port at which it listens.
-    pub port: Option<u16>,
-    /// HTTP path that answers with status 200 while the service is ready; by default /ready, /health, /healthz or /.
-    pub ready: Option<String>,
+    #[arg(long, value_name = "PATH", value_delimiter = ',')]
+    persist: Vec<String>,
+    /// Port of the service [default: the port at which it listens].
+    #[arg(long)]
+    port: Option<u16>,
+    /// HTTP path that answers with status 200 while the service is ready [default: /ready, /health, /healthz or /].
+    #[arg(long, value_name = "PATH")]
+    ready: Option<String>,
     /// If the files differ from the group's release, replace them by a restart under a permit.
-    pub replace: bool,
+    #[arg(long)]
+    replace: bool,
+    /// Server on which to adopt the same service over ssh; separate several by commas.
+    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = destination)]
+    with: Vec<String>,
+    /// Server with the HAProxy in front of the group, to be configured over ssh.
+    #[arg(long, value_name = "HOST", value_parser = destination)]
+    balancer: Option<String>,
     /// Print what would be written, and change nothing.
-    pub dry_run: bool,
+    #[arg(long)]
+    dry_run: bool,
     /// Config file of this node.
-    pub config: PathBuf,
+    #[arg(long, default_value = DEFAULT_CONFIG)]
+    config: PathBuf,
 }
 
-impl Request {
-    /// Returns the name of the service's unit or container.
-    fn name(&self) -> &str {
-        self.units.first().or(self.container.as_ref()).map_or("", String::as_str)
-    }
+/// Give an adopted service back to its unit.
+///
+/// The files of the present release go to the directory of the service. After one restart under a permit, the service
+/// runs without baton. A container needs no restart: it runs on in the unit that baton has written.
+///
+/// Example:  baton unadopt -g web
+#[derive(Debug, clap::Args)]
+pub struct UnadoptArguments {
+    /// Group of the service.
+    #[arg(short, long)]
+    group: GroupName,
+    /// Restart the service although this is the last server of the group. Make sure that the balancer sends requests
+    /// to the servers that were given back before.
+    #[arg(long)]
+    last: bool,
+    /// Config file of this node.
+    #[arg(long, default_value = DEFAULT_CONFIG)]
+    config: PathBuf,
 }
 
-/// Adoption on this server.
-struct Adoption<'a> {
-    caller: &'a Caller,
-    group: &'a GroupName,
-    subject: Subject,
-    settings: GroupConfig,
-    config_file: &'a Path,
-    /// Config file before the adoption.
-    before: String,
-    /// Directory for the state of the group's service on this node.
-    state: PathBuf,
-    data_dir: PathBuf,
-}
-
-/// Adopts the service on this server, unless that is done already.
-pub async fn run(caller: &Caller, request: &Request) -> Outcome {
-    if is_adopted(request)? {
-        caller.console.print(&format!("{} was adopted here already", request.name()));
-        return Ok(Exit::Done);
-    }
-    adopt(caller, request).await
-}
-
-/// Whether an earlier adoption of this service was completed. Refuses a group whose service baton runs already.
-fn is_adopted(request: &Request) -> Result<bool, Failed> {
-    let (group, config) = (&request.group, load(&request.config)?);
-    let Some(GroupConfig { unit, container, workers, .. }) = config.groups.get(group) else {
-        return Ok(false);
-    };
-    let name = container.as_ref().and_then(|it| it.name.as_ref()).unwrap_or(&unit.name);
-    let is_done =
-        name == request.name() && OwnFiles::load(&config.run_dir.join(group.as_str())).is_some();
-    let has_release = current_link(&config.data_dir, group).exists();
-    if !is_done && !unit.is_adopted() && has_release && unit_file::path(unit).exists() {
-        let text = format!("{group} is the group of {}, which runs here already", unit.name);
-        return Err(Failed::refused(text));
-    }
-    match request.units.iter().skip(1).find(|worker| is_done && !workers.contains(worker)) {
-        Some(worker) => Err(Failed::refused(format!(
-            "{name} was adopted without {worker}. In {}, write units = {:?}, and run: systemctl restart baton",
-            request.config.display(),
-            request.units
-        ))),
-        None => Ok(is_done),
-    }
-}
-
-async fn adopt(caller: &Caller, request: &Request) -> Outcome {
-    let Request { group, config: config_file, .. } = request;
-    let subject = Subject::inspect(request).await?;
-    let status: Status = caller.client.get("/v1/status").await?;
-    let known = status.group(group);
-    let version = known.and_then(|group| group.version.clone());
-    let before = std::fs::read_to_string(config_file).map_err(|error| {
-        Failed::refused(format!("{}: {error}; name it with --config", config_file.display()))
-    })?;
-    let after = subject.config(&before, group);
-    let after =
-        after.map_err(|error| Failed::refused(format!("{}: {error}", config_file.display())))?;
-    let definition = subject.missing_definition().filter(|_| version.is_none());
-    caller.console.print(&subject.in_words());
-    if request.dry_run {
-        caller.console.print(&format!("\nwould write {}:\n\n{after}", config_file.display()));
-        if let Some((path, text)) = &definition {
-            caller.console.print(&format!("would write {}:\n\n{text}", path.display()));
-        }
-        caller.console.print(&subject.preview());
-        return Ok(Exit::Done);
-    }
-    if version.is_none() && signer_here(caller)?.is_none() {
-        return Err(Failed::refused(format!(
-            "{group} has no release yet, and this server has no key to make one. Adopt the service on the server that founded the mesh first, and then repeat this command"
-        )));
-    }
-    if !caller.console.confirm("Adopt it like this? To change something: baton adopt --help") {
-        return Err(Failed::refused("nothing was changed"));
-    }
-    if let Some((path, text)) = definition {
-        write(&path, &text)?;
-    }
-    write(config_file, &after)?;
-    let config = match load(config_file) {
-        Ok(config) => config,
-        Err(failed) => {
-            write(config_file, &before)?;
-            return Err(failed);
-        }
-    };
-    let adoption = Adoption {
-        caller,
+/// Adopts the service, here and on the other servers.
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let others = Others::connect(&arguments)?;
+    let Arguments {
+        units,
+        container,
+        engine,
         group,
-        subject,
-        settings: config
-            .groups
-            .get(group)
-            .cloned()
-            .ok_or_else(|| Failed::error("the group was not written"))?,
-        config_file,
-        before,
-        state: config.run_dir.join(group.as_str()),
-        data_dir: config.data_dir,
+        directory,
+        persist,
+        port,
+        ready,
+        replace,
+        dry_run,
+        config,
+        ..
+    } = arguments;
+    let request = Request {
+        units,
+        container,
+        engine,
+        group,
+        directory,
+        persist,
+        port,
+        ready,
+        replace,
+        dry_run,
+        config,
     };
-    let adopted = adoption.complete(version, request.replace).await;
-    // After a timeout or Ctrl-C, a restart may still be under way. The server must stay in the group until it is over.
-    if adopted.as_ref().is_err_and(|failed| failed.exit != Exit::TimedOut) {
-        adoption.undo().await?;
+    let exit = adoption::run(&shared.caller(), &request).await?;
+    if exit == Exit::Done && !dry_run {
+        others.adopt(&request)?;
     }
-    adopted
+    Ok(exit)
 }
 
-impl Adoption<'_> {
-    /// Lets the daemon take over. `version` is that of the group's release, if it has one.
-    async fn complete(&self, version: Option<String>, replace: bool) -> Outcome {
-        if let Subject::Container(container) = &self.subject {
-            container.watch(&self.settings.unit, &self.data_dir).await?;
-        }
-        restart_daemon(self.caller).await?;
-        match version {
-            None => self.first().await,
-            Some(version) => self.further(&version, replace).await,
-        }
-    }
-
-    /// Makes the files of this server the first release of the group.
-    async fn first(&self) -> Outcome {
-        self.joined().await?;
-        let client = &self.caller.client;
-        let releases: Vec<ReleaseView> = client.get("/v1/releases").await?;
-        // After an earlier adoption there is another release 0. The new one is named after the time.
-        let is_taken = releases.iter().any(|release| release.version == FIRST);
-        let version = (!is_taken).then(|| FIRST.parse()).transpose().map_err(Failed::error)?;
-        let (directory, image) = (&self.settings.unit.directory, self.image().await?);
-        let source = image.as_ref().map_or(directory.as_path(), TempDir::path).to_owned();
-        let request = SeedRequest { source, service: None, version, origin: None };
-        let seeded: SeededView = client.post("/v1/seed", &request).await?;
-        if let Some(why) = seeded.obstacle {
-            return Err(Failed { message: why, exit: Exit::NoQuorum });
-        }
-        let release = parsed(&seeded.release)?;
-        self.record(release)?;
-        let content = match image {
-            Some(_) => format!("the image of the container ({})", bytes(seeded.size_bytes)),
-            None => format!("{} ({} files)", directory.display(), seeded.files),
-        };
-        self.caller
-            .console
-            .print(&format!("release {} = {content}; nothing was restarted", seeded.version));
-        let started =
-            deploy::start(self.caller, self.group.clone(), seeded.release, Direction::Forward)
-                .await?;
-        wait(self.caller, self.group, started.rollout, COUNTED_WITHIN).await
-    }
-
-    async fn image(&self) -> Result<Option<TempDir>, Failed> {
-        let Subject::Container(container) = &self.subject else { return Ok(None) };
-        self.caller.console.print("reading the image");
-        container.files().await.map(Some)
-    }
-
-    /// Adds this server to a group that has a release.
-    async fn further(&self, version: &str, replace: bool) -> Outcome {
-        let (release, tree) = self.fetched(version).await?;
-        let difference = self.subject.difference(&tree, version)?;
-        if let Some(difference) = difference.as_ref().filter(|_| !replace) {
-            return Err(Failed::refused(format!(
-                "{difference}\nThe service was not touched. To replace it by a restart under a permit, add --replace"
-            )));
-        }
-        self.record(release)?;
-        self.counted().await?;
-        if difference.is_none() {
-            self.caller
-                .console
-                .print(&format!("identical to release {version}; nothing was restarted"));
-            return Ok(Exit::Done);
-        }
-        self.caller.console.print(&format!("restarting with release {version} under a permit"));
-        restart_here(self.caller, self.group).await
-    }
-
-    /// Waits until the log has the group, which this node joins after the start of its daemon.
-    async fn joined(&self) -> Result<(), Failed> {
-        let until = Instant::now() + JOINED_WITHIN;
-        loop {
-            let status: Status = self.caller.client.get("/v1/status").await?;
-            if status.groups.iter().any(|it| it.name == self.group.as_str() && it.members > 0) {
-                return Ok(());
-            }
-            if Instant::now() >= until {
-                let message = "the mesh has no quorum: baton status".to_owned();
-                return Err(Failed { message, exit: Exit::NoQuorum });
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-
-    /// Waits for the group's release, and returns it with the directory of its files.
-    async fn fetched(&self, version: &str) -> Result<(ReleaseId, PathBuf), Failed> {
-        let until = Instant::now() + FETCHED_WITHIN;
-        loop {
-            let status: Status = self.caller.client.get("/v1/status").await?;
-            let group = status.group(self.group);
-            let service = group.and_then(|group| group.service.clone());
-            let releases: Vec<ReleaseView> = self.caller.client.get("/v1/releases").await?;
-            let staged = releases.iter().find(|it| {
-                it.staged_here && it.version == version && Some(&it.service) == service.as_ref()
-            });
-            if let Some(staged) = staged {
-                return Ok((parsed(&staged.id)?, files_of(&self.data_dir, staged)));
-            }
-            if Instant::now() >= until {
-                return Err(Failed::error(format!("release {version} has not arrived here")));
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-
-    /// Waits until the service counts as a member of the group.
-    async fn counted(&self) -> Result<(), Failed> {
-        let until = Instant::now() + COUNTED_WITHIN;
-        let me = daemon::admitted(self.caller).await?;
-        loop {
-            let path = format!("/v1/rollouts/{}", self.group);
-            let rollout: RolloutView = self.caller.client.get(&path).await?;
-            let here = rollout.nodes.iter().find(|node| node.name == me);
-            if here.is_some_and(|node| node.standing == Standing::Counted) {
-                return Ok(());
-            }
-            if Instant::now() >= until {
-                let condition = here.and_then(|node| node.condition.clone()).unwrap_or_default();
-                let text =
-                    format!("the service is not a member of {} yet: {condition}", self.group);
-                return Err(Failed::error(text));
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-
-    /// Records which release the service's own files are. The daemon then knows what runs.
-    fn record(&self, release: ReleaseId) -> Result<(), Failed> {
-        OwnFiles { release, leaves: false }.store(&self.state).map_err(Failed::error)
-    }
-
-    /// Takes this server out of the group again. The service was not touched.
-    async fn undo(&self) -> Result<(), Failed> {
-        leave(self.caller, self.group, self.config_file, &self.before).await?;
-        let current = current_link(&self.data_dir, self.group);
-        clean_up(&self.settings, &current, &self.state).await
-    }
-}
-
-/// Restarts the service on this server alone, under a permit.
-pub async fn restart_here(caller: &Caller, group: &GroupName) -> Outcome {
-    let node = daemon::admitted(caller).await?.parse().map_err(Failed::error)?;
-    let started = deploy::restart(caller, group, Some(node)).await?;
-    wait(caller, group, started.rollout, FETCHED_WITHIN).await
-}
-
-/// Takes this server out of a group. The config must not name the group any more, or the node would join it again.
-pub async fn leave(
-    caller: &Caller,
-    group: &GroupName,
-    config_file: &Path,
-    config: &str,
-) -> Result<(), Failed> {
-    write(config_file, config)?;
-    restart_daemon(caller).await?;
-    let path = format!("/v1/groups/{group}/leave");
-    let request = ByPerson { person: person() };
-    caller.client.post(&path, &request).await.map(|_: Accepted| ())
-}
-
-/// Makes the daemon read its config file. The services go on.
-async fn restart_daemon(caller: &Caller) -> Result<(), Failed> {
-    if !daemon::restart(caller)? {
-        let text = format!("this needs the daemon under systemd, with its data in {DATA_DIR}");
-        return Err(Failed::refused(text));
-    }
-    daemon::admitted(caller).await.map(drop)
-}
-
-/// Loads the config file of this node.
-pub fn load(file: &Path) -> Result<Config, Failed> {
-    Config::load(Some(file), |key| std::env::var(key).ok(), |_| None).map_err(Failed::refused)
-}
-
-fn write(path: &Path, text: &str) -> Result<(), Failed> {
-    replace(path, text).map_err(|error| Failed::error(format!("{}: {error}", path.display())))
-}
-
-fn parsed(release: &str) -> Result<ReleaseId, Failed> {
-    release.parse().map_err(Failed::error)
+/// Ends the adoption on this server.
+pub async fn unadopt(shared: &Shared, arguments: UnadoptArguments) -> Outcome {
+    let UnadoptArguments { group, last, config } = arguments;
+    give_back::run(&shared.caller(), &group, last, &config).await
 }

@@ -1,8 +1,5 @@
 //! `baton rollout`: shows, awaits and controls rollouts.
 
-pub mod report;
-pub mod wait;
-
 use std::time::Duration;
 
 use baton_node::api::request::{Accepted, OrderRequest, OverrideRequest};
@@ -10,20 +7,20 @@ use baton_node::api::view::{
     GateView, InstanceView, PastRollout, RolloutNode, RolloutState, RolloutView, TaskView,
     first_line, span,
 };
+use baton_node::caller::person;
+use baton_node::deploy;
+use baton_node::deploy::wait::wait;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::wall_clock::since_1970;
 use baton_protocol::fleet::command::{Direction, Order};
 use baton_protocol::id::{GroupName, PermitId};
 use serde_json::json;
 
-use crate::caller::person;
 use crate::context::Shared;
-use crate::deploy;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{done, or_dash, show, table, tell_line, yes};
 use crate::value::parse_duration;
+use crate::views::rollout::{follow, stage};
 use crate::views::{gate_in_words, past_in_rows};
-use report::follow;
-use wait::wait;
 
 /// Subcommands of `baton rollout`.
 #[derive(Debug, clap::Subcommand)]
@@ -264,7 +261,7 @@ fn in_rows(view: &RolloutView) -> String {
         view.version,
         view.group,
         view.phase,
-        report::stage(view),
+        stage(view),
         view.arrivals(),
         view.permits,
         or_dash(view.limit.as_ref()),

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use baton_node::api::request::{Accepted, ActionRequest};
 use baton_node::api::view::{Action, Overview, RolloutView};
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::fleet::command::Order;
 use console::{Key, style};
 
-use crate::caller::person;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{Format, in_one_line, show};
 use crate::signals::Signals;
 use terminal::Terminal;

@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use baton_node::api::view::{MaintenanceState, MaintenanceView, Status};
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::MaintenanceId;
 use tempfile::NamedTempFile;
 
-use crate::commands::maintenance::Work;
-use crate::commands::setup::package::{self, Package};
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
-use crate::maintenance_permit::{await_permit, finish, report_surely, take_permit};
+use crate::maintenance::Work;
+use crate::maintenance::permit::{await_permit, finish, report_surely, take_permit};
 use crate::output::tell_line;
 use crate::signals::Signals;
+use crate::ssh::package::{self, Package};
 use crate::ssh::{Input, quoted, run_here};
 
 /// File in the data directory with the package before the last upgrade.

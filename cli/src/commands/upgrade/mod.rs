@@ -8,14 +8,14 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use baton_node::api::view::{LevelView, NodeView, Status};
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::level::Level;
 use serde_json::json;
 
-use crate::caller::person;
-use crate::commands::setup::package::Package;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{done, tell_line};
+use crate::ssh::package::Package;
 use crate::ssh::{self, Remote, destination};
 
 /// Takes the package from standard input, and runs the program in it. A program that does not work on a server fails before

@@ -3,6 +3,7 @@
 //! * [`OwnFiles`]: the release that the service's own directory holds
 //! * [`files`]: comparison of that directory with a release, and its renewal
 
+pub mod changes;
 pub mod files;
 
 use std::io;

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 /// The API's test makes sure that this is what the code serves.
 const API: &str = include_str!("../../../../docs/openapi.json");
-const EXITS: &str = include_str!("../../../../cli/src/exit.rs");
+const EXITS: &str = include_str!("../../../../node/src/exit.rs");
 const METRICS: &str = include_str!("../../../../node/src/monitor/metrics.rs");
 
 struct Present {
@@ -93,10 +93,12 @@ fn mentions(schema: &Value, fits: &dyn Fn(&Value) -> bool) -> bool {
 }
 
 fn present() -> Present {
-    let sources = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/src");
-    let keys = run(Command::new("grep").args(["-rhE", r#""\w+":|^    (pub\S* )?\w+: "#, sources]))
-        .code(0)
-        .stdout;
+    let sources = ["cli/src", "node/src/monitor/rules"]
+        .map(|it| format!("{}/../{it}", env!("CARGO_MANIFEST_DIR")));
+    let keys =
+        run(Command::new("grep").args(["-rhE", r#""\w+":|^    (pub\S* )?\w+: "#]).args(sources))
+            .code(0)
+            .stdout;
     Present { api: serde_json::from_str(API).unwrap(), keys, helps: BTreeMap::new() }
 }
 

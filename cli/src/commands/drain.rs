@@ -1,0 +1,92 @@
+//! `baton drain` and `baton return`: take a server out of service by hand, and bring it back.
+
+use std::time::Duration;
+
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_protocol::fleet::maintenance::WorkState;
+use baton_protocol::id::NodeName;
+use serde_json::json;
+
+use crate::context::Shared;
+use crate::maintenance::wait::{End, Goal, wait};
+use crate::maintenance::{Work, check_services, report, request};
+use crate::output::done;
+use crate::signals::Signals;
+use crate::value::parse_duration;
+
+/// Take a server out of service by hand, once the caps allow it.
+///
+/// Waits until all groups of the server can do without it, and its balancers send no more requests. No rollout or other
+/// maintenance takes a server too many out of service meanwhile. Ctrl-C withdraws the request.
+///
+///   baton drain web2
+///
+///   baton return web2
+#[derive(Debug, clap::Args)]
+pub struct DrainArguments {
+    /// Server to take out of service.
+    node: NodeName,
+    /// Reason, which every status shows.
+    #[arg(long, default_value = "work by hand")]
+    reason: String,
+    /// How long to wait. After this time, the request is withdrawn.
+    #[arg(long, default_value = "1h", value_parser = parse_duration)]
+    timeout: Duration,
+}
+
+/// Bring a server back into service after its maintenance, or withdraw its request.
+///
+/// Waits until the services are ready and the balancers send requests again. A service that does not get ready within a
+/// minute is left to the next rollout, with exit code 4.
+///
+///   baton return web2
+#[derive(Debug, clap::Args)]
+pub struct ReturnArguments {
+    /// Server to bring back.
+    node: NodeName,
+    /// How long to wait. The server returns also after this time.
+    #[arg(long, default_value = "5m", value_parser = parse_duration)]
+    timeout: Duration,
+}
+
+/// Takes a server out of service.
+pub async fn run(shared: &Shared, arguments: DrainArguments) -> Outcome {
+    let DrainArguments { node, reason, timeout } = arguments;
+    let mut signals = Signals::catch()?;
+    let id = request(&shared.client(), Some(node.clone()), Work::Described(reason)).await?;
+    match wait(shared, &mut signals, id, Goal::Out, timeout).await? {
+        End::Reached => {
+            let words =
+                format!("{node} is out of service; when the work is over: baton return {node}");
+            done(shared.output, json!({"node": node, "in_service": false}), &words);
+            Ok(Exit::Done)
+        }
+        End::Returned => Err(Failed::error(format!("somebody has returned {node} meanwhile"))),
+        End::Interrupted(obstacle) => {
+            report(&shared.client(), Some(node.clone()), Some(id), WorkState::Returned).await?;
+            let obstacle = obstacle.map(|it| format!(" ({it})")).unwrap_or_default();
+            let message = format!("{node} stays in service; the request is withdrawn{obstacle}");
+            Err(Failed { message, exit: Exit::TimedOut })
+        }
+    }
+}
+
+/// Brings a server back into service.
+pub async fn bring_back(shared: &Shared, arguments: ReturnArguments) -> Outcome {
+    let ReturnArguments { node, timeout } = arguments;
+    let mut signals = Signals::catch()?;
+    let id = report(&shared.client(), Some(node.clone()), None, WorkState::Returned).await?;
+    match wait(shared, &mut signals, id, Goal::Over, timeout).await? {
+        End::Reached | End::Returned => {
+            check_services(&shared.client(), node.as_str()).await?;
+            let words = format!("{node} is back in service");
+            done(shared.output, json!({"node": node, "in_service": true}), &words);
+            Ok(Exit::Done)
+        }
+        End::Interrupted(obstacle) => {
+            let obstacle = obstacle.map(|it| format!(" ({it})")).unwrap_or_default();
+            let message = format!("{node} is still returning{obstacle}; see baton status");
+            Err(Failed { message, exit: Exit::TimedOut })
+        }
+    }
+}

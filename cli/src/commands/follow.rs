@@ -1,0 +1,120 @@
+//! `baton follow`: deploys each push to a branch, or each release on GitHub, without a CI system.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::follow::{self, Settings};
+use baton_node::source::{absolute, github};
+use baton_protocol::id::GroupName;
+use serde_json::json;
+
+use crate::context::Shared;
+use crate::output::done;
+use crate::signals::Signals;
+use crate::value::parse_duration;
+
+/// Deploy each push to a branch, or each release on GitHub.
+///
+/// This server looks for new commits, and deploys the latest one. A commit is deployed once: after it has failed, or after you have
+/// gone back to an older release, the next push is the next deployment. For safety, several servers can follow the same branch: the
+/// mesh lets one of them deploy. The same holds for releases.
+///
+/// Examples:
+///
+///   baton follow github:acme/shop#main -g web
+///
+///   baton follow github:acme/shop --releases --asset 'shop-*.tar.gz' -g web
+///
+///   baton unfollow -g web
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Branch to follow: github:OWNER/REPOSITORY#BRANCH, or git+URL#BRANCH. With --releases: github:OWNER/REPOSITORY.
+    source: String,
+    /// Deploy the release that GitHub marks as the latest, whenever that changes.
+    #[arg(long)]
+    releases: bool,
+    /// Archive to deploy, which is attached to each release. baton waits until it is there. In the name, * stands for any
+    /// characters: 'shop-*.tar.gz'.
+    #[arg(long, value_name = "NAME", requires = "releases")]
+    asset: Option<String>,
+    /// Group to deploy to.
+    #[arg(short, long)]
+    group: GroupName,
+    /// Deploy a commit only when this other group runs it, for example because both migrate the same database.
+    #[arg(long, value_name = "GROUP")]
+    after: Option<GroupName>,
+    /// Time between two checks. At least 3m for releases without --token-file, because GitHub then answers few requests.
+    #[arg(long, default_value = "1m", value_parser = parse_duration)]
+    every: Duration,
+    /// Address for webhooks, such as 0.0.0.0:7404. Each webhook starts a check at once, whoever sends it and whatever it says.
+    #[arg(long, value_name = "IP:PORT")]
+    webhook: Option<SocketAddr>,
+    /// File with a GitHub token, to read a private repository and to report the result of each deployment. The token needs the rights
+    /// "Contents: read", "Commit statuses: write" and "Deployments: write".
+    #[arg(long)]
+    token_file: Option<PathBuf>,
+    /// Address of GitHub's API. For GitHub Enterprise: https://HOST/api/v3
+    #[arg(long, default_value = github::API)]
+    api: String,
+    /// Check from here until Ctrl-C, instead of in the background.
+    #[arg(long)]
+    foreground: bool,
+}
+
+/// Stop deploying the pushes to a branch, or the releases.
+///
+/// Services and releases stay as they are.
+///
+/// Example:  baton unfollow -g web
+#[derive(Debug, clap::Args)]
+pub struct UnfollowArguments {
+    /// Group to which they were deployed.
+    #[arg(short, long)]
+    group: GroupName,
+}
+
+/// Follows a source here, or installs a systemd unit that does.
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let Arguments {
+        source,
+        releases,
+        asset,
+        group,
+        after,
+        every,
+        webhook,
+        token_file,
+        api,
+        foreground,
+    } = arguments;
+    if after.as_ref() == Some(&group) {
+        return Err(Failed::refused("--after needs another group than -g"));
+    }
+    // The unit runs in another directory.
+    let token_file = token_file.map(|path| absolute(&path.to_string_lossy())).transpose()?;
+    let settings =
+        Settings { source, releases, asset, group, after, every, webhook, token_file, api };
+    if foreground {
+        follow::run(&shared.caller(), &settings, Signals::catch()?.next()).await?;
+        return Ok(Exit::Done);
+    }
+    let unit = follow::install(&shared.caller(), &settings).await?;
+    let Settings { source, group, .. } = settings;
+    let what = if releases { "release" } else { "push" };
+    let words = format!(
+        "{group} follows {source}: this server deploys each {what}. Its messages: journalctl -u {unit}"
+    );
+    let answer = json!({"group": group, "branch": source, "releases": releases, "unit": unit});
+    done(shared.output, answer, &words);
+    Ok(Exit::Done)
+}
+
+/// Stops and removes the unit.
+pub fn unfollow(shared: &Shared, UnfollowArguments { group }: &UnfollowArguments) -> Outcome {
+    follow::uninstall(group)?;
+    let words = format!("this server no longer deploys to {group} by itself");
+    done(shared.output, json!({"group": group, "branch": null}), &words);
+    Ok(Exit::Done)
+}

@@ -1,0 +1,168 @@
+//! `baton guard`: runs a command, or a reboot, while this server is out of service.
+
+mod reboot;
+
+use std::ffi::OsString;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{ExitCode, ExitStatus};
+use std::time::Duration;
+
+use baton_node::api::view::{NodeView, Status};
+use baton_node::exit::{Exit, Failed, code_of};
+use baton_node::service::adopted::changes;
+use baton_protocol::fleet::maintenance::WorkState;
+use baton_protocol::id::GroupName;
+use baton_protocol::text;
+use baton_protocol::trust::certificate::MemberRole;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::{Child, Command};
+
+use crate::context::Shared;
+use crate::maintenance::Work;
+use crate::maintenance::permit::{finish, report_surely, take_permit};
+use crate::output::tell_line;
+use crate::signals::Signals;
+use crate::value::parse_duration;
+
+/// Maximum bytes of the command in every status.
+const WORK_BYTES_MAX: usize = 200;
+
+/// Run a command or reboot while this server is out of service, once the caps allow it.
+///
+/// Waits for a permit, takes the server out of its balancers, and runs the command. Then it waits until all services are
+/// ready and in use again, and returns the permit. Rollouts, restarts and other maintenance share the caps. The server
+/// counts in all its groups and, if it votes, among the voters.
+///
+///   baton guard -- apt-get -y install --only-upgrade nginx
+///
+///   baton guard --reboot
+///
+/// If the command fails or is interrupted, the server stays out of service until `baton return`. Exit code: that of the
+/// command if it failed (128 and the signal's number if a signal ended it), 0 if the server is back, 4 if its services do
+/// not get ready, and 7 if the wait for the permit ended. With `--reboot`, it is 0 once the reboot is ordered.
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Refuse to run the command if this server is not in this group.
+    #[arg(short, long)]
+    group: Option<GroupName>,
+    /// How long to wait for the permit. After this time, the request is withdrawn.
+    #[arg(long, default_value = "1h", value_parser = parse_duration)]
+    timeout: Duration,
+    /// Reboot this server. It returns after its next boot, when all its services are ready. On the only load balancer of a group,
+    /// this warns, and asks first if there is a terminal.
+    #[arg(long, conflicts_with = "command")]
+    reboot: bool,
+    /// Do nothing if no installed update needs a reboot.
+    #[arg(long, requires = "reboot")]
+    if_required: bool,
+    /// Command to run, with its arguments.
+    #[arg(required_unless_present = "reboot", last = true)]
+    command: Vec<OsString>,
+}
+
+impl Arguments {
+    fn work(&self) -> Work {
+        if self.reboot {
+            return Work::Reboot;
+        }
+        let words: Vec<_> = self.command.iter().map(|word| word.to_string_lossy()).collect();
+        Work::Described(text::shorten(&words.join(" "), WORK_BYTES_MAX))
+    }
+}
+
+/// Runs the command, or reboots the server, under a permit.
+///
+/// # Errors
+/// Nothing was done, or the server is not back.
+pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Failed> {
+    if arguments.if_required && !reboot::is_required() {
+        tell_line("no update needs a reboot");
+        return Ok(Exit::Done.into());
+    }
+    let server = this_server(shared, arguments.group.as_ref()).await?;
+    if arguments.reboot {
+        reboot::confirm(shared, &server).await?;
+    }
+    // Only now, so that Ctrl-C ends the question.
+    let mut signals = Signals::catch()?;
+    changes::describe_hidden(&shared.data_dir, arguments.group.as_ref())
+        .iter()
+        .for_each(|warning| tell_line(warning));
+    let id =
+        take_permit(shared, &mut signals, &server, arguments.work(), arguments.timeout).await?;
+    if arguments.reboot {
+        return reboot::run(shared, id, &server).await;
+    }
+    match execute(&arguments.command, &mut signals).await {
+        Ok(status) if status.success() => finish(shared, &mut signals, id, &server).await,
+        Ok(status) => {
+            report_surely(shared, id, WorkState::Failed { reason: reason(status) }, &server)
+                .await?;
+            tell_line(&format!(
+                "baton: the command failed ({}); {server} stays out of service until: baton return {server}",
+                reason(status)
+            ));
+            Ok(code_of(status))
+        }
+        Err(error) => {
+            report_surely(shared, id, WorkState::Returned, &server).await?;
+            let program = arguments.command.first().map(|it| it.to_string_lossy());
+            let program = program.unwrap_or_default();
+            Err(Failed::refused(format!("cannot run {program}: {error}; {server} returns")))
+        }
+    }
+}
+
+/// Returns the name of this server. Refuses a server that is not in the group.
+async fn this_server(shared: &Shared, group: Option<&GroupName>) -> Result<String, Failed> {
+    let status: Status = shared.client().get("/v1/status").await?;
+    let name = status.node.ok_or_else(|| Failed::refused("this server is in no mesh yet"))?;
+    let nodes: Vec<NodeView> = shared.client().get("/v1/nodes").await?;
+    let node = nodes.into_iter().find(|node| node.name == name);
+    let (role, groups) =
+        node.map_or((MemberRole::Member, Vec::new()), |node| (node.role, node.groups));
+    match group {
+        Some(group) if !groups.contains(&group.to_string()) => {
+            return Err(Failed::refused(format!(
+                "{name} is not in group {group}. To see its groups: baton nodes. To add a running service: baton adopt UNIT -g {group}"
+            )));
+        }
+        None if groups.is_empty() && role == MemberRole::Member => {
+            tell_line(&format!(
+                "warning: baton knows no service on {name}, and drains nothing: baton adopt UNIT -g GROUP"
+            ));
+        }
+        _ => {}
+    }
+    Ok(name)
+}
+
+/// Runs the command with the terminal, environment and directory of this process. Signals reach the command, and this
+/// process stays to report the end.
+async fn execute(command: &[OsString], signals: &mut Signals) -> std::io::Result<ExitStatus> {
+    let [program, arguments @ ..] = command else {
+        return Err(std::io::ErrorKind::InvalidInput.into());
+    };
+    let mut child = Command::new(program).args(arguments).spawn()?;
+    loop {
+        tokio::select! {
+            status = child.wait() => return status,
+            signal = signals.next() => pass_on(signal, &child),
+        }
+    }
+}
+
+/// Sends a signal to the command. The terminal has already sent it Ctrl-C.
+fn pass_on(signal: Signal, child: &Child) {
+    let id = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+    if let Some(id) = id.filter(|_| signal != Signal::INT) {
+        let _ = kill_process(id, signal); // the command may have ended by now
+    }
+}
+
+fn reason(status: ExitStatus) -> String {
+    match status.signal() {
+        Some(signal) => format!("ended by signal {signal}"),
+        None => format!("exit code {}", status.code().unwrap_or_default()),
+    }
+}

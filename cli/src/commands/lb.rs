@@ -1,0 +1,73 @@
+//! `baton lb`: the configuration of the load balancer in front of a group.
+
+use std::path::PathBuf;
+
+use baton_node::balancer::configuration::{self, Applied, RELOAD, Request};
+use baton_node::exit::{Exit, Outcome};
+use baton_protocol::id::GroupName;
+use serde_json::json;
+
+use crate::context::Shared;
+use crate::output::{done, print_line};
+
+/// Supported load balancers.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Print a group's backend for HAProxy, or write it into HAProxy's configuration.
+    ///
+    /// Run it on the machine of the balancer:
+    ///
+    ///   baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg
+    Haproxy(Arguments),
+}
+
+/// Arguments of `baton lb haproxy`.
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Group whose servers the backend contains.
+    #[arg(short, long)]
+    group: GroupName,
+    /// Name of the backend [default: the backend that has the group's servers, or else the name of the group].
+    #[arg(long)]
+    backend: Option<String>,
+    /// Path, or method and path, for an HTTP check in a backend that baton writes [default: the check that the backend has.
+    /// In a new one, HAProxy only tries to connect, and baton's agent says whether the service is ready].
+    #[arg(long)]
+    httpchk: Option<String>,
+    /// Set no cookie in a group with canaries. Each request may then reach either version.
+    #[arg(long)]
+    no_cookie: bool,
+    /// Show how this configuration file would change, without changing it.
+    #[arg(long, value_name = "FILE")]
+    diff: Option<PathBuf>,
+    /// Write the backend into this configuration file. HAProxy checks the file before it is replaced, and then
+    /// loads it. If its checks then take a healthy server down, the old file is restored. The node on this machine reads HAProxy from then on.
+    #[arg(long, value_name = "FILE", conflicts_with = "diff")]
+    apply: Option<PathBuf>,
+    /// Command that makes HAProxy load its configuration.
+    #[arg(long, env = "BATON_HAPROXY_RELOAD", default_value = RELOAD)]
+    reload: String,
+}
+
+/// Prints, compares or applies the backend.
+pub async fn run(shared: &Shared, command: Command) -> Outcome {
+    let Command::Haproxy(Arguments { group, backend, httpchk, no_cookie, diff, apply, reload }) =
+        command;
+    let reload = apply.is_some().then_some(reload);
+    let (caller, request) =
+        (shared.caller(), Request { group, backend, httpchk, no_cookie, reload });
+    match (apply, diff) {
+        (Some(file), _) => {
+            let Applied { backend, changed, used, warnings, words } =
+                configuration::apply(&caller, &request, &file).await?;
+            let result =
+                json!({"backend": backend, "changed": changed, "used": used, "warnings": warnings});
+            done(shared.output, result, &words);
+        }
+        (None, Some(file)) => {
+            print_line(&configuration::difference(&caller, &request, &file).await?)
+        }
+        (None, None) => print_line(&configuration::backend(&caller, &request).await?),
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,85 @@
+//! Maintenance of servers, under the same caps as rollouts. `baton guard`, `baton drain` and `baton upgrade` share this.
+//!
+//! * [`permit`]: the permit for work on this server; [`wait`]: follows a maintenance until it reaches a state
+
+pub mod permit;
+pub mod wait;
+
+use baton_node::api::client::Client;
+use baton_node::api::request::{Accepted, MaintenanceRequest, WorkReport};
+use baton_node::api::view::{PermitView, Status};
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed};
+use baton_protocol::fleet::maintenance::{MaintenanceKind, UPGRADE, WorkState};
+use baton_protocol::id::{MaintenanceId, NodeName};
+
+/// Work for which a server needs a permit.
+pub enum Work {
+    /// Command, or a person's reason.
+    Described(String),
+    Reboot,
+    /// Upgrade of baton to this version.
+    Upgrade(String),
+}
+
+/// Requests maintenance of a server, by default of the one whose daemon is asked.
+pub async fn request(
+    client: &Client,
+    node: Option<NodeName>,
+    work: Work,
+) -> Result<MaintenanceId, Failed> {
+    let reboots = matches!(work, Work::Reboot);
+    let (kind, work) = match work {
+        Work::Described(text) => (MaintenanceKind::Work, text),
+        Work::Reboot => (MaintenanceKind::Work, "reboot".to_owned()),
+        // The daemon that is replaced may know an upgrade only by these words.
+        Work::Upgrade(version) => (MaintenanceKind::Upgrade, format!("{UPGRADE}{version}")),
+    };
+    let request = MaintenanceRequest { node, work, kind: Some(kind), reboots, person: person() };
+    let answer = client.post::<Accepted>("/v1/maintenance", &request).await;
+    let accepted = answer.map_err(|failed| match failed.exit {
+        // The log may take the request later, when nobody waits for it any more.
+        Exit::NoQuorum => Failed {
+            message: format!(
+                "{}; the request may still come through later: then baton status shows it, and baton return withdraws it",
+                failed.message
+            ),
+            ..failed
+        },
+        _ => failed,
+    })?;
+    accepted.maintenance.ok_or_else(|| Failed::error("the daemon names no maintenance"))
+}
+
+/// Checks that all services of a server are in use after its maintenance. The permit may have closed without them.
+pub async fn check_services(client: &Client, server: &str) -> Result<(), Failed> {
+    let status: Status = client.get("/v1/status").await?;
+    let ill = status
+        .groups
+        .iter()
+        .filter_map(|group| Some(format!("{}: {}", group.name, group.unavailable.get(server)?)));
+    let ill: Vec<_> = ill.collect();
+    // A rollout may have continued with this server at once.
+    let permits: Vec<PermitView> = client.get("/v1/permits").await?;
+    if ill.is_empty() || permits.iter().any(|permit| permit.node == server) {
+        return Ok(());
+    }
+    let message = format!(
+        "the maintenance of {server} is over, but not all of its services are in use: {}. The next rollout can \
+         repair them",
+        ill.join("; ")
+    );
+    Err(Failed { message, exit: Exit::Paused })
+}
+
+/// Reports the state of the work on a server.
+pub async fn report(
+    client: &Client,
+    node: Option<NodeName>,
+    maintenance: Option<MaintenanceId>,
+    state: WorkState,
+) -> Result<MaintenanceId, Failed> {
+    let report = WorkReport { node, maintenance, state, person: person() };
+    let accepted: Accepted = client.post("/v1/maintenance/report", &report).await?;
+    accepted.maintenance.ok_or_else(|| Failed::error("the daemon names no maintenance"))
+}

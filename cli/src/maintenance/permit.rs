@@ -1,0 +1,119 @@
+//! Permit for work on this server: the wait for it, and its end.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use baton_node::exit::{Exit, Failed};
+use baton_protocol::fleet::maintenance::WorkState;
+use baton_protocol::id::MaintenanceId;
+
+use super::wait::{End, Goal, wait};
+use super::{Work, check_services, report, request};
+use crate::context::Shared;
+use crate::output::tell_line;
+use crate::signals::Signals;
+
+/// How long the services have to get ready after the command.
+const READY_WITHIN: Duration = Duration::from_secs(300);
+
+/// How long to repeat a report that does not reach the log. The command may have restarted the daemon.
+const REPORT_WITHIN: Duration = Duration::from_secs(60);
+
+/// Pause before a report is repeated.
+const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// Requests maintenance of this server, and waits until the work may begin.
+pub async fn take_permit(
+    shared: &Shared,
+    signals: &mut Signals,
+    server: &str,
+    work: Work,
+    timeout: Duration,
+) -> Result<MaintenanceId, Failed> {
+    let not_done =
+        if matches!(work, Work::Reboot) { "there is no reboot" } else { "the command was not run" };
+    let id = request(&shared.client(), None, work).await?;
+    await_permit(shared, signals, (server, id), not_done, timeout).await
+}
+
+/// Waits for the permit of a request, and withdraws the request if it does not come. `not_done` says what then fails to happen.
+pub async fn await_permit(
+    shared: &Shared,
+    signals: &mut Signals,
+    (server, id): (&str, MaintenanceId),
+    not_done: &str,
+    timeout: Duration,
+) -> Result<MaintenanceId, Failed> {
+    match wait(shared, signals, id, Goal::Out, timeout).await {
+        Ok(End::Reached) => Ok(id),
+        Ok(End::Returned) => {
+            let text = format!("somebody has returned {server}; {not_done}");
+            Err(Failed::error(text))
+        }
+        Ok(End::Interrupted(obstacle)) => {
+            report_surely(shared, id, WorkState::Returned, server).await?;
+            let obstacle = obstacle.map(|it| format!(" ({it})")).unwrap_or_default();
+            let message = format!("{not_done}, and the request is withdrawn{obstacle}");
+            Err(Failed { message, exit: Exit::TimedOut })
+        }
+        Err(failed) => {
+            let message = format!(
+                "{}; {not_done}, and the request stands; to withdraw it: baton return {server}",
+                failed.message
+            );
+            Err(Failed { message, ..failed })
+        }
+    }
+}
+
+/// Returns the services of the server after the command has succeeded.
+pub async fn finish(
+    shared: &Shared,
+    signals: &mut Signals,
+    id: MaintenanceId,
+    server: &str,
+) -> Result<ExitCode, Failed> {
+    report_surely(shared, id, WorkState::Succeeded, server).await?;
+    match wait(shared, signals, id, Goal::Over, READY_WITHIN).await? {
+        End::Reached | End::Returned => {
+            check_services(&shared.client(), server).await?;
+            tell_line(&format!("{server} is back in service"));
+            Ok(Exit::Done.into())
+        }
+        End::Interrupted(obstacle) => {
+            let obstacle = obstacle.map(|it| format!(": {it}")).unwrap_or_default();
+            let message = format!(
+                "the command has succeeded, but {server} is not back{obstacle}. Its permit closes once all \
+                 services are ready. To leave them to the next rollout: baton return {server}"
+            );
+            Err(Failed { message, exit: Exit::Paused })
+        }
+    }
+}
+
+/// Reports the state of the work, and repeats this while the log cannot be reached.
+pub async fn report_surely(
+    shared: &Shared,
+    id: MaintenanceId,
+    state: WorkState,
+    server: &str,
+) -> Result<(), Failed> {
+    let since = Instant::now();
+    loop {
+        let Err(failed) = report(&shared.client(), None, Some(id), state.clone()).await else {
+            return Ok(());
+        };
+        // Refused: the maintenance is over already.
+        if failed.exit == Exit::Refused {
+            return Ok(());
+        }
+        if since.elapsed() > REPORT_WITHIN {
+            let message = format!(
+                "{}; {server} stays out of service; when the work is over: baton return {server}",
+                failed.message
+            );
+            return Err(Failed { message, ..failed });
+        }
+        tokio::time::sleep(REPORT_AGAIN_AFTER).await;
+    }
+}

@@ -1,0 +1,133 @@
+//! Options that name the other servers, and the first login on each of them.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use baton_node::exit::Failed;
+use baton_protocol::trust::certificate::MemberRole;
+use clap::ArgGroup;
+
+use super::host::Host;
+use super::inventory::Inventory;
+use super::{Connected, run_all};
+use crate::ssh::login::UNKNOWN_HOST_KEY;
+use crate::ssh::package::Package;
+use crate::ssh::{Input, Remote, caller, destination, run_here};
+
+/// Other servers to set up.
+#[derive(Debug, clap::Args)]
+#[command(group = ArgGroup::new("hosts").args(["members", "witnesses", "inventory"]).multiple(true))]
+pub struct Servers {
+    /// Server to install baton on over ssh, and to let into the mesh; separate several by commas.
+    #[arg(long = "with", value_name = "HOST", value_delimiter = ',', value_parser = destination)]
+    members: Vec<String>,
+    /// Like --with, for a machine that runs no service, such as the load balancer's. Beside two servers, it is the third voter.
+    #[arg(long = "witness", value_name = "HOST", value_delimiter = ',', value_parser = destination)]
+    witnesses: Vec<String>,
+    /// Ansible inventory that has the servers, or the output of `ansible-inventory --list`. A dash stands for standard
+    /// input.
+    #[arg(long, value_name = "FILE", conflicts_with = "members")]
+    inventory: Option<PathBuf>,
+    /// Groups and hosts of the inventory, separated by commas; !NAME leaves one out [default: all].
+    #[arg(long, value_name = "GROUP", value_delimiter = ',', requires = "inventory")]
+    limit: Vec<String>,
+    /// Debian package to install there [default: the package that is installed here].
+    #[arg(long, value_name = "FILE", requires = "hosts")]
+    package: Option<PathBuf>,
+}
+
+impl Servers {
+    /// Returns whether no other server is named.
+    pub fn is_empty(&self) -> bool {
+        self.members.is_empty() && self.witnesses.is_empty() && self.inventory.is_none()
+    }
+
+    /// Finds the package and logs in to each server, before anything is changed.
+    pub async fn connect(self) -> Result<Connected, Failed> {
+        let hosts = self.hosts()?;
+        let package = Arc::new(Package::find(self.package)?);
+        let (reached, mut failures) = run_all(hosts.into_iter().map(connect).collect()).await;
+        let (mut here, mut servers) = (Vec::new(), Vec::new());
+        for (host, remote) in reached {
+            match remote {
+                Some(remote) => servers.push((host, remote)),
+                None => {
+                    failures.extend(check_founder(&host).err());
+                    here.push(host);
+                }
+            }
+        }
+        if failures.is_empty() {
+            return Ok(Connected { package, here, servers });
+        }
+        let mut lines: Vec<_> = failures.into_iter().map(|failed| failed.message).collect();
+        if lines.iter().filter(|line| line.contains(UNKNOWN_HOST_KEY)).count() > 1 {
+            lines.push(known_hosts_advice());
+        }
+        if self.inventory.is_some() && self.limit.is_empty() && here.is_empty() {
+            lines.push(
+                "No host of the inventory has the name or an address of this server. If one is this server, leave it \
+                 out: --limit '!HOST'"
+                    .to_owned(),
+            );
+        }
+        Err(Failed::refused(format!("{}\nNothing was changed", lines.join("\n"))))
+    }
+
+    /// Returns the named servers or those of the inventory, each once.
+    fn hosts(&self) -> Result<Vec<Host>, Failed> {
+        let named = |names: &[String], role| {
+            names.iter().map(|name| Host::named(name, role)).collect::<Vec<_>>()
+        };
+        let mut hosts = match &self.inventory {
+            Some(path) => Inventory::read(path)?.hosts(&self.limit, &self.witnesses)?,
+            None => {
+                let members = named(&self.members, MemberRole::Member);
+                members.into_iter().chain(named(&self.witnesses, MemberRole::Witness)).collect()
+            }
+        };
+        let mut seen = BTreeSet::new();
+        hosts.retain(|host| seen.insert((host.login.destination.clone(), host.login.port)));
+        Ok(hosts)
+    }
+}
+
+/// Prints ids that together belong to one machine. Copies of a virtual machine can share all but the id of the boot, and containers
+/// only that one.
+const IDENTITY: &str =
+    "cat /etc/machine-id /proc/sys/kernel/hostname /proc/sys/kernel/random/boot_id";
+
+/// Logs in to a server, unless it is this one.
+async fn connect(host: Host) -> Result<(Host, Option<Remote>), Failed> {
+    if tokio::task::block_in_place(|| host.is_here()) {
+        return Ok((host, None));
+    }
+    let remote = Remote::connect(host.login.clone())?;
+    // An address outside of this server may lead back to it.
+    let there = remote.run(IDENTITY, Input::Nothing)?.stdout;
+    let is_here = there == run_here(IDENTITY, Input::Nothing)?.stdout;
+    Ok((host, (!is_here).then_some(remote)))
+}
+
+/// Checks the role of this server, which founds the mesh.
+fn check_founder(host: &Host) -> Result<(), Failed> {
+    match host.role {
+        MemberRole::Member => Ok(()),
+        MemberRole::Witness => Err(Failed::refused(format!(
+            "{}: the server that founds the mesh cannot be a witness. Run this command on another server",
+            host.login.host
+        ))),
+    }
+}
+
+/// Names the command that brings the host keys of the person's own machine here.
+fn known_hosts_advice() -> String {
+    let system = rustix::system::uname();
+    let (user, here) = (caller(), system.nodename().to_string_lossy());
+    let user = user.as_deref().unwrap_or("root");
+    format!(
+        "To accept all host keys that your own machine knows, run there: ssh {user}@{here} 'cat >>.ssh/known_hosts' \
+         <~/.ssh/known_hosts"
+    )
+}

@@ -1,0 +1,110 @@
+//! Configuration of servers from the variable `baton_config` of an inventory. The Ansible role reads the same variable.
+
+use std::io::Write as _;
+
+use baton_node::config::Config;
+use baton_node::exit::Failed;
+use serde_json::Value;
+
+use crate::ssh::{Input, Remote, last_line, run_here};
+
+/// Writes the configuration from standard input, and prints the result. A file with settings is kept. The file that the
+/// package brings has only comments.
+const WRITE: &str = r#"set -e
+file=/etc/baton/node.toml
+mkdir -p /etc/baton
+umask 077
+cat >"$file.new"
+if cmp -s "$file.new" "$file"; then
+  rm "$file.new"
+elif grep -qs '^[[:space:]]*[^#[:space:]]' "$file"; then
+  rm "$file.new"
+  echo kept
+else
+  mv "$file.new" "$file"
+  systemctl try-restart baton 2>/dev/null || true # there may be no package yet
+  echo written
+fi"#;
+
+/// Result of writing a configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Written {
+    /// The server has the new configuration.
+    New,
+    /// The server had the same configuration.
+    Same,
+    /// The server has other settings, which were kept.
+    Kept,
+}
+
+/// Returns the text of a configuration file, or the reason why a daemon would not start with it.
+pub fn to_toml(variable: &Value) -> Result<String, String> {
+    let text = toml::to_string(&converted(variable)).map_err(|error| error.to_string())?;
+    let mut file = tempfile::NamedTempFile::new().map_err(|error| error.to_string())?;
+    file.write_all(text.as_bytes()).map_err(|error| error.to_string())?;
+    let checked = Config::load(Some(file.path()), |_| None, |_| None);
+    let path = file.path().display().to_string();
+    checked.map_err(|error| error.to_string().replace(&path, "node.toml"))?;
+    Ok(text)
+}
+
+/// Converts a value as the template of the Ansible role does: baton's configuration has no numbers, and an empty entry in YAML
+/// is a group without settings.
+fn converted(value: &Value) -> toml::Value {
+    match value {
+        Value::Null => toml::Table::new().into(),
+        Value::Bool(switch) => (*switch).into(),
+        Value::Number(number) => number.to_string().into(),
+        Value::String(text) => text.clone().into(),
+        Value::Array(items) => items.iter().map(converted).collect::<Vec<_>>().into(),
+        Value::Object(entries) => {
+            let entries = entries.iter().map(|(key, value)| (key.clone(), converted(value)));
+            entries.collect::<toml::Table>().into()
+        }
+    }
+}
+
+/// Writes the configuration of a server, or of this one, unless it has settings already.
+pub fn write(server: Option<&Remote>, text: &str) -> Result<Written, Failed> {
+    let ended = match server {
+        Some(server) => server.run(WRITE, Input::Text(text))?,
+        None => run_here(WRITE, Input::Text(text))?,
+    };
+    match (ended.succeeded, ended.stdout.trim()) {
+        (true, "written") => Ok(Written::New),
+        (true, "kept") => Ok(Written::Kept),
+        (true, _) => Ok(Written::Same),
+        (false, _) => {
+            let (host, why) =
+                (server.map_or("this server", |it| &it.host), last_line(&ended.stderr));
+            Err(Failed::error(format!("{host}: /etc/baton/node.toml cannot be written: {why}")))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_variable_of_the_role_is_a_configuration_of_the_daemon() {
+        let variable = json!({
+            "groups": {"web": {"vars": {"port": 8000}}, "jobs": null},
+            "zone": "rack-1",
+            "balancer": {"groups": ["web=shop"]},
+        });
+        let text = to_toml(&variable).unwrap();
+        assert!(text.starts_with("zone = \"rack-1\"\n"), "{text}");
+        assert!(text.contains("[groups.web.vars]\nport = \"8000\"\n"), "{text}");
+        assert!(text.contains("[groups.jobs]\n"), "{text}");
+    }
+
+    #[test]
+    fn a_mistake_is_found_before_any_server_gets_it() {
+        let why = to_toml(&json!({"grups": {}})).unwrap_err();
+        assert!(why.starts_with("node.toml:1: "), "{why}");
+        assert!(why.contains("grups"), "{why}");
+    }
+}

@@ -1,0 +1,197 @@
+//! Servers of an Ansible inventory, read from the output of `ansible-inventory --list`.
+
+mod source;
+mod variables;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use baton_node::exit::Failed;
+use baton_protocol::trust::certificate::MemberRole;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use super::host::Host;
+use crate::ssh::without_user;
+use variables::Variables;
+
+/// Group of all hosts.
+const ALL: &str = "all";
+
+/// Output of `ansible-inventory --list`.
+#[derive(Debug, Deserialize)]
+pub struct Inventory {
+    #[serde(rename = "_meta")]
+    meta: Meta,
+    #[serde(flatten)]
+    groups: BTreeMap<String, Group>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Meta {
+    /// Variables of each host, with those of its groups. Hosts without variables are missing.
+    hostvars: BTreeMap<String, Map<String, Value>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Group {
+    hosts: Vec<String>,
+    children: Vec<String>,
+}
+
+impl Inventory {
+    /// Returns the servers to set up. `limit` names groups and hosts, or leaves them out after a `!`. The witnesses may be
+    /// hosts of the inventory or other servers.
+    pub fn hosts(&self, limit: &[String], witnesses: &[String]) -> Result<Vec<Host>, Failed> {
+        let mut members = self.choose(limit)?;
+        let known: Vec<_> = witnesses.iter().map(|witness| self.known_as(witness)).collect();
+        members.retain(|name| !known.contains(&Some(name)));
+        let members = members.into_iter().map(|name| self.host(name));
+        let witnesses = witnesses.iter().zip(&known).map(|(witness, known)| match known {
+            // A user before the name is not the one of the inventory.
+            Some(name) if !witness.contains('@') => {
+                Ok(Host { role: MemberRole::Witness, ..self.host(name)? })
+            }
+            _ => Ok(Host::named(witness, MemberRole::Witness)),
+        });
+        members.chain(witnesses).collect()
+    }
+
+    /// Returns the name of the host that has this name or address.
+    fn known_as(&self, destination: &str) -> Option<&str> {
+        let wanted = without_user(destination);
+        let has_address = |name: &str| {
+            self.host(name).is_ok_and(|host| without_user(&host.login.destination) == wanted)
+        };
+        self.all().into_iter().find(|name| *name == wanted || has_address(name))
+    }
+
+    fn host(&self, name: &str) -> Result<Host, Failed> {
+        Variables { host: name, values: self.meta.hostvars.get(name) }.to_host()
+    }
+
+    fn all(&self) -> BTreeSet<&str> {
+        let grouped = self.groups.values().flat_map(|group| &group.hosts);
+        grouped.chain(self.meta.hostvars.keys()).map(String::as_str).collect()
+    }
+
+    fn choose(&self, limit: &[String]) -> Result<BTreeSet<&str>, Failed> {
+        let words = limit.iter().map(|word| word.trim());
+        let (excluded, included): (Vec<_>, Vec<_>) = words.partition(|word| word.starts_with('!'));
+        let mut chosen = if included.is_empty() { self.all() } else { BTreeSet::new() };
+        for name in included {
+            chosen.append(&mut self.members(name)?);
+        }
+        for name in excluded {
+            let members = self.members(name.trim_start_matches('!'))?;
+            chosen.retain(|host| !members.contains(host));
+        }
+        match chosen.is_empty() {
+            true => Err(Failed::refused("the inventory has no hosts, or --limit leaves none")),
+            false => Ok(chosen),
+        }
+    }
+
+    /// Returns the hosts of a group and of the groups in it, or the host with this name.
+    fn members(&self, name: &str) -> Result<BTreeSet<&str>, Failed> {
+        let all = self.all();
+        if name == ALL {
+            return Ok(all);
+        }
+        let Some(group) = self.groups.get(name) else {
+            let host = all.get(name).map(|host| BTreeSet::from([*host]));
+            return host.ok_or_else(|| self.unknown(name));
+        };
+        let (mut hosts, mut open, mut seen) = (BTreeSet::new(), vec![group], BTreeSet::new());
+        while let Some(group) = open.pop() {
+            hosts.extend(group.hosts.iter().map(String::as_str));
+            // A group can be in several others.
+            let new = group.children.iter().filter(|name| seen.insert(name.as_str()));
+            open.extend(new.filter_map(|name| self.groups.get(name)));
+        }
+        Ok(hosts)
+    }
+
+    fn unknown(&self, name: &str) -> Failed {
+        let groups: Vec<_> = self.groups.keys().map(String::as_str).collect();
+        Failed::refused(format!(
+            "the inventory has no group or host {name}. Its groups are: {}",
+            groups.join(", ")
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Output of ansible-core 2.19 for the comment below.
+    ///
+    /// ```ini
+    /// bastion.example.org
+    /// [web]
+    /// web[01:03].example.org ansible_user=deploy
+    /// [db]
+    /// db-[a:b]:2200
+    /// [production:children]
+    /// web
+    /// db
+    /// [balancers]
+    /// lb1 ansible_host=10.0.0.5
+    /// ```
+    const LISTING: &str = r#"{
+        "_meta": {"hostvars": {
+            "db-a": {"ansible_port": 2200},
+            "db-b": {"ansible_port": 2200},
+            "lb1": {"ansible_host": "10.0.0.5"},
+            "web01.example.org": {"ansible_user": "deploy"},
+            "web02.example.org": {"ansible_user": "deploy"},
+            "web03.example.org": {"ansible_user": "deploy"}
+        }, "profile": "inventory_legacy"},
+        "all": {"children": ["ungrouped", "production", "balancers"]},
+        "balancers": {"hosts": ["lb1"]},
+        "db": {"hosts": ["db-a", "db-b"]},
+        "production": {"children": ["web", "db"]},
+        "ungrouped": {"hosts": ["bastion.example.org"]},
+        "web": {"hosts": ["web01.example.org", "web02.example.org", "web03.example.org"]}
+    }"#;
+
+    /// Returns the destinations of the chosen hosts, each with its role.
+    fn hosts(limit: &[&str], witnesses: &[&str]) -> Result<Vec<String>, Failed> {
+        let inventory: Inventory = serde_json::from_str(LISTING).unwrap();
+        let texts = |texts: &[&str]| texts.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let hosts = inventory.hosts(&texts(limit), &texts(witnesses))?;
+        Ok(hosts.iter().map(|it| format!("{} {}", it.login.destination, it.role)).collect())
+    }
+
+    #[test]
+    fn groups_and_hosts_are_chosen_as_in_ansible() {
+        assert_eq!(hosts(&[], &[]).unwrap().len(), 7);
+        assert_eq!(hosts(&["all"], &[]).unwrap(), hosts(&[], &[]).unwrap());
+        let web = [
+            "deploy@web01.example.org member",
+            "deploy@web02.example.org member",
+            "deploy@web03.example.org member",
+        ];
+        assert_eq!(hosts(&["web"], &[]).unwrap(), web);
+        assert_eq!(hosts(&["production", "!db"], &[]).unwrap(), web);
+        assert_eq!(
+            hosts(&["bastion.example.org", "db-a"], &[]).unwrap(),
+            ["bastion.example.org member", "db-a member"]
+        );
+        let unknown = hosts(&["wbe"], &[]).unwrap_err().message;
+        assert!(unknown.starts_with("the inventory has no group or host wbe."), "{unknown}");
+        assert!(hosts(&["db", "!all"], &[]).is_err());
+    }
+
+    #[test]
+    fn a_witness_is_no_member_and_need_not_be_in_the_inventory() {
+        let with = |witness| hosts(&["db", "balancers"], &[witness]).unwrap();
+        let databases = ["db-a member", "db-b member"];
+        assert_eq!(with("lb1"), [&databases[..], &["10.0.0.5 witness"]].concat());
+        assert_eq!(with("10.0.0.5"), with("lb1"));
+        assert_eq!(with("root@lb1"), [&databases[..], &["root@lb1 witness"]].concat());
+        assert_eq!(with("nas")[2..], ["10.0.0.5 member", "nas witness"]);
+        assert_eq!(hosts(&["db"], &["lb1"]).unwrap()[2..], ["10.0.0.5 witness"]);
+    }
+}

@@ -1,0 +1,73 @@
+//! Source of an inventory. `ansible-inventory` reads all formats of Ansible, with `group_vars` and plugins, and knows which
+//! variable overrides which. Its output may come from another machine, because few servers have Ansible.
+
+use std::fmt::Display;
+use std::path::Path;
+use std::process::Command;
+use std::{fs, io};
+
+use baton_node::exit::Failed;
+
+use super::Inventory;
+use crate::ssh::{caller, quoted};
+
+/// Variable that lets `ansible-inventory` fail if it cannot read a file. Otherwise it prints an empty inventory.
+const FAIL_IF_UNREADABLE: &str = "ANSIBLE_INVENTORY_ANY_UNPARSED_IS_FAILED";
+
+impl Inventory {
+    /// Reads an inventory, or the output of `ansible-inventory --list`. The path `-` stands for standard input.
+    pub fn read(path: &Path) -> Result<Self, Failed> {
+        let failed = |why: &dyn Display| Failed::refused(format!("{}: {why}", path.display()));
+        if path == Path::new("-") {
+            let text = io::read_to_string(io::stdin()).map_err(|error| failed(&error))?;
+            return serde_json::from_str(&text).map_err(|_| {
+                let command = command_elsewhere("hosts.ini");
+                let text = "standard input has no inventory. On your own machine, run";
+                Failed::refused(format!("{text}: {command}"))
+            });
+        }
+        path.metadata().map_err(|error| failed(&error))?;
+        // A directory has no text, and is left to Ansible.
+        let text = fs::read_to_string(path).unwrap_or_default();
+        serde_json::from_str(&text).or_else(|_| list(path).map_err(|why| failed(&why)))
+    }
+}
+
+/// Reads an inventory with `ansible-inventory`.
+fn list(path: &Path) -> Result<Inventory, String> {
+    let mut command = Command::new("ansible-inventory");
+    command.arg("--list").arg("-i").arg(path).env(FAIL_IF_UNREADABLE, "true");
+    let output = command.output().map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            format!(
+                "only Ansible can read this, and it is not installed here. On your own machine, run: {}",
+                command_elsewhere(&name)
+            )
+        }
+        _ => format!("ansible-inventory: {error}"),
+    })?;
+    if !output.status.success() {
+        // Ansible spreads the reason over many lines.
+        let path = quoted(&path.to_string_lossy());
+        return Err(format!(
+            "Ansible cannot read this. To see why, run: ansible-inventory -i {path} --list"
+        ));
+    }
+    let unknown = |error| format!("ansible-inventory has printed something else: {error}");
+    serde_json::from_slice(&output.stdout).map_err(unknown)
+}
+
+/// Returns the command that sends an inventory to this server from the machine that has Ansible. `ssh -A` also lets this
+/// server log in to the others with the keys of that machine.
+fn command_elsewhere(inventory: &str) -> String {
+    let system = rustix::system::uname();
+    let here = system.nodename().to_string_lossy();
+    let login = match caller() {
+        Some(caller) => format!("{caller}@{here} sudo --preserve-env=SSH_AUTH_SOCK"),
+        None => format!("root@{here}"),
+    };
+    format!(
+        "ansible-inventory -i {inventory} --list | ssh -A {login} baton init MESH --inventory -"
+    )
+}

@@ -1,0 +1,135 @@
+//! Variables of an inventory's host: the login, and those that the Ansible role of baton has.
+
+use baton_node::exit::Failed;
+use baton_protocol::trust::certificate::MemberRole;
+use serde_json::{Map, Value};
+
+use crate::ssh::login::Login;
+use crate::ssh::setup::config;
+use crate::ssh::setup::host::Host;
+
+/// Parts of values that only Ansible can replace: templates and encrypted texts.
+const UNRESOLVED: [&str; 3] = ["{{", "{%", "__ansible_vault"];
+
+/// Variables of a host, with those of its groups.
+pub(super) struct Variables<'a> {
+    pub host: &'a str,
+    pub values: Option<&'a Map<String, Value>>,
+}
+
+impl Variables<'_> {
+    /// Returns the server that the variables describe.
+    pub fn to_host(&self) -> Result<Host, Failed> {
+        let is_witness = self.text(&["baton_witness"])?.is_some_and(|text| is_true(&text));
+        let role = if is_witness { MemberRole::Witness } else { MemberRole::Member };
+        Ok(Host { login: self.login()?, role, config: self.config()? })
+    }
+
+    /// Returns the login. Each variable has an older name, which Ansible prefers.
+    fn login(&self) -> Result<Login, Failed> {
+        let host = self.host.to_owned();
+        if self.text(&["ansible_connection"])?.is_some_and(|connection| connection == "local") {
+            return Ok(Login { host, ..Login::from("localhost") });
+        }
+        let address = self.text(&["ansible_ssh_host", "ansible_host"])?;
+        let address = address.unwrap_or_else(|| host.clone());
+        let destination = match self.text(&["ansible_ssh_user", "ansible_user"])? {
+            Some(user) => format!("{user}@{address}"),
+            None => address,
+        };
+        let port = self.text(&["ansible_ssh_port", "ansible_port"])?;
+        let port = port.map(|port| {
+            let why = format!("{host}: ansible_port must be a number up to 65535, and is {port}");
+            port.parse().map_err(|_| Failed::refused(why))
+        });
+        let key_file = self.text(&["ansible_ssh_private_key_file", "ansible_private_key_file"])?;
+        Ok(Login { host, destination, port: port.transpose()?, key_file })
+    }
+
+    fn config(&self) -> Result<Option<String>, Failed> {
+        let Some(variable) = self.value(&["baton_config"])? else { return Ok(None) };
+        let failed = |why| Failed::refused(format!("{}: baton_config: {why}", self.host));
+        let text = config::to_toml(variable).map_err(failed)?;
+        Ok(Some(text).filter(|text| !text.is_empty()))
+    }
+
+    /// Returns the first of these variables that is set.
+    fn value(&self, names: &[&str]) -> Result<Option<&Value>, Failed> {
+        let set = names.iter().find_map(|name| Some((name, self.values?.get(*name)?)));
+        let Some((name, value)) = set.filter(|(_, value)| !value.is_null()) else {
+            return Ok(None);
+        };
+        let text = value.to_string();
+        if UNRESOLVED.iter().any(|mark| text.contains(mark)) {
+            return Err(Failed::refused(format!(
+                "{}: {name} is encrypted or a template, which only a playbook can read. Give this host a plain value, or use the \
+                 Ansible role baton.mesh.server",
+                self.host
+            )));
+        }
+        Ok(Some(value))
+    }
+
+    /// Returns a value as text. In the INI format, numbers and switches are often texts.
+    fn text(&self, names: &[&str]) -> Result<Option<String>, Failed> {
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        Ok(self.value(names)?.map(text).filter(|text| !text.is_empty()))
+    }
+}
+
+/// Returns whether Ansible takes the text for a switch that is on.
+fn is_true(text: &str) -> bool {
+    ["true", "yes", "on", "1"].contains(&text.to_lowercase().as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn host(variables: Value) -> Result<Host, Failed> {
+        Variables { host: "web2", values: variables.as_object() }.to_host()
+    }
+
+    #[test]
+    fn the_login_has_the_options_of_the_inventory() {
+        let login = |variables| host(variables).unwrap().login;
+        assert_eq!(login(json!({})), "web2".into());
+        let all = login(json!({
+            "ansible_host": "10.0.0.12",
+            "ansible_user": "admin",
+            "ansible_port": "2222",
+            "ansible_ssh_private_key_file": "~/.ssh/shop key",
+        }));
+        let expected = Login {
+            host: "web2".to_owned(),
+            destination: "admin@10.0.0.12".to_owned(),
+            port: Some(2222),
+            key_file: Some("~/.ssh/shop key".to_owned()),
+        };
+        assert_eq!(all, expected);
+        assert!(host(json!({"ansible_port": 70_000})).is_err());
+        assert!(host(json!({"ansible_connection": "local"})).unwrap().is_here());
+    }
+
+    #[test]
+    fn variables_of_the_role_mean_the_same() {
+        let roles = [json!(true), json!("True"), json!("yes"), json!(false), json!("no")]
+            .map(|witness| host(json!({"baton_witness": witness})).unwrap().role);
+        use MemberRole::{Member, Witness};
+        assert_eq!(roles, [Witness, Witness, Witness, Member, Member]);
+        let config = |value| host(json!({"baton_config": value})).unwrap().config;
+        assert_eq!(config(json!({"zone": "rack-1"})).as_deref(), Some("zone = \"rack-1\"\n"));
+        assert_eq!(config(json!({})), None);
+    }
+
+    #[test]
+    fn templates_are_refused_where_they_matter() {
+        assert!(host(json!({"message": "{{ greeting }}"})).is_ok());
+        let refused = host(json!({"ansible_host": "{{ private_ip }}"})).unwrap_err().message;
+        assert!(refused.starts_with("web2: ansible_host is encrypted or a template"), "{refused}");
+        let secret = json!({"token_file": {"__ansible_vault": "$ANSIBLE_VAULT;1.1;AES256"}});
+        assert!(host(json!({"baton_config": secret})).is_err());
+    }
+}

@@ -1,0 +1,241 @@
+//! `baton init --with` and `--inventory`: sets up the other servers from this one, over ssh.
+//!
+//! Every step first finds out whether it is done already, so the command can be repeated after any failure.
+
+mod arguments;
+mod config;
+mod host;
+mod inventory;
+mod server;
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use baton_node::api::view::{GroupView, NodeView, Status};
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::monitor::rules::{Finding, Observations, connections};
+use baton_protocol::trust::certificate::MemberRole;
+use futures::{StreamExt as _, stream};
+use serde::Serialize;
+
+use super::package::Package;
+use crate::context::Shared;
+use crate::output::{Format, print_line, show};
+use crate::ssh::Remote;
+pub use arguments::Servers;
+use config::Written;
+use host::Host;
+
+/// Number of servers that are set up at the same time. All get the package from this server.
+const SERVERS_AT_ONCE: usize = 8;
+
+/// Time limit for the new servers to connect to each other and to become voters.
+const COMPLETE_WITHIN: Duration = Duration::from_secs(20);
+
+/// Time in which a daemon that has just started joins the groups of its configuration.
+const GROUPS_WITHIN: Duration = Duration::from_secs(8);
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// Next step if no server says yet what it runs.
+const NEXT: &str = "next: baton adopt UNIT -g GROUP, if your service runs under systemd already (for a container: --container NAME). Otherwise name the groups of each \
+                    server in its /etc/baton/node.toml, and run: baton deploy DIRECTORY -g GROUP";
+
+/// Runs tasks, a few at a time. Returns the results and the failures, both in the order of the tasks.
+async fn run_all<T, F>(tasks: Vec<F>) -> (Vec<T>, Vec<Failed>)
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, Failed>> + Send + 'static,
+{
+    let run = |task| async { tokio::spawn(task).await.unwrap_or_else(|it| Err(Failed::error(it))) };
+    let ended: Vec<_> = stream::iter(tasks).map(run).buffered(SERVERS_AT_ONCE).collect().await;
+    let (mut results, mut failures) = (Vec::new(), Vec::new());
+    for end in ended {
+        match end {
+            Ok(result) => results.push(result),
+            Err(failed) => failures.push(failed),
+        }
+    }
+    (results, failures)
+}
+
+/// Servers that accept commands.
+pub struct Connected {
+    package: Arc<Package>,
+    /// Names of this server in the inventory.
+    here: Vec<Host>,
+    servers: Vec<(Host, Remote)>,
+}
+
+#[derive(Serialize)]
+struct Completed {
+    mesh: Option<String>,
+    members: usize,
+    voters: Vec<String>,
+    /// Number of voters that may fail.
+    voters_to_spare: usize,
+    /// Hosts on which anything was changed.
+    changed: Vec<String>,
+}
+
+impl Connected {
+    /// Writes the configuration that an inventory has for this server. Returns whether the daemon must read it.
+    pub fn configure_here(&self, shared: &Shared) -> Result<bool, Failed> {
+        let mut is_new = false;
+        for host in &self.here {
+            tell(shared, host, "this server");
+            is_new |= configure(shared, host, None)?;
+        }
+        Ok(is_new)
+    }
+
+    /// Installs baton on each server and lets it into the mesh, which exists and whose daemon runs here.
+    pub async fn set_up(self, shared: &Shared) -> Outcome {
+        let Self { package, servers, .. } = self;
+        let set_up = |(host, remote)| set_up(shared.clone(), Arc::clone(&package), host, remote);
+        let (servers, failures) = run_all(servers.into_iter().map(set_up).collect()).await;
+        if let Some(exit) = failures.first().map(|failed| failed.exit) {
+            let lines: Vec<_> = failures.into_iter().map(|failed| failed.message).collect();
+            let message = format!("{}\nThen repeat this command", lines.join("\n"));
+            return Err(Failed { message, exit });
+        }
+        let completed = complete(shared).await;
+        // Also if a server is not reached from everywhere: a person corrects that without repeating this command.
+        let status = match (let_give_orders(shared, &servers).await, completed) {
+            (Ok(true), _) => complete(shared).await?,
+            (Ok(false), completed) => completed?,
+            // The first failure explains the second one.
+            (Err(_), Err(failed)) | (Err(failed), Ok(_)) => return Err(failed),
+        };
+        let changed = servers.into_iter().filter(|server| server.is_changed);
+        let changed = changed.map(|server| server.host.login.host).collect();
+        let spare = status.to_spare();
+        let Status { mesh, members, voters, voters_to_spare, groups, id, .. } = status;
+        let next = match groups.first() {
+            Some(group) => next_step(group, &without_group(shared, &id).await?.join(", ")),
+            None => NEXT.to_owned(),
+        };
+        let completed = Completed { mesh, members, voters, voters_to_spare, changed };
+        show(shared.output, &completed, |it| {
+            let (members, voters) = (it.members, it.voters.join(", "));
+            format!("all {members} servers reach each other\nvoters: {voters} ({spare})\n{next}")
+        });
+        Ok(Exit::Done)
+    }
+}
+
+/// Returns the members that are in no group, after they have had time to join theirs. The founder is left out, as it need not run a service.
+async fn without_group(shared: &Shared, founder: &str) -> Result<Vec<String>, Failed> {
+    let until = Instant::now() + GROUPS_WITHIN;
+    loop {
+        let mut nodes: Vec<NodeView> = shared.client().get("/v1/nodes").await?;
+        nodes.retain(|node| {
+            node.id != founder && node.role == MemberRole::Member && node.groups.is_empty()
+        });
+        if nodes.is_empty() || Instant::now() >= until {
+            return Ok(nodes.into_iter().map(|node| node.name).collect());
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+fn next_step(GroupView { name, version, .. }: &GroupView, idle: &str) -> String {
+    if !idle.is_empty() {
+        return format!(
+            "in no group yet: {idle}\nnext: add [groups.{name}] to /etc/baton/node.toml there, and restart baton. An adopted \
+             service also needs its unit there, not started yet"
+        );
+    }
+    match version {
+        None => format!("next: baton deploy DIRECTORY -g {name}"),
+        Some(_) => format!(
+            "new servers install the present release\nnext, on HAProxy's server: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg"
+        ),
+    }
+}
+
+/// Server in the mesh.
+struct Joined {
+    host: Host,
+    remote: Remote,
+    is_changed: bool,
+}
+
+/// Installs baton on a server, configures it, and lets the server into the mesh.
+async fn set_up(
+    shared: Shared,
+    package: Arc<Package>,
+    host: Host,
+    remote: Remote,
+) -> Result<Joined, Failed> {
+    let installed = server::install(&remote, &package).await?;
+    let state = if installed { "installed" } else { "was installed already" };
+    tell(&shared, &host, &format!("baton {} {state}", package.version));
+    // This refuses a server of another mesh, whose configuration is not to be changed.
+    let was_member = server::is_member(&shared, &remote).await?;
+    let configured = configure(&shared, &host, Some(&remote))?;
+    if was_member {
+        tell(&shared, &host, "was in the mesh already");
+    } else {
+        server::join(&shared, &remote, host.role).await?;
+        tell(&shared, &host, &format!("joined as a {}", host.role));
+    }
+    Ok(Joined { host, remote, is_changed: configured || installed || !was_member })
+}
+
+/// Gives the members a key for orders. Returns whether any server got one.
+///
+/// The new key restarts the daemon, so the voters must have been chosen before: if a server restarts while it becomes a
+/// voter, the next attempt is half a minute later.
+async fn let_give_orders(shared: &Shared, servers: &[Joined]) -> Result<bool, Failed> {
+    let mut is_new = false;
+    for Joined { host, remote, .. } in servers {
+        if host.role == MemberRole::Member && server::let_give_orders(shared, remote).await? {
+            tell(shared, host, "may give orders, such as a rollback");
+            is_new = true;
+        }
+    }
+    Ok(is_new)
+}
+
+/// Writes the configuration that an inventory has for a server. Returns whether it is new.
+fn configure(shared: &Shared, host: &Host, server: Option<&Remote>) -> Result<bool, Failed> {
+    let Some(text) = &host.config else { return Ok(false) };
+    let written = config::write(server, text)?;
+    match written {
+        Written::New => tell(shared, host, "configured as in the inventory"),
+        Written::Kept => {
+            tell(shared, host, "keeps its /etc/baton/node.toml, which differs from the inventory");
+        }
+        Written::Same => {}
+    }
+    Ok(written == Written::New)
+}
+
+fn tell(shared: &Shared, host: &Host, what: &str) {
+    if shared.output == Format::Text {
+        print_line(&format!("{}: {what}", host.login.host));
+    }
+}
+
+/// Waits until all servers reach each other, and until enough of them vote.
+async fn complete(shared: &Shared) -> Result<Status, Failed> {
+    let until = Instant::now() + COMPLETE_WITHIN;
+    loop {
+        let seen = Observations::collect(&shared.client()).await?;
+        let findings = connections::check(&seen);
+        let enough_vote = seen.status.voters_to_spare > 0 || seen.status.members < 3;
+        if findings.is_empty() && (enough_vote || Instant::now() >= until) {
+            return Ok(seen.status);
+        }
+        if Instant::now() >= until {
+            let findings: Vec<_> = findings.iter().map(Finding::to_text).collect();
+            return Err(Failed::error(format!(
+                "{}\nThen check again: baton doctor",
+                findings.join("\n")
+            )));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}

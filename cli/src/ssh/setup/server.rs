@@ -1,0 +1,112 @@
+//! Steps on another server. Each one finds out first whether it is done already.
+
+use baton_node::admission::{credential, token};
+use baton_node::api::view::{NodeView, Status};
+use baton_node::exit::Failed;
+use baton_node::succession::import;
+use baton_protocol::trust::certificate::{MemberRole, ServerRights};
+use baton_protocol::trust::credential::{Rights, Scope};
+
+use crate::context::Shared;
+use crate::ssh::package::{self, Package};
+use crate::ssh::{Input, Remote, last_line, without_user};
+
+/// Prints the state and the version of the installed package, or nothing.
+const INSTALLED: &str =
+    "dpkg-query --show --showformat='${db:Status-Status} ${Version}' baton 2>/dev/null || true";
+
+/// Prints the status of the daemon, which may have to start first. Prints nothing on a server in no mesh.
+const STATUS: &str = r#"[ -e /var/lib/baton/mesh ] || exit 0
+systemctl start baton
+for attempt in 1 2 3 4 5 6 7 8 9 10; do
+  baton status -o json 2>/dev/null && exit
+  sleep 0.5
+done
+echo "its daemon does not start: journalctl -u baton -n 20" >&2
+exit 1"#;
+
+/// Installs the package, unless this version is there. Returns whether anything was changed.
+pub async fn install(server: &Remote, package: &Package) -> Result<bool, Failed> {
+    let installed = server.run(INSTALLED, Input::Nothing)?.stdout;
+    // A program from before the levels has the same version.
+    if installed.trim() == format!("installed {}", package.version)
+        && server.run("baton level highest", Input::Nothing)?.succeeded
+    {
+        return Ok(false);
+    }
+    let script = format!("set -- --reinstall\n{}", package::INSTALL);
+    let ended = server.run(&script, Input::File(package.open().await?))?;
+    package::check_installed(&ended)
+        .map_err(|why| Failed::error(format!("{}: {why}", server.host)))?;
+    Ok(true)
+}
+
+/// Returns whether the server is in the mesh of this node.
+///
+/// # Errors
+/// The server is in another mesh than the one that this was imported from, or its daemon does not start.
+pub async fn is_member(shared: &Shared, server: &Remote) -> Result<bool, Failed> {
+    if let Some(old) = import::predecessor(&shared.data_dir)
+        && server
+            .run(&format!("grep -qs '^mesh = .{old}' /var/lib/baton/mesh"), Input::Nothing)?
+            .succeeded
+    {
+        return Ok(false);
+    }
+    let ended = server.run(STATUS, Input::Nothing)?;
+    if !ended.succeeded {
+        let (host, why) = (&server.host, last_line(&ended.stderr));
+        return Err(Failed::error(format!("{host}: {why}")));
+    }
+    if let Ok(status) = serde_json::from_str::<Status>(&ended.stdout)
+        && status.node.is_some()
+    {
+        let members: Vec<NodeView> = shared.client().get("/v1/nodes").await?;
+        if members.iter().any(|member| member.id == status.id) {
+            return Ok(true);
+        }
+        let (host, mesh) = (&server.host, status.mesh.unwrap_or_default());
+        return Err(Failed::refused(format!(
+            "{host}: the server has the state of another mesh, {mesh}, or was removed from this one. To start anew, \
+             run there: systemctl stop baton && rm -r /var/lib/baton"
+        )));
+    }
+    Ok(false)
+}
+
+/// Lets the server into the mesh of this node.
+pub async fn join(shared: &Shared, server: &Remote, role: MemberRole) -> Result<(), Failed> {
+    let token =
+        token::issue(&shared.caller(), token::NewToken::for_one(role, &ServerRights::all()))
+            .await?
+            .to_string();
+    let instead = import::predecessor(&shared.data_dir).map(|old| format!(" --instead-of {old}"));
+    let ended =
+        server.run(&format!("baton join{}", instead.unwrap_or_default()), Input::Text(&token))?;
+    if !ended.succeeded {
+        let why = ended.stderr.trim().trim_start_matches("baton: ");
+        return Err(Failed::error(format!(
+            "{}: {why}\nOpen tcp/7400 between all servers",
+            server.host
+        )));
+    }
+    Ok(())
+}
+
+/// Gives the server a key for orders, unless it has one, so that people can act there while the founding server is down. Returns
+/// whether anything was changed.
+pub async fn let_give_orders(shared: &Shared, server: &Remote) -> Result<bool, Failed> {
+    if server.run("test -e /var/lib/baton/signing.key", Input::Nothing)?.succeeded {
+        return Ok(false);
+    }
+    let host = &server.host;
+    let failed = |why: &str| {
+        Failed::error(format!("{host}: it gets no key for orders: {why}\nThen repeat this command"))
+    };
+    // An IPv6 address is no name.
+    let name = without_user(host).parse().or_else(|_| "operator".parse()).map_err(Failed::error)?;
+    let rights = Rights::orders(Scope::All);
+    let key = credential::issue(&shared.caller(), name, rights, None).await?.to_secret_text();
+    let ended = server.run("baton credential use", Input::Text(&key))?;
+    ended.succeeded.then_some(true).ok_or_else(|| failed(last_line(&ended.stderr)))
+}

@@ -1,0 +1,300 @@
+//! Progress of a rollout, told while a command waits for the end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use baton_node::api::request::Accepted;
+use baton_node::api::view::{
+    GateState, GateView, RolloutNode, RolloutState, RolloutView, TaskState, first_line, span,
+};
+use baton_node::caller::{Caller, RolloutReport};
+use baton_node::deploy::wait::wait;
+use baton_node::exit::{Exit, Outcome};
+use baton_protocol::agent::report::{WAITS_FOR_CONNECTIONS, left_open_in_words};
+use baton_protocol::fleet::switch::SwitchStep;
+use baton_protocol::id::GroupName;
+use indicatif::ProgressBar;
+use serde_json::json;
+
+use crate::output::{Format, done, in_one_line, or_dash, print_line};
+use crate::progress::bar;
+use crate::views::gate_in_words;
+
+/// Reports the progress of a rollout: as a bar on a terminal, and elsewhere as one line or JSON object per event.
+pub struct Report {
+    format: Format,
+    bar: Option<ProgressBar>,
+    last: Option<RolloutView>,
+    /// Nodes already reported as staged. The last view is not enough, as the leader's knowledge comes and goes.
+    staged: BTreeSet<String>,
+    /// Number of connections that was reported last as left open, by node.
+    left_open: BTreeMap<String, u32>,
+    /// Results of gates that were reported last, by gate and server.
+    gates: BTreeMap<(String, String), GateState>,
+}
+
+impl Report {
+    pub fn new(format: Format) -> Self {
+        Self {
+            format,
+            bar: bar(format),
+            last: None,
+            staged: BTreeSet::new(),
+            left_open: BTreeMap::new(),
+            gates: BTreeMap::new(),
+        }
+    }
+
+    fn newly_staged(&mut self, view: &RolloutView) -> Vec<String> {
+        let staged = view.nodes.iter().filter(|node| node.staged == Some(true) && !view.back);
+        let new = staged.filter(|node| self.staged.insert(node.name.clone()));
+        new.map(|node| format!("{} has the whole release {}", node.name, view.version)).collect()
+    }
+
+    fn newly_left_open(&mut self, view: &RolloutView) -> Vec<String> {
+        let counts = view.nodes.iter().filter_map(|node| Some((&node.name, node.left_open?)));
+        let new = counts
+            .filter(|(name, count)| self.left_open.insert((*name).clone(), *count) != Some(*count));
+        new.map(|(name, count)| {
+            format!("{name} stops its old process: {}", left_open_in_words(count))
+        })
+        .collect()
+    }
+
+    /// Returns a line for each gate that has another result than before. Without a result, the reason of the pause says why.
+    fn new_results(&mut self, view: &RolloutView) -> Vec<String> {
+        let is_result = |it: &&GateView| matches!(it.state, GateState::Passed | GateState::Failed);
+        let new = view.gates.iter().filter(is_result).filter(|gate| {
+            let key = (gate.name.clone(), gate.node.clone());
+            self.gates.insert(key, gate.state) != Some(gate.state)
+        });
+        new.map(|gate| first_line(&gate_in_words(gate)).to_owned()).collect()
+    }
+}
+
+impl RolloutReport for Report {
+    fn update(&mut self, view: &RolloutView) {
+        let left_open = self.newly_left_open(view);
+        if let Some(bar) = &self.bar {
+            left_open.iter().for_each(|line| bar.suspend(|| print_line(line)));
+            bar.set_length(view.nodes.len() as u64);
+            bar.set_position(there(view));
+            bar.set_message(in_one_line(&headline(view)).into_owned());
+        } else {
+            let before = self.last.as_ref().map(events);
+            let before = before.unwrap_or_default();
+            let news = events(view).into_iter().filter(|event| !before.contains(event));
+            let found = [self.newly_staged(view), left_open, self.new_results(view)].concat();
+            for event in found.into_iter().chain(news) {
+                match self.format {
+                    Format::Text => print_line(&event),
+                    Format::Json => print_line(&json!({"event": event}).to_string()),
+                }
+            }
+        }
+        self.last = Some(view.clone());
+    }
+
+    fn finish(&mut self, view: &RolloutView) {
+        if let Some(bar) = self.bar.take() {
+            bar.finish_and_clear();
+        }
+        match self.format {
+            Format::Json => print_line(&serde_json::to_string(view).unwrap_or_default()),
+            Format::Text => print_line(&last_word(view)),
+        }
+    }
+}
+
+/// Number of counted members that have reached the target of the rollout.
+fn there(view: &RolloutView) -> u64 {
+    let green = view.nodes.iter().filter(|node| node.prepared && prepares(view)).count();
+    (view.arrived + green) as u64
+}
+
+fn prepares(view: &RolloutView) -> bool {
+    view.switch == Some(SwitchStep::Preparing) && !view.back
+}
+
+fn headline(view: &RolloutView) -> String {
+    let moving: Vec<_> =
+        view.nodes.iter().filter(|node| node.permit.is_some()).map(node_in_words).collect();
+    let reason = view.reason.as_ref().map(|reason| format!(": {}", first_line(reason)));
+    let reason = reason.unwrap_or_default();
+    let task = view.tasks.iter().find_map(|task| Some((task, task.node.as_ref()?)));
+    let task = task.map(|(task, node)| format!(", task {} on {node}", task.name));
+    let task = task.unwrap_or_default();
+    let stage = stage(view);
+    let gates: String =
+        view.gates.iter().map(|gate| format!(", gate {} {}", gate.name, gate.state)).collect();
+    let spread = view.spread.map(|spread| format!(", {spread}")).unwrap_or_default();
+    let left =
+        view.seconds_left.map(|left| format!(", about {} left", span(left))).unwrap_or_default();
+    format!("{}{stage}{left}{reason}{spread}{task}{gates} {}", view.phase, moving.join(", "))
+}
+
+/// Names the current stage, if there are several, or the step of a blue-green rollout.
+pub fn stage(view: &RolloutView) -> String {
+    view.stage_in_words().map(|words| format!(", {words}")).unwrap_or_default()
+}
+
+fn node_in_words(node: &RolloutNode) -> String {
+    match &node.condition {
+        Some(condition) => format!("{} {}", node.name, first_line(condition)),
+        None => node.name.clone(),
+    }
+}
+
+/// Returns one line for each fact about the current state. The caller skips those that it has already printed.
+/// [`last_word`] prints a service's last lines at the end.
+fn events(view: &RolloutView) -> Vec<String> {
+    let mut events = Vec::new();
+    let reason = view.reason.as_ref().map(|reason| format!(": {}", first_line(reason)));
+    let stage = stage(view);
+    let phase = match view.phase {
+        RolloutState::Forward if view.restart => "restarts the services".to_owned(),
+        RolloutState::Forward => "updates the servers".to_owned(),
+        other => other.to_string(),
+    };
+    // The end and a pause are told by `last_word`, after the last server.
+    if !view.over && view.phase != RolloutState::Paused {
+        events.push(format!("rollout {} {phase}{stage}{}", view.id, reason.unwrap_or_default()));
+    }
+    if view.leader.is_none() && !view.over {
+        events.push("this node knows of no leader. If that lasts: baton doctor".to_owned());
+    }
+    let target = if view.back || view.phase == RolloutState::RollingBack {
+        view.previous.as_ref()
+    } else {
+        Some(&view.version)
+    };
+    for task in &view.tasks {
+        match (&task.node, task.state) {
+            (Some(node), _) => events.push(format!("task {} runs on {node}", task.name)),
+            (None, TaskState::Done) => events.push(format!("task {} is done", task.name)),
+            _ => {}
+        }
+    }
+    // A server that is back comes before the next permit. Otherwise it would look as if both were down.
+    let (holders, others): (Vec<_>, Vec<_>) =
+        view.nodes.iter().partition(|node| node.permit.is_some());
+    for node in others.into_iter().chain(holders) {
+        if node.permit.is_some() {
+            events.push(format!("{} has a permit", node.name));
+            // Otherwise nothing would be printed for the whole `drain.timeout`.
+            let wait = node.condition.as_ref().filter(|it| it.contains(WAITS_FOR_CONNECTIONS));
+            events.extend(wait.map(|step| format!("{} is {step}", node.name)));
+        } else if node.prepared && prepares(view) {
+            let port = node.instances.get(1).and_then(|green| green.port);
+            events.extend(
+                port.map(|port| format!("{} has {} ready on port {port}", node.name, view.version)),
+            );
+        } else if node.version.as_ref() == target
+            && target.is_some()
+            && view.switch != Some(SwitchStep::Overlapping)
+        {
+            events.push(format!("{} in service on {}", node.name, or_dash(target)));
+        }
+        if let Some(failure) = &node.failure {
+            events.push(format!("{} failed: {}", node.name, first_line(failure)));
+        }
+    }
+    events
+}
+
+fn last_word(view: &RolloutView) -> String {
+    let reason = view.reason.clone().unwrap_or_default();
+    match view.phase {
+        RolloutState::Done if view.restart => {
+            format!(
+                "done: after the restart, {} of {} are in service on {}",
+                view.arrived, view.total, view.version
+            )
+        }
+        RolloutState::Done => {
+            format!("done: {} of {} on {}", view.arrived, view.total, view.version)
+        }
+        RolloutState::RolledBack => {
+            format!("{reason}\nrolled back to {}", or_dash(view.previous.as_ref()))
+        }
+        other => format!("{other}: {reason}"),
+    }
+}
+
+/// Waits for the end of a rollout that this command has started, or says how to wait for it later.
+pub async fn follow(
+    caller: &Caller,
+    format: Format,
+    group: &GroupName,
+    started: Accepted,
+    no_wait: bool,
+    timeout: Duration,
+) -> Outcome {
+    if !no_wait {
+        return wait(caller, group, started.rollout, timeout).await;
+    }
+    let words = format!(
+        "the rollout is in progress. To wait for its end: baton rollout status -g {group} --wait"
+    );
+    done(format, json!({"rollout": started.rollout, "group": group}), &words);
+    Ok(Exit::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use baton_protocol::fleet::group::Standing;
+    use serde_json::json;
+
+    use super::*;
+
+    pub(in super::super) fn view(phase: &str) -> RolloutView {
+        let view = json!({
+            "id": "r7", "group": "web", "version": "v2", "previous": "v1", "phase": phase,
+            "reason": null, "back": false, "over": false, "leader": "n1", "stage": 1, "stages": 1,
+            "total": 3, "arrived": 1, "limit": 1, "permits": 0, "nodes": [],
+        });
+        serde_json::from_value(view).unwrap()
+    }
+
+    #[test]
+    fn how_far_a_release_has_spread_is_told_once_for_each_node() {
+        let node = |name: &str, staged, fetched| RolloutNode {
+            name: name.to_owned(),
+            standing: Standing::Counted,
+            version: None,
+            condition: None,
+            staged,
+            fetched,
+            permit: None,
+            failure: None,
+            left_open: None,
+            ready_in: None,
+            prepared: false,
+            instances: Vec::new(),
+        };
+        let nodes = vec![
+            node("n1", Some(true), None),
+            node("n2", Some(false), Some(500)),
+            node("n3", None, None),
+        ];
+        let view = RolloutView { nodes, ..view("forward") };
+        let mut report = Report::new(Format::Json);
+        assert_eq!(report.newly_staged(&view), ["n1 has the whole release v2"]);
+        assert!(report.newly_staged(&view).is_empty());
+    }
+
+    #[test]
+    fn the_last_lines_of_a_service_are_printed_once() {
+        let reason = "ended with exit code 1: Traceback\nKeyError: 'STRIPE_KEY'".to_owned();
+        let node = json!({
+            "name": "web1", "standing": "counted", "version": null, "condition": null, "staged": null,
+            "permit": null, "failure": reason,
+        });
+        let nodes = vec![serde_json::from_value(node).unwrap()];
+        let before = RolloutView { reason: Some(reason), nodes, ..view("rolling-back") };
+        let after = RolloutView { phase: RolloutState::RolledBack, ..before.clone() };
+        let said = [events(&before), events(&after), vec![last_word(&after)]].concat().join("\n");
+        assert_eq!(said.matches("KeyError").count(), 1, "{said}");
+        assert!(said.contains("web1 failed: ended with exit code 1"), "{said}");
+    }
+}

@@ -1,0 +1,46 @@
+//! Keys that sign releases and orders: new ones, and that of this server.
+
+use baton_protocol::id::{KeyName, NodeId};
+use baton_protocol::time::UnixTime;
+use baton_protocol::trust::credential::{Rights, SignedCredential, Signer};
+use baton_protocol::trust::key::SecretKey;
+
+use super::token;
+use crate::api::request::{Accepted, CredentialRequest};
+use crate::caller::{Caller, person};
+use crate::exit::Failed;
+use crate::keys::{self, KeyFile, MeshFile};
+
+/// Makes a key with these rights, and announces it to the mesh.
+pub async fn issue(
+    caller: &Caller,
+    name: KeyName,
+    rights: Rights,
+    expires: Option<UnixTime>,
+) -> Result<Signer, Failed> {
+    let root = token::mesh_key(caller)?;
+    let key = SecretKey::from_seed(keys::random().map_err(Failed::error)?);
+    let signer = Signer::appoint(&root, key, name, rights, expires);
+    // Without this entry, the key could not be listed or revoked before its first use.
+    announce(caller, signer.signed_credential().clone()).await?;
+    Ok(signer)
+}
+
+/// Announces a new credential, or its revocation, to the mesh.
+pub async fn announce(caller: &Caller, credential: SignedCredential) -> Result<(), Failed> {
+    let request = CredentialRequest { credential, person: person() };
+    caller.client.post::<Accepted>("/v1/credentials", &request).await.map(drop)
+}
+
+/// Returns the mesh that this server is in.
+pub fn mesh_here(caller: &Caller) -> Result<MeshFile, Failed> {
+    let dir = &caller.data_dir;
+    let node = keys::load_or_create(dir, KeyFile::Node).map_err(Failed::error)?;
+    let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(Failed::error)?;
+    mesh.ok_or_else(|| Failed::refused("this server is in no mesh yet: baton join"))
+}
+
+/// Returns the key with which this server signs releases and orders, if it has one.
+pub fn signer_here(caller: &Caller) -> Result<Option<Signer>, Failed> {
+    keys::load_signer(&caller.data_dir, mesh_here(caller)?.mesh).map_err(Failed::refused)
+}

@@ -1,0 +1,134 @@
+//! Tokens with which other machines join.
+
+use std::time::Duration;
+
+use baton_protocol::id::{GroupName, LogIndex, NodeId};
+use baton_protocol::membership::Address;
+use baton_protocol::time::UnixTime;
+use baton_protocol::trust::certificate::{MemberRole, ServerRights};
+use baton_protocol::trust::credential::Scope;
+use baton_protocol::trust::key::SecretKey;
+use baton_protocol::trust::token::{Contacts, JoinToken, KnownVoters, Terms};
+
+use crate::api::request::{Accepted, TokenRequest};
+use crate::api::view::{NodeView, Status};
+use crate::caller::{Caller, person};
+use crate::exit::Failed;
+use crate::keys::{self, KeyFile, MeshFile};
+use crate::wall_clock::since_1970;
+
+/// Conditions of a new token.
+#[derive(Clone, Debug)]
+pub struct NewToken {
+    /// How many machines may join with the token.
+    pub uses: u32,
+    /// How long the token is valid.
+    pub ttl: Duration,
+    /// Admit only witnesses: voters that run no service.
+    pub witness: bool,
+    /// Group whose service the machines may run. Without these and `balancers`, all groups are allowed.
+    pub groups: Vec<GroupName>,
+    /// Group whose load balancer the machines may read.
+    pub balancers: Vec<GroupName>,
+    /// host:port at which joining machines reach a voter; by default, those that the voters give.
+    pub addresses: Vec<Address>,
+}
+
+impl NewToken {
+    /// Conditions of a token that admits one machine with these rights within the default time.
+    pub fn for_one(role: MemberRole, rights: &ServerRights) -> Self {
+        let names = |scope: &Scope<GroupName>| match scope {
+            Scope::All => Vec::new(),
+            Scope::Only(groups) => groups.iter().cloned().collect(),
+        };
+        Self {
+            uses: 1,
+            ttl: Duration::from_secs(3_600),
+            witness: role == MemberRole::Witness,
+            groups: names(&rights.groups),
+            balancers: names(&rights.balancers),
+            addresses: Vec::new(),
+        }
+    }
+
+    fn rights(&self) -> ServerRights {
+        if self.groups.is_empty() && self.balancers.is_empty() {
+            return ServerRights::all();
+        }
+        ServerRights { groups: only(&self.groups), balancers: only(&self.balancers) }
+    }
+}
+
+/// Returns the scope of these groups alone.
+pub fn only(groups: &[GroupName]) -> Scope<GroupName> {
+    Scope::Only(groups.iter().cloned().collect())
+}
+
+/// Returns whether this node holds the mesh's key, and so can issue tokens.
+pub fn can_issue(caller: &Caller) -> bool {
+    keys::load(&caller.data_dir, KeyFile::Root).is_ok_and(|root| root.is_some())
+}
+
+/// Returns the mesh's key, which signs tokens and credentials.
+pub fn mesh_key(caller: &Caller) -> Result<SecretKey, Failed> {
+    let dir = &caller.data_dir;
+    let root = keys::load(dir, KeyFile::Root).map_err(Failed::error)?;
+    root.ok_or_else(|| {
+        let text = "this node does not hold the mesh's key: run this on the server that founded the mesh. If that server is \
+                    lost, first run baton recover here";
+        Failed::refused(format!("{text} (looked in {})", dir.display()))
+    })
+}
+
+/// Makes a token, and announces it to the mesh.
+pub async fn issue(caller: &Caller, new: NewToken) -> Result<JoinToken, Failed> {
+    let dir = &caller.data_dir;
+    let root = mesh_key(caller)?;
+    let node = keys::load_or_create(dir, KeyFile::Node).map_err(Failed::error)?;
+    let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(Failed::error)?;
+    let mesh = mesh.ok_or_else(|| Failed::refused("this node is in no mesh: baton init NAME"))?;
+    let mut contacts = voters(caller).await?;
+    if !new.addresses.is_empty() {
+        contacts.addresses = new.addresses.iter().map(ToString::to_string).collect();
+    }
+    let expires = UnixTime(since_1970().saturating_add(new.ttl).as_secs());
+    let role = if new.witness { MemberRole::Witness } else { MemberRole::Member };
+    let secret = keys::random().map_err(Failed::error)?;
+    let terms = Terms { expires, uses: new.uses, role, rights: new.rights() };
+    let token = JoinToken::issue(&root, mesh.name, secret, terms, contacts);
+    // Without this entry, the token could not be listed or withdrawn before its first use.
+    let request = TokenRequest { grant: token.signed_grant(), person: person() };
+    let _: Accepted = caller.client.post("/v1/tokens", &request).await?;
+    Ok(token)
+}
+
+/// Returns the voters that the running node knows, this node first. Joining machines believe only them.
+async fn voters(caller: &Caller) -> Result<Contacts, Failed> {
+    let client = &caller.client;
+    let ask = async {
+        let status: Status = client.get("/v1/status").await?;
+        let nodes: Vec<NodeView> = client.get("/v1/nodes").await?;
+        Ok::<_, Failed>((status, nodes))
+    };
+    let (status, mut nodes) = ask.await.map_err(|failed| {
+        Failed::refused(format!(
+            "a token names the mesh's voters, and only the running node knows them. Start it first ({})",
+            failed.message
+        ))
+    })?;
+    nodes.retain(|node| node.votes);
+    nodes.sort_by_key(|node| node.id != status.id);
+    if nodes.is_empty() {
+        return Err(Failed::error("the node is not up yet; try again in a few seconds"));
+    }
+    let voters = nodes.iter().filter_map(|node| node.id.parse().ok()).collect();
+    let voters = KnownVoters { as_of: LogIndex(status.applied), nodes: voters };
+    let addresses: Vec<_> = nodes.into_iter().flat_map(|node| node.addresses).collect();
+    if addresses.iter().all(|it| it.starts_with("127.") || it.starts_with("[::1]")) {
+        caller.console.warn(&format!(
+            "baton: the token names only {}, which no other machine can reach: set `listen` or `advertise` in \
+             the config, or give --address",
+            addresses.join(", ")));
+    }
+    Ok(Contacts { voters, addresses })
+}

@@ -1,0 +1,333 @@
+//! Settings of a container, from the output of `docker inspect` or `podman inspect`.
+
+use serde_json::Value;
+
+use crate::config::{ContainerConfig, PORT_VARIABLE};
+use crate::host::engine::Engine;
+
+/// Fields of `HostConfig` that become options, each with the values that engines set by themselves.
+const OPTIONS: [(&str, &str, &[&str]); 26] = [
+    ("CapAdd", "cap-add", &[]),
+    ("CapDrop", "cap-drop", &[]),
+    ("CgroupParent", "cgroup-parent", &[]),
+    ("CpuShares", "cpu-shares", &[]),
+    ("CpusetCpus", "cpuset-cpus", &[]),
+    ("DeviceCgroupRules", "device-cgroup-rule", &[]),
+    ("Dns", "dns", &[]),
+    ("DnsOptions", "dns-option", &[]),
+    ("DnsSearch", "dns-search", &[]),
+    ("ExtraHosts", "add-host", &[]),
+    ("GroupAdd", "group-add", &[]),
+    ("Init", "init", &[]),
+    ("IpcMode", "ipc", &["private", "shareable"]),
+    ("LogConfig/Config", "log-opt", &[]),
+    ("LogConfig/Type", "log-driver", &[]),
+    ("MemoryReservation", "memory-reservation", &[]),
+    ("PidMode", "pid", &["private"]),
+    ("PidsLimit", "pids-limit", &[]),
+    ("Privileged", "privileged", &[]),
+    ("ReadonlyRootfs", "read-only", &[]),
+    ("Runtime", "runtime", &["oci", "runc"]),
+    ("SecurityOpt", "security-opt", &[]),
+    ("ShmSize", "shm-size", &["65536000", "67108864"]),
+    ("Sysctls", "sysctl", &[]),
+    ("UTSMode", "uts", &["private"]),
+    ("UsernsMode", "userns", &[]),
+];
+
+/// Fields with settings that the next container could not have, and their names for people.
+const UNSUPPORTED: [(&str, &str); 7] = [
+    ("/Config/Labels/baton.release", "a unit that baton has written"),
+    ("/HostConfig/Links", "--link"),
+    ("/HostConfig/DeviceRequests", "--gpus"),
+    ("/HostConfig/PublishAllPorts", "--publish-all"),
+    ("/Config/Secrets", "--secret"),
+    ("/Config/Labels/PODMAN_SYSTEMD_UNIT", "a systemd unit of its own"),
+    ("/Pod", "a pod"),
+];
+
+/// Beginnings of the variables that podman sets by itself.
+const AUTOMATIC: [&str; 4] = [
+    "container=",
+    "HOSTNAME=",
+    "TERM=",
+    "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+];
+
+/// Descriptions of a container and of its image.
+pub(super) struct Inspected {
+    pub(super) engine: Engine,
+    pub(super) container: Value,
+    pub(super) image: Value,
+}
+
+/// Returns the values of a field as texts. An empty or missing one has none, and a map has `key=value`.
+pub(super) fn texts(value: &Value, pointer: &str) -> Vec<String> {
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    match value.pointer(pointer) {
+        None | Some(Value::Null | Value::Bool(false)) => Vec::new(),
+        Some(value) if *value == "" || *value == 0 => Vec::new(),
+        Some(Value::Array(items)) => items.iter().map(text).collect(),
+        Some(Value::Object(entries)) => {
+            entries.iter().map(|(key, value)| format!("{key}={}", text(value))).collect()
+        }
+        Some(value) => vec![text(value)],
+    }
+}
+
+/// Returns the value of a field; empty if it is missing.
+pub(super) fn text(value: &Value, pointer: &str) -> String {
+    texts(value, pointer).join(" ")
+}
+
+impl Inspected {
+    fn get(&self, pointer: &str) -> Option<String> {
+        texts(&self.container, pointer).pop()
+    }
+
+    fn items(&self, pointer: &str) -> impl Iterator<Item = &Value> {
+        self.container.pointer(pointer).and_then(Value::as_array).into_iter().flatten()
+    }
+
+    fn entries(&self, pointer: &str) -> impl Iterator<Item = (&String, &Value)> {
+        self.container.pointer(pointer).and_then(Value::as_object).into_iter().flatten()
+    }
+
+    /// Returns the values that do not come from the image. The next image brings its own.
+    fn own(&self, pointer: &str) -> Vec<String> {
+        let of_image = texts(&self.image, pointer);
+        texts(&self.container, pointer).into_iter().filter(|it| !of_image.contains(it)).collect()
+    }
+
+    /// Returns a setting that keeps the container from being adopted.
+    pub(super) fn obstacle(&self) -> Option<&'static str> {
+        // Engines name such a volume by 64 random digits, and --rm deletes it when the container stops.
+        let is_anonymous = |mount: &Value| text(mount, "/Name").len() == 64;
+        let loses_volume =
+            self.get("/HostConfig/AutoRemove").is_some() && self.items("/Mounts").any(is_anonymous);
+        let others = [
+            (
+                self.items("/HostConfig/Mounts")
+                    .any(|it| !text(it, "/VolumeOptions/Subpath").is_empty()),
+                "only a part of a volume",
+            ),
+            (loses_volume, "--rm and a volume without a name, which its first stop would delete"),
+            (self.entries("/NetworkSettings/Networks").count() > 1, "several networks"),
+            (
+                text(&self.container, "/HostConfig/NetworkMode").contains(':'),
+                "the network of another container",
+            ),
+        ];
+        let fields = UNSUPPORTED.map(|(pointer, name)| (self.get(pointer).is_some(), name));
+        fields.into_iter().chain(others).find_map(|(is_used, name)| is_used.then_some(name))
+    }
+
+    /// Returns the lines `NAME=value` that the container was started with.
+    pub(super) fn variables(&self) -> Vec<String> {
+        let is_automatic = |line: &str| {
+            self.engine == Engine::Podman && AUTOMATIC.iter().any(|it| line.starts_with(it))
+        };
+        self.own("/Config/Env")
+            .into_iter()
+            .filter(|line| line.contains('=') && !is_automatic(line))
+            .collect()
+    }
+
+    /// Returns the entry point and the command, as far as they are not those of the image.
+    pub(super) fn command(&self) -> (Option<String>, Vec<String>) {
+        let differs = |pointer| text(&self.container, pointer) != text(&self.image, pointer);
+        if differs("/Config/Entrypoint") {
+            // For a program without arguments, podman names the program as its argument.
+            let (program, arguments) = (self.get("/Path"), texts(&self.container, "/Args"));
+            let arguments = if arguments == program.as_slice() { Vec::new() } else { arguments };
+            return (program, arguments);
+        }
+        (
+            None,
+            if differs("/Config/Cmd") { texts(&self.container, "/Config/Cmd") } else { Vec::new() },
+        )
+    }
+
+    /// Returns the published ports: the address and the port of the server, and the port inside.
+    pub(super) fn published(&self) -> Vec<[String; 3]> {
+        let all = self.entries("/HostConfig/PortBindings").flat_map(|(inside, bindings)| {
+            let inside = inside.trim_end_matches("/tcp");
+            bindings
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(move |it| [text(it, "/HostIp"), text(it, "/HostPort"), inside.to_owned()])
+        });
+        all.collect()
+    }
+
+    /// Returns the server's settings for a container like this one, whose service has this port.
+    pub(super) fn config(&self, port: u16) -> ContainerConfig {
+        let (network, settings) = self.entries("/NetworkSettings/Networks").next().unzip();
+        let (settings, id) = (settings.unwrap_or(&Value::Null), text(&self.container, "/Id"));
+        let network = network.cloned().or_else(|| self.get("/HostConfig/NetworkMode"));
+        let is_fixed =
+            self.was_given("--ip") || settings.pointer("/IPAMConfig/IPv4Address").is_some();
+        let cpus = self.get("/HostConfig/NanoCpus").and_then(|it| it.parse::<f64>().ok());
+        ContainerConfig {
+            engine: self.engine,
+            name: self.get("/Name").map(|name| name.trim_start_matches('/').to_owned()),
+            network: network.filter(|name| !["bridge", "podman"].contains(&name.as_str())),
+            ip: is_fixed.then(|| text(settings, "/IPAddress")),
+            aliases: texts(settings, "/Aliases")
+                .into_iter()
+                .filter(|alias| Some(alias.as_str()) != id.get(..12))
+                .collect(),
+            ports: self.published().into_iter().map(|it| publication(it, port)).collect(),
+            volumes: self.items("/Mounts").filter_map(volume).collect(),
+            user: self.own("/Config/User").pop(),
+            memory: self.get("/HostConfig/Memory"),
+            cpus: cpus.map(|nanos| (nanos / 1e9).to_string()),
+            arguments: self.arguments(),
+        }
+    }
+
+    /// Whether podman has recorded an option in the command that created the container.
+    fn was_given(&self, option: &str) -> bool {
+        texts(&self.container, "/Config/CreateCommand")
+            .iter()
+            .any(|word| word.split('=').next() == Some(option))
+    }
+
+    fn arguments(&self) -> Vec<String> {
+        let mut words = Vec::new();
+        let mut add = |option: &str, values: Vec<String>, defaults: &[&str]| {
+            words.extend(
+                values
+                    .iter()
+                    .filter(|it| !defaults.contains(&it.as_str()))
+                    .map(|it| format!("--{option}={it}")),
+            );
+        };
+        for (field, option, defaults) in OPTIONS {
+            add(option, texts(&self.container, &format!("/HostConfig/{field}")), defaults);
+        }
+        let (id, server) = (text(&self.container, "/Id"), rustix::system::uname());
+        add(
+            "hostname",
+            self.own("/Config/Hostname"),
+            &[id.get(..12).unwrap_or_default(), &server.nodename().to_string_lossy()],
+        );
+        add("workdir", self.own("/Config/WorkingDir"), &["/"]);
+        // With these labels, Compose would take the next container for its own.
+        add(
+            "label",
+            self.own("/Config/Labels")
+                .into_iter()
+                .filter(|it| !it.starts_with("com.docker.compose."))
+                .collect(),
+            &[],
+        );
+        add("tmpfs", self.temporary_mounts(), &[]);
+        add("ulimit", self.items("/HostConfig/Ulimits").map(limit).collect(), &[]);
+        let device = |it| format!("{}:{}", text(it, "/PathOnHost"), text(it, "/PathInContainer"));
+        add("device", self.items("/HostConfig/Devices").map(device).collect(), &[]);
+        if !self.own("/Config/User").is_empty()
+            && !words.iter().any(|it| it.contains("no-new-privileges"))
+        {
+            words.push("--security-opt=no-new-privileges=false".to_owned());
+        }
+        words
+    }
+
+    fn temporary_mounts(&self) -> Vec<String> {
+        let short = texts(&self.container, "/HostConfig/Tmpfs")
+            .into_iter()
+            .map(|it| it.trim_end_matches('=').replacen('=', ":", 1));
+        let long = self.items("/HostConfig/Mounts").filter(|it| text(it, "/Type") == "tmpfs");
+        short.chain(long.map(|it| text(it, "/Target"))).collect()
+    }
+
+    /// Returns the signal that stops the container, unless it is the usual one or that of the image.
+    pub(super) fn stop_signal(&self) -> Option<String> {
+        self.own("/Config/StopSignal")
+            .pop()
+            .filter(|_| self.engine == Engine::Docker || self.was_given("--stop-signal"))
+    }
+
+    /// Whether a path in the container belongs to a mount, or leads to one.
+    pub(super) fn is_mounted(&self, path: &str) -> bool {
+        let mut places =
+            self.items("/Mounts").map(|it| text(it, "/Destination")).chain(self.temporary_mounts());
+        places.any(|place| place.starts_with(path))
+    }
+}
+
+fn publication([address, outside, inside]: [String; 3], port: u16) -> String {
+    let outside = if outside == port.to_string() { PORT_VARIABLE } else { &outside };
+    match address.as_str() {
+        "" if outside.is_empty() => inside,
+        "" => format!("{outside}:{inside}"),
+        _ if address.contains(':') => format!("[{address}]:{outside}:{inside}"),
+        _ => format!("{address}:{outside}:{inside}"),
+    }
+}
+
+fn volume(mount: &Value) -> Option<String> {
+    let source = match text(mount, "/Type").as_str() {
+        "volume" => text(mount, "/Name"),
+        "bind" => text(mount, "/Source"),
+        _ => return None,
+    };
+    let mut modes: Vec<_> = text(mount, "/Mode")
+        .split(',')
+        .filter(|it| !["", "ro", "rw"].contains(it))
+        .map(str::to_owned)
+        .collect();
+    modes.extend(texts(mount, "/RW").is_empty().then(|| "ro".to_owned()));
+    Some(
+        format!("{source}:{}:{}", text(mount, "/Destination"), modes.join(","))
+            .trim_end_matches(':')
+            .to_owned(),
+    )
+}
+
+fn limit(limit: &Value) -> String {
+    let number = |key| limit.get(key).and_then(Value::as_i64).unwrap_or(-1);
+    format!(
+        "{}={}:{}",
+        text(limit, "/Name").trim_start_matches("RLIMIT_").to_lowercase(),
+        number("Soft"),
+        number("Hard")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_settings_of_the_image_are_left_to_the_next_image() {
+        let image = json!({ "Config": { "Env": ["VERSION=1"], "Cmd": ["serve"], "User": "app" } });
+        let container = json!({
+            "Config": { "Env": ["VERSION=1", "KEY=a b"], "Cmd": ["serve"], "User": "app" },
+            "HostConfig": { "Memory": 1024, "NanoCpus": 1_500_000_000, "CapAdd": ["NET_ADMIN"], "Privileged": false },
+        });
+        let inspected = Inspected { engine: Engine::Docker, container, image };
+        let config = inspected.config(80);
+        assert_eq!(inspected.variables(), ["KEY=a b"]);
+        assert_eq!((inspected.command(), config.user), ((None, Vec::new()), None));
+        assert_eq!(
+            [config.memory.unwrap(), config.cpus.unwrap(), config.arguments.concat()],
+            ["1024", "1.5", "--cap-add=NET_ADMIN"]
+        );
+    }
+
+    #[test]
+    fn a_volume_that_a_stop_would_delete_is_an_obstacle() {
+        let container =
+            json!({ "HostConfig": { "AutoRemove": true }, "Mounts": [{ "Name": "a".repeat(64) }] });
+        assert!(
+            Inspected { engine: Engine::Docker, container, image: Value::Null }
+                .obstacle()
+                .is_some()
+        );
+    }
+}

@@ -1,0 +1,198 @@
+//! Client for the API of a node: the one on this machine, or a server that deploys for this machine.
+
+pub mod remote;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use remote::RemoteServer;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::UnixStream;
+
+use super::problem::Problem;
+use crate::exit::Failed;
+use crate::host::paths::DATA_DIR;
+use crate::host::systemctl::runs_daemon_for;
+
+/// Time for a daemon to read its state and open its socket, on a busy server.
+const STARTS_WITHIN: Duration = Duration::from_secs(20);
+
+/// Pause between two attempts to reach a daemon that is starting.
+const CONNECT_EVERY: Duration = Duration::from_millis(100);
+
+/// Body of a request.
+pub type Body = BoxBody<Bytes, io::Error>;
+
+/// Returns the command that starts the daemon on this machine.
+fn start_command() -> &'static str {
+    // The Debian package has a unit for it.
+    let has_unit = Path::new("/lib/systemd/system/baton.service").exists();
+    if has_unit { "systemctl start baton" } else { "baton node" }
+}
+
+/// Client for the API of one node.
+#[derive(Clone, Debug)]
+pub enum Client {
+    /// Node on this machine, by the path of its socket.
+    Local(PathBuf),
+    /// Server of the mesh, from a machine outside.
+    Remote(Arc<RemoteServer>),
+}
+
+impl Client {
+    /// Sends a GET request.
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failed> {
+        self.ask(Method::GET, path, &()).await
+    }
+
+    /// Sends a POST request.
+    pub async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, Failed> {
+        self.ask(Method::POST, path, body).await
+    }
+
+    /// Sends a DELETE request.
+    pub async fn delete<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, Failed> {
+        self.ask(Method::DELETE, path, body).await
+    }
+
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, Failed> {
+        let request = request(method, path, body)?;
+        match self {
+            Self::Local(socket) => read(send(socket, request).await?).await?.decode(),
+            Self::Remote(server) => server.ask(request).await?.decode(),
+        }
+    }
+
+    /// Sends a GET request whose answer does not end.
+    pub async fn stream(&self, path: &str) -> Result<Incoming, Failed> {
+        let Self::Local(socket) = self else {
+            return Err(Failed::refused("run this command on a server"));
+        };
+        let response = send(socket, request(Method::GET, path, &())?).await?;
+        let status = response.status();
+        status
+            .is_success()
+            .then(|| response.into_body())
+            .ok_or_else(|| Failed::error(format!("{path}: {status}")))
+    }
+}
+
+fn request(method: Method, path: &str, body: &impl Serialize) -> Result<Request<Body>, Failed> {
+    let body = Full::new(Bytes::from(serde_json::to_vec(body).map_err(Failed::error)?));
+    Request::builder()
+        .method(method)
+        .uri(path)
+        .header("host", "baton")
+        .header("content-type", "application/json")
+        .body(body.map_err(|never| match never {}).boxed())
+        .map_err(Failed::error)
+}
+
+async fn send(socket: &Path, request: Request<Body>) -> Result<Response<Incoming>, Failed> {
+    begin(connect(socket).await?).await?.send_request(request).await.map_err(lost)
+}
+
+/// Connects to the daemon. `systemctl restart baton` returns before the daemon listens, so a daemon that is starting gets time.
+async fn connect(socket: &Path) -> Result<UnixStream, Failed> {
+    let until = Instant::now() + STARTS_WITHIN;
+    loop {
+        let error = match UnixStream::connect(socket).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => error,
+        };
+        let is_closed =
+            matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused);
+        if !is_closed || Instant::now() >= until || !runs_daemon_for(socket) {
+            return Err(unreachable(socket, &error));
+        }
+        tokio::time::sleep(CONNECT_EVERY).await;
+    }
+}
+
+/// Begins to speak HTTP on a new connection.
+pub async fn begin(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+) -> Result<SendRequest<Body>, Failed> {
+    let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(lost)?;
+    tokio::spawn(connection);
+    Ok(sender)
+}
+
+/// Complete answer to a request.
+pub struct Answer {
+    status: StatusCode,
+    bytes: Bytes,
+}
+
+/// Reads an answer to its end.
+pub async fn read(response: Response<Incoming>) -> Result<Answer, Failed> {
+    let status = response.status();
+    let bytes = response.into_body().collect().await.map_err(lost)?.to_bytes();
+    Ok(Answer { status, bytes })
+}
+
+impl Answer {
+    /// Decodes the answer, or the error that it reports.
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Failed> {
+        if self.status.is_success() {
+            return serde_json::from_slice(&self.bytes).map_err(Failed::error);
+        }
+        Err(match serde_json::from_slice::<Problem>(&self.bytes) {
+            Ok(problem) => problem.into(),
+            Err(_) => {
+                let text = String::from_utf8_lossy(&self.bytes);
+                Failed::error(format!("{}: {text}", self.status))
+            }
+        })
+    }
+}
+
+/// Returns the error about a connection that ended too early.
+pub fn lost(error: hyper::Error) -> Failed {
+    Failed::error(format!("the node closed the connection before it answered: {error}"))
+}
+
+fn unreachable(socket: &Path, error: &io::Error) -> Failed {
+    let has_no_mesh =
+        socket.parent() == Some(Path::new(DATA_DIR)) && !socket.with_file_name("mesh").exists();
+    let socket = socket.display();
+    Failed::error(match error.kind() {
+        io::ErrorKind::NotFound if has_no_mesh => {
+            "this server is in no mesh yet: baton init NAME founds one; baton join joins one. If its node has another data \
+             directory, name it with --data-dir"
+                .to_owned()
+        }
+        io::ErrorKind::PermissionDenied => format!(
+            "you may not use {socket}: {error}. Run this command as the user of the node, usually root (sudo), or \
+             name another node's socket with --socket"
+        ),
+        _ => format!(
+            "no baton node answers on {socket}: {error}. Start it with `{}`, as root, or name its \
+             socket with --socket",
+            start_command()
+        ),
+    })
+}

@@ -1,0 +1,171 @@
+//! Connection to a server of the mesh from a machine outside, such as a CI runner.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use baton_protocol::trust::certificate::Certificate;
+use baton_protocol::trust::chain;
+use baton_protocol::trust::credential::Signer;
+use futures::{TryStreamExt as _, stream};
+use http_body_util::{BodyExt, Empty, StreamBody};
+use hyper::body::{Bytes, Frame};
+use hyper::client::conn::http1::SendRequest;
+use hyper::{Method, Request};
+use tokio::fs::File;
+use tokio::io::AsyncReadExt as _;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::{Answer, Body, begin, lost, read};
+use crate::connection::{REMOTE_PORT, connect};
+use crate::exit::Failed;
+
+/// Size of the pieces in which a file is sent, in bytes.
+const PIECE_BYTES: usize = 64 * 1024;
+
+/// Timeout for an answer. An order to a mesh without a quorum takes 15 seconds.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
+
+/// Server that deploys for this machine.
+pub struct RemoteServer {
+    /// Servers to try, in this order.
+    addresses: Vec<String>,
+    signer: Signer,
+    /// Open connection, if there is one.
+    connection: Mutex<Option<SendRequest<Body>>>,
+}
+
+impl RemoteServer {
+    /// Names the servers to try, as `host` or `host:port`. All connections use the key of `signer`.
+    pub fn new(servers: &[String], signer: Signer) -> Self {
+        let addresses = servers.iter().map(|server| with_port(server)).collect();
+        Self { addresses, signer, connection: Mutex::default() }
+    }
+
+    /// Sends a request, on a new connection if necessary.
+    pub async fn send(&self, request: Request<Body>) -> Result<Answer, Failed> {
+        let mut connection = self.connection.lock().await;
+        let mut kept = connection.take();
+        if let Some(sender) = &mut kept
+            && sender.ready().await.is_err()
+        {
+            kept = None;
+        }
+        let mut sender = match kept {
+            Some(sender) => sender,
+            None => self.open().await?,
+        };
+        let answer = read(sender.send_request(request).await.map_err(lost)?).await?;
+        *connection = Some(sender);
+        Ok(answer)
+    }
+
+    /// Like [`Self::send`], for a request that every server answers soon.
+    pub async fn ask(&self, request: Request<Body>) -> Result<Answer, Failed> {
+        let answer = timeout(ANSWERED_WITHIN, self.send(request)).await;
+        answer.unwrap_or_else(|_| Err(Failed::error("the server does not answer any more")))
+    }
+
+    /// Sends a file as the body of a POST request. `progress` gets the bytes that are sent, and the size of the file.
+    pub async fn send_file(
+        &self,
+        path: &str,
+        file: &Path,
+        progress: impl Fn(u64, u64) + Send + Sync + 'static,
+    ) -> Result<Answer, Failed> {
+        let read = File::open(file).await;
+        let opened = read.map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
+        let length = opened.metadata().await.map_err(Failed::error)?.len();
+        let pieces = stream::try_unfold(opened, async |mut file| {
+            let mut piece = vec![0; PIECE_BYTES];
+            let count = file.read(&mut piece).await?;
+            piece.truncate(count);
+            Ok((count > 0).then(|| (Bytes::from(piece), file)))
+        });
+        let mut sent = 0;
+        let pieces = pieces.map_ok(move |piece| {
+            sent += piece.len() as u64;
+            progress(sent, length);
+            Frame::data(piece)
+        });
+        let request = Request::builder()
+            .method(Method::POST)
+            .uri(path)
+            .header("host", "baton")
+            .header("content-length", length)
+            .body(BodyExt::boxed(StreamBody::new(pieces)))
+            .map_err(Failed::error)?;
+        self.send(request).await
+    }
+
+    /// Connects to the first server that answers and belongs to the mesh.
+    async fn open(&self) -> Result<SendRequest<Body>, Failed> {
+        let mut obstacles = Vec::new();
+        for address in &self.addresses {
+            match self.open_to(address).await {
+                Ok(sender) => return Ok(sender),
+                Err(failed) => obstacles.push(failed.message),
+            }
+        }
+        Err(Failed::error(obstacles.join("\n")))
+    }
+
+    async fn open_to(&self, address: &str) -> Result<SendRequest<Body>, Failed> {
+        let (node, stream) = connect(address, &self.signer).await.map_err(Failed::error)?;
+        let mut sender = begin(stream).await?;
+        let request = Request::get("/v1/member").header("host", "baton");
+        let request = request.body(Empty::new().map_err(|never| match never {}).boxed());
+        let request = request.map_err(Failed::error)?;
+        let answer = read(sender.send_request(request).await.map_err(lost)?).await?;
+        let certificate: Certificate = answer.decode().map_err(|failed| Failed {
+            message: format!("{address}: {}", failed.message),
+            ..failed
+        })?;
+        // Without this check, anybody on the way could take the release.
+        let mesh = self.signer.credential().mesh;
+        let is_member = certificate.node == node && chain::verify(mesh, &certificate).is_ok();
+        match is_member {
+            true => Ok(sender),
+            false => Err(Failed::error(format!(
+                "{address} does not belong to the mesh of the key in BATON_KEY; nothing was sent to it"
+            ))),
+        }
+    }
+}
+
+/// Adds the default port to a host, if there is none.
+fn with_port(server: &str) -> String {
+    match server.matches(':').count() {
+        0 => format!("{server}:{REMOTE_PORT}"),
+        1 => server.to_owned(),
+        _ if server.ends_with(']') => format!("{server}:{REMOTE_PORT}"),
+        _ if server.starts_with('[') => server.to_owned(),
+        _ => format!("[{server}]:{REMOTE_PORT}"),
+    }
+}
+
+impl fmt::Debug for RemoteServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("RemoteServer").field(&self.addresses).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_without_a_port_gets_the_default_one() {
+        let hosts = ["web1", "web1:80", "10.0.0.1", "2001:db8::1", "[2001:db8::1]", "[::1]:80"];
+        let expected = [
+            "web1:7402",
+            "web1:80",
+            "10.0.0.1:7402",
+            "[2001:db8::1]:7402",
+            "[2001:db8::1]:7402",
+            "[::1]:80",
+        ];
+        assert_eq!(hosts.map(with_port), expected);
+    }
+}

@@ -1,0 +1,97 @@
+//! Writes a group's backend in HAProxy's configuration language.
+
+use super::health_check::HealthCheck;
+use crate::api::view::{BalancerServer, BalancerView};
+
+/// Returns the backend `name` with the group's servers.
+///
+/// Where no node reads HAProxy, a drain waits until the service has no connections. HAProxy would keep a connection
+/// to a server for as long as the client that last used it stays. `http-server-close` closes it after each answer.
+///
+/// When HAProxy loads its configuration, it takes each server for available until the first check, even one that is
+/// restarting at that moment. `redispatch` sends a request whose connection is refused to another server at once.
+///
+/// The agent's percentages refer to the weight of 100. HAProxy does not treat an unreachable agent as an error, so
+/// each server has a check as well, which notices a dead machine.
+///
+/// # Errors
+/// Fails if a member does not say where its service is.
+pub fn text(name: &str, view: &BalancerView, check: &HealthCheck<'_>) -> Result<String, String> {
+    let mut lines = vec![format!("backend {name}"), "    balance roundrobin".to_owned()];
+    lines.push("    option redispatch 1".to_owned());
+    lines.extend(check.lines().iter().map(|line| format!("    {line}")));
+    if !view.watched {
+        lines.push("    # no node of the mesh reads this HAProxy".to_owned());
+        lines.push("    option http-server-close".to_owned());
+    }
+    lines.push(check.with_options(
+        "    default-server weight 100 inter 1s fall 3 rise 2 agent-inter 1s init-addr last,libc,none"
+            .to_owned(),
+    ));
+    for server in &view.servers {
+        lines.push(check.with_options(line(server, &view.group)?));
+    }
+    Ok(lines.join("\n") + "\n")
+}
+
+fn line(server: &BalancerServer, group: &str) -> Result<String, String> {
+    let name = &server.name;
+    let host = server.host.as_ref().ok_or_else(|| {
+        format!("{name} has announced no address; set `advertise` in its configuration")
+    })?;
+    let port = server.port.ok_or_else(|| {
+        format!(
+            "{name} does not say where its service answers: give it a variable `port` with a number in its config \
+             ([groups.{group}], vars = {{ port = \"8080\" }})"
+        )
+    })?;
+    let group = server.slot.of(&group);
+    let agent = server
+        .agent_port
+        .map(|agent| format!(" agent-check agent-port {agent} agent-send \"{group}\\n\""));
+    Ok(format!("    server {name} {host}:{port} check{}", agent.unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn view(port: Option<u16>, agent_port: Option<u16>) -> BalancerView {
+        let (name, host) = ("web1".to_owned(), Some("10.0.0.1".to_owned()));
+        let servers = vec![BalancerServer {
+            name,
+            host,
+            port,
+            agent_port,
+            state: None,
+            slot: Default::default(),
+        }];
+        let group = "web".to_owned();
+        BalancerView { group, read_here: true, watched: true, servers, ..BalancerView::default() }
+    }
+
+    #[test]
+    fn each_member_is_a_server_with_a_check_and_its_agent() {
+        let text = text("shop", &view(Some(8080), Some(7401)), &HealthCheck::default()).unwrap();
+        assert!(text.starts_with("backend shop\n"), "{text}");
+        assert!(!text.contains("http"), "{text}");
+        let line = "    server web1 10.0.0.1:8080 check agent-check agent-port 7401 agent-send \"web\\n\"\n";
+        assert!(text.ends_with(line), "{text}");
+    }
+
+    #[test]
+    fn only_before_a_balancer_that_nobody_reads_connections_to_servers_are_not_kept() {
+        let option = "    option http-server-close\n";
+        let watched = view(Some(8080), Some(7401));
+        let unread = BalancerView { watched: false, ..watched.clone() };
+        assert!(!text("web", &watched, &HealthCheck::default()).unwrap().contains(option));
+        assert!(text("web", &unread, &HealthCheck::default()).unwrap().contains(option));
+    }
+
+    #[test]
+    fn a_member_without_an_agent_is_only_checked_and_one_without_a_port_is_named() {
+        let text_of = |port, agent| text("web", &view(port, agent), &HealthCheck::default());
+        assert!(text_of(Some(80), None).unwrap().ends_with("server web1 10.0.0.1:80 check\n"));
+        assert!(text_of(None, None).unwrap_err().starts_with("web1 does not say where"));
+    }
+}

@@ -1,0 +1,119 @@
+//! Lines that a backend needs for canaries and second slots: weights survive a restart of HAProxy, and users stay on their version.
+
+use baton_protocol::fleet::policy::Strategy;
+use baton_protocol::slot::Slot;
+
+use super::existing::lines_of;
+use super::settings::defaults;
+use crate::api::view::BalancerView;
+
+/// Comment that marks these lines, so that they can be replaced in a backend that somebody else wrote.
+const MARK: &str = " # added by baton";
+
+/// Keywords with which a backend binds users to servers already.
+const BINDS: [&str; 3] = ["cookie", "stick", "use-server"];
+
+/// Returns the configuration in which the backend `name` has those of these lines that its group needs.
+pub fn placed(config: &str, name: &str, view: &BalancerView, with_cookie: bool) -> String {
+    let mut lines: Vec<_> = config.lines().collect();
+    let Some(section) = lines_of(&lines, name) else { return config.to_owned() };
+    let mut backend: Vec<_> =
+        lines.drain(section.clone()).filter(|it| !it.ends_with(MARK)).collect();
+    let mut wanted = Vec::new();
+    let has_canaries = view.strategy == Strategy::Canary;
+    if has_canaries || view.servers.iter().any(|server| server.slot == Slot::Second) {
+        let defaults = defaults(&lines, section.start);
+        let all: Vec<_> = defaults.iter().chain(&backend).collect();
+        let mode = all
+            .iter()
+            .rfind(|it| keyword(it) == "mode")
+            .and_then(|it| it.split_whitespace().nth(1));
+        let settings: Vec<_> = all.iter().map(|it| keyword(it)).collect();
+        if !settings.contains(&"load-server-state-from-file") {
+            wanted.push("load-server-state-from-file local".to_owned());
+            wanted.push(format!("server-state-file-name {}", view.state_file.display()));
+        }
+        if has_canaries
+            && with_cookie
+            && mode != Some("tcp")
+            && !BINDS.iter().any(|word| settings.contains(word))
+        {
+            wanted.extend(cookie_rules(view));
+        }
+    }
+    let wanted: Vec<_> = wanted.iter().map(|line| format!("    {line}{MARK}")).collect();
+    let end =
+        backend.iter().rposition(|it| keyword(it) == "server").map_or(backend.len(), |at| at + 1);
+    backend.splice(end..end, wanted.iter().map(String::as_str));
+    lines.splice(section.start..section.start, backend);
+    lines.join("\n") + "\n"
+}
+
+fn keyword(line: &str) -> &str {
+    line.split_whitespace().next().unwrap_or_default()
+}
+
+/// Returns rules that keep each user on one server.
+///
+/// HAProxy's own `cookie` names only the server. With it, all earlier users of a server would return to it when it has become
+/// a canary: half of them in a group of two. So this cookie also says whether the server was a canary, which HAProxy knows by
+/// the weight. Other users of that server are balanced anew, and so are those of a server that drains.
+fn cookie_rules(view: &BalancerView) -> Vec<String> {
+    let cookie = format!("baton-{}", view.group);
+    let mut rules = vec![
+        format!("http-request set-var(txn.baton_sent) req.cook({cookie})"),
+        "http-response set-var(txn.baton) srv_name".to_owned(),
+    ];
+    for name in view.servers.iter().map(|server| &server.name) {
+        let (sent, weight) = ("var(txn.baton_sent) -m str", format!("srv_uweight({name})"));
+        rules.extend([
+            format!(
+                "use-server {name} if {{ {sent} {name} }} {{ {weight} ge 100 }} || {{ {sent} {name}:canary }} {{ {weight} gt 0 }}"
+            ),
+            format!(
+                "http-response set-var(txn.baton) str({name}:canary) if {{ srv_name -m str {name} }} {{ {weight} 1:99 }}"
+            ),
+        ]);
+    }
+    rules.extend([
+        // No cookie is set if the user has it already, if no server has answered, or if the answer is for shared caches.
+        "acl baton_skip var(txn.baton_sent),strcmp(txn.baton) -m int eq 0".to_owned(),
+        "acl baton_served var(txn.baton) -m found".to_owned(),
+        "acl baton_skip res.hdr(cache-control) -m beg -i public s-maxage".to_owned(),
+        format!(
+            "http-response add-header Set-Cookie \"{cookie}=%[var(txn.baton)]; Path=/; HttpOnly\" if baton_served !baton_skip"
+        ),
+        // A shared cache would hand the same cookie to everybody.
+        "http-response add-header Cache-Control private if baton_served !baton_skip".to_owned(),
+    ]);
+    rules
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONFIG: &str = "defaults\n  mode http\nbackend api\n  cookie A\nbackend shop\n  server web1 a:80\n\n# stats\nlisten stats\n";
+
+    fn view(strategy: Strategy) -> BalancerView {
+        BalancerView { group: "web".to_owned(), strategy, ..BalancerView::default() }
+    }
+
+    #[test]
+    fn the_lines_come_and_go_with_the_strategy() {
+        let with = placed(CONFIG, "shop", &view(Strategy::Canary), true);
+        assert!(
+            with.contains("a:80\n    load-server-state") && with.contains("Set-Cookie"),
+            "{with}"
+        );
+        assert_eq!(placed(&with, "shop", &view(Strategy::Canary), true), with);
+        assert_eq!(placed(&with, "shop", &view(Strategy::Rolling), true), CONFIG);
+    }
+
+    #[test]
+    fn settings_of_the_administrator_stay_in_charge() {
+        let own = CONFIG.replace("mode http", "load-server-state-from-file global");
+        assert_eq!(placed(&own, "api", &view(Strategy::Canary), true), own);
+        assert_eq!(placed(&own, "shop", &view(Strategy::Canary), false), own);
+    }
+}

@@ -1,0 +1,185 @@
+//! HAProxy on this machine: the files that it loads, and its variables.
+//!
+//! HAProxy may load several files, and refuses all of them if two have a backend of one name. So a change of one file is always
+//! judged together with the others.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::balancer::{processes, program};
+use crate::exit::Failed;
+use crate::host::file::prepare;
+
+/// HAProxy that loads the file which is to be changed.
+#[derive(Debug, Default)]
+pub struct Installation {
+    /// File to change, after all links.
+    pub file: PathBuf,
+    /// All files in the order in which HAProxy loads them. The text is missing for the file to change.
+    files: Vec<(PathBuf, Option<String>)>,
+    variables: BTreeMap<String, String>,
+}
+
+/// Arguments and variables with which HAProxy is started.
+struct Start {
+    words: Vec<String>,
+    variables: BTreeMap<String, String>,
+    directory: PathBuf,
+}
+
+impl Installation {
+    /// Finds the running HAProxy that loads `file`, or else the unit that would. Without either, the file stands alone.
+    pub fn of(file: &Path) -> Result<Self, Failed> {
+        let file = file.canonicalize().map_err(|error| unreadable(file, &error))?;
+        // The command runs as root, and any user can start a process of this name.
+        let own = rustix::process::geteuid().as_raw();
+        let is_trusted =
+            |id: &u32| processes::status(*id, "Uid").iter().all(|it| [0, own].contains(it));
+        let running = processes::all().into_iter().filter(is_trusted).filter_map(Start::of_process);
+        let mut starts = running.chain(std::iter::once_with(Start::of_unit).flatten());
+        let (paths, variables) = match starts.find(|start| start.files().contains(&file)) {
+            Some(start) => (start.files(), start.variables),
+            None => (vec![file.clone()], BTreeMap::new()),
+        };
+        let with_text = |path: PathBuf| {
+            let bytes = (path != file).then(|| fs::read(&path)).transpose();
+            let bytes = bytes.map_err(|error| unreadable(&path, &error))?;
+            Ok((path, bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())))
+        };
+        let files = paths.into_iter().map(with_text).collect::<Result<_, Failed>>()?;
+        Ok(Self { file, files, variables })
+    }
+
+    /// Returns the present text of the file.
+    pub fn read(&self) -> Result<String, Failed> {
+        fs::read_to_string(&self.file).map_err(|error| unreadable(&self.file, &error))
+    }
+
+    /// Returns whether a process of HAProxy has loaded the file.
+    pub fn runs(&self) -> bool {
+        let mut running = processes::all().into_iter().filter_map(Start::of_process);
+        running.any(|start| start.files().contains(&self.file))
+    }
+
+    /// Returns the other files, each with its text.
+    pub fn others(&self) -> impl Iterator<Item = (&Path, &str)> {
+        self.files.iter().filter_map(|(path, text)| Some((path.as_path(), text.as_deref()?)))
+    }
+
+    /// Returns the whole configuration, with `own` as the text of the file.
+    pub fn whole(&self, own: &str) -> String {
+        let texts = self.files.iter().map(|(_, text)| text.as_deref().unwrap_or(own));
+        texts.collect::<Vec<_>>().join("\n")
+    }
+
+    /// Returns a variable that HAProxy is started with.
+    pub fn variable(&self, name: &str) -> Option<&str> {
+        self.variables.get(name).map(String::as_str)
+    }
+
+    /// Replaces the file if HAProxy accepts the new text. Otherwise changes nothing.
+    pub fn write(&self, text: &str) -> Result<(), Failed> {
+        let file = &self.file;
+        let failed =
+            |error| Failed::error(format!("{} cannot be written: {error}", file.display()));
+        let new = prepare(file, text).map_err(failed)?;
+        let done = self.check(&new, text).and_then(|()| fs::rename(&new, file).map_err(failed));
+        if done.is_err() {
+            let _ = fs::remove_file(&new); // the error says more
+        }
+        done
+    }
+
+    fn check(&self, new: &Path, text: &str) -> Result<(), Failed> {
+        let program =
+            program::find().ok_or_else(|| Failed::error("haproxy is not installed here"))?;
+        let (mut check, whole) = (Command::new(program), self.whole(text));
+        check.arg("-c");
+        for (path, other) in &self.files {
+            check.arg("-f").arg(if other.is_some() { path } else { new });
+        }
+        let is_used = |name: &str| {
+            [format!("${name}"), format!("${{{name}")].iter().any(|it| whole.contains(it))
+        };
+        check.envs(self.variables.iter().filter(|(name, _)| is_used(name)));
+        let output = check.output().map_err(|error| Failed::error(format!("haproxy: {error}")))?;
+        if output.status.success() {
+            return Ok(());
+        }
+        let said = String::from_utf8_lossy(&output.stderr);
+        Err(Failed::refused(format!(
+            "HAProxy refuses the new configuration, so nothing was changed: {}",
+            said.trim()
+        )))
+    }
+}
+
+fn unreadable(file: &Path, error: &std::io::Error) -> Failed {
+    Failed::refused(format!("{} cannot be read: {error}", file.display()))
+}
+
+impl Start {
+    fn of_process(id: u32) -> Option<Self> {
+        let words = |name| {
+            let bytes = fs::read(format!("/proc/{id}/{name}")).ok()?;
+            Some(String::from_utf8_lossy(&bytes).split('\0').map(str::to_owned).collect::<Vec<_>>())
+        };
+        let environment = words("environ").unwrap_or_default();
+        Some(Self {
+            words: words("cmdline")?,
+            variables: assignments(environment.iter().map(String::as_str)).collect(),
+            directory: fs::read_link(format!("/proc/{id}/cwd")).unwrap_or_default(),
+        })
+    }
+
+    /// Reads `haproxy.service`, which takes its options from variables such as `CONFIG` and `EXTRAOPTS`.
+    fn of_unit() -> Option<Self> {
+        let mut show = Command::new("systemctl");
+        show.args(["show", "--property=ExecStart,Environment,EnvironmentFiles", "haproxy"]);
+        let shown = String::from_utf8(show.stdin(Stdio::null()).output().ok()?.stdout).ok()?;
+        let values = |key| shown.lines().filter_map(move |line| line.strip_prefix(key));
+        // An assignment with spaces stands in quotes.
+        let quoted = values("Environment=").flat_map(|line| line.split('"').enumerate());
+        let own = quoted.flat_map(|(at, part)| part.split(move |sign| sign == ' ' && at % 2 == 0));
+        let mut variables: BTreeMap<_, _> = assignments(own).collect();
+        for file in values("EnvironmentFiles=").filter_map(|line| line.split(" (").next()) {
+            variables.extend(assignments(fs::read_to_string(file).unwrap_or_default().lines()));
+        }
+        let command = values("ExecStart=").next()?.split_once("argv[]=")?.1.split(" ;").next()?;
+        let filled = |word: &str| match word.strip_prefix('$') {
+            Some(name) => variables.get(name.trim_matches(['{', '}'])).cloned().unwrap_or_default(),
+            None => word.to_owned(),
+        };
+        let command: Vec<_> = command.split(' ').map(filled).collect();
+        let words =
+            command.iter().flat_map(|it| it.split_whitespace()).map(str::to_owned).collect();
+        Some(Self { words, variables, directory: "/".into() })
+    }
+
+    /// Returns the files that `-f` names. A directory stands for its files `*.cfg` (management guide, section 3).
+    fn files(&self) -> Vec<PathBuf> {
+        let pairs = self.words.iter().zip(self.words.iter().skip(1));
+        let named = pairs.filter(|(option, _)| *option == "-f").map(|(_, path)| path);
+        let rest = self.words.iter().skip_while(|word| *word != "--").skip(1);
+        let is_loaded = |path: &PathBuf| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            name.ends_with(".cfg") && !name.starts_with('.') && path.is_file()
+        };
+        let files = |path: PathBuf| {
+            let Ok(entries) = fs::read_dir(&path) else { return vec![path] };
+            let mut all: Vec<_> = entries.flatten().map(|it| it.path()).filter(is_loaded).collect();
+            all.sort();
+            all
+        };
+        let paths = named.chain(rest).filter(|word| !word.is_empty());
+        let paths = paths.map(|word| self.directory.join(word));
+        paths.flat_map(files).filter_map(|path| path.canonicalize().ok()).collect()
+    }
+}
+
+fn assignments<'a>(texts: impl Iterator<Item = &'a str>) -> impl Iterator<Item = (String, String)> {
+    let pairs = texts.filter_map(|text| text.trim().split_once('='));
+    pairs.map(|(name, value)| (name.to_owned(), value.trim_matches(['"', '\'']).to_owned()))
+}

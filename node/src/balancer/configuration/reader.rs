@@ -1,0 +1,90 @@
+//! Node beside HAProxy, which reads it from the first `--apply` on.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use baton_protocol::id::GroupName;
+
+use crate::api::client::Client;
+use crate::api::view::{BalancerView, Status};
+use crate::caller::{Caller, daemon};
+use crate::config::edit;
+use crate::exit::{Exit, Failed};
+use crate::host::file::replace;
+use crate::host::paths::DEFAULT_CONFIG;
+
+/// Time limit until HAProxy reports every server. Each one needs a check and an agent's answer, and there may be
+/// many.
+const SEEN_WITHIN: Duration = Duration::from_secs(60);
+
+/// Time in which the leader has asked a node for its first reading, and has got it.
+const REPORTED_WITHIN: Duration = Duration::from_secs(5);
+
+/// Poll interval, the same as that at which the node reads HAProxy.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// Returns whether [`let_node_read`] can change the configuration of the node on this machine.
+pub fn can_let_node_read(caller: &Caller) -> bool {
+    Path::new(DEFAULT_CONFIG).exists() && daemon::is_installed(caller)
+}
+
+/// Makes the node on this machine read HAProxy, where the package's unit runs it. `socket` replaces the one that
+/// the node has.
+pub async fn let_node_read(
+    caller: &Caller,
+    group: &GroupName,
+    backend: &str,
+    socket: Option<&Path>,
+) -> Result<(), Failed> {
+    let file = Path::new(DEFAULT_CONFIG);
+    let failed =
+        |error: &dyn std::fmt::Display| Failed::error(format!("{}: {error}", file.display()));
+    if !can_let_node_read(caller) {
+        return Ok(());
+    }
+    let before = std::fs::read_to_string(file).map_err(|error| failed(&error))?;
+    let after =
+        edit::with_balancer(&before, group, backend, socket).map_err(|error| failed(&error))?;
+    if before != after {
+        replace(file, &after).map_err(|error| failed(&error))?;
+        daemon::restart(caller)?;
+        daemon::admitted(caller).await?;
+    }
+    Ok(())
+}
+
+/// Waits until the node has read each server from HAProxy, and the whole mesh knows that this node reads it. A rollout that
+/// began earlier would restart servers without waiting for HAProxy.
+pub async fn wait_until_seen(client: &Client, written: &BalancerView) -> Result<(), Failed> {
+    let until = Instant::now() + SEEN_WITHIN;
+    loop {
+        let view: BalancerView = client.get(&format!("/v1/balancers/{}", written.group)).await?;
+        let is_written = |name: &str| written.servers.iter().any(|server| server.name == name);
+        let unseen =
+            view.servers.iter().find(|server| server.state.is_none() && is_written(&server.name));
+        let missing = match unseen {
+            None if view.read_here => return Ok(()),
+            None => "the mesh does not know yet that this server reads HAProxy".to_owned(),
+            Some(unseen) => format!("HAProxy has reported no state of {}", unseen.name),
+        };
+        if Instant::now() >= until {
+            let message = format!("not within {SEEN_WITHIN:?}: {missing}");
+            return Err(Failed { message, exit: Exit::TimedOut });
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Gives the leader time to get the first reading. A deployment before that would call the balancer silent and all servers
+/// down. Servers that are really down are no failure of this command.
+pub async fn wait_until_reported(client: &Client, group: &GroupName) -> Result<(), Failed> {
+    let until = Instant::now() + REPORTED_WITHIN;
+    loop {
+        let status: Status = client.get("/v1/status").await?;
+        let group = status.group(group);
+        if group.is_some_and(|it| it.serving == Some(it.counted)) || Instant::now() >= until {
+            return Ok(());
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}

@@ -1,0 +1,153 @@
+//! Deployments, as the command of a person sees them: from a [source](crate::source) to the end of the rollout.
+//!
+//! * [`plan`]: what a deployment would do; [`seeding`]: makes the release on this server; [`wait`]: follows the rollout
+//! * [`remote`]: the same from a machine outside the mesh, which has [`signed`] the release itself
+
+pub mod plan;
+pub mod remote;
+pub mod seeding;
+pub mod signed;
+pub mod wait;
+
+use std::path::Path;
+
+use baton_protocol::fleet::command::Direction;
+use baton_protocol::id::{GroupName, NodeName, ServiceName, Version};
+
+use crate::api::request::{Accepted, DeployRequest, RestartRequest};
+use crate::caller::{Caller, person};
+use crate::exit::{Exit, Failed};
+use crate::service::adopted::changes;
+use crate::source::asset::AssetChoice;
+use crate::source::build::{self, Built, Wanted};
+use crate::source::git::Repository;
+use crate::source::image::ImageChoice;
+use crate::source::{Source, definition};
+
+/// Release that a person wants a group to run.
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// Directory, release file, repository, or version that was seeded before.
+    pub what: String,
+    /// Group to deploy to.
+    pub group: GroupName,
+    /// Service of a new release, instead of the one in `baton.toml`.
+    pub service: Option<ServiceName>,
+    /// Version of a new release.
+    pub version: Option<Version>,
+    /// Asset of the repository's release, instead of its files.
+    pub asset: AssetChoice,
+    /// Image, instead of the files of the directory.
+    pub image: ImageChoice,
+}
+
+impl Request {
+    /// Returns the request for a deployment without options.
+    pub fn of(what: String, group: GroupName) -> Self {
+        let (service, version, asset, image) = Default::default();
+        Self { what, group, service, version, asset, image }
+    }
+
+    /// Returns whether a new release is to be made, rather than one deployed that the mesh has.
+    pub(crate) fn has_files(&self) -> bool {
+        self.asset.asset.is_some() || self.image.image.is_some() || is_path(&self.what)
+    }
+}
+
+/// Makes the release if necessary, and starts its rollout. The source may be a repository that was parsed before.
+pub async fn begin(
+    caller: &Caller,
+    request: &Request,
+    repository: Option<&Repository>,
+    direction: Direction,
+) -> Result<Accepted, Failed> {
+    let client = &caller.client;
+    let group = &request.group;
+    // Packing can take long, so first refuse what would be refused for any release.
+    plan::check_plan(&plan::planned(client, group, None).await?)?;
+    changes::obstacle(&caller.data_dir, group, &request.what)
+        .map_or(Ok(()), |why| Err(Failed::refused(why)))?;
+    let release = match request.has_files() {
+        true => {
+            let source = match repository {
+                Some(repository) => Source::fetch(caller, repository, &request.asset)?,
+                None => Source::find(caller, &request.what, &request.asset)?,
+            };
+            let source = source.with_image(caller, &request.image, Some(group)).await?;
+            source.check(caller, request.version.as_ref())?;
+            seed_complete(caller, request, source).await?
+        }
+        false => request.what.clone(),
+    };
+    let mut plan = plan::planned(client, group, Some(&release)).await?;
+    plan.frozen.take_if(|_| direction == Direction::Urgent);
+    plan::announce(caller, &plan)?;
+    changes::describe_hidden(&caller.data_dir, Some(group))
+        .into_iter()
+        .for_each(|warning| caller.tell(|| warning));
+    start(caller, group.clone(), release, direction).await
+}
+
+/// Makes a release of a source, with the `baton.toml` of the last release if it has none. Builds it first if necessary. Returns
+/// the id of the release.
+async fn seed_complete(
+    caller: &Caller,
+    request: &Request,
+    mut source: Source,
+) -> Result<String, Failed> {
+    if source.path.is_dir()
+        && let Some(from) = definition::complete(caller, &request.group, &source.path).await?
+    {
+        let what = &request.what;
+        caller.tell(|| {
+            format!(
+                "{what}: baton.toml was missing, and copied from release {from}; add it to your sources"
+            )
+        });
+    }
+    let (service, version) = (request.service.as_ref(), request.version.as_ref());
+    let wanted = Wanted { group: &request.group, service, version };
+    source.path = match build::run(caller, &source, wanted).await? {
+        Built::Directory(path) => path,
+        Built::Release(id) => return Ok(id),
+    };
+    let (service, version) = (service.cloned(), version.cloned());
+    let seeded = seeding::seed(caller, &source, service, version).await?;
+    caller.tell(|| seeding::in_words(&seeded));
+    match seeded.obstacle {
+        Some(why) => Err(Failed {
+            message: format!(
+                "the release is packed, but the rollout did not start: {why}; run the same command again"
+            ),
+            exit: Exit::NoQuorum,
+        }),
+        // Another service may have a release of the same version.
+        None => Ok(seeded.release),
+    }
+}
+
+/// Returns whether `what` names files or a repository rather than a version. Versions have no slash.
+fn is_path(what: &str) -> bool {
+    what.contains('/') || what == "." || what == ".." || Path::new(what).exists()
+}
+
+/// Starts a rollout of `release` on a group.
+pub async fn start(
+    caller: &Caller,
+    group: GroupName,
+    release: String,
+    direction: Direction,
+) -> Result<Accepted, Failed> {
+    let request = DeployRequest { group, release, direction, person: person() };
+    caller.client.post("/v1/rollouts", &request).await
+}
+
+/// Restarts the services of a group, or only that on one server.
+pub async fn restart(
+    caller: &Caller,
+    group: &GroupName,
+    node: Option<NodeName>,
+) -> Result<Accepted, Failed> {
+    let request = RestartRequest { node, person: person() };
+    caller.client.post(&format!("/v1/groups/{group}/restart"), &request).await
+}

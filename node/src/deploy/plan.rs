@@ -1,0 +1,165 @@
+//! Plans: what a deployment would do, and what forbids it.
+
+use std::path::PathBuf;
+
+use baton_protocol::id::{GateName, GroupName, Version};
+
+use super::is_path;
+use crate::api::client::Client;
+use crate::api::request::PlanRequest;
+use crate::api::view::{Plan, ReleaseView};
+use crate::caller::Caller;
+use crate::exit::{Exit, Failed};
+use crate::service::adopted::changes;
+use crate::source::{absolute, contents};
+use crate::store::SERVICE_FILE;
+
+/// Returns what a deployment of a directory or a version would do.
+pub async fn preview(
+    caller: &Caller,
+    group: &GroupName,
+    what: &str,
+    version: Option<&Version>,
+) -> Result<Plan, Failed> {
+    let (release, directory) = match is_path(what) {
+        true => (None, Some(check_directory(what)?)),
+        false => (Some(what.to_owned()), None),
+    };
+    let lacks_definition = directory.as_ref().is_some_and(|it| !it.join(SERVICE_FILE).exists());
+    let inherited =
+        if lacks_definition { planned(&caller.client, group, None).await?.previous } else { None };
+    if let Some(from) = &inherited {
+        caller.tell(|| {
+            format!("{what} has no baton.toml; baton deploy copies that of release {from}")
+        });
+    }
+    let contents = directory.as_deref().map_or(Ok(Vec::new()), contents::check);
+    let directory = directory.filter(|_| inherited.is_none());
+    let request = PlanRequest { group: group.clone(), release, directory };
+    let mut plan: Plan = caller.client.post("/v1/plan", &request).await?;
+    plan.blocked = plan.blocked.or_else(|| changes::obstacle(&caller.data_dir, group, what));
+    match contents {
+        Ok(warnings) => plan.warnings.extend(warnings),
+        Err(failed) => plan.blocked = plan.blocked.or(Some(failed.message)),
+    }
+    if let Some(version) = version {
+        plan.warnings.extend(taken(&caller.client, version).await?);
+    }
+    Ok(plan)
+}
+
+/// Returns a warning for each release that has this version already.
+async fn taken(client: &Client, version: &Version) -> Result<Vec<String>, Failed> {
+    let releases: Vec<ReleaseView> = client.get("/v1/releases").await?;
+    let same = releases.iter().filter(|it| it.version == version.as_str());
+    let warning = |it: &ReleaseView| {
+        format!("{0} {version} exists; other files of {0} need another --version", it.service)
+    };
+    Ok(same.map(warning).collect())
+}
+
+fn check_directory(what: &str) -> Result<PathBuf, Failed> {
+    let path = absolute(what)?;
+    match path.is_dir() {
+        true => Ok(path),
+        false => Err(Failed::refused(format!("{what} is not a directory; nothing was changed"))),
+    }
+}
+
+/// Returns the plan for a release; without one, for any new release.
+pub async fn planned(
+    client: &Client,
+    group: &GroupName,
+    release: Option<&str>,
+) -> Result<Plan, Failed> {
+    let release = release.map(str::to_owned);
+    client.post("/v1/plan", &PlanRequest { group: group.clone(), release, directory: None }).await
+}
+
+/// Refuses a rollout that no release could have.
+pub fn check_plan(plan: &Plan) -> Result<(), Failed> {
+    if let Some(message) = plan.conflict.clone() {
+        return Err(Failed { message, exit: Exit::Conflict });
+    }
+    match (plan.limit, &plan.blocked) {
+        (None, Some(why)) => Err(Failed::refused(why)),
+        _ => Ok(()),
+    }
+}
+
+/// Prints the plan for a release that is about to be rolled out, or refuses the release.
+pub fn announce(caller: &Caller, plan: &Plan) -> Result<(), Failed> {
+    check_freeze(plan)?;
+    if let Some(obstacle) = plan.deleted.as_ref().or(plan.share_obstacle.as_ref()) {
+        return Err(Failed::refused(obstacle));
+    }
+    caller.tell(|| in_words(plan));
+    Ok(())
+}
+
+/// Refuses a release that a freeze window holds back.
+pub fn check_freeze(plan: &Plan) -> Result<(), Failed> {
+    plan.frozen.clone().map_or(Ok(()), |message| Err(Failed { message, exit: Exit::Frozen }))
+}
+
+/// Describes a plan, line by line.
+pub fn in_words(plan: &Plan) -> String {
+    let mut lines = Vec::new();
+    let moving = plan.restarts.len() + plan.current.len();
+    let total = moving + plan.installs.len();
+    if !plan.installs.is_empty() {
+        lines.push(format!("installs on {} (not in service yet)", plan.installs.join(", ")));
+    }
+    let in_place: Vec<_> =
+        plan.restarts.iter().filter(|it| !plan.side_by_side.contains(it)).cloned().collect();
+    if !in_place.is_empty() {
+        lines.push(format!("restarts {}", in_place.join(", ")));
+    }
+    if !plan.side_by_side.is_empty() {
+        lines.push(format!("runs beside the present release on {}", plan.side_by_side.join(", ")));
+    }
+    if let Some(seconds) = plan.keep_seconds {
+        lines.push(format!(
+            "switches all servers at once, and keeps the present release running for {seconds} s"
+        ));
+    }
+    if !plan.current.is_empty() {
+        lines.push(format!("already on this release: {}", plan.current.join(", ")));
+    }
+    for task in &plan.tasks {
+        lines.push(format!("runs the task {} once, {} the rollout", task.name, task.when));
+    }
+    for (number, stage) in (1..).zip(&plan.stages) {
+        let users = stage.share_of_users.map(|share| format!("{share} % of the users on "));
+        let soaks = number < plan.stages.len() && plan.soak_seconds > 0;
+        let soak = soaks.then(|| format!(", for {} s", plan.soak_seconds));
+        let (users, soak) = (users.unwrap_or_default(), soak.unwrap_or_default());
+        lines.push(format!("stage {number}: {users}{} of {total} servers{soak}", stage.servers));
+    }
+    if !plan.gates.is_empty() {
+        let gates: Vec<_> = plan.gates.iter().map(GateName::as_str).collect();
+        let step = if plan.keep_seconds.is_some() { "the switch" } else { "each next stage" };
+        lines.push(format!("the release must pass before {step}: {}", gates.join(", ")));
+    }
+    if let Some(limit) = plan.limit {
+        let state =
+            if in_place.is_empty() && !plan.restarts.is_empty() { "start at once" } else { "down" };
+        lines.push(format!(
+            "at most {limit} of {total} {state} (max_unavailable {})",
+            plan.max_unavailable
+        ));
+    }
+    if let (Some(least), Some(most)) =
+        (plan.took_seconds.iter().min(), plan.took_seconds.iter().max())
+    {
+        let range =
+            if least == most { format!("{most} s") } else { format!("{least} to {most} s") };
+        lines.push(format!("the last rollouts took {range}"));
+    }
+    if let Some(out) = plan.unavailable.as_ref().filter(|out| !out.is_empty()) {
+        lines.push(format!("down already, and counted: {}", out.join(", ")));
+    }
+    lines.extend(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.extend(plan.blocked.iter().chain(&plan.frozen).map(|why| format!("blocked: {why}")));
+    lines.join("\n")
+}

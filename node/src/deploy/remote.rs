@@ -1,0 +1,286 @@
+//! Deployments from a machine that is in no mesh, such as a CI runner.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use baton_protocol::artifact::header::Header;
+use baton_protocol::artifact::origin::Origin;
+use baton_protocol::codec;
+use baton_protocol::fleet::command::Command;
+use baton_protocol::fleet::signed_command::{OutsideOrder, Statement};
+use baton_protocol::id::{GroupName, MeshId, ServiceName, Version};
+use baton_protocol::swarm::Bitmap;
+use baton_protocol::trust::credential::{KnownCredentials, Signer};
+use baton_protocol::trust::release::{self, TrustedRelease};
+
+use crate::api::client::Client;
+use crate::api::client::remote::RemoteServer;
+use crate::api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
+use crate::api::request::Accepted;
+use crate::api::view::{Plan, SeededView, bytes};
+use crate::caller::{Caller, person};
+use crate::deploy::signed::{self, NewRelease, SignedRelease};
+use crate::deploy::{Request, plan};
+use crate::exit::{Exit, Failed};
+use crate::source::{Source, build};
+use crate::store::ReleaseFile;
+use crate::wall_clock::since_1970;
+
+/// Machine outside the mesh, with its key and its connection to a server.
+pub struct Outside {
+    signer: Signer,
+    server: Arc<RemoteServer>,
+}
+
+impl Outside {
+    /// Reads the key from the environment, and makes `caller` talk to the first of `servers` that answers.
+    pub fn connect(caller: &mut Caller, servers: &[String]) -> Result<Self, Failed> {
+        let signer = signed::signer(None)?;
+        let server = Arc::new(RemoteServer::new(servers, signer.clone()));
+        caller.client = Client::Remote(Arc::clone(&server));
+        Ok(Self { signer, server })
+    }
+
+    /// Uploads a release, and signs the order to deploy it.
+    pub async fn begin(&self, caller: &Caller, request: &Request) -> Result<Accepted, Failed> {
+        let (Self { signer, server }, group) = (self, &request.group);
+        // Packing can take long, so first refuse what would be refused for any release.
+        plan::check_plan(&planned(caller, group, None).await?)?;
+        let release = match request.has_files() {
+            true => upload(caller, server, signer, request).await?,
+            false => {
+                Chosen { id: request.what.clone(), version: request.what.clone(), service: None }
+            }
+        };
+        let plan = planned(caller, group, Some(&release.id)).await?;
+        plan::announce(caller, &plan)?;
+        let (wanted, release) = (release.clone(), release.id);
+        let wish = DraftRequest { group: group.clone(), release, person: person() };
+        let draft: Draft = caller.client.post("/v1/drafts", &wish).await?;
+        check_draft(&draft, signer.credential().mesh, group, &wanted)?;
+        let order = OutsideOrder::sign(signer, draft.statement);
+        caller.client.post("/v1/orders", &order).await
+    }
+}
+
+async fn planned(
+    caller: &Caller,
+    group: &GroupName,
+    release: Option<&String>,
+) -> Result<Plan, Failed> {
+    let request = RemotePlanRequest { group: group.clone(), release: release.cloned() };
+    caller.client.post("/v1/plan", &request).await
+}
+
+/// Release to deploy.
+#[derive(Clone)]
+struct Chosen {
+    /// Id of the release, or its version if only that is known.
+    id: String,
+    /// Version of the release.
+    version: String,
+    /// Service of the release, if known.
+    service: Option<ServiceName>,
+}
+
+impl Chosen {
+    /// Returns the release with the header that this machine has signed. The server's answer says only under which id the mesh
+    /// knows it.
+    fn of(header: &Header, id: String) -> Self {
+        let (version, service) = (header.version.to_string(), Some(header.service.clone()));
+        Self { id, version, service }
+    }
+
+    /// Returns the release that a server has received.
+    fn uploaded(header: &Header, seeded: SeededView) -> Result<Self, Failed> {
+        match seeded.obstacle {
+            None => Ok(Self::of(header, seeded.release)),
+            Some(why) => Err(Failed {
+                message: format!(
+                    "the release is uploaded, but the rollout did not start: {why}; run the same command again"
+                ),
+                exit: Exit::NoQuorum,
+            }),
+        }
+    }
+}
+
+/// Checks that the server has drafted an order to deploy this version to this group, before the key signs it. In a mesh, each version
+/// of a service belongs to one release.
+fn check_draft(
+    draft: &Draft,
+    mesh: MeshId,
+    group: &GroupName,
+    wanted: &Chosen,
+) -> Result<(), Failed> {
+    let trusted = release::verify(&draft.release, mesh, &KnownCredentials::default());
+    let id = draft.release.id();
+    let is_wanted = trusted.is_ok_and(|TrustedRelease { header, .. }| {
+        let of_service = wanted.service.as_ref().is_none_or(|service| *service == header.service);
+        let is_named =
+            header.version.as_str() == wanted.version || id.to_string() == wanted.version;
+        of_service && is_named
+    });
+    let statement: Statement = codec::decode(&draft.statement).map_err(Failed::error)?;
+    match statement.command {
+        Command::CreateRollout(new) if is_wanted && new.group == *group && new.release == id => {
+            Ok(())
+        }
+        _ => Err(Failed::error(
+            "the server asks for a signature of another order; nothing was signed",
+        )),
+    }
+}
+
+/// Makes a release of the source, and sends the chunks that the mesh lacks.
+async fn upload(
+    caller: &Caller,
+    server: &RemoteServer,
+    signer: &Signer,
+    request: &Request,
+) -> Result<Chosen, Failed> {
+    let source = Source::find(caller, &request.what, &request.asset)?
+        .with_image(caller, &request.image, None)
+        .await?;
+    build::refuse(&source)?;
+    source.check(caller, request.version.as_ref())?;
+    if source.path.is_file() {
+        let file = ReleaseFile::open(&source.path).map_err(Failed::refused)?;
+        let header = file.signed.header().map_err(Failed::refused)?;
+        let answer = server.send_file("/v1/releases", &source.path, uploaded(caller)).await?;
+        return Chosen::uploaded(&header, answer.decode()?);
+    }
+    let version = request.version.clone().or_else(|| source.version.clone());
+    let version = version.map_or_else(|| version_of(source.origin.as_ref()), Ok)?;
+    let new = NewRelease {
+        directory: source.path.clone(),
+        service: request.service.clone(),
+        version,
+        origin: source.origin.clone(),
+    };
+    let release = SignedRelease::make(signer, new, &std::env::temp_dir())?;
+    let named = format!("{} {}", release.header().service, release.header().version);
+    let file = release.temporary_file();
+    release.write(Some(&Bitmap::empty(release.chunks())), &file)?;
+    let chunks = match server.send_file("/v1/offers", &file, |_, _| {}).await?.decode()? {
+        Offered::Known { release: id, is_identical } => {
+            let files = match is_identical {
+                true => "",
+                false => {
+                    ", from another build of this commit, so the new files are not used. To deploy them, choose another version"
+                }
+            };
+            let text = format!("release {named} is in the mesh already{files}");
+            if is_identical || caller.console.is_for_people() {
+                caller.tell(|| text);
+            } else {
+                // A CI job must also learn that its own files are not deployed.
+                caller.console.warn(&format!("warning: {text}"));
+            }
+            return Ok(Chosen::of(release.header(), id.to_string()));
+        }
+        Offered::Missing(chunks) => chunks,
+    };
+    let seeded = match send(caller, server, &release, &chunks, &file).await {
+        // Some of the chunks that the server had are gone or damaged by now.
+        Err(failed) if failed.exit == Exit::Conflict && !chunks.is_full() => {
+            send(caller, server, &release, &Bitmap::full(release.chunks()), &file).await
+        }
+        result => result,
+    };
+    Chosen::uploaded(release.header(), seeded?)
+}
+
+async fn send(
+    caller: &Caller,
+    server: &RemoteServer,
+    release: &SignedRelease,
+    chunks: &Bitmap,
+    file: &Path,
+) -> Result<SeededView, Failed> {
+    release.write(Some(chunks), file)?;
+    let size = file.metadata().map_err(Failed::error)?.len();
+    let header = release.header();
+    caller.tell(|| {
+        format!(
+            "release {} {} ({} files, {}): uploading {}",
+            header.service,
+            header.version,
+            header.files,
+            bytes(header.size_bytes),
+            bytes(size)
+        )
+    });
+    server.send_file("/v1/releases", file, uploaded(caller)).await?.decode()
+}
+
+/// Returns the function that shows the progress of an upload.
+fn uploaded(caller: &Caller) -> impl Fn(u64, u64) + Send + Sync + use<> {
+    let meter = caller.console.meter();
+    move |done, total| meter.iter().for_each(|it| it.show(done, total, "bytes uploaded"))
+}
+
+/// Returns the version of a release that nobody named: its commit, or else the time.
+fn version_of(origin: Option<&Origin>) -> Result<Version, Failed> {
+    let commit = origin.filter(|origin| !origin.is_modified).map(Origin::short_commit);
+    let version = commit.map_or_else(|| format!("t{}", since_1970().as_secs()), str::to_owned);
+    version.parse().map_err(Failed::error)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::store::{PackRequest, Store};
+    use baton_protocol::artifact::service::LEAST_FILE;
+    use baton_protocol::fleet::command::{Direction, NewRollout};
+    use baton_protocol::id::{Generation, LogIndex, NodeId, Sequence};
+    use baton_protocol::trust::credential::Rights;
+    use baton_protocol::trust::key::SecretKey;
+
+    use super::*;
+
+    /// A compromised server must not get another order signed.
+    #[test]
+    fn only_the_expected_order_is_signed() {
+        let (data, source) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        std::fs::write(source.path().join("baton.toml"), LEAST_FILE).unwrap();
+        let request = PackRequest {
+            source: source.path().to_owned(),
+            service: None,
+            version: "v1".parse().unwrap(),
+            sequence: Sequence(1),
+            expires: None,
+            origin: None,
+            except: Vec::new(),
+            known: Vec::new(),
+        };
+        let packed = Store::open(data.path()).unwrap().pack(&request, &|_| {}).unwrap();
+        let root = SecretKey::from_seed([1; 32]);
+        let (mesh, name) = (MeshId(root.public()), "ann".parse().unwrap());
+        let signer = Signer::appoint(&root, root.clone(), name, Rights::all(), None);
+        let release = signer.sign(&packed.header);
+        let draft = |command| {
+            let by = NodeId([2; 32]);
+            let statement = Statement { mesh, by, request: 1, after: LogIndex(1), command };
+            Draft { statement: codec::encode(&statement), release: release.clone() }
+        };
+        let (web, db): (GroupName, GroupName) = ("web".parse().unwrap(), "db".parse().unwrap());
+        let new = NewRollout {
+            group: web.clone(),
+            release: release.id(),
+            expected: Generation(1),
+            direction: Direction::Forward,
+            person: String::new(),
+        };
+        let deploy = draft(Command::CreateRollout(new));
+        let v1 = Chosen::of(&packed.header, String::new());
+        assert!(check_draft(&deploy, mesh, &web, &v1).is_ok());
+        assert!(check_draft(&deploy, mesh, &db, &v1).is_err());
+        assert!(check_draft(&deploy, MeshId([3; 32]), &web, &v1).is_err());
+        let v2 = Chosen { version: "v2".to_owned(), ..v1.clone() };
+        assert!(check_draft(&deploy, mesh, &web, &v2).is_err());
+        let other = Chosen { service: Some("other".parse().unwrap()), ..v1.clone() };
+        assert!(check_draft(&deploy, mesh, &web, &other).is_err());
+        let remove = Command::Remove { node: NodeId([2; 32]), person: String::new() };
+        assert!(check_draft(&draft(remove), mesh, &web, &v1).is_err());
+    }
+}

@@ -1,0 +1,61 @@
+//! Seeds: a source becomes a release on the node of this machine.
+
+use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
+
+use baton_protocol::id::{ServiceName, Version};
+
+use crate::api::request::SeedRequest;
+use crate::api::view::{SeedView, SeededView, bytes};
+use crate::caller::Caller;
+use crate::exit::Failed;
+use crate::source::Source;
+
+/// Interval at which the progress of packing is polled.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Makes a release of a source, and shows the progress: as a bar on a terminal, and elsewhere as one line if packing takes longer
+/// than a moment.
+pub async fn seed(
+    caller: &Caller,
+    source: &Source,
+    service: Option<ServiceName>,
+    version: Option<Version>,
+) -> Result<SeededView, Failed> {
+    let (path, origin) = (source.path.clone(), source.origin.clone());
+    let version = version.or_else(|| source.version.clone());
+    let request = SeedRequest { source: path, service, version, origin };
+    let client = &caller.client;
+    let mut seeding = pin!(client.post("/v1/seed", &request));
+    let (meter, mut is_told) = (caller.console.meter(), false);
+    loop {
+        tokio::select! {
+            seeded = &mut seeding => return seeded,
+            () = tokio::time::sleep(LOOK_EVERY) => {
+                let seeds: Vec<SeedView> = client.get("/v1/seeds").await.unwrap_or_default();
+                let here = seeds.iter().find(|it| Path::new(&it.source) == source.path);
+                let Some(seed) = here else { continue };
+                let size = bytes(seed.bytes);
+                if let Some(meter) = &meter {
+                    let label = format!("files packed, {} of {size}", bytes(seed.bytes_done));
+                    meter.show(seed.files_done, seed.files, &label);
+                } else if !std::mem::replace(&mut is_told, true) {
+                    caller.tell(|| format!("packing {} files, {size}", seed.files));
+                }
+            }
+        }
+    }
+}
+
+/// Describes a release that was seeded.
+pub fn in_words(seeded: &SeededView) -> String {
+    let known = if seeded.known { "; it was here already" } else { "" };
+    format!(
+        "release {} {} ({} files, {}){known}",
+        seeded.service,
+        seeded.version,
+        seeded.files,
+        bytes(seeded.size_bytes)
+    )
+}

@@ -1,0 +1,130 @@
+//! Releases that are made and signed on a machine outside the mesh.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use baton_protocol::artifact::header::Header;
+use baton_protocol::artifact::origin::Origin;
+use baton_protocol::id::{ReleaseId, Sequence, ServiceName, Version};
+use baton_protocol::swarm::Bitmap;
+use baton_protocol::time::UnixTime;
+use baton_protocol::trust::credential::Signer;
+use baton_protocol::trust::release::{self, ReleaseError};
+use tempfile::TempDir;
+
+use crate::exit::Failed;
+use crate::store::{PackRequest, Packed, Store, check_runnable};
+use crate::wall_clock::since_1970;
+
+/// Environment variable with the text of the key.
+const KEY_VARIABLE: &str = "BATON_KEY";
+
+/// Reads the key from the file, or from the environment.
+pub fn signer(file: Option<&Path>) -> Result<Signer, Failed> {
+    let text = match file {
+        Some(path) => std::fs::read_to_string(path)
+            .map_err(|error| Failed::refused(format!("{}: {error}", path.display())))?,
+        None => std::env::var(KEY_VARIABLE).map_err(|_| {
+            Failed::refused(format!(
+                "the variable {KEY_VARIABLE} is not set: pass the secret of the CI system to this step. To make a key, run \
+                 baton credential new on the server that founded the mesh"
+            ))
+        })?,
+    };
+    text.parse().map_err(Failed::refused)
+}
+
+/// Directory that is to become a release.
+pub struct NewRelease {
+    /// Directory with a `baton.toml`.
+    pub directory: PathBuf,
+    /// Service that the release is for, instead of the one in `baton.toml`.
+    pub service: Option<ServiceName>,
+    /// Version of the release.
+    pub version: Version,
+    /// Commit from which the directory comes, if known.
+    pub origin: Option<Origin>,
+}
+
+/// Release that was made and signed on a machine outside the mesh, in a temporary store.
+pub struct SignedRelease {
+    store: Store,
+    packed: Packed,
+    scratch: TempDir,
+}
+
+impl SignedRelease {
+    /// Makes a release of a directory, and signs it. The temporary store is in the directory `beside`.
+    pub fn make(signer: &Signer, new: NewRelease, beside: &Path) -> Result<Self, Failed> {
+        let now = since_1970().as_secs();
+        let credential = signer.credential();
+        if credential.expired_at(UnixTime(now)) {
+            return Err(Failed::refused(ReleaseError::Expired(credential.name.clone())));
+        }
+        let named = check_runnable(&new.directory, true).map_err(Failed::refused)?;
+        if let Some(service) = new.service.as_ref().or(named.as_ref()) {
+            release::check(credential, service).map_err(Failed::refused)?;
+        }
+        let request = PackRequest {
+            source: new.directory,
+            service: new.service,
+            version: new.version,
+            // Each release needs a higher number than those before it, and this machine does not know them.
+            sequence: Sequence(now),
+            expires: None,
+            origin: new.origin,
+            except: Vec::new(),
+            known: Vec::new(),
+        };
+        let scratch = tempfile::Builder::new().prefix(".baton-sign-").tempdir_in(beside);
+        let scratch =
+            scratch.map_err(|error| Failed::refused(format!("{}: {error}", beside.display())))?;
+        let store = Store::open(scratch.path()).map_err(Failed::error)?;
+        let packed = store.pack(&request, &|_| {}).map_err(Failed::refused)?;
+        let signatures = signer.sign_frame(packed.signed.bytes.clone()).signatures;
+        let release = Self { store, packed, scratch };
+        release.store.set_signatures(release.id(), signatures).map_err(Failed::error)?;
+        Ok(release)
+    }
+
+    /// Returns the id of the release.
+    pub fn id(&self) -> ReleaseId {
+        self.packed.id
+    }
+
+    /// Returns the header of the release.
+    pub fn header(&self) -> &Header {
+        &self.packed.header
+    }
+
+    /// Returns the number of distinct chunks.
+    pub fn chunks(&self) -> u32 {
+        u32::try_from(self.packed.manifest.unique_chunks().len()).unwrap_or(u32::MAX)
+    }
+
+    /// Writes the release to a file, complete or not at all, with all its chunks or only these.
+    pub fn write(&self, chunks: Option<&Bitmap>, file: &Path) -> Result<(), Failed> {
+        let new = self.scratch.path().join("new.release");
+        let written = match chunks {
+            Some(chunks) => self.store.export_chunks(self.id(), chunks, &new),
+            None => self.store.export(self.id(), &new),
+        };
+        written.map_err(Failed::refused)?;
+        std::fs::rename(new, file)
+            .map_err(|error| Failed::refused(format!("{}: {error}", file.display())))
+    }
+
+    /// Returns a path for a temporary file, which is removed together with the release.
+    pub fn temporary_file(&self) -> PathBuf {
+        self.scratch.path().join("upload.release")
+    }
+}
+
+impl Drop for SignedRelease {
+    fn drop(&mut self) {
+        // Directories without write permission must be emptied by the store. It keeps a release until it was in use once.
+        for keep in [BTreeSet::from([self.packed.id]), BTreeSet::new()] {
+            let _ = self.store.retain(&keep);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Exit codes. Scripts rely on them.
+
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{ExitCode, ExitStatus};
+
+use crate::api::problem::{Problem, ProblemKind};
+
+/// Exit code of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Exit {
+    /// Done.
+    Done = 0,
+    /// Error without a code of its own.
+    Error = 1,
+    /// Wrong usage, or a refused plan.
+    Refused = 2,
+    /// Failed, and rolled back.
+    RolledBack = 3,
+    /// Paused, or not in a mesh yet: a person must act.
+    Paused = 4,
+    /// Another rollout is in the way.
+    Conflict = 5,
+    /// No quorum.
+    NoQuorum = 6,
+    /// The wait timed out; the rollout continues.
+    TimedOut = 7,
+    /// The group is in a freeze window.
+    Frozen = 8,
+    /// The rollback did not reach every node.
+    RollbackIncomplete = 9,
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(exit as u8)
+    }
+}
+
+/// Returns the exit code of a command that baton has run, as a shell would.
+pub fn code_of(status: ExitStatus) -> ExitCode {
+    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1).into()
+}
+
+/// Error message with its exit code.
+#[derive(Debug)]
+pub struct Failed {
+    /// Message that says what is wrong, and what to do.
+    pub message: String,
+    /// Exit code of the command.
+    pub exit: Exit,
+}
+
+impl Failed {
+    /// Creates an error about wrong usage.
+    pub fn refused(message: impl ToString) -> Self {
+        Self { message: message.to_string(), exit: Exit::Refused }
+    }
+
+    /// Creates an error without a code of its own.
+    pub fn error(message: impl ToString) -> Self {
+        Self { message: message.to_string(), exit: Exit::Error }
+    }
+}
+
+impl From<Problem> for Failed {
+    fn from(problem: Problem) -> Self {
+        let exit = match problem.kind {
+            ProblemKind::Refused | ProblemKind::Unknown | ProblemKind::Forbidden => Exit::Refused,
+            ProblemKind::Conflict => Exit::Conflict,
+            ProblemKind::Frozen => Exit::Frozen,
+            ProblemKind::NoQuorum => Exit::NoQuorum,
+            ProblemKind::Busy => Exit::Error,
+        };
+        Self { message: problem.error, exit }
+    }
+}
+
+/// Result of a command.
+pub type Outcome = Result<Exit, Failed>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_of_the_api_have_their_codes() {
+        let exit = |kind: &str| {
+            let body = serde_json::json!({"error": "", "kind": kind});
+            let problem: Problem = serde_json::from_value(body).unwrap();
+            Failed::from(problem).exit as u8
+        };
+        let kinds = ["refused", "unknown", "conflict", "no-quorum", "busy"];
+        assert_eq!(kinds.map(exit), [2, 2, 5, 6, 1]);
+    }
+}

@@ -1,0 +1,134 @@
+//! Systemd unit that follows a branch or releases in the background.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use baton_protocol::id::GroupName;
+
+use super::Settings;
+use crate::api::view::Status;
+use crate::caller::Caller;
+use crate::caller::daemon::{BY_HAND, is_installed};
+use crate::exit::Failed;
+use crate::host::systemctl::{quoted, systemctl};
+use crate::service::systemd::UNITS;
+use crate::source::git::Repository;
+
+/// Time after which a unit that cannot start has failed.
+const STARTED_WITHIN: Duration = Duration::from_secs(1);
+
+/// Name of the unit for a group. No group has an @ in its name, so no service has this unit.
+fn name(group: &GroupName) -> String {
+    format!("baton-follow@{group}.service")
+}
+
+fn path(group: &GroupName) -> PathBuf {
+    Path::new(UNITS).join(name(group))
+}
+
+/// Writes and starts the unit, in place of an earlier one for the same group.
+pub async fn install(
+    caller: &Caller,
+    settings: &Settings,
+    repository: &Repository,
+) -> Result<String, Failed> {
+    let Settings { source, group, .. } = settings;
+    if repository.has_password() {
+        return Err(Failed::refused(
+            "every user of this server could read the password in the address: store it in /root/.netrc, or use ssh and a key",
+        ));
+    }
+    if !is_installed(caller) {
+        return Err(Failed::refused(format!(
+            "only the Debian package can follow {source} in the background. Elsewhere, run this command with --foreground, beside \
+             {BY_HAND}"
+        )));
+    }
+    let file = path(group);
+    let written = std::fs::write(&file, text(settings));
+    written.map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
+    let unit = name(group);
+    let started = systemctl(&["daemon-reload"])
+        .and_then(|()| systemctl(&["enable", &unit]))
+        .and_then(|()| systemctl(&["restart", &unit]));
+    tokio::time::sleep(STARTED_WITHIN).await;
+    let started = started.and_then(|()| systemctl(&["is-active", &unit]));
+    started.map_err(|why| {
+        Failed::error(format!("{unit} does not run: {why} (journalctl -u {unit} -n 20)"))
+    })?;
+    if let Some(other) = unordered_group(caller, settings).await? {
+        caller.tell(|| {
+            format!(
+                "warning: {other} follows the same source, so both groups run its tasks at once. To take turns, repeat this command with --after {other}"
+            )
+        });
+    }
+    Ok(unit)
+}
+
+/// Returns another group that gets the same source from this server, if neither waits for the other.
+async fn unordered_group(
+    caller: &Caller,
+    settings: &Settings,
+) -> Result<Option<GroupName>, Failed> {
+    let status: Status = caller.client.get("/v1/status").await?;
+    let is_unordered = |group: &GroupName| {
+        std::fs::read_to_string(path(group)).is_ok_and(|unit| {
+            unit.contains(&quoted(&settings.source)) && !unit.contains("--after=")
+        })
+    };
+    let mut groups = status.groups.iter().filter_map(|group| group.name.parse().ok());
+    Ok(groups
+        .find(|group| settings.after.is_none() && *group != settings.group && is_unordered(group)))
+}
+
+/// Stops and removes the unit.
+pub fn uninstall(group: &GroupName) -> Result<(), Failed> {
+    let (file, unit) = (path(group), name(group));
+    if !file.exists() {
+        return Err(Failed::refused(format!("this server follows nothing for {group}")));
+    }
+    systemctl(&["disable", "--now", &unit]).map_err(Failed::error)?;
+    std::fs::remove_file(&file)
+        .map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
+    systemctl(&["daemon-reload"]).map_err(Failed::error)
+}
+
+fn text(settings: &Settings) -> String {
+    let Settings { source, group, releases, asset, every, webhook, token_file, api, .. } = settings;
+    let mut words = vec![
+        "follow".to_owned(),
+        source.clone(),
+        format!("--group={group}"),
+        format!("--every={}ms", every.as_millis()),
+        format!("--api={api}"),
+        "--foreground".to_owned(),
+    ];
+    words.extend(settings.after.as_ref().map(|first| format!("--after={first}")));
+    words.extend(releases.then(|| "--releases".to_owned()));
+    words.extend(asset.as_ref().map(|name| format!("--asset={name}")));
+    words.extend(webhook.map(|address| format!("--webhook={address}")));
+    words.extend(token_file.as_ref().map(|path| format!("--token-file={}", path.display())));
+    let words: Vec<_> = words.iter().map(|word| quoted(word)).collect();
+    format!(
+        "# Written by `baton follow`. To remove it: baton unfollow -g {group}\n\
+         [Unit]\n\
+         Description=Deploys what is new to the group {group}\n\
+         Wants=network-online.target\n\
+         After=network-online.target baton.service\n\
+         StartLimitIntervalSec=0\n\
+         \n\
+         [Service]\n\
+         # git looks there for keys and passwords, and `baton audit` shows the user.\n\
+         Environment=HOME=/root \"USER=baton follow\"\n\
+         ExecStart=:/usr/bin/baton {}\n\
+         Restart=always\n\
+         RestartSec=10s\n\
+         # A wrong option does not correct itself.\n\
+         RestartPreventExitStatus=2\n\
+         \n\
+         [Install]\n\
+         WantedBy=multi-user.target\n",
+        words.join(" ")
+    )
+}

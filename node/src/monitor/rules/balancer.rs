@@ -1,0 +1,109 @@
+//! Check of the HAProxy beside a node.
+
+use super::{Finding, Observations};
+use crate::api::health::{BalancerFault, BalancerProblem};
+use crate::api::view::GroupView;
+use crate::balancer::FAILS_CHECK;
+
+/// Names mistakes in the configuration of HAProxy. `baton lb haproxy` corrects most of them.
+pub fn check(seen: &Observations) -> Vec<Finding> {
+    let nodes = seen.health.nodes.iter();
+    let problems = nodes.flat_map(|node| node.balancer.iter().map(|it| (node.node.as_str(), it)));
+    let findings = problems.filter(|(_, it)| !is_silent(seen, it));
+    findings.map(|(node, problem)| judge(node, problem)).collect()
+}
+
+/// Names servers whose service is ready, and that HAProxy's own check has taken down.
+pub fn failed_checks(seen: &Observations) -> Vec<Finding> {
+    let finding = |group: &GroupView, server: &str, reason: &str| {
+        let fix = format!(
+            "on {}: correct the check in haproxy.cfg, or remove it. If HAProxy cannot connect: open the service's port on {server}, or, \
+             after a change of its address, baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg",
+            group.watchers.join(", "),
+            group.name
+        );
+        Finding::of("balancer", server, format!("the service is ready, but {reason}"), fix)
+    };
+    let all = seen
+        .status
+        .groups
+        .iter()
+        .flat_map(|group| group.unavailable.iter().map(move |it| (group, it)));
+    let failed = all.filter(|(_, (_, reason))| reason.contains(FAILS_CHECK));
+    failed.map(|(group, (server, reason))| finding(group, server, reason)).collect()
+}
+
+/// Names this server if it is the only load balancer of a group, and a timer reboots it.
+pub fn reboots(seen: &Observations) -> Vec<Finding> {
+    let finding = |node: &String| {
+        let outage = seen.status.outage_without(node)?;
+        let problem = format!("baton-reboot.timer reboots this server at night. {outage}");
+        let fix = "systemctl disable --now baton-reboot.timer, and reboot it at a time of your choice. Or add a second balancer";
+        Some(Finding::of("reboots", node, problem, fix))
+    };
+    seen.status.node.iter().filter(|_| seen.reboots_by_timer).filter_map(finding).collect()
+}
+
+/// Returns whether the fault only follows from a daemon that does not run.
+fn is_silent(seen: &Observations, problem: &BalancerProblem) -> bool {
+    matches!(&problem.fault, BalancerFault::AgentUnreachable { server } if seen.health.silent.contains(server))
+}
+
+fn judge(node: &str, BalancerProblem { group, fault }: &BalancerProblem) -> Finding {
+    let command = format!("baton lb haproxy -g {group} --apply /etc/haproxy/haproxy.cfg");
+    let write = format!("on {node}: {command}");
+    let (problem, fix) = match fault {
+        BalancerFault::Unreadable { reason } => (
+            format!("the backend of group {group} cannot be read: {reason}"),
+            format!("on {node}: systemctl start haproxy, or, if it runs, {command}"),
+        ),
+        BalancerFault::MissingServer { server } => {
+            (format!("HAProxy sends nothing to {server}, which is in group {group}"), write)
+        }
+        BalancerFault::NoAgentCheck { server } => (
+            format!(
+                "the line of server {server} has no agent-check, so HAProxy sends to it during a drain"
+            ),
+            write,
+        ),
+        BalancerFault::AgentUnreachable { server } => (
+            format!("HAProxy cannot connect to the agent-check of {server}"),
+            format!("on {server}: ufw allow 7401/tcp, or the same in another firewall"),
+        ),
+        BalancerFault::Weight { server, weight } => (
+            format!(
+                "the line of server {server} has weight {weight}: the agent-check needs weight 100"
+            ),
+            write,
+        ),
+    };
+    Finding::of("balancer", node, problem, fix)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::three_servers;
+    use super::*;
+
+    fn findings(fault: BalancerFault, silent: &[&str]) -> Vec<String> {
+        let mut seen = three_servers();
+        seen.health.silent = silent.iter().map(|name| (*name).to_owned()).collect();
+        seen.health.nodes[0].balancer = vec![BalancerProblem { group: "web".to_owned(), fault }];
+        check(&seen).iter().map(Finding::to_text).collect()
+    }
+
+    #[test]
+    fn a_server_line_without_weight_is_corrected_by_baton_lb() {
+        let found = findings(BalancerFault::Weight { server: "web1".to_owned(), weight: 1 }, &[]);
+        let expected = "lb1: the line of server web1 has weight 1: the agent-check needs weight 100\n    \
+                        on lb1: baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg";
+        assert_eq!(found, [expected]);
+    }
+
+    #[test]
+    fn an_agent_check_is_only_blamed_if_its_daemon_runs() {
+        let fault = BalancerFault::AgentUnreachable { server: "web1".to_owned() };
+        assert!(findings(fault.clone(), &[])[0].contains("7401"));
+        assert_eq!(findings(fault, &["web1"]), [""; 0]);
+    }
+}

@@ -1,0 +1,132 @@
+//! Check of the connections between the servers. Each server tries to connect to all others.
+
+use std::collections::BTreeSet;
+
+use super::{Finding, Observations};
+use crate::api::health::{DialFailure, Unreachable};
+
+const CHECK: &str = "connections";
+
+/// Names servers that do not answer, and ports that are closed, also if only in one direction.
+pub fn check(seen: &Observations) -> Vec<Finding> {
+    let failed = seen.health.nodes.iter().flat_map(|node| &node.unreachable);
+    let names = failed.map(|it| &it.node).chain(&seen.health.silent);
+    let names: BTreeSet<_> = names.map(String::as_str).collect();
+    names.into_iter().map(|name| judge(seen, name)).collect()
+}
+
+fn judge(seen: &Observations, name: &str) -> Finding {
+    let attempts = seen.health.nodes.iter().filter_map(|from| {
+        let failed = from.unreachable.iter().find(|it| it.node == name)?;
+        Some((from.node.as_str(), failed))
+    });
+    let attempts: Vec<_> = attempts.collect();
+    let answers = seen.health.nodes.iter().find(|node| node.node == name);
+    match (answers, attempts.as_slice()) {
+        (Some(own), [(_, first), ..]) => {
+            let from: Vec<_> = attempts.iter().map(|(from, _)| *from).collect();
+            let back = |from: &&str| own.unreachable.iter().all(|it| it.node != *from);
+            closed(name, &from, first, from.iter().any(back))
+        }
+        (None, attempts) if attempts.iter().any(|(_, it)| it.failure == DialFailure::Refused) => {
+            let why = format!(
+                "on {name}: systemctl restart baton; if it stops again, as on a full disk: journalctl -u baton -n 20"
+            );
+            Finding::of(
+                CHECK,
+                name,
+                "the daemon does not run",
+                why + "; after the loss of its disk: baton nodes replace " + name,
+            )
+        }
+        (None, [(_, first), ..]) => {
+            let problem = format!(
+                "no answer on {}: the server is off, or a firewall is in the way",
+                port(first)
+            );
+            Finding::of(
+                CHECK,
+                name,
+                problem,
+                format!(
+                    "start {name}, or {}\n    If {name} is lost for good: first baton recover, if {name} had the mesh's key, as the founding server does. Then, in any case: baton nodes replace {name}",
+                    open(name, first)
+                ),
+            )
+        }
+        (_, []) => {
+            let problem = "the daemon accepts connections, but does not answer";
+            Finding::of(CHECK, name, problem, format!("on {name}: baton doctor"))
+        }
+    }
+}
+
+fn closed(name: &str, from: &[&str], failed: &Unreachable, one_way: bool) -> Finding {
+    let (from, port) = (from.join(" and "), port(failed));
+    let reason = match &failed.failure {
+        DialFailure::Refused => "connection refused",
+        DialFailure::NoAnswer => "no answer",
+        DialFailure::Error(text) => text,
+    };
+    let problem = match one_way {
+        true => format!("{port} is open one way only: {from} cannot connect to {name} ({reason})"),
+        false => format!("{port} is closed for {from} ({reason})"),
+    };
+    Finding::of(CHECK, name, problem, open(name, failed))
+}
+
+/// Returns the port as `tcp/7400`.
+fn port(failed: &Unreachable) -> String {
+    format!("tcp/{}", failed.address.rsplit(':').next().unwrap_or_default())
+}
+
+fn open(name: &str, failed: &Unreachable) -> String {
+    let port = failed.address.rsplit(':').next().unwrap_or_default();
+    format!("on {name}: ufw allow {port}/tcp, or the same in another firewall")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::three_servers;
+    use super::*;
+
+    /// Three servers, with `failures` as (from, to, failure). Servers in `silent` do not answer.
+    fn findings(failures: &[(&str, &str, DialFailure)], silent: &[&str]) -> Vec<String> {
+        let mut seen = three_servers();
+        for (from, to, failure) in failures {
+            let node = seen.health.nodes.iter_mut().find(|node| node.node == *from).unwrap();
+            let (address, failure) = (format!("{to}.example:7400"), failure.clone());
+            node.unreachable.push(Unreachable { node: (*to).to_owned(), address, failure });
+        }
+        seen.health.nodes.retain(|node| !silent.contains(&node.node.as_str()));
+        seen.health.silent = silent.iter().map(|name| (*name).to_owned()).collect();
+        check(&seen).iter().map(Finding::to_text).collect()
+    }
+
+    #[test]
+    fn a_port_that_is_open_one_way_only_is_named_with_those_who_cannot_connect() {
+        let closed = DialFailure::NoAnswer;
+        let found = findings(&[("lb1", "web2", closed.clone()), ("web1", "web2", closed)], &[]);
+        let expected = "web2: tcp/7400 is open one way only: lb1 and web1 cannot connect to web2 (no answer)\n    \
+                        on web2: ufw allow 7400/tcp, or the same in another firewall";
+        assert_eq!(found, [expected]);
+    }
+
+    #[test]
+    fn ports_that_are_closed_both_ways_are_two_findings() {
+        let closed = DialFailure::NoAnswer;
+        let found = findings(&[("web1", "web2", closed.clone()), ("web2", "web1", closed)], &[]);
+        assert!(found[0].starts_with("web1: tcp/7400 is closed for web2 (no answer)"), "{found:?}");
+        assert!(found[1].starts_with("web2: tcp/7400 is closed for web1 (no answer)"), "{found:?}");
+    }
+
+    #[test]
+    fn a_stopped_daemon_differs_from_a_server_that_is_off() {
+        let found = findings(&[("lb1", "web2", DialFailure::Refused)], &["web2"]);
+        assert!(found[0].starts_with("web2: the daemon does not run\n"), "{found:?}");
+        let found = findings(&[("lb1", "web2", DialFailure::NoAnswer)], &["web2"]);
+        assert!(found[0].contains("the server is off, or a firewall is in the way"), "{found:?}");
+        let found = findings(&[], &["web2"]);
+        assert!(found[0].contains("does not answer"), "{found:?}");
+    }
+}

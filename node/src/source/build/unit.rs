@@ -1,0 +1,295 @@
+//! Systemd unit in which a build runs. It keeps the build away from everything on the server that is not public, and leaves most
+//! of the processor to the services.
+
+use std::collections::VecDeque;
+use std::fs::{File, TryLockError};
+use std::path::Path;
+use std::pin::pin;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use baton_protocol::artifact::service::BuildSpec;
+use baton_protocol::id::GroupName;
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader,
+};
+use tokio::process::Child;
+use tokio::time::timeout;
+
+use crate::caller::Caller;
+use crate::exit::{Exit, Failed};
+use crate::host::systemctl::{escaped, systemctl};
+use crate::host::user;
+use crate::service::systemd::Systemd;
+use crate::service::systemd::journal::last_lines;
+use crate::service::systemd::task::TaskState;
+use crate::wall_clock::since_1970;
+
+/// Directory of the files that stay for the next build, below `/var/cache`.
+const CACHE: &str = "baton";
+
+/// Last lines of the output in the message about a failure.
+const LINES: usize = 10;
+
+/// Time for the last output to arrive after a build has ended.
+const OUTPUT_GRACE: Duration = Duration::from_secs(2);
+
+/// Longest line of output that is kept in memory.
+const LINE_BYTES_MAX: u64 = 64 * 1024;
+
+/// Script around the build.
+///
+/// A release has no links to files outside of it. A virtual environment has one to the system's Python, so such links become
+/// copies. The build's own user makes them, because root must not follow a link of the build. systemd counts an end by SIGTERM
+/// as a success, and the trap makes it a failure.
+const SCRIPT: [&str; 4] = [
+    "/bin/sh",
+    "-c",
+    r#"exec 2>&1; trap 'exit 143' TERM; "$@" || exit
+find . -type l -lname '/*' -xtype f -exec sh -c 'cp "$1" "$1~" && mv -f "$1~" "$1"' sh {} \;"#,
+    "sh",
+];
+
+/// Script that waits for the end of this process, and then stops the unit `$0`. It deletes the files in `$1`, unless this process
+/// has said that they are needed.
+const GUARD: &str = r#"trap '' HUP INT TERM; read -r needed; systemctl stop "$0"; systemctl reset-failed "$0"
+[ "$needed" ] || rm -rf -- "$1""#;
+
+/// Limits and restrictions of a build.
+const SETTINGS: [&str; 23] = [
+    // Weights count among the units of one slice, and services are in this one.
+    "Slice=system.slice",
+    "MemoryMax=50%",
+    "OOMScoreAdjust=1000",
+    "TasksMax=4096",
+    "CPUWeight=10",
+    "IOWeight=10",
+    "Nice=10",
+    "TimeoutStopSec=5s",
+    "NoNewPrivileges=yes",
+    "RestrictSUIDSGID=yes",
+    "CapabilityBoundingSet=",
+    "ProtectSystem=strict",
+    "ProtectHome=tmpfs",
+    "ProtectProc=invisible",
+    "ProtectControlGroups=yes",
+    "ProtectKernelTunables=yes",
+    "PrivateTmp=yes",
+    "PrivateDevices=yes",
+    "RemoveIPC=yes",
+    "CacheDirectoryMode=0700",
+    // By the message bus, a build could ask other services to act for it.
+    "InaccessiblePaths=-/run/dbus",
+    "InaccessiblePaths=-/etc/baton",
+    "Environment=LANG=C.UTF-8",
+];
+
+/// Runs a build on the files in `checkout`, which it sees at `directory`. Returns once none of its processes is left.
+///
+/// # Errors
+/// The build has failed. The message has its last lines.
+pub async fn run(
+    caller: &Caller,
+    group: &GroupName,
+    directory: &Path,
+    checkout: &Path,
+    build: &BuildSpec,
+) -> Result<(), Failed> {
+    // No group has an @ in its name, so no service has this unit.
+    let unit = format!("baton-build@{group}.service");
+    let user = user::of_builds(group.as_str());
+    let guard = Guard::start(&unit, checkout)?;
+    user::ensure(&user).map_err(|error| Failed::error(format!("the user {user}: {error}")))?;
+    give(checkout, &user)?;
+    let settings = settings(caller, group, directory, checkout, build);
+    let mut command = tokio::process::Command::new("systemd-run");
+    command.args(["--quiet", "--wait", "--pipe", &format!("--unit={unit}")]);
+    for setting in SETTINGS.into_iter().chain(settings.iter().map(String::as_str)) {
+        command.args(["-p", setting]);
+    }
+    command.arg("--").args(SCRIPT.map(escaped)).args(build.command.iter().map(|it| escaped(it)));
+    let started = Instant::now();
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let running = command.spawn();
+    let mut running = running.map_err(|error| Failed::error(format!("systemd-run: {error}")))?;
+    // The build itself writes to standard output alone, and systemd-run only says why it has not started.
+    let errors = running.stderr.take().map(last_words);
+    let mut lines = VecDeque::new();
+    let ended = match running.stdout.take() {
+        None => running.wait().await,
+        Some(output) => {
+            let mut shown = pin!(show(|line| caller.console.warn(line), output, &mut lines));
+            tokio::select! {
+                () = &mut shown => running.wait().await,
+                ended = running.wait() => {
+                    // A build may have handed its output to a process that goes on.
+                    let _ = timeout(OUTPUT_GRACE, shown).await;
+                    ended
+                }
+            }
+        }
+    };
+    let result = match ended.map_err(Failed::error)?.success() {
+        true => Ok(()),
+        false if started.elapsed() >= build.timeout => {
+            let reason = format!("not done after {} s", build.timeout.as_secs());
+            Err(failure(&reason, lines.into()))
+        }
+        false => Err(explain(&unit, lines.into(), errors).await),
+    };
+    guard.end().await;
+    result
+}
+
+/// Returns what a process has written to its standard error.
+async fn last_words(errors: impl AsyncRead + Unpin) -> String {
+    let mut text = Vec::new();
+    let mut errors = errors.take(LINE_BYTES_MAX);
+    let _ = timeout(OUTPUT_GRACE, errors.read_to_end(&mut text)).await;
+    String::from_utf8_lossy(&text).trim().to_owned()
+}
+
+/// Returns the settings that differ from build to build.
+fn settings(
+    caller: &Caller,
+    group: &GroupName,
+    directory: &Path,
+    checkout: &Path,
+    build: &BuildSpec,
+) -> [String; 9] {
+    let (checkout, directory) = (checkout.display(), directory.display());
+    [
+        format!("User={}", user::of_builds(group.as_str())),
+        format!("RuntimeMaxSec={}ms", build.timeout.as_millis()),
+        // pip, npm, cargo and others keep their downloads in the home directory.
+        format!("CacheDirectory={CACHE}/{group}"),
+        format!("Environment=HOME=/var/cache/{CACHE}/{group}"),
+        // Python then writes bytecode that stays valid on other servers, where the files have other times.
+        format!("Environment=SOURCE_DATE_EPOCH={}", since_1970().as_secs()),
+        format!("InaccessiblePaths=-{}", caller.socket.display()),
+        format!("TemporaryFileSystem={}:ro", caller.data_dir.display()),
+        format!("BindPaths={checkout}:{directory}"),
+        format!("WorkingDirectory={directory}"),
+    ]
+}
+
+/// Prints the output of a build as it comes, and keeps its last lines. Standard output is for results, so this goes to standard
+/// error.
+async fn show(warn: impl Fn(&str), output: impl AsyncRead + Unpin, last: &mut VecDeque<String>) {
+    let mut output = BufReader::new(output);
+    loop {
+        let mut line = Vec::new();
+        let read = (&mut output).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await;
+        if !read.is_ok_and(|bytes| bytes > 0) {
+            return;
+        }
+        let line = String::from_utf8_lossy(&line);
+        // A progress bar writes over its line again and again.
+        let line = line.trim_end().rsplit('\r').next().unwrap_or_default();
+        warn(line);
+        if last.len() == LINES {
+            last.pop_front();
+        }
+        last.push_back(line.to_owned());
+    }
+}
+
+/// Finds out why a build has failed. `errors` are the messages of systemd-run.
+async fn explain(
+    unit: &str,
+    mut lines: Vec<String>,
+    errors: Option<impl Future<Output = String>>,
+) -> Failed {
+    let (reason, invocation) = match Systemd::default().task(unit).await {
+        Ok(TaskState::Failed { invocation, code }) => (format!("exit code {code}"), invocation),
+        Ok(TaskState::Interrupted { invocation, result }) => (in_words(&result), invocation),
+        _ => {
+            let errors = match errors {
+                Some(errors) => errors.await,
+                None => String::new(),
+            };
+            return failure("systemd has not started it", vec![errors]);
+        }
+    };
+    if lines.is_empty() {
+        lines = last_lines(&invocation, LINES).await;
+    }
+    failure(&reason, lines)
+}
+
+/// Returns the message about a failed build. Its first line is short, so that all of it fits into a report to GitHub.
+fn failure(reason: &str, lines: Vec<String>) -> Failed {
+    Failed::refused([vec![format!("the build failed: {reason}")], lines].concat().join("\n"))
+}
+
+/// Describes a unit's `Result`.
+fn in_words(result: &str) -> String {
+    match result {
+        "oom-kill" => "out of memory".to_owned(),
+        result => format!("stopped ({result})"),
+    }
+}
+
+/// Gives the files to a user. Nobody else could reach them so far, so no link can take the place of a directory meanwhile.
+fn give(checkout: &Path, user: &str) -> Result<(), Failed> {
+    let given = Command::new("chown").args(["-hR", &format!("{user}:")]).arg(checkout).output();
+    let given = given.map_err(|error| Failed::error(format!("chown: {error}")))?;
+    let failed = || Failed::error(String::from_utf8_lossy(&given.stderr).trim());
+    given.status.success().then_some(()).ok_or_else(failed)
+}
+
+/// Process that stops the build when this process ends, in whatever way. Until then, no other build of the group can run.
+struct Guard(Child);
+
+impl Guard {
+    fn start(unit: &str, checkout: &Path) -> Result<Self, Failed> {
+        let path = format!("/run/{unit}.lock");
+        let lock = File::create(&path);
+        let lock = lock.map_err(|error| Failed::error(format!("{path}: {error}")))?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => Failed {
+                message:
+                    "another build for this group is under way on this server; wait for its end"
+                        .to_owned(),
+                exit: Exit::Conflict,
+            },
+            TryLockError::Error(error) => Failed::error(format!("{path}: {error}")),
+        })?;
+        // An earlier command may have been killed together with its guard. These fail if there is no such unit.
+        let _ = systemctl(&["stop", unit]).and_then(|()| systemctl(&["reset-failed", unit]));
+        let guard = tokio::process::Command::new("sh")
+            .args(["-c", GUARD, unit])
+            .arg(checkout)
+            .stdin(Stdio::piped())
+            // The lock is held as long as any process has the file open.
+            .stdout(lock)
+            .stderr(Stdio::null())
+            .process_group(0)
+            .spawn();
+        guard.map(Self).map_err(|error| Failed::error(format!("sh: {error}")))
+    }
+
+    /// Stops what is left of the build, and keeps its files.
+    async fn end(mut self) {
+        // These fail only if somebody has killed the guard. The build has ended in any case.
+        if let Some(mut input) = self.0.stdin.take() {
+            let _ = input.write_all(b"needed\n").await;
+        }
+        let _ = self.0.wait().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_last_lines_are_kept_and_progress_bars_only_once() {
+        let output: String = (0..20).map(|number| format!("line {number}\n")).collect();
+        let output = format!("{output}10 %\r100 %\nlast");
+        let mut lines = VecDeque::new();
+        show(|_| {}, output.as_bytes(), &mut lines).await;
+        assert_eq!(lines.len(), LINES);
+        assert_eq!(lines.iter().skip(7).collect::<Vec<_>>(), ["line 19", "100 %", "last"]);
+    }
+}

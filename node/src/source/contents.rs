@@ -1,0 +1,130 @@
+//! Files that a working copy often has, and that do not belong into a release: pointers of Git LFS, and secrets in `.env`.
+
+use std::fs;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use super::git;
+use crate::exit::Failed;
+use crate::store::HISTORY;
+
+/// First words of a pointer, and the sizes that pointers have (git-lfs, `docs/spec.md`). Only files of such a size are opened.
+const POINTER: &[u8] = b"version https://git-lfs.github.com/spec/v1";
+const POINTER_BYTES: std::ops::Range<u64> = 120..200;
+
+/// Entries of a directory that are looked at. No release has more.
+const ENTRIES_MAX: usize = 1_000_000;
+
+/// Paths that a message names.
+const NAMED_MAX: usize = 3;
+
+/// Endings of files that show which variables to set, and hold no values.
+const TEMPLATES: [&str; 5] = ["example", "sample", "template", "dist", "defaults"];
+
+/// Directories with other people's packages. Their `.env` files hold no secrets of this project, and their pointers are none
+/// that its checkout could fetch.
+const PACKAGES: [&str; 3] = ["node_modules", "vendor", "site-packages"];
+
+/// Suspicious paths below a directory.
+#[derive(Debug, Default)]
+pub struct Contents {
+    /// Pointers of Git LFS.
+    pub pointers: Vec<PathBuf>,
+    settings: Vec<PathBuf>,
+    histories: Vec<PathBuf>,
+}
+
+impl Contents {
+    /// Looks through a directory. Packing names a path that cannot be read, so this skips it.
+    pub fn of(directory: &Path) -> Self {
+        let (mut found, mut open, mut room) = (Self::default(), vec![PathBuf::new()], ENTRIES_MAX);
+        while let Some(parent) = open.pop() {
+            let entries = fs::read_dir(directory.join(&parent)).into_iter().flatten().flatten();
+            for entry in entries.take(room) {
+                room -= 1;
+                let (path, Ok(kind)) = (parent.join(entry.file_name()), entry.file_type()) else {
+                    continue;
+                };
+                if entry.file_name() == HISTORY {
+                    found.histories.extend((path != Path::new(HISTORY)).then_some(path));
+                } else if kind.is_dir() {
+                    open.push(path);
+                } else if kind.is_file() && is_pointer(&entry) {
+                    found.pointers.push(path);
+                } else if kind.is_file() && holds_settings(&path) {
+                    found.settings.push(path);
+                }
+            }
+        }
+        found
+    }
+}
+
+fn is_pointer(entry: &fs::DirEntry) -> bool {
+    let mut start = [0; POINTER.len()];
+    entry.metadata().is_ok_and(|file| POINTER_BYTES.contains(&file.len()))
+        && fs::File::open(entry.path()).and_then(|mut file| file.read_exact(&mut start)).is_ok()
+        && start == POINTER
+}
+
+/// Recognizes `.env`, `.env.production` and `production.env`.
+fn holds_settings(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    (name.ends_with(".env") || name.starts_with(".env."))
+        && !name.split('.').any(|part| TEMPLATES.contains(&part))
+        && !is_in_package(path)
+}
+
+fn is_in_package(path: &Path) -> bool {
+    path.iter().any(|part| PACKAGES.iter().any(|it| part == *it))
+}
+
+/// Returns the warnings about a directory that is to be released as it is.
+///
+/// # Errors
+/// The directory has pointers of Git LFS in place of files.
+pub fn check(directory: &Path) -> Result<Vec<String>, Failed> {
+    let Contents { pointers, mut settings, histories } = Contents::of(directory);
+    let (foreign, own): (Vec<_>, _) = pointers.into_iter().partition(|path| is_in_package(path));
+    let (missing, plain) = git::split_by_lfs(directory, own);
+    if !missing.is_empty() {
+        return Err(Failed::refused(format!(
+            "the directory has pointers of Git LFS in place of the real files: {}. Run git lfs pull in the checkout, and build again. In GitHub Actions, give \
+             actions/checkout the input lfs: true",
+            named(&missing)
+        )));
+    }
+    settings.retain(|path| !git::is_tracked(directory, path));
+    let mut warnings = Vec::from_iter(pointer_warning(&[plain, foreign].concat()));
+    if !settings.is_empty() {
+        warnings.push(format!(
+            "the release contains {}, which git does not track. Every server of the mesh gets these files, and the service may \
+             serve them. If they hold secrets, move them out of the directory, and name them as env_file in node.toml",
+            named(&settings)
+        ));
+    }
+    if !histories.is_empty() {
+        warnings.push(format!("the release leaves out the data of git: {}", named(&histories)));
+    }
+    Ok(warnings)
+}
+
+/// Returns a warning about pointers that may be there on purpose.
+pub fn pointer_warning(pointers: &[PathBuf]) -> Option<String> {
+    (!pointers.is_empty()).then(|| {
+        format!(
+            "the release contains pointers of Git LFS, and not their files: {}",
+            named(pointers)
+        )
+    })
+}
+
+/// Names the first paths, and counts the others.
+pub fn named(paths: &[PathBuf]) -> String {
+    let mut names: Vec<_> = paths.iter().map(|path| path.display().to_string()).collect();
+    names.sort();
+    match names.split_at_checked(NAMED_MAX) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}

@@ -1,0 +1,203 @@
+//! Directory with one image, as `docker save` or the OCI image specification lays it out.
+
+use std::fs::File;
+use std::io::{BufReader, Read as _};
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::source::checksum::Checksum;
+use crate::store::image::LAYERS_MAX;
+
+/// Largest manifest or configuration in bytes. Registries accept no more.
+const JSON_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// Indexes that may lie above a manifest. `docker buildx` writes two.
+const DEPTH_MAX: usize = 4;
+
+/// Files of an image.
+#[derive(Debug)]
+pub(super) struct Layout {
+    pub(super) config: PathBuf,
+    /// Layers, the lowest first, each with its digest without compression.
+    pub(super) layers: Vec<(PathBuf, Checksum)>,
+    pub(super) tag: Option<String>,
+}
+
+/// Entry in the `manifest.json` of `docker save`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Saved {
+    config: String,
+    layers: Vec<String>,
+    repo_tags: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Document {
+    Index { manifests: Vec<Descriptor> },
+    Manifest { config: Descriptor, layers: Vec<Descriptor> },
+}
+
+#[derive(Deserialize)]
+struct Descriptor {
+    digest: String,
+    platform: Option<Platform>,
+    annotations: Option<Annotations>,
+}
+
+#[derive(Deserialize)]
+struct Platform {
+    os: String,
+}
+
+#[derive(Deserialize)]
+struct Annotations {
+    #[serde(rename = "org.opencontainers.image.ref.name")]
+    name: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Config {
+    rootfs: RootFiles,
+}
+
+#[derive(Deserialize)]
+struct RootFiles {
+    diff_ids: Vec<String>,
+}
+
+impl Descriptor {
+    fn path(&self) -> String {
+        format!("blobs/{}", self.digest.replace(':', "/"))
+    }
+}
+
+impl Layout {
+    pub(super) fn read(directory: &Path) -> Result<Self, String> {
+        let directory = &directory.canonicalize().map_err(|error| error.to_string())?;
+        let saved = match inside(directory, "manifest.json") {
+            Ok(manifest) => only(read_json(&manifest)?)?,
+            Err(_) if directory.join("index.json").exists() => follow_index(directory)?,
+            Err(_) => {
+                return Err(
+                    "is no image. Write one with docker save, not with docker export".to_owned()
+                );
+            }
+        };
+        let config = inside(directory, &saved.config)?;
+        let digests = read_json::<Config>(&config)?.rootfs.diff_ids;
+        if digests.len() != saved.layers.len() || digests.len() > LAYERS_MAX {
+            return Err(format!(
+                "has {} layers, and its configuration names {}",
+                saved.layers.len(),
+                digests.len()
+            ));
+        }
+        let layers = saved
+            .layers
+            .iter()
+            .zip(digests)
+            .map(|(path, digest)| Ok((inside(directory, path)?, digest.parse()?)));
+        let tag = saved.repo_tags.iter().flatten().find_map(|name| name.rsplit(':').next());
+        Ok(Self {
+            config,
+            layers: layers.collect::<Result<_, String>>()?,
+            tag: tag.map(str::to_owned),
+        })
+    }
+}
+
+fn follow_index(directory: &Path) -> Result<Saved, String> {
+    let (mut path, mut names) = ("index.json".to_owned(), Vec::new());
+    for _ in 0..=DEPTH_MAX {
+        match read_json(&inside(directory, &path)?)? {
+            Document::Manifest { config, layers } => {
+                return Ok(Saved {
+                    config: config.path(),
+                    layers: layers.iter().map(Descriptor::path).collect(),
+                    repo_tags: Some(names),
+                });
+            }
+            Document::Index { mut manifests } => {
+                // Attestations have the system "unknown".
+                manifests.retain(|it| {
+                    it.platform.as_ref().is_none_or(|platform| platform.os == "linux")
+                });
+                let next = only(manifests)?;
+                path = next.path();
+                names.extend(next.annotations.and_then(|it| it.name));
+            }
+        }
+    }
+    Err("its index leads to no image".to_owned())
+}
+
+fn only<T>(images: Vec<T>) -> Result<T, String> {
+    let refusal = |all: Vec<T>| {
+        format!(
+            "holds {} images. Save only one: name its tag, as in shop:latest, and build it only for the platform of the servers",
+            all.len()
+        )
+    };
+    <[T; 1]>::try_from(images).map(|[image]| image).map_err(refusal)
+}
+
+/// Returns the path of a file in the directory. An archive could name any file of this machine, or link to it.
+fn inside(directory: &Path, name: &str) -> Result<PathBuf, String> {
+    let path = directory
+        .join(name)
+        .canonicalize()
+        .ok()
+        .filter(|it| it.starts_with(directory) && it.is_file());
+    path.ok_or_else(|| format!("has no file {name}"))
+}
+
+/// Reads a manifest or a configuration.
+pub fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
+    let name = path.file_name().unwrap_or_default().display();
+    let file = File::open(path).map_err(|error| format!("{name}: {error}"))?;
+    serde_json::from_reader(BufReader::new(file).take(JSON_BYTES_MAX))
+        .map_err(|error| format!("{name}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(files: &[(&str, &str)]) -> Result<Layout, String> {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir(directory.path().join("blobs")).unwrap();
+        files
+            .iter()
+            .for_each(|(name, text)| std::fs::write(directory.path().join(name), text).unwrap());
+        Layout::read(directory.path())
+    }
+
+    #[test]
+    fn an_attestation_is_no_second_image() {
+        let layout = read(&[
+            (
+                "index.json",
+                r#"{"manifests":[{"digest":"a","annotations":{"org.opencontainers.image.ref.name":"v2"}}]}"#,
+            ),
+            (
+                "blobs/a",
+                r#"{"manifests":[{"digest":"x","platform":{"os":"unknown"}},{"digest":"b","platform":{"os":"linux"}}]}"#,
+            ),
+            ("blobs/b", r#"{"config":{"digest":"c"},"layers":[]}"#),
+            ("blobs/c", r#"{"rootfs":{"diff_ids":[]}}"#),
+        ]);
+        assert_eq!(layout.unwrap().tag.unwrap(), "v2");
+    }
+
+    #[test]
+    fn files_outside_and_loops_are_refused() {
+        let outside = read(&[("manifest.json", r#"[{"Config":"/etc/passwd","Layers":[]}]"#)]);
+        assert_eq!(outside.unwrap_err(), "has no file /etc/passwd");
+        let endless = read(&[("index.json", r#"{"manifests":[{"digest":"../index.json"}]}"#)]);
+        assert_eq!(endless.unwrap_err(), "its index leads to no image");
+    }
+}

@@ -1,0 +1,166 @@
+//! Images as the source of releases: from an engine of this machine, an archive or an OCI layout.
+//!
+//! * `layout`: finds the configuration and the layers in a directory
+
+mod layout;
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read as _};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use baton_protocol::artifact::service;
+use baton_protocol::id::Version;
+use serde_json::Value;
+
+use super::archive::{Archive, Format};
+use super::checksum::Checksum;
+use super::temporary_directory;
+use crate::exit::Failed;
+use crate::host::engine::Engine;
+use crate::store::image::{config_file, layer, layer_files};
+use crate::store::read_service_file;
+use layout::Layout;
+pub use layout::read_json;
+
+/// Image to release, if one is named.
+#[derive(Clone, Debug, Default)]
+pub struct ImageChoice {
+    /// Image to release: its name in Docker or podman on this machine, a file of `docker save`, or an OCI layout. Only
+    /// baton.toml is then taken from the directory, by default the present one.
+    pub image: Option<String>,
+    /// Engine that has the image, if both have one of this name: docker or podman.
+    pub engine: Option<Engine>,
+}
+
+/// Smallest `baton.toml` for an image.
+const LEAST_FILE: &str =
+    "service = \"shop\"\n[container]\nport = 80\n[ready]\nhttp = \"http://127.0.0.1:${port}/\"";
+
+/// First bytes of a compressed layer, and the program that unpacks it.
+const COMPRESSIONS: [(&[u8], &str); 2] = [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd")];
+
+/// Refuses a directory whose `baton.toml` cannot run an image. People know the directory as `named`.
+pub fn check_definition(directory: &Path, named: &str) -> Result<(), Failed> {
+    let text = read_service_file(directory).map_err(Failed::refused)?.unwrap_or_default();
+    let file = service::parse(&text)
+        .map_err(|error| Failed::refused(format!("{named}/baton.toml: {error}")))?;
+    match file.spec.and_then(|spec| spec.container) {
+        Some(_) => Ok(()),
+        None => Err(Failed::refused(format!(
+            "an image needs {named}/baton.toml with a section [container]. A minimal one:\n\n{LEAST_FILE}"
+        ))),
+    }
+}
+
+/// Returns the only engine that has an `image` or a `container` of this name, with its description.
+pub async fn inspect(
+    chosen: Option<Engine>,
+    kind: &str,
+    name: &str,
+) -> Result<(Engine, Value), Failed> {
+    let (mut found, mut reasons) = (Vec::new(), Vec::new());
+    for engine in Engine::ALL.into_iter().filter(|engine| chosen.is_none_or(|it| it == *engine)) {
+        match engine.ask(&[kind, "inspect", "--", name]).await {
+            Ok(text) => {
+                let [described]: [Value; 1] = serde_json::from_str(&text).map_err(Failed::error)?;
+                found.push((engine, described));
+            }
+            Err(reason) => reasons.push(reason),
+        }
+    }
+    // The command docker can be another name for podman, which comes last.
+    match (found.pop(), found.pop()) {
+        (Some((_, one)), Some((_, other))) if one.get("Id") != other.get("Id") => {
+            Err(Failed::refused(format!(
+                "both engines have the {kind} {name}: add --engine docker, or --engine podman"
+            )))
+        }
+        (Some(found), _) => Ok(found),
+        (None, _) => Err(Failed::refused(format!(
+            "this machine has no {kind} {name}, and baton pulls nothing:\n  {}",
+            reasons.join("\n  ")
+        ))),
+    }
+}
+
+/// Adds an image to the files of a release. Returns the version that the image suggests: its tag, or else its id.
+pub async fn add(image: &str, engine: Option<Engine>, tree: &Path) -> Result<Version, Failed> {
+    let scratch = temporary_directory()?;
+    let layout = Layout::read(&directory_of(image, engine, scratch.path()).await?);
+    let layout = layout.map_err(|why| Failed::refused(format!("{image}: {why}")))?;
+    let id = write(&layout, tree, scratch.path())
+        .map_err(|error| Failed::error(format!("{image}: {error}")))?;
+    let tag = layout.tag.filter(|tag| tag != "latest").and_then(|tag| tag.parse().ok());
+    tag.map_or_else(|| format!("{:.12}", id.to_string()).parse().map_err(Failed::error), Ok)
+}
+
+/// Returns a directory with the image. An archive is unpacked below `scratch`.
+async fn directory_of(
+    image: &str,
+    engine: Option<Engine>,
+    scratch: &Path,
+) -> Result<PathBuf, Failed> {
+    let (path, saved, unpacked) =
+        (Path::new(image), scratch.join("saved.tar"), scratch.join("unpacked"));
+    // A directory with sources often has the name of its image.
+    if path.join("oci-layout").exists() {
+        return Ok(path.to_owned());
+    }
+    let archive = if path.is_file() {
+        path.canonicalize().map_err(Failed::error)? // for tar, a name with a colon is on another host
+    } else {
+        inspect(engine, "image", image)
+            .await?
+            .0
+            .save(image, &saved)
+            .await
+            .map_err(Failed::error)?;
+        saved.clone()
+    };
+    std::fs::create_dir(&unpacked).map_err(Failed::error)?;
+    Archive::open(&archive, Format::of(".tar")?)?.unpack(&unpacked)?;
+    let _ = std::fs::remove_file(saved); // makes room early
+    Ok(unpacked)
+}
+
+/// Writes the files of an image, and returns its id.
+fn write(layout: &Layout, tree: &Path, scratch: &Path) -> io::Result<Checksum> {
+    let config = config_file(tree);
+    config.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    std::fs::write(&config, std::fs::read(&layout.config)?)?;
+    for (number, (stored, digest)) in layout.layers.iter().enumerate() {
+        let plain = uncompressed(stored, scratch)?;
+        if Checksum::of(&plain)? != *digest {
+            return Err(io::Error::other(format!(
+                "the layer {digest} is damaged: save the image again"
+            )));
+        }
+        let [headers, contents] =
+            layer_files(tree, number).map(|path| File::create(path).map(BufWriter::new));
+        layer::split(&mut BufReader::new(File::open(plain)?), &mut headers?, &mut contents?)?;
+    }
+    Checksum::of(&config)
+}
+
+/// Returns the path of a layer without compression. With it, one changed file would change all chunks after it.
+fn uncompressed(layer: &Path, scratch: &Path) -> io::Result<PathBuf> {
+    let mut first = Vec::new();
+    File::open(layer)?.take(4).read_to_end(&mut first)?;
+    let Some((_, program)) = COMPRESSIONS.iter().find(|(magic, _)| first.starts_with(magic)) else {
+        return Ok(layer.to_owned());
+    };
+    let plain = scratch.join("layer.tar");
+    let ended = Command::new(program)
+        .arg("-dc")
+        .stdin(File::open(layer)?)
+        .stdout(File::create(&plain)?)
+        .output();
+    let ended = ended
+        .map_err(|error| io::Error::other(format!("{program}: {error}: apt install {program}")))?;
+    ended
+        .status
+        .success()
+        .then_some(plain)
+        .ok_or_else(|| io::Error::other(String::from_utf8_lossy(&ended.stderr).trim()))
+}

@@ -1,0 +1,161 @@
+//! Sources of releases: directories, release files, commits, assets and images.
+
+pub mod archive;
+pub mod asset;
+pub mod build;
+pub mod checksum;
+pub mod contents;
+pub mod definition;
+pub mod git;
+pub mod github;
+pub mod image;
+
+use std::path::{Path, PathBuf};
+
+use asset::AssetChoice;
+use baton_protocol::artifact::origin::Origin;
+use baton_protocol::id::{GroupName, Version};
+use git::{Checkout, Repository};
+use image::ImageChoice;
+use tempfile::TempDir;
+
+use crate::caller::Caller;
+use crate::exit::Failed;
+use crate::store::image::archive_in;
+use crate::store::{SERVICE_FILE, read_service_file};
+
+/// Directory of temporary checkouts. The system itself removes what an interrupted command leaves there.
+pub const CHECKOUTS: &str = "/var/tmp";
+
+/// Files that are to become a release.
+pub struct Source {
+    /// Absolute path of a directory or a release file. The node may have another working directory than this command.
+    pub path: PathBuf,
+    /// Commit that the directory contains, if known.
+    pub origin: Option<Origin>,
+    /// Version that the commit suggests.
+    pub version: Option<Version>,
+    /// Whether these are the files of a commit, which may need a build.
+    pub is_commit: bool,
+    /// Directory that vanishes after the release is packed.
+    _checkout: Option<TempDir>,
+}
+
+impl Source {
+    /// Finds a directory or a file of this machine.
+    pub fn here(what: &str) -> Result<Self, Failed> {
+        let path = absolute(what)?;
+        let origin = path.is_dir().then(|| git::origin_of(&path)).flatten();
+        Ok(Self { path, origin, version: None, is_commit: false, _checkout: None })
+    }
+
+    /// Finds a directory or a file. Fetches a commit or an asset if `what` names a repository.
+    pub fn find(caller: &Caller, what: &str, asset: &AssetChoice) -> Result<Self, Failed> {
+        let Some(repository) = Repository::parse(what) else {
+            asset.refuse_for(what)?;
+            return Self::here(what);
+        };
+        Self::fetch(caller, &asset.authorize(repository)?, asset)
+    }
+
+    /// Returns the files for an image instead, if one is named or lies in the directory. Its `baton.toml` is that of this source, or else that of the
+    /// release that `group` runs.
+    pub async fn with_image(
+        self,
+        caller: &Caller,
+        arguments: &ImageChoice,
+        group: Option<&GroupName>,
+    ) -> Result<Self, Failed> {
+        let brought =
+            archive_in(&self.path).filter(|_| image::check_definition(&self.path, "").is_ok());
+        let Some(name) =
+            &arguments.image.clone().or(brought.map(|path| path.display().to_string()))
+        else {
+            return Ok(self);
+        };
+        let directory = temporary_directory()?;
+        let path = directory.path().to_owned();
+        if let Some(text) = read_service_file(&self.path).map_err(Failed::refused)? {
+            std::fs::write(path.join(SERVICE_FILE), text).map_err(Failed::error)?;
+        } else if let Some(group) = group
+            && let Some(from) = definition::complete(caller, group, &path).await?
+        {
+            caller.tell(|| {
+                format!(
+                    "using the baton.toml of release {from}, as {} has none",
+                    self.path.display()
+                )
+            });
+        }
+        image::check_definition(&path, &self.path.to_string_lossy())?;
+        caller.tell(|| format!("reading the image {name}"));
+        let version = self.version.or(Some(image::add(name, arguments.engine, &path).await?));
+        Ok(Self {
+            path,
+            origin: self.origin,
+            version,
+            is_commit: false,
+            _checkout: Some(directory),
+        })
+    }
+
+    /// Refuses a directory with pointers of Git LFS, and warns of other files that nobody means to release as `version`. The files
+    /// of a commit were checked when they were fetched.
+    pub fn check(&self, caller: &Caller, version: Option<&Version>) -> Result<(), Failed> {
+        if self.is_commit || !self.path.is_dir() {
+            return Ok(());
+        }
+        let mut warnings = contents::check(&self.path)?;
+        let named = version.and_then(|version| git::commit_named(&self.path, version.as_str()));
+        if let (Some(named), Some(origin)) = (named, &self.origin)
+            && named != origin.commit
+        {
+            warnings.push(format!(
+                "the version names the commit {named}, but these files are from {}. To go back to an earlier release, deploy its \
+                 version without a directory",
+                origin.commit
+            ));
+        }
+        warnings.iter().for_each(|warning| caller.console.warn(&format!("warning: {warning}")));
+        Ok(())
+    }
+
+    /// Fetches a commit, or the asset of a release.
+    pub fn fetch(
+        caller: &Caller,
+        repository: &Repository,
+        asset: &AssetChoice,
+    ) -> Result<Self, Failed> {
+        let Some(name) = &asset.asset else { return Self::check_out(caller, repository) };
+        let directory = temporary_directory()?;
+        let (path, checkout) = asset.fetch(caller, repository, name, directory.path())?;
+        let (origin, version) = (Some(checkout.origin), Some(checkout.version));
+        Ok(Self { path, origin, version, is_commit: false, _checkout: Some(directory) })
+    }
+
+    /// Fetches a commit.
+    fn check_out(caller: &Caller, repository: &Repository) -> Result<Self, Failed> {
+        caller.tell(|| format!("fetching {repository}"));
+        let checkout = temporary_directory()?;
+        // A build gets these files. The directory above stays closed to everybody but root.
+        let path = checkout.path().join("files");
+        std::fs::create_dir(&path).map_err(Failed::error)?;
+        let Checkout { origin, version, warning } = repository.check_out(&path)?;
+        warning.inspect(|warning| caller.console.warn(&format!("warning: {warning}")));
+        caller.tell(|| format!("commit {} by {}", origin.commit, origin.author));
+        let (origin, version) = (Some(origin), Some(version));
+        Ok(Self { path, origin, version, is_commit: true, _checkout: Some(checkout) })
+    }
+}
+
+/// Makes a directory that vanishes when it is dropped.
+pub fn temporary_directory() -> Result<TempDir, Failed> {
+    let directory = tempfile::Builder::new().prefix("baton-checkout-").tempdir_in(CHECKOUTS);
+    directory.map_err(|error| Failed::refused(format!("{CHECKOUTS}: {error}")))
+}
+
+/// Returns the full path of a file that exists.
+pub fn absolute(what: &str) -> Result<PathBuf, Failed> {
+    let path = Path::new(what).canonicalize();
+    path.map_err(|error| Failed::refused(format!("{what}: {error}")))
+}
