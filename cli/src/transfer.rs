@@ -101,7 +101,7 @@ const KEEP_EVERY: Duration = Duration::from_secs(5);
 pub async fn keep(shared: &Shared, request: &FetchRequest) -> Infallible {
     loop {
         tokio::time::sleep(KEEP_EVERY).await;
-        let _ = shared.client().post::<Fetch>("/v1/transfers", request).await;
+        let _ = shared.client().fetch(request).await;
     }
 }
 
@@ -113,7 +113,7 @@ pub async fn fetch(
 ) -> Result<(Transfer, PathBuf), Failed> {
     let mut view = TransferView::new(shared.output);
     loop {
-        let Fetch { transfer, directory } = shared.client().post("/v1/transfers", request).await?;
+        let Fetch { transfer, directory } = shared.client().fetch(request).await?;
         if let Some(directory) = directory {
             return Ok((transfer, directory));
         }

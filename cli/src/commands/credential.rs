@@ -110,7 +110,7 @@ async fn create(shared: &Shared, name: KeyName, rights: Rights, ttl: Option<Dura
 }
 
 async fn list(shared: &Shared) -> Outcome {
-    let credentials: Vec<CredentialView> = shared.client().get("/v1/credentials").await?;
+    let credentials = shared.client().credentials().await?;
     show(shared.output, &credentials, |credentials| {
         let row = |it: &CredentialView| {
             vec![
@@ -131,7 +131,7 @@ async fn list(shared: &Shared) -> Outcome {
 
 async fn revoke(shared: &Shared, which: &str) -> Outcome {
     let root = token::mesh_key(&shared.caller())?;
-    let all: Vec<CredentialView> = shared.client().get("/v1/credentials").await?;
+    let all = shared.client().credentials().await?;
     let is_meant = |it: &&CredentialView| {
         !it.is_revoked && (it.name == which || (which.len() >= 4 && it.key.starts_with(which)))
     };

@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use baton_node::api::monitoring::{EventId, NumberedEvent};
+use baton_node::api::request::After;
 use baton_node::api::view::{first_line, local_time};
 use baton_node::exit::{Exit, Failed, Outcome};
 use http_body_util::BodyExt as _;
@@ -37,7 +38,7 @@ pub struct Arguments {
 
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let mut last = EventId(arguments.after);
-    let past: Vec<NumberedEvent> = shared.client().get(&format!("/v1/events?after={last}")).await?;
+    let past = shared.client().events(&After { after: Some(last) }).await?;
     if !arguments.follow {
         past.iter().all(|event| print(shared.output, event));
         return Ok(Exit::Done);
@@ -64,7 +65,7 @@ enum End {
 }
 
 async fn follow(shared: &Shared, last: &mut EventId) -> Result<End, Failed> {
-    let mut body = shared.client().stream(&format!("/v1/events/stream?after={last}")).await?;
+    let mut body = shared.client().event_stream(&After { after: Some(*last) }).await?;
     let mut unread = Vec::new();
     while let Some(Ok(frame)) = body.frame().await {
         unread.extend(frame.into_data().unwrap_or_default());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use baton_node::api::export::Export;
 use baton_node::api::request::FetchRequest;
-use baton_node::api::view::{ReleaseView, Transfer};
+use baton_node::api::view::ReleaseView;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::succession::archive::Writer;
 use serde_json::json;
@@ -30,7 +30,7 @@ pub struct Arguments {
 }
 
 pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
-    let export: Export = shared.client().get("/v1/export").await?;
+    let export = shared.client().export().await?;
     if export.index.nodes.is_empty() {
         return Err(Failed::refused("this server is in no mesh yet"));
     }
@@ -44,7 +44,7 @@ pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
         .map_err(cannot_write)?;
     let handle = partial.reopen().map_err(cannot_write)?;
     let mut writer = Writer::begin(handle, &file, &export).map_err(Failed::error)?;
-    let here: Vec<Transfer> = shared.client().get("/v1/transfers").await?;
+    let here = shared.client().transfers().await?;
     let is_kept = |it: &&ReleaseView| {
         export.kept.contains(&it.id) || here.iter().any(|copy| copy.staged && copy.release == it.id)
     };

@@ -1,6 +1,6 @@
 //! `baton gate`: measures a gate once, to try its configuration.
 
-use baton_node::api::view::{GateState, GateView};
+use baton_node::api::view::GateState;
 use baton_node::exit::{Exit, Outcome};
 use baton_protocol::id::{GateName, GroupName};
 
@@ -26,8 +26,7 @@ pub struct Arguments {
 /// Measures the gate.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let Arguments { gate, group } = arguments;
-    let path = format!("/v1/groups/{group}/gates/{gate}");
-    let view: GateView = shared.client().post(&path, &()).await?;
+    let view = shared.client().measure_gate(&group, &gate).await?;
     show(shared.output, &view, gate_in_words);
     Ok(match view.state {
         GateState::Passed => Exit::Done,

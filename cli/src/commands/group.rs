@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use baton_node::api::request::{Accepted, GroupRequest};
-use baton_node::api::view::GroupView;
+use baton_node::api::request::GroupRequest;
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
@@ -88,7 +87,7 @@ pub struct SetArguments {
 pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let client = shared.client();
     let Command::Set(arguments) = command else {
-        let groups: Vec<GroupView> = client.get("/v1/groups").await?;
+        let groups = client.groups().await?;
         show(shared.output, &groups, |groups| groups_table(groups));
         return Ok(Exit::Done);
     };
@@ -107,9 +106,8 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         freeze: arguments.freeze.as_deref().map(windows).transpose()?,
         time_zone: arguments.time_zone,
     };
-    let path = format!("/v1/groups/{}", arguments.group);
-    let _: Accepted = client.post(&path, &GroupRequest { change, person: person() }).await?;
-    let groups: Vec<GroupView> = client.get("/v1/groups").await?;
+    client.set_group(&arguments.group, &GroupRequest { change, person: person() }).await?;
+    let groups = client.groups().await?;
     let set: Vec<_> = groups.into_iter().filter(|it| it.name == arguments.group.as_str()).collect();
     show(shared.output, &set, |groups| groups_table(groups));
     if let Some(time) = arguments.min_healthy {

@@ -1,7 +1,6 @@
 //! `baton init`: founds a mesh.
 
 use baton_node::admission::token;
-use baton_node::api::view::Status;
 use baton_node::caller::daemon;
 use baton_node::disk::STATE_FILE;
 use baton_node::exit::{Exit, Failed, Outcome};
@@ -64,7 +63,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 
 /// Returns whether the daemon answers.
 async fn answers(shared: &Shared) -> bool {
-    shared.client().get::<Status>("/v1/status").await.is_ok()
+    shared.client().status().await.is_ok()
 }
 
 /// Returns whether this server has founded the mesh already.

@@ -1,7 +1,7 @@
 //! `baton level`: shows or raises the level of the mesh.
 
-use baton_node::api::request::{Accepted, ByPerson};
-use baton_node::api::view::{LevelView, Status};
+use baton_node::api::request::ByPerson;
+use baton_node::api::view::LevelView;
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::level::Level;
@@ -35,7 +35,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         None => {}
         Some(Command::Raise) => {
             present(shared).await?;
-            shared.client().post::<Accepted>("/v1/level", &ByPerson { person: person() }).await?;
+            shared.client().raise_level(&ByPerson { person: person() }).await?;
         }
         Some(Command::Highest) => {
             print_line(&Level::HIGHEST.to_string());
@@ -47,7 +47,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 }
 
 async fn present(shared: &Shared) -> Result<LevelView, Failed> {
-    let level = shared.client().get::<Status>("/v1/status").await?.level;
+    let level = shared.client().status().await?.level;
     level.ok_or_else(|| {
         Failed::refused("the daemon of this server is older than this command: baton upgrade FILE")
     })

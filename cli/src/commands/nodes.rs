@@ -2,8 +2,8 @@
 
 use baton_node::admission::token;
 use baton_node::api::client::Client;
-use baton_node::api::request::{Accepted, ByPerson, QuarantineRequest, RightsRequest};
-use baton_node::api::view::{NodeView, PermitView, Status};
+use baton_node::api::request::{ByPerson, QuarantineRequest, RightsRequest};
+use baton_node::api::view::{NodeView, Status};
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::id::{GroupName, NodeName};
@@ -71,7 +71,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let client = shared.client();
     match arguments.command {
         None => {
-            let nodes: Vec<NodeView> = client.get("/v1/nodes").await?;
+            let nodes = client.nodes().await?;
             show(shared.output, &nodes, |nodes| in_rows(nodes));
         }
         Some(Command::Remove { node }) => {
@@ -91,13 +91,12 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
                 ServerRights { groups: token::only(&groups), balancers: token::only(&balancers) };
             let text = format!("{node} may also take part in {rights}");
             let request = RightsRequest { rights, person: person() };
-            let _: Accepted = client.post(&format!("/v1/nodes/{node}/rights"), &request).await?;
+            client.extend_rights(&node, &request).await?;
             done(shared.output, json!({"node": node}), &text);
         }
         Some(Command::Quarantine { node, group, end }) => {
             let request = QuarantineRequest { group: group.clone(), on: !end, person: person() };
-            let path = format!("/v1/nodes/{node}/quarantine");
-            let _: Accepted = client.post(&path, &request).await?;
+            client.quarantine(&node, &request).await?;
             let word = if end { "counts again in" } else { "is out of the count of" };
             let told = json!({"node": node, "group": group, "quarantined": !end});
             done(shared.output, told, &format!("{node} {word} {group}"));
@@ -109,7 +108,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 /// Removes a node. Returns whether the mesh has no quorum to record that, so that its servers have only cut off the node.
 async fn remove(client: &Client, node: &NodeName) -> Result<bool, Failed> {
     let request = ByPerson { person: person() };
-    let accepted: Accepted = client.delete(&format!("/v1/nodes/{node}"), &request).await?;
+    let accepted = client.remove_node(&node, &request).await?;
     Ok(accepted.waits_for_quorum)
 }
 
@@ -124,8 +123,8 @@ struct Replaced {
 
 async fn replace(shared: &Shared, name: &NodeName) -> Result<(), Failed> {
     let client = shared.client();
-    let status: Status = client.get("/v1/status").await?;
-    let nodes: Vec<NodeView> = client.get("/v1/nodes").await?;
+    let status = client.status().await?;
+    let nodes = client.nodes().await?;
     let node = nodes.iter().find(|node| node.name == name.as_str());
     let node = node.ok_or_else(|| Failed::refused(format!("there is no node {name}")))?;
     check_dead(&status, node)?;
@@ -137,7 +136,7 @@ async fn replace(shared: &Shared, name: &NodeName) -> Result<(), Failed> {
         }
         false => None,
     };
-    let permits: Vec<PermitView> = client.get("/v1/permits").await?;
+    let permits = client.permits().await?;
     let permit = permits.into_iter().find(|permit| permit.node == name.as_str());
     if remove(&client, name).await? {
         let text = format!(

@@ -20,7 +20,7 @@ pub struct Arguments {}
 
 pub async fn run(shared: &Shared) -> Outcome {
     let request = ByPerson { person: person() };
-    let trials: Vec<Trial> = shared.client().post("/v1/notifications/trials", &request).await?;
+    let trials = shared.client().try_notifications(&request).await?;
     if trials.is_empty() {
         return Err(Failed::refused(
             "this server has no destination: add [notifications.NAME] to /etc/baton/node.toml (see baton node \

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead as _, IsTerminal as _};
 use std::time::{Duration, Instant};
 
-use baton_node::api::request::{Accepted, TakeoverRequest};
-use baton_node::api::view::{NodeView, Status};
+use baton_node::api::request::TakeoverRequest;
 use baton_node::caller::{daemon, person};
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::keys::{self, KeyFile, MeshFile};
@@ -139,7 +138,7 @@ fn recovery_key() -> Result<String, Failed> {
 async fn leader(shared: &Shared) -> Result<Option<String>, Failed> {
     let until = Instant::now() + ELECTED_WITHIN;
     loop {
-        let status: Status = shared.client().get("/v1/status").await?;
+        let status = shared.client().status().await?;
         if status.leader.is_some() || Instant::now() >= until {
             return Ok(status.leader);
         }
@@ -151,8 +150,8 @@ async fn leader(shared: &Shared) -> Result<Option<String>, Failed> {
 async fn take_over(shared: &Shared, root: &SecretKey, arguments: &Arguments) -> Result<(), Failed> {
     let lost = &arguments.lost;
     let client = shared.client();
-    let status: Status = client.get("/v1/status").await?;
-    let nodes: Vec<NodeView> = client.get("/v1/nodes").await?;
+    let status = client.status().await?;
+    let nodes = client.nodes().await?;
     let voters: Vec<_> = nodes.iter().filter(|it| it.votes).collect();
     let names_all = voters.iter().all(|it| lost.iter().any(|name| name.as_str() == it.name));
     if nodes.len() > FULL_MESH_MAX && !voters.iter().any(|it| it.id == status.id) && !names_all {
@@ -195,6 +194,6 @@ async fn take_over(shared: &Shared, root: &SecretKey, arguments: &Arguments) -> 
     let takeover = Takeover { mesh: MeshId(root.public()), voter, at, lost };
     let takeover = SignedTakeover::issue(root, &takeover);
     let request = TakeoverRequest { takeover, as_is: arguments.as_is, person: person() };
-    let _: Accepted = client.post("/v1/takeover", &request).await?;
+    client.take_over(&request).await?;
     Ok(())
 }

@@ -56,7 +56,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
         let script = format!("exec baton run -g {group} -- {}", words.join(" "));
         return Err(Remote::connect(host.as_str())?.hand_over(&script, has_terminal()));
     }
-    match shared.client().get(&format!("/v1/environments/{group}")).await? {
+    match shared.client().environment(&group).await? {
         ServiceEnvironment::Systemd { unit, settings } => {
             run_in_unit(&unit, &settings, &[SHELL.map(OsString::from).into(), command].concat())
                 .await

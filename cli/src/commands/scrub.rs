@@ -25,7 +25,7 @@ pub struct Arguments {
 
 /// Starts the checks, and waits for them and the repairs.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let mut releases: Vec<Transfer> = shared.client().post("/v1/scrub", &()).await?;
+    let mut releases = shared.client().scrub().await?;
     while releases.iter().any(|release| release.staged && release.waits_for_disk) {
         releases = look_again(shared).await?;
     }
@@ -50,7 +50,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 
 async fn look_again(shared: &Shared) -> Result<Vec<Transfer>, Failed> {
     tokio::time::sleep(LOOK_EVERY).await;
-    shared.client().get("/v1/transfers").await
+    shared.client().transfers().await
 }
 
 /// Returns several repairs as one transfer.

@@ -1,6 +1,7 @@
 //! Commands that only show information.
 
-use baton_node::api::view::{AuditView, PermitView, PurposeView, ReleaseView, bytes};
+use baton_node::api::request::Lines;
+use baton_node::api::view::{PermitView, PurposeView, ReleaseView, bytes};
 use baton_node::exit::{Exit, Outcome};
 use baton_protocol::id::GroupName;
 
@@ -28,7 +29,7 @@ pub struct LogArguments {
 
 /// `baton releases`.
 pub async fn releases(shared: &Shared) -> Outcome {
-    let releases: Vec<ReleaseView> = shared.client().get("/v1/releases").await?;
+    let releases = shared.client().releases().await?;
     show(shared.output, &releases, |releases| {
         let row = |it: &ReleaseView| {
             vec![
@@ -73,7 +74,7 @@ fn held(release: &ReleaseView) -> String {
 
 /// `baton permits`.
 pub async fn permits(shared: &Shared) -> Outcome {
-    let permits: Vec<PermitView> = shared.client().get("/v1/permits").await?;
+    let permits = shared.client().permits().await?;
     show(shared.output, &permits, |permits| {
         let row = |it: &PermitView| {
             let dash = || "-".to_owned();
@@ -104,8 +105,7 @@ pub async fn logs(shared: &Shared, arguments: LogArguments) -> Outcome {
         let script = format!("exec baton logs -g {group} -n {lines} -o {output}");
         return Err(Remote::connect(host.as_str())?.hand_over(&script, false));
     }
-    let path = format!("/v1/logs/{group}?lines={lines}");
-    let lines: Vec<String> = shared.client().get(&path).await?;
+    let lines = shared.client().logs(&group, &Lines { lines: Some(*lines) }).await?;
     show(shared.output, &lines, |lines| match lines.is_empty() {
         true => format!("the service of {} has written nothing on this server", arguments.group),
         false => lines.join("\n"),
@@ -115,7 +115,7 @@ pub async fn logs(shared: &Shared, arguments: LogArguments) -> Outcome {
 
 /// `baton audit`.
 pub async fn audit(shared: &Shared) -> Outcome {
-    let entries: Vec<AuditView> = shared.client().get("/v1/audit").await?;
+    let entries = shared.client().audit().await?;
     show(shared.output, &entries, |entries| audit_in_rows(entries));
     Ok(Exit::Done)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_node::api::view::{GroupView, Level, Overview, ServiceState, Status, local_time, span};
+use baton_node::api::view::{GroupView, Level, Overview, ServiceState, local_time, span};
 use baton_node::exit::{Exit, Outcome};
 use baton_node::wall_clock::since_1970;
 
@@ -15,12 +15,8 @@ const NAMED_MAX: usize = 6;
 
 pub async fn run(shared: &Shared) -> Outcome {
     match shared.output {
-        Format::Json => {
-            show(Format::Json, &shared.client().get::<Status>("/v1/status").await?, |_| {
-                String::new()
-            })
-        }
-        Format::Text => print_line(&in_words(&shared.client().get("/v1/overview").await?)),
+        Format::Json => show(Format::Json, &shared.client().status().await?, |_| String::new()),
+        Format::Text => print_line(&in_words(&shared.client().overview().await?)),
     }
     Ok(Exit::Done)
 }
@@ -82,6 +78,7 @@ fn places(overview: &Overview, group: &GroupView) -> String {
 
 #[cfg(test)]
 pub mod tests {
+    use baton_node::api::view::Status;
     use serde_json::{Value, json};
 
     use super::*;

@@ -1,6 +1,6 @@
 //! `baton task`: settles a task that has failed or was interrupted.
 
-use baton_node::api::request::{Accepted, TaskRequest};
+use baton_node::api::request::TaskRequest;
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Outcome};
 use baton_protocol::id::{GroupName, TaskName};
@@ -38,9 +38,8 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         Command::Again(which) => (which, false),
         Command::Done(which) => (which, true),
     };
-    let path = format!("/v1/rollouts/{group}/tasks/{task}");
     let request = TaskRequest { is_done, person: person() };
-    let _: Accepted = shared.client().post(&path, &request).await?;
+    shared.client().settle_task(&group, &task, &request).await?;
     let what = if is_done { "counts as done" } else { "runs again" };
     let words = format!(
         "the task {task} {what}, and the rollout continues. To wait for its end: baton rollout status -g {group} --wait"

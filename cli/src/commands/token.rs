@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use baton_node::admission::token::{self, NewToken};
-use baton_node::api::request::{Accepted, ByPerson};
+use baton_node::api::request::ByPerson;
 use baton_node::api::view::{TokenView, local_time};
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed, Outcome};
@@ -88,7 +88,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             show(shared.output, &Issued { token: token.to_string() }, |it| it.token.clone());
         }
         Some(Command::List) => {
-            let tokens: Vec<TokenView> = shared.client().get("/v1/tokens").await?;
+            let tokens = shared.client().tokens().await?;
             show(shared.output, &tokens, |tokens| in_rows(tokens));
         }
         Some(Command::Withdraw { token }) => withdraw(shared, &token).await?,
@@ -121,7 +121,7 @@ fn in_rows(tokens: &[TokenView]) -> String {
 
 async fn withdraw(shared: &Shared, start: &str) -> Result<(), Failed> {
     let client = shared.client();
-    let tokens: Vec<TokenView> = client.get("/v1/tokens").await?;
+    let tokens = client.tokens().await?;
     let mut found = tokens.iter().filter(|it| it.token.starts_with(start));
     let token = match (found.next(), found.next()) {
         (Some(token), None) => token,
@@ -135,7 +135,7 @@ async fn withdraw(shared: &Shared, start: &str) -> Result<(), Failed> {
         }
     };
     let request = ByPerson { person: person() };
-    let _: Accepted = client.delete(&format!("/v1/tokens/{}", token.token), &request).await?;
+    client.withdraw_token(&token.token, &request).await?;
     let id: String = short_id(&token.token);
     let words = format!("token {id} admits nobody any more; it has admitted {}", token.admitted);
     done(shared.output, json!({"withdrawn": token.token}), &words);

@@ -4,7 +4,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use baton_node::api::monitoring::Link;
 use baton_node::api::request::ByPerson;
-use baton_node::api::view::Status;
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Outcome};
 use serde_json::json;
@@ -25,7 +24,7 @@ pub struct Arguments {}
 
 pub async fn run(shared: &Shared) -> Outcome {
     let request = ByPerson { person: person() };
-    let Link { address, code, seconds } = shared.client().post("/v1/web/links", &request).await?;
+    let Link { address, code, seconds } = shared.client().make_link(&request).await?;
     // Not `localhost`: that name also stands for ::1, where another program could listen and take the code.
     let address = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => (Ipv4Addr::LOCALHOST, address.port()).into(),
@@ -39,7 +38,7 @@ pub async fn run(shared: &Shared) -> Outcome {
         seconds / 60
     );
     if address.ip().is_loopback() {
-        let status: Status = shared.client().get("/v1/status").await?;
+        let status = shared.client().status().await?;
         words += &tunnel(address, &status.node.unwrap_or_default());
     }
     done(shared.output, json!({"link": link, "seconds": seconds}), &words);

@@ -6,8 +6,7 @@ pub mod permit;
 pub mod wait;
 
 use baton_node::api::client::Client;
-use baton_node::api::request::{Accepted, MaintenanceRequest, WorkReport};
-use baton_node::api::view::{PermitView, Status};
+use baton_node::api::request::{MaintenanceRequest, WorkReport};
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed};
 use baton_protocol::fleet::maintenance::{MaintenanceKind, UPGRADE, WorkState};
@@ -36,7 +35,7 @@ pub async fn request(
         Work::Upgrade(version) => (MaintenanceKind::Upgrade, format!("{UPGRADE}{version}")),
     };
     let request = MaintenanceRequest { node, work, kind: Some(kind), reboots, person: person() };
-    let answer = client.post::<Accepted>("/v1/maintenance", &request).await;
+    let answer = client.maintain(&request).await;
     let accepted = answer.map_err(|failed| match failed.exit {
         // The log may take the request later, when nobody waits for it any more.
         Exit::NoQuorum => Failed {
@@ -53,14 +52,14 @@ pub async fn request(
 
 /// Checks that all services of a server are in use after its maintenance. The permit may have closed without them.
 pub async fn check_services(client: &Client, server: &str) -> Result<(), Failed> {
-    let status: Status = client.get("/v1/status").await?;
+    let status = client.status().await?;
     let ill = status
         .groups
         .iter()
         .filter_map(|group| Some(format!("{}: {}", group.name, group.unavailable.get(server)?)));
     let ill: Vec<_> = ill.collect();
     // A rollout may have continued with this server at once.
-    let permits: Vec<PermitView> = client.get("/v1/permits").await?;
+    let permits = client.permits().await?;
     if ill.is_empty() || permits.iter().any(|permit| permit.node == server) {
         return Ok(());
     }
@@ -80,6 +79,6 @@ pub async fn report(
     state: WorkState,
 ) -> Result<MaintenanceId, Failed> {
     let report = WorkReport { node, maintenance, state, person: person() };
-    let accepted: Accepted = client.post("/v1/maintenance/report", &report).await?;
+    let accepted = client.report_work(&report).await?;
     accepted.maintenance.ok_or_else(|| Failed::error("the daemon names no maintenance"))
 }

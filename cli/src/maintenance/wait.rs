@@ -52,7 +52,7 @@ pub async fn wait(
     let (mut seen_at, mut last) = (Instant::now(), None);
     loop {
         let asked_at = Instant::now();
-        match shared.client().get::<Vec<MaintenanceView>>("/v1/maintenance").await {
+        match shared.client().maintenance().await {
             Ok(all) if asked_at.elapsed() <= ANSWER_AGE_MAX => {
                 seen_at = asked_at;
                 let view = all.into_iter().find(|view| view.id == id);

@@ -6,7 +6,7 @@ use baton_protocol::trust::credential::{Rights, SignedCredential, Signer};
 use baton_protocol::trust::key::SecretKey;
 
 use super::token;
-use crate::api::request::{Accepted, CredentialRequest};
+use crate::api::request::CredentialRequest;
 use crate::caller::{Caller, person};
 use crate::exit::Failed;
 use crate::keys::{self, KeyFile, MeshFile};
@@ -29,7 +29,7 @@ pub async fn issue(
 /// Announces a new credential, or its revocation, to the mesh.
 pub async fn announce(caller: &Caller, credential: SignedCredential) -> Result<(), Failed> {
     let request = CredentialRequest { credential, person: person() };
-    caller.client.post::<Accepted>("/v1/credentials", &request).await.map(drop)
+    caller.client.set_credential(&request).await.map(drop)
 }
 
 /// Returns the mesh that this server is in.

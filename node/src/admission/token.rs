@@ -10,8 +10,7 @@ use baton_protocol::trust::credential::Scope;
 use baton_protocol::trust::key::SecretKey;
 use baton_protocol::trust::token::{Contacts, JoinToken, KnownVoters, Terms};
 
-use crate::api::request::{Accepted, TokenRequest};
-use crate::api::view::{NodeView, Status};
+use crate::api::request::TokenRequest;
 use crate::caller::{Caller, person};
 use crate::exit::Failed;
 use crate::keys::{self, KeyFile, MeshFile};
@@ -98,7 +97,7 @@ pub async fn issue(caller: &Caller, new: NewToken) -> Result<JoinToken, Failed> 
     let token = JoinToken::issue(&root, mesh.name, secret, terms, contacts);
     // Without this entry, the token could not be listed or withdrawn before its first use.
     let request = TokenRequest { grant: token.signed_grant(), person: person() };
-    let _: Accepted = caller.client.post("/v1/tokens", &request).await?;
+    caller.client.announce_token(&request).await?;
     Ok(token)
 }
 
@@ -106,8 +105,8 @@ pub async fn issue(caller: &Caller, new: NewToken) -> Result<JoinToken, Failed> 
 async fn voters(caller: &Caller) -> Result<Contacts, Failed> {
     let client = &caller.client;
     let ask = async {
-        let status: Status = client.get("/v1/status").await?;
-        let nodes: Vec<NodeView> = client.get("/v1/nodes").await?;
+        let status = client.status().await?;
+        let nodes = client.nodes().await?;
         Ok::<_, Failed>((status, nodes))
     };
     let (status, mut nodes) = ask.await.map_err(|failed| {

@@ -6,8 +6,7 @@ use baton_protocol::fleet::policy::PolicyChange;
 use baton_protocol::id::GroupName;
 
 use super::{leave, load, restart_here};
-use crate::api::request::{Accepted, GroupRequest};
-use crate::api::view::Status;
+use crate::api::request::GroupRequest;
 use crate::caller::{Caller, person};
 use crate::config::{GroupConfig, UnitConfig, edit};
 use crate::exit::{Exit, Failed, Outcome};
@@ -72,7 +71,7 @@ async fn check_last(caller: &Caller, group: &GroupName, last: bool) -> Result<()
     if last {
         return allow_downtime(caller, group, true).await;
     }
-    let status: Status = caller.client.get("/v1/status").await?;
+    let status = caller.client.status().await?;
     let known = status.group(group);
     if known.is_some_and(|group| group.counted > 1) {
         return Ok(());
@@ -84,10 +83,9 @@ async fn check_last(caller: &Caller, group: &GroupName, last: bool) -> Result<()
 }
 
 async fn allow_downtime(caller: &Caller, group: &GroupName, allow: bool) -> Result<(), Failed> {
-    let path = format!("/v1/groups/{group}");
     let change = PolicyChange { allow_downtime: Some(allow), ..PolicyChange::default() };
     let request = GroupRequest { change, person: person() };
-    caller.client.post(&path, &request).await.map(|_: Accepted| ())
+    caller.client.set_group(&group, &request).await.map(drop)
 }
 
 /// Puts the files of the present release into the service's own directory, and restarts the service there.

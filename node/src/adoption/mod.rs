@@ -19,8 +19,8 @@ use give_back::clean_up;
 use tempfile::TempDir;
 
 use crate::admission::credential::signer_here;
-use crate::api::request::{Accepted, ByPerson, SeedRequest};
-use crate::api::view::{ReleaseView, RolloutView, SeededView, Status, bytes};
+use crate::api::request::{ByPerson, SeedRequest, Which};
+use crate::api::view::bytes;
 use crate::caller::{Caller, daemon, person};
 use crate::config::{Config, GroupConfig};
 use crate::deploy;
@@ -134,7 +134,7 @@ fn is_adopted(request: &Request) -> Result<bool, Failed> {
 async fn adopt(caller: &Caller, request: &Request) -> Outcome {
     let Request { group, config: config_file, .. } = request;
     let subject = Subject::inspect(request).await?;
-    let status: Status = caller.client.get("/v1/status").await?;
+    let status = caller.client.status().await?;
     let known = status.group(group);
     let version = known.and_then(|group| group.version.clone());
     let before = std::fs::read_to_string(config_file).map_err(|error| {
@@ -211,14 +211,14 @@ impl Adoption<'_> {
     async fn first(&self) -> Outcome {
         self.joined().await?;
         let client = &self.caller.client;
-        let releases: Vec<ReleaseView> = client.get("/v1/releases").await?;
+        let releases = client.releases().await?;
         // After an earlier adoption there is another release 0. The new one is named after the time.
         let is_taken = releases.iter().any(|release| release.version == FIRST);
         let version = (!is_taken).then(|| FIRST.parse()).transpose().map_err(Failed::error)?;
         let (directory, image) = (&self.settings.unit.directory, self.image().await?);
         let source = image.as_ref().map_or(directory.as_path(), TempDir::path).to_owned();
         let request = SeedRequest { source, service: None, version, origin: None };
-        let seeded: SeededView = client.post("/v1/seed", &request).await?;
+        let seeded = client.seed(&request).await?;
         if let Some(why) = seeded.obstacle {
             return Err(Failed { message: why, exit: Exit::NoQuorum });
         }
@@ -268,7 +268,7 @@ impl Adoption<'_> {
     async fn joined(&self) -> Result<(), Failed> {
         let until = Instant::now() + JOINED_WITHIN;
         loop {
-            let status: Status = self.caller.client.get("/v1/status").await?;
+            let status = self.caller.client.status().await?;
             if status.groups.iter().any(|it| it.name == self.group.as_str() && it.members > 0) {
                 return Ok(());
             }
@@ -284,10 +284,10 @@ impl Adoption<'_> {
     async fn fetched(&self, version: &str) -> Result<(ReleaseId, PathBuf), Failed> {
         let until = Instant::now() + FETCHED_WITHIN;
         loop {
-            let status: Status = self.caller.client.get("/v1/status").await?;
+            let status = self.caller.client.status().await?;
             let group = status.group(self.group);
             let service = group.and_then(|group| group.service.clone());
-            let releases: Vec<ReleaseView> = self.caller.client.get("/v1/releases").await?;
+            let releases = self.caller.client.releases().await?;
             let staged = releases.iter().find(|it| {
                 it.staged_here && it.version == version && Some(&it.service) == service.as_ref()
             });
@@ -306,8 +306,7 @@ impl Adoption<'_> {
         let until = Instant::now() + COUNTED_WITHIN;
         let me = daemon::admitted(self.caller).await?;
         loop {
-            let path = format!("/v1/rollouts/{}", self.group);
-            let rollout: RolloutView = self.caller.client.get(&path).await?;
+            let rollout = self.caller.client.rollout(&self.group, &Which::default()).await?;
             let here = rollout.nodes.iter().find(|node| node.name == me);
             if here.is_some_and(|node| node.standing == Standing::Counted) {
                 return Ok(());
@@ -351,9 +350,8 @@ pub async fn leave(
 ) -> Result<(), Failed> {
     write(config_file, config)?;
     restart_daemon(caller).await?;
-    let path = format!("/v1/groups/{group}/leave");
     let request = ByPerson { person: person() };
-    caller.client.post(&path, &request).await.map(|_: Accepted| ())
+    caller.client.leave_group(&group, &request).await.map(drop)
 }
 
 /// Makes the daemon read its config file. The services go on.

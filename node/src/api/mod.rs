@@ -1,4 +1,10 @@
 //! Interface of a node: JSON over HTTP, for the command line and for scripts. [`crate::server`] answers it.
+//!
+//! This folder needs nothing that only Linux has, so that the client can run on a laptop.
+//!
+//! * `routes`: the table of all calls; [`client`]: makes them
+//! * [`request`], [`remote_request`]: their bodies; [`problem`]: their errors
+//! * [`view`], [`health`], [`monitoring`], [`export`], [`environment`]: their answers
 
 pub mod client;
 pub mod environment;
@@ -10,6 +16,7 @@ pub mod problem;
 mod question;
 pub mod remote_request;
 pub mod request;
+pub(crate) mod routes;
 #[cfg(test)]
 mod tests;
 pub mod view;

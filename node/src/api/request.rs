@@ -1,4 +1,4 @@
-//! Bodies of the requests that change something, and the answer to them.
+//! Bodies and queries of requests, and the answer to those that change something.
 
 use std::path::PathBuf;
 
@@ -14,6 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::first_forms;
+use super::monitoring::EventId;
 
 /// Request without parameters of its own.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -230,4 +231,25 @@ pub struct Accepted {
     /// Whether the servers obey already, and the mesh records the change once it has a quorum.
     #[serde(default)]
     pub waits_for_quorum: bool,
+}
+
+/// Query that chooses a rollout of a group.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Which {
+    /// Id of the rollout. Without it the latest one is meant.
+    pub id: Option<String>,
+}
+
+/// Query for the log of a service.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Lines {
+    /// Number of lines; by default 50.
+    pub lines: Option<u32>,
+}
+
+/// Query that chooses events.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct After {
+    /// Id of the last event that the client has. With 0, it gets all that the node has kept.
+    pub after: Option<EventId>,
 }

@@ -73,7 +73,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 pub async fn admitted(caller: &Caller) -> Result<String, Failed> {
     let begun = Instant::now();
     loop {
-        let status = caller.client.get::<Status>("/v1/status").await;
+        let status = caller.client.status().await;
         if let Ok(Status { node: Some(name), .. }) = status {
             return Ok(name);
         }

@@ -139,7 +139,7 @@ pub async fn start(
     direction: Direction,
 ) -> Result<Accepted, Failed> {
     let request = DeployRequest { group, release, direction, person: person() };
-    caller.client.post("/v1/rollouts", &request).await
+    caller.client.deploy(&request).await
 }
 
 /// Restarts the services of a group, or only that on one server.
@@ -149,5 +149,5 @@ pub async fn restart(
     node: Option<NodeName>,
 ) -> Result<Accepted, Failed> {
     let request = RestartRequest { node, person: person() };
-    caller.client.post(&format!("/v1/groups/{group}/restart"), &request).await
+    caller.client.restart(&group, &request).await
 }

@@ -36,7 +36,7 @@ pub async fn preview(
     let contents = directory.as_deref().map_or(Ok(Vec::new()), contents::check);
     let directory = directory.filter(|_| inherited.is_none());
     let request = PlanRequest { group: group.clone(), release, directory };
-    let mut plan: Plan = caller.client.post("/v1/plan", &request).await?;
+    let mut plan = caller.client.plan(&request).await?;
     plan.blocked = plan.blocked.or_else(|| changes::obstacle(&caller.data_dir, group, what));
     match contents {
         Ok(warnings) => plan.warnings.extend(warnings),
@@ -50,7 +50,7 @@ pub async fn preview(
 
 /// Returns a warning for each release that has this version already.
 async fn taken(client: &Client, version: &Version) -> Result<Vec<String>, Failed> {
-    let releases: Vec<ReleaseView> = client.get("/v1/releases").await?;
+    let releases = client.releases().await?;
     let same = releases.iter().filter(|it| it.version == version.as_str());
     let warning = |it: &ReleaseView| {
         format!("{0} {version} exists; other files of {0} need another --version", it.service)
@@ -73,7 +73,7 @@ pub async fn planned(
     release: Option<&str>,
 ) -> Result<Plan, Failed> {
     let release = release.map(str::to_owned);
-    client.post("/v1/plan", &PlanRequest { group: group.clone(), release, directory: None }).await
+    client.plan(&PlanRequest { group: group.clone(), release, directory: None }).await
 }
 
 /// Refuses a rollout that no release could have.

@@ -17,6 +17,7 @@ use crate::api::client::Client;
 use crate::api::client::remote::RemoteServer;
 use crate::api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
 use crate::api::request::Accepted;
+use crate::api::routes;
 use crate::api::view::{Plan, SeededView, bytes};
 use crate::caller::{Caller, person};
 use crate::deploy::signed::{self, NewRelease, SignedRelease};
@@ -56,10 +57,10 @@ impl Outside {
         plan::announce(caller, &plan)?;
         let (wanted, release) = (release.clone(), release.id);
         let wish = DraftRequest { group: group.clone(), release, person: person() };
-        let draft: Draft = caller.client.post("/v1/drafts", &wish).await?;
+        let draft: Draft = caller.client.draft(&wish).await?;
         check_draft(&draft, signer.credential().mesh, group, &wanted)?;
         let order = OutsideOrder::sign(signer, draft.statement);
-        caller.client.post("/v1/orders", &order).await
+        caller.client.order_from_outside(&order).await
     }
 }
 
@@ -69,7 +70,7 @@ async fn planned(
     release: Option<&String>,
 ) -> Result<Plan, Failed> {
     let request = RemotePlanRequest { group: group.clone(), release: release.cloned() };
-    caller.client.post("/v1/plan", &request).await
+    caller.client.plan_from_outside(&request).await
 }
 
 /// Release to deploy.
@@ -147,8 +148,8 @@ async fn upload(
     if source.path.is_file() {
         let file = ReleaseFile::open(&source.path).map_err(Failed::refused)?;
         let header = file.signed.header().map_err(Failed::refused)?;
-        let answer = server.send_file("/v1/releases", &source.path, uploaded(caller)).await?;
-        return Chosen::uploaded(&header, answer.decode()?);
+        let answer = server.send_file(routes::upload(), &source.path, uploaded(caller)).await?;
+        return Chosen::uploaded(&header, answer);
     }
     let version = request.version.clone().or_else(|| source.version.clone());
     let version = version.map_or_else(|| version_of(source.origin.as_ref()), Ok)?;
@@ -162,7 +163,7 @@ async fn upload(
     let named = format!("{} {}", release.header().service, release.header().version);
     let file = release.temporary_file();
     release.write(Some(&Bitmap::empty(release.chunks())), &file)?;
-    let chunks = match server.send_file("/v1/offers", &file, |_, _| {}).await?.decode()? {
+    let chunks = match server.send_file(routes::offer(), &file, |_, _| {}).await? {
         Offered::Known { release: id, is_identical } => {
             let files = match is_identical {
                 true => "",
@@ -211,7 +212,7 @@ async fn send(
             bytes(size)
         )
     });
-    server.send_file("/v1/releases", file, uploaded(caller)).await?.decode()
+    server.send_file(routes::upload(), file, uploaded(caller)).await
 }
 
 /// Returns the function that shows the progress of an upload.

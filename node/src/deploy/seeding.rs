@@ -7,7 +7,7 @@ use std::time::Duration;
 use baton_protocol::id::{ServiceName, Version};
 
 use crate::api::request::SeedRequest;
-use crate::api::view::{SeedView, SeededView, bytes};
+use crate::api::view::{SeededView, bytes};
 use crate::caller::Caller;
 use crate::exit::Failed;
 use crate::source::Source;
@@ -27,13 +27,13 @@ pub async fn seed(
     let version = version.or_else(|| source.version.clone());
     let request = SeedRequest { source: path, service, version, origin };
     let client = &caller.client;
-    let mut seeding = pin!(client.post("/v1/seed", &request));
+    let mut seeding = pin!(client.seed(&request));
     let (meter, mut is_told) = (caller.console.meter(), false);
     loop {
         tokio::select! {
             seeded = &mut seeding => return seeded,
             () = tokio::time::sleep(LOOK_EVERY) => {
-                let seeds: Vec<SeedView> = client.get("/v1/seeds").await.unwrap_or_default();
+                let seeds = client.seeds().await.unwrap_or_default();
                 let here = seeds.iter().find(|it| Path::new(&it.source) == source.path);
                 let Some(seed) = here else { continue };
                 let size = bytes(seed.bytes);

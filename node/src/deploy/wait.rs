@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use baton_protocol::id::GroupName;
 
-use crate::api::view::{RolloutState, RolloutView, first_line};
+use crate::api::request::Which;
+use crate::api::view::{RolloutState, first_line};
 use crate::caller::Caller;
 use crate::exit::{Exit, Failed, Outcome};
 
@@ -34,9 +35,7 @@ pub async fn wait(
     let (mut blocked_since, mut leaderless_since) = (None, None);
     let (mut seen_at, mut reason) = (Instant::now(), None);
     loop {
-        let query = id.as_ref().map(|id| format!("?id={id}")).unwrap_or_default();
-        let path = format!("/v1/rollouts/{group}{query}");
-        match caller.client.get::<RolloutView>(&path).await {
+        match caller.client.rollout(group, &Which { id: id.clone() }).await {
             Ok(view) => {
                 seen_at = Instant::now();
                 report.update(&view);

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use crate::admission::credential::signer_here;
 use crate::api::health::FollowerState;
 use crate::api::request::Accepted;
-use crate::api::view::{PastRollout, ReleaseView, RolloutState, Status, first_line};
+use crate::api::view::{PastRollout, ReleaseView, RolloutState, first_line};
 use crate::caller::Caller;
 use crate::deploy::{self, Request, plan};
 use crate::driver::SeedError;
@@ -296,7 +296,7 @@ impl<'a> Follower<'a> {
     }
 
     async fn past_of(&self, group: &GroupName) -> Result<Vec<PastRollout>, Failed> {
-        self.caller.client.get(&format!("/v1/groups/{group}/rollouts")).await
+        self.caller.client.past_rollouts(&group).await
     }
 
     /// Returns whether the group that goes first runs the target.
@@ -367,14 +367,14 @@ impl<'a> Follower<'a> {
 
     /// Returns the id of the group's release of a target, if the mesh has one.
     async fn release_of(&self, target: &Target) -> Result<Option<String>, Failed> {
-        let status: Status = self.caller.client.get("/v1/status").await?;
+        let status = self.caller.client.status().await?;
         let service_of = |name: &GroupName| status.group(name)?.service.clone();
         // Before its first deployment, a group has no service. Without an asset of its own, it gets that of the first group.
         let first = self.after.filter(|_| self.source.asset().asset.is_none());
         let Some(service) = service_of(self.group).or_else(|| service_of(first?)) else {
             return Ok(None);
         };
-        let releases: Vec<ReleaseView> = self.caller.client.get("/v1/releases").await?;
+        let releases = self.caller.client.releases().await?;
         let is_meant = |it: &ReleaseView| {
             let origin = it.origin.as_ref().filter(|origin| !origin.is_modified);
             let commit = origin.map(|origin| origin.commit.as_str());

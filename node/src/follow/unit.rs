@@ -6,7 +6,6 @@ use std::time::Duration;
 use baton_protocol::id::GroupName;
 
 use super::Settings;
-use crate::api::view::Status;
 use crate::caller::Caller;
 use crate::caller::daemon::{BY_HAND, is_installed};
 use crate::exit::Failed;
@@ -71,7 +70,7 @@ async fn unordered_group(
     caller: &Caller,
     settings: &Settings,
 ) -> Result<Option<GroupName>, Failed> {
-    let status: Status = caller.client.get("/v1/status").await?;
+    let status = caller.client.status().await?;
     let is_unordered = |group: &GroupName| {
         std::fs::read_to_string(path(group)).is_ok_and(|unit| {
             unit.contains(&quoted(&settings.source)) && !unit.contains("--after=")

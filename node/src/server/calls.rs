@@ -6,6 +6,7 @@ use axum::http::Method;
 use axum::routing::{MethodFilter, on};
 
 use crate::api::problem::Problem;
+use crate::api::routes::Route;
 
 /// Method and path of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,29 +28,17 @@ impl<S: Clone + Send + Sync + 'static> Calls<S> {
         Self { router: Router::new(), list: Vec::new() }
     }
 
-    pub(crate) fn get<H: Handler<T, S>, T: 'static>(self, path: &'static str, handler: H) -> Self {
-        self.add(Method::GET, MethodFilter::GET, path, handler)
-    }
-
-    pub(crate) fn post<H: Handler<T, S>, T: 'static>(self, path: &'static str, handler: H) -> Self {
-        self.add(Method::POST, MethodFilter::POST, path, handler)
-    }
-
-    pub(crate) fn delete<H: Handler<T, S>, T: 'static>(
-        self,
-        path: &'static str,
-        handler: H,
-    ) -> Self {
-        self.add(Method::DELETE, MethodFilter::DELETE, path, handler)
-    }
-
-    fn add<H: Handler<T, S>, T: 'static>(
+    pub(crate) fn add<H: Handler<T, S>, T: 'static, I, A>(
         mut self,
-        method: Method,
-        filter: MethodFilter,
-        path: &'static str,
+        route: Route<I, A>,
         handler: H,
     ) -> Self {
+        let Route { method, path, .. } = route;
+        let filter = match method {
+            Method::GET => MethodFilter::GET,
+            Method::DELETE => MethodFilter::DELETE,
+            _ => MethodFilter::POST,
+        };
         self.list.push(Call { method, path });
         Self { router: self.router.route(path, on(filter, handler)), list: self.list }
     }

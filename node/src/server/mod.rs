@@ -11,6 +11,7 @@ pub(crate) mod handlers;
 pub(crate) mod openapi;
 pub mod remote;
 pub(crate) mod routes;
+mod signature;
 
 use std::path::{Path, PathBuf};
 

@@ -12,8 +12,10 @@ use super::Served;
 use super::calls::Calls;
 use super::handlers::events::EventStream;
 use super::handlers::{Body, Query};
+use super::signature::{Returns, Takes};
 use crate::api::monitoring::NumberedEvent;
 use crate::api::problem::Problem;
+use crate::api::routes::Route;
 
 /// Version of the API. The first number is that of its paths. The second one grows when calls or fields are added.
 const VERSION: &str = "1.0.0";
@@ -87,6 +89,7 @@ fn add_parameter(call: &mut Value, parameter: Value) {
 
 /// Handler whose arguments and result can be described.
 pub(super) trait Described<Arguments> {
+    type Output;
     const DESCRIBE: Describe;
 }
 
@@ -99,6 +102,7 @@ macro_rules! described {
             F: FnOnce($($argument),*) -> R,
             R: Future<Output: Part>,
         {
+            type Output = R::Output;
             const DESCRIBE: Describe = |call, schemas| {
                 $($argument::describe(call, schemas);)*
                 R::Output::describe(call, schemas);
@@ -118,32 +122,21 @@ pub(super) struct Api {
     descriptions: Vec<(&'static str, Describe)>,
 }
 
-macro_rules! method {
-    ($method:ident) => {
-        pub(super) fn $method<H, T, A>(
-            mut self,
-            path: &'static str,
-            summary: &'static str,
-            handler: H,
-        ) -> Self
-        where
-            H: Handler<T, Served> + Described<A>,
-            T: 'static,
-        {
-            self.descriptions.push((summary, H::DESCRIBE));
-            Self { calls: self.calls.$method(path, handler), ..self }
-        }
-    };
-}
-
 impl Api {
     pub(super) fn new() -> Self {
         Self { calls: Calls::new(), descriptions: Vec::new() }
     }
 
-    method!(get);
-    method!(post);
-    method!(delete);
+    /// Adds a call. Its handler must take and return the types of the route.
+    pub(super) fn add<H, T, Arguments, I, A>(mut self, route: Route<I, A>, handler: H) -> Self
+    where
+        H: Handler<T, Served> + Described<Arguments, Output: Returns<A>>,
+        T: 'static,
+        Arguments: Takes<I>,
+    {
+        self.descriptions.push((route.summary, H::DESCRIBE));
+        Self { calls: self.calls.add(route, handler), ..self }
+    }
 
     /// Returns the OpenAPI document.
     pub(super) fn document(self) -> Value {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::GroupName;
 
-use crate::api::view::{ReleaseView, Status};
+use crate::api::view::ReleaseView;
 use crate::caller::Caller;
 use crate::exit::Failed;
 use crate::store::SERVICE_FILE;
@@ -26,14 +26,14 @@ pub async fn complete(
     if missing.symlink_metadata().is_ok() {
         return Ok(None);
     }
-    let status: Status = caller.client.get("/v1/status").await?;
+    let status = caller.client.status().await?;
     let present = status.group(group);
     let Some((service, version)) =
         present.and_then(|it| Some((it.service.as_ref()?, it.version.as_ref()?)))
     else {
         return Ok(None);
     };
-    let releases: Vec<ReleaseView> = caller.client.get("/v1/releases").await?;
+    let releases = caller.client.releases().await?;
     let release = releases
         .iter()
         .find(|it| it.staged_here && it.service == *service && it.version == *version);

@@ -7,7 +7,6 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
-use baton_node::api::view::{NodeView, Status};
 use baton_node::exit::{Exit, Failed, code_of};
 use baton_node::service::adopted::changes;
 use baton_protocol::fleet::maintenance::WorkState;
@@ -115,9 +114,9 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
 
 /// Returns the name of this server. Refuses a server that is not in the group.
 async fn this_server(shared: &Shared, group: Option<&GroupName>) -> Result<String, Failed> {
-    let status: Status = shared.client().get("/v1/status").await?;
+    let status = shared.client().status().await?;
     let name = status.node.ok_or_else(|| Failed::refused("this server is in no mesh yet"))?;
-    let nodes: Vec<NodeView> = shared.client().get("/v1/nodes").await?;
+    let nodes = shared.client().nodes().await?;
     let node = nodes.into_iter().find(|node| node.name == name);
     let (role, groups) =
         node.map_or((MemberRole::Member, Vec::new()), |node| (node.role, node.groups));

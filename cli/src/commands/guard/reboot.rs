@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use baton_node::api::view::Status;
 use baton_node::exit::{Exit, Failed};
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::MaintenanceId;
@@ -23,7 +22,7 @@ pub fn is_required() -> bool {
 
 /// Warns if the reboot takes a site down, which no permit can prevent, and asks a person at a terminal.
 pub async fn confirm(shared: &Shared, server: &str) -> Result<(), Failed> {
-    let status: Status = shared.client().get("/v1/status").await?;
+    let status = shared.client().status().await?;
     let Some(outage) = status.outage_without(server) else { return Ok(()) };
     tell_line(&format!("warning: {outage}"));
     match is_insisted_on(&format!("Reboot {server} nevertheless?")) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use baton_node::api::request::{Accepted, OrderRequest, OverrideRequest};
+use baton_node::api::request::{OrderRequest, OverrideRequest, Which};
 use baton_node::api::view::{
     GateView, InstanceView, PastRollout, RolloutNode, RolloutState, RolloutView, TaskView,
     first_line, span,
@@ -133,8 +133,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         }
         Command::Override { permit, fenced, reason } => {
             let request = OverrideRequest { fenced, reason, person: person() };
-            let path = format!("/v1/permits/{permit}/override");
-            let _: Accepted = shared.client().post(&path, &request).await?;
+            shared.client().override_permit(&permit, &request).await?;
             let told = json!({"permit": permit.to_string(), "closed": true});
             done(shared.output, told, &format!("permit {permit} is closed"));
             Ok(Exit::Done)
@@ -143,12 +142,12 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
 }
 
 async fn latest(shared: &Shared, group: &GroupName) -> Result<RolloutView, Failed> {
-    shared.client().get(&format!("/v1/rollouts/{group}")).await
+    shared.client().rollout(&group, &Which::default()).await
 }
 
 /// Returns the last rollouts of a group, the latest first.
 async fn past(shared: &Shared, group: &GroupName) -> Result<Vec<PastRollout>, Failed> {
-    shared.client().get(&format!("/v1/groups/{group}/rollouts")).await
+    shared.client().past_rollouts(&group).await
 }
 
 /// Returns the version that was in service before a rollout that is over. A repeated rollback must not bring back the release from
@@ -220,9 +219,8 @@ async fn steer(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
 }
 
 async fn order(shared: &Shared, group: &GroupName, order: Order) -> Result<(), Failed> {
-    let path = format!("/v1/rollouts/{group}/orders");
     let request = OrderRequest { order, person: person() };
-    shared.client().post::<Accepted>(&path, &request).await.map(drop)
+    shared.client().steer(&group, &request).await.map(drop)
 }
 
 fn in_rows(view: &RolloutView) -> String {

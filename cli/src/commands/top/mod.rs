@@ -7,7 +7,7 @@ mod views;
 
 use std::time::Duration;
 
-use baton_node::api::request::{Accepted, ActionRequest};
+use baton_node::api::request::ActionRequest;
 use baton_node::api::view::{Action, Overview, RolloutView};
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed, Outcome};
@@ -44,7 +44,7 @@ const ORDER_KEYS: [(char, Order); 5] = [
 pub struct Arguments {}
 
 pub async fn run(shared: &Shared) -> Outcome {
-    let overview: Overview = shared.client().get("/v1/overview").await?;
+    let overview = shared.client().overview().await?;
     if shared.output == Format::Json || !Terminal::is_present() {
         show(shared.output, &overview, |it| View::Overview.lines(it, None, 100).join("\n"));
         return Ok(Exit::Done);
@@ -55,7 +55,7 @@ pub async fn run(shared: &Shared) -> Outcome {
     let (tell, mut updates) = tokio::sync::mpsc::channel(1);
     let client = shared.client();
     tokio::spawn(async move {
-        while tell.send(client.get("/v1/overview").await).await.is_ok() {
+        while tell.send(client.overview().await).await.is_ok() {
             tokio::time::sleep(UPDATE_EVERY).await;
         }
     });
@@ -203,8 +203,7 @@ impl Top {
 async fn give(shared: &Shared, group: &str, action: Action) -> String {
     let label = action.label();
     let request = ActionRequest { order: action.order, state: action.state, person: person() };
-    match shared.client().post::<Accepted>(&format!("/v1/rollouts/{group}/actions"), &request).await
-    {
+    match shared.client().act(&group, &request).await {
         Ok(_) => format!("{label}: the mesh has accepted your order for {group}."),
         Err(failed) => format!("{label}: {}", failed.message),
     }

@@ -35,7 +35,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Installs the package `file`, unless its program is installed already.
 pub(super) async fn run(shared: &Shared, file: &Path, version: &str) -> Outcome {
     let mut signals = Signals::catch()?;
-    let status: Status = shared.client().get("/v1/status").await?;
+    let status = shared.client().status().await?;
     let server = status
         .node
         .ok_or_else(|| Failed::refused("this server is in no mesh: apt install FILE"))?;
@@ -106,7 +106,7 @@ pub(super) async fn run(shared: &Shared, file: &Path, version: &str) -> Outcome 
         previous.display()
     ));
     // The command that has started this one may be too old to say it.
-    let level = shared.client().get::<Status>("/v1/status").await?.level;
+    let level = shared.client().status().await?.level;
     level.and_then(|level| level.outlook()).inspect(|outlook| tell_line(outlook));
     Ok(Exit::Done)
 }
@@ -164,14 +164,11 @@ async fn install(shared: &Shared, file: &Path) -> Result<(), String> {
     package::check_installed(&ended.map_err(|failed| failed.message)?)?;
     let until = Instant::now() + BACK_WITHIN;
     loop {
-        let why =
-            match tokio::time::timeout(BACK_WITHIN, shared.client().get::<Status>("/v1/status"))
-                .await
-            {
-                Ok(Ok(status)) if is_heard(&status) => return Ok(()),
-                Ok(Ok(_)) => "its daemon does not reach the leader",
-                Ok(Err(_)) | Err(_) => "its daemon does not answer",
-            };
+        let why = match tokio::time::timeout(BACK_WITHIN, shared.client().status()).await {
+            Ok(Ok(status)) if is_heard(&status) => return Ok(()),
+            Ok(Ok(_)) => "its daemon does not reach the leader",
+            Ok(Err(_)) | Err(_) => "its daemon does not answer",
+        };
         if Instant::now() >= until {
             return Err(format!("{why} (journalctl -u baton)"));
         }

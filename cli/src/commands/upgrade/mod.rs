@@ -7,7 +7,7 @@ mod here;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use baton_node::api::view::{LevelView, NodeView, Status};
+use baton_node::api::view::{LevelView, Status};
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::level::Level;
@@ -69,7 +69,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let copied = std::fs::copy(&arguments.package, &copy);
     copied.map_err(|error| Failed::refused(format!("{}: {error}", arguments.package.display())))?;
     let version = Package::find(Some(arguments.package.clone()))?.version;
-    let status: Status = shared.client().get("/v1/status").await?;
+    let status = shared.client().status().await?;
     check_rest(&status)?;
     check_level(shared, &status, copy.path())?;
     if arguments.here {
@@ -88,7 +88,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         })?;
     }
     let names: Vec<_> = servers.into_iter().map(|(name, _)| name).collect();
-    let level = shared.client().get::<Status>("/v1/status").await?.level;
+    let level = shared.client().status().await?.level;
     let outlook = level.as_ref().and_then(LevelView::outlook).map(|it| format!("\n{it}"));
     let words = format!(
         "done: {count} of {} servers run baton {version}{}",
@@ -145,7 +145,7 @@ async fn in_order(
     status: &Status,
     only: &[String],
 ) -> Result<Vec<String>, Failed> {
-    let mut nodes: Vec<NodeView> = shared.client().get("/v1/nodes").await?;
+    let mut nodes = shared.client().nodes().await?;
     if let Some(name) = only.iter().find(|name| nodes.iter().all(|node| node.name != **name)) {
         return Err(Failed::refused(format!(
             "there is no server {name}; to list them: baton nodes"

@@ -12,7 +12,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use baton_node::api::view::{GroupView, NodeView, Status};
+use baton_node::api::view::{GroupView, Status};
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::monitor::rules::{Finding, Observations, connections};
 use baton_protocol::trust::certificate::MemberRole;
@@ -129,7 +129,7 @@ impl Connected {
 async fn without_group(shared: &Shared, founder: &str) -> Result<Vec<String>, Failed> {
     let until = Instant::now() + GROUPS_WITHIN;
     loop {
-        let mut nodes: Vec<NodeView> = shared.client().get("/v1/nodes").await?;
+        let mut nodes = shared.client().nodes().await?;
         nodes.retain(|node| {
             node.id != founder && node.role == MemberRole::Member && node.groups.is_empty()
         });

@@ -1,7 +1,7 @@
 //! Steps on another server. Each one finds out first whether it is done already.
 
 use baton_node::admission::{credential, token};
-use baton_node::api::view::{NodeView, Status};
+use baton_node::api::view::Status;
 use baton_node::exit::Failed;
 use baton_node::succession::import;
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
@@ -61,7 +61,7 @@ pub async fn is_member(shared: &Shared, server: &Remote) -> Result<bool, Failed>
     if let Ok(status) = serde_json::from_str::<Status>(&ended.stdout)
         && status.node.is_some()
     {
-        let members: Vec<NodeView> = shared.client().get("/v1/nodes").await?;
+        let members = shared.client().nodes().await?;
         if members.iter().any(|member| member.id == status.id) {
             return Ok(true);
         }

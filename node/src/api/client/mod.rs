@@ -20,6 +20,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
 use super::problem::Problem;
+use super::request::After;
+use super::routes::{self, Route};
 use crate::exit::Failed;
 use crate::host::paths::DATA_DIR;
 use crate::host::systemctl::runs_daemon_for;
@@ -31,7 +33,7 @@ const STARTS_WITHIN: Duration = Duration::from_secs(20);
 const CONNECT_EVERY: Duration = Duration::from_millis(100);
 
 /// Body of a request.
-pub type Body = BoxBody<Bytes, io::Error>;
+type Body = BoxBody<Bytes, io::Error>;
 
 /// Returns the command that starts the daemon on this machine.
 fn start_command() -> &'static str {
@@ -50,48 +52,27 @@ pub enum Client {
 }
 
 impl Client {
-    /// Sends a GET request.
-    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failed> {
-        self.ask(Method::GET, path, &()).await
-    }
-
-    /// Sends a POST request.
-    pub async fn post<T: DeserializeOwned>(
+    /// Makes a call. `path` is that of the route, with the values of its parameters.
+    pub(super) async fn call<I: Serialize, A: DeserializeOwned>(
         &self,
+        route: Route<I, A>,
         path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, Failed> {
-        self.ask(Method::POST, path, body).await
-    }
-
-    /// Sends a DELETE request.
-    pub async fn delete<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, Failed> {
-        self.ask(Method::DELETE, path, body).await
-    }
-
-    async fn ask<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, Failed> {
-        let request = request(method, path, body)?;
+        input: &I,
+    ) -> Result<A, Failed> {
+        let request = request(route.method, path, input)?;
         match self {
             Self::Local(socket) => read(send(socket, request).await?).await?.decode(),
             Self::Remote(server) => server.ask(request).await?.decode(),
         }
     }
 
-    /// Sends a GET request whose answer does not end.
-    pub async fn stream(&self, path: &str) -> Result<Incoming, Failed> {
+    /// Follows the events. The answer has server-sent events, and does not end.
+    pub async fn event_stream(&self, query: &After) -> Result<Incoming, Failed> {
         let Self::Local(socket) = self else {
             return Err(Failed::refused("run this command on a server"));
         };
-        let response = send(socket, request(Method::GET, path, &())?).await?;
+        let Route { method, path, .. } = routes::event_stream();
+        let response = send(socket, request(method, path, query)?).await?;
         let status = response.status();
         status
             .is_success()
@@ -100,8 +81,14 @@ impl Client {
     }
 }
 
-fn request(method: Method, path: &str, body: &impl Serialize) -> Result<Request<Body>, Failed> {
-    let body = Full::new(Bytes::from(serde_json::to_vec(body).map_err(Failed::error)?));
+fn request(method: Method, path: &str, input: &impl Serialize) -> Result<Request<Body>, Failed> {
+    let (path, body) = if method == Method::GET {
+        let query = serde_urlencoded::to_string(input).map_err(Failed::error)?;
+        (if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }, Vec::new())
+    } else {
+        (path.to_owned(), serde_json::to_vec(input).map_err(Failed::error)?)
+    };
+    let body = Full::new(Bytes::from(body));
     Request::builder()
         .method(method)
         .uri(path)
@@ -133,7 +120,7 @@ async fn connect(socket: &Path) -> Result<UnixStream, Failed> {
 }
 
 /// Begins to speak HTTP on a new connection.
-pub async fn begin(
+async fn begin(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
 ) -> Result<SendRequest<Body>, Failed> {
     let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(lost)?;
@@ -142,13 +129,13 @@ pub async fn begin(
 }
 
 /// Complete answer to a request.
-pub struct Answer {
+struct Answer {
     status: StatusCode,
     bytes: Bytes,
 }
 
 /// Reads an answer to its end.
-pub async fn read(response: Response<Incoming>) -> Result<Answer, Failed> {
+async fn read(response: Response<Incoming>) -> Result<Answer, Failed> {
     let status = response.status();
     let bytes = response.into_body().collect().await.map_err(lost)?.to_bytes();
     Ok(Answer { status, bytes })
@@ -156,7 +143,7 @@ pub async fn read(response: Response<Incoming>) -> Result<Answer, Failed> {
 
 impl Answer {
     /// Decodes the answer, or the error that it reports.
-    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Failed> {
+    fn decode<T: DeserializeOwned>(&self) -> Result<T, Failed> {
         if self.status.is_success() {
             return serde_json::from_slice(&self.bytes).map_err(Failed::error);
         }
@@ -171,7 +158,7 @@ impl Answer {
 }
 
 /// Returns the error about a connection that ended too early.
-pub fn lost(error: hyper::Error) -> Failed {
+fn lost(error: hyper::Error) -> Failed {
     Failed::error(format!("the node closed the connection before it answered: {error}"))
 }
 

@@ -8,16 +8,18 @@ use baton_protocol::trust::certificate::Certificate;
 use baton_protocol::trust::chain;
 use baton_protocol::trust::credential::Signer;
 use futures::{TryStreamExt as _, stream};
-use http_body_util::{BodyExt, Empty, StreamBody};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::Request;
 use hyper::body::{Bytes, Frame};
 use hyper::client::conn::http1::SendRequest;
-use hyper::{Method, Request};
+use serde::de::DeserializeOwned;
 use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::{Answer, Body, begin, lost, read};
+use super::{Answer, Body, begin, lost, read, request};
+use crate::api::routes::{self, FileBody, Route};
 use crate::connection::{REMOTE_PORT, connect};
 use crate::exit::Failed;
 
@@ -44,7 +46,7 @@ impl RemoteServer {
     }
 
     /// Sends a request, on a new connection if necessary.
-    pub async fn send(&self, request: Request<Body>) -> Result<Answer, Failed> {
+    async fn send(&self, request: Request<Body>) -> Result<Answer, Failed> {
         let mut connection = self.connection.lock().await;
         let mut kept = connection.take();
         if let Some(sender) = &mut kept
@@ -62,18 +64,18 @@ impl RemoteServer {
     }
 
     /// Like [`Self::send`], for a request that every server answers soon.
-    pub async fn ask(&self, request: Request<Body>) -> Result<Answer, Failed> {
+    pub(super) async fn ask(&self, request: Request<Body>) -> Result<Answer, Failed> {
         let answer = timeout(ANSWERED_WITHIN, self.send(request)).await;
         answer.unwrap_or_else(|_| Err(Failed::error("the server does not answer any more")))
     }
 
     /// Sends a file as the body of a POST request. `progress` gets the bytes that are sent, and the size of the file.
-    pub async fn send_file(
+    pub(crate) async fn send_file<A: DeserializeOwned>(
         &self,
-        path: &str,
+        route: Route<FileBody, A>,
         file: &Path,
         progress: impl Fn(u64, u64) + Send + Sync + 'static,
-    ) -> Result<Answer, Failed> {
+    ) -> Result<A, Failed> {
         let read = File::open(file).await;
         let opened = read.map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
         let length = opened.metadata().await.map_err(Failed::error)?.len();
@@ -90,13 +92,13 @@ impl RemoteServer {
             Frame::data(piece)
         });
         let request = Request::builder()
-            .method(Method::POST)
-            .uri(path)
+            .method(route.method)
+            .uri(route.path)
             .header("host", "baton")
             .header("content-length", length)
             .body(BodyExt::boxed(StreamBody::new(pieces)))
             .map_err(Failed::error)?;
-        self.send(request).await
+        self.send(request).await?.decode()
     }
 
     /// Connects to the first server that answers and belongs to the mesh.
@@ -114,9 +116,8 @@ impl RemoteServer {
     async fn open_to(&self, address: &str) -> Result<SendRequest<Body>, Failed> {
         let (node, stream) = connect(address, &self.signer).await.map_err(Failed::error)?;
         let mut sender = begin(stream).await?;
-        let request = Request::get("/v1/member").header("host", "baton");
-        let request = request.body(Empty::new().map_err(|never| match never {}).boxed());
-        let request = request.map_err(Failed::error)?;
+        let Route { method, path, .. } = routes::member();
+        let request = request(method, path, &())?;
         let answer = read(sender.send_request(request).await.map_err(lost)?).await?;
         let certificate: Certificate = answer.decode().map_err(|failed| Failed {
             message: format!("{address}: {}", failed.message),

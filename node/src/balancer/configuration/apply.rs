@@ -8,7 +8,7 @@ use baton_protocol::agent::balancer::AgentLink;
 use super::installation::Installation;
 use super::trial::{LOADS_WITHIN, Trial, Verdict};
 use super::{Request, existing, reader, section, settings};
-use crate::api::view::{BalancerView, Status};
+use crate::api::view::BalancerView;
 use crate::balancer::checks::Checks;
 use crate::balancer::state_file;
 use crate::caller::Caller;
@@ -105,7 +105,7 @@ async fn check_socket(
     if socket == view.socket {
         return Ok(());
     }
-    let status: Status = caller.client.get("/v1/status").await?;
+    let status = caller.client.status().await?;
     let reads_any = status
         .groups
         .iter()
@@ -258,7 +258,7 @@ impl Change<'_> {
 
     /// Adds an empty backend for each other group that a frontend names. HAProxy would refuse the whole file without it.
     async fn with_other_groups(&self, mut config: String) -> Result<String, Failed> {
-        let status: Status = self.caller.client.get("/v1/status").await?;
+        let status = self.caller.client.status().await?;
         for name in status.groups.iter().map(|group| &group.name) {
             let whole = self.haproxy.whole(&config);
             if existing::is_used(&whole, name) && !existing::has_backend(&whole, name) {

@@ -66,8 +66,7 @@ impl Request {
     }
 
     async fn view(&self, caller: &Caller) -> Result<BalancerView, Failed> {
-        let mut view: BalancerView =
-            caller.client.get(&format!("/v1/balancers/{}", self.group)).await?;
+        let mut view = caller.client.balancer(&self.group).await?;
         view.watched |= self.reload.is_some() && reader::can_let_node_read(caller);
         Ok(view)
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use baton_protocol::id::GroupName;
 
 use crate::api::client::Client;
-use crate::api::view::{BalancerView, Status};
+use crate::api::view::BalancerView;
 use crate::caller::{Caller, daemon};
 use crate::config::edit;
 use crate::exit::{Exit, Failed};
@@ -58,7 +58,7 @@ pub async fn let_node_read(
 pub async fn wait_until_seen(client: &Client, written: &BalancerView) -> Result<(), Failed> {
     let until = Instant::now() + SEEN_WITHIN;
     loop {
-        let view: BalancerView = client.get(&format!("/v1/balancers/{}", written.group)).await?;
+        let view = client.balancer(&written.group).await?;
         let is_written = |name: &str| written.servers.iter().any(|server| server.name == name);
         let unseen =
             view.servers.iter().find(|server| server.state.is_none() && is_written(&server.name));
@@ -80,7 +80,7 @@ pub async fn wait_until_seen(client: &Client, written: &BalancerView) -> Result<
 pub async fn wait_until_reported(client: &Client, group: &GroupName) -> Result<(), Failed> {
     let until = Instant::now() + REPORTED_WITHIN;
     loop {
-        let status: Status = client.get("/v1/status").await?;
+        let status = client.status().await?;
         let group = status.group(group);
         if group.is_some_and(|it| it.serving == Some(it.counted)) || Instant::now() >= until {
             return Ok(());

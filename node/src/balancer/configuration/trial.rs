@@ -7,7 +7,8 @@ use baton_protocol::agent::balancer::AgentLink;
 use baton_protocol::slot::Slot;
 
 use crate::api::client::Client;
-use crate::api::view::{BalancerServer, BalancerView, RolloutView};
+use crate::api::request::Which;
+use crate::api::view::{BalancerServer, BalancerView};
 use crate::balancer::FAILS_CHECK;
 use crate::balancer::checks::{CheckedServer, Checks};
 use crate::exit::Exit;
@@ -105,8 +106,7 @@ impl Trial<'_> {
 
     /// Returns whether the service behind a server passes its own probe. If the mesh cannot tell, HAProxy's earlier word counts.
     async fn is_ready(&self, server: &CheckedServer) -> bool {
-        let path = format!("/v1/rollouts/{}", self.view.group);
-        let rollout: RolloutView = match self.client.get(&path).await {
+        let rollout = match self.client.rollout(&self.view.group, &Which::default()).await {
             Ok(rollout) => rollout,
             // The group has no release yet.
             Err(failed) => return failed.exit != Exit::Refused,

@@ -62,8 +62,8 @@ pub struct Observations {
 impl Observations {
     /// Asks the daemon, which asks all others. Takes some seconds if a server does not answer.
     pub async fn collect(client: &Client) -> Result<Self, Failed> {
-        let status = client.get("/v1/status").await?;
-        let health = client.get("/v1/health").await?;
+        let status = client.status().await?;
+        let health = client.health().await?;
         Ok(Self { status, health, reboots_by_timer: Path::new(REBOOT_TIMER).is_symlink() })
     }
 }

@@ -6,18 +6,11 @@ use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt as _, stream};
-use schemars::JsonSchema;
-use serde::Deserialize;
 
 use super::{Monitored, Query, parsed};
 use crate::api::monitoring::{EventId, NumberedEvent};
 use crate::api::problem::Problem;
-
-#[derive(Deserialize, JsonSchema)]
-pub(crate) struct After {
-    /// Id of the last event that the client has. With 0, it gets all that the node has kept.
-    after: Option<EventId>,
-}
+use crate::api::request::After;
 
 /// Answer that never ends.
 pub(crate) struct EventStream(Response);

@@ -4,12 +4,10 @@ use axum::Json;
 use axum::extract::{Path, State};
 use baton_protocol::id::{GateName, GroupName};
 use baton_protocol::node::Operation;
-use schemars::JsonSchema;
-use serde::Deserialize;
 
 use super::{Body, Node, Query, Reply, look, operate, parsed};
 use crate::api::problem::Problem;
-use crate::api::request::{Accepted, ByPerson, GroupRequest};
+use crate::api::request::{Accepted, ByPerson, GroupRequest, Lines};
 use crate::api::view;
 use crate::balancer::state_file;
 use crate::service::environment::ServiceEnvironment;
@@ -61,12 +59,6 @@ pub(crate) async fn environment(
     Path(group): Path<String>,
 ) -> Reply<ServiceEnvironment> {
     node.environment(parsed(&group)?).await.map(Json).map_err(Problem::refused)
-}
-
-#[derive(Deserialize, JsonSchema)]
-pub(crate) struct Lines {
-    /// Number of lines; by default 50.
-    lines: Option<u32>,
 }
 
 pub(crate) async fn logs(

@@ -6,26 +6,18 @@ use baton_protocol::fleet::command::Direction;
 use baton_protocol::fleet::group::Group;
 use baton_protocol::id::{GroupName, PermitId, RolloutId};
 use baton_protocol::node::Operation;
-use schemars::JsonSchema;
-use serde::Deserialize;
 
 use super::{Body, Node, Query, Reply, look, operate, parsed};
 use crate::api::problem::{Problem, ProblemKind};
 use crate::api::request::{
     Accepted, ActionRequest, DeployRequest, OrderRequest, OverrideRequest, RestartRequest,
-    TaskRequest,
+    TaskRequest, Which,
 };
 use crate::api::{Question, view};
 use crate::driver::NodeHandle;
 
 /// Times that a rollout is ordered while its group keeps changing.
 const ORDERS_MAX: usize = 4;
-
-#[derive(Deserialize, JsonSchema)]
-pub(crate) struct Which {
-    /// Id of the rollout. Without it the latest one is meant.
-    id: Option<String>,
-}
 
 pub(crate) async fn rollout(
     State(node): Node,

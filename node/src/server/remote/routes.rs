@@ -18,12 +18,13 @@ use super::turns::Turns;
 use super::upload::{Received, Uploads};
 use crate::api::problem::Problem;
 use crate::api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
-use crate::api::request::Accepted;
+use crate::api::request::{Accepted, Which};
+use crate::api::routes;
 use crate::api::view::{self, Plan, Planned, RolloutView, SeededView};
 use crate::driver::{NodeHandle, Seed};
 use crate::server::calls::Calls;
 use crate::server::handlers::plans::plan_of;
-use crate::server::handlers::rollouts::{self, Which};
+use crate::server::handlers::rollouts;
 use crate::server::handlers::{Body, Node, Query, Reply, look, operate, parsed, releases};
 use crate::store::ReleaseFile;
 use crate::{clock, keys};
@@ -55,13 +56,13 @@ pub(super) struct Limits {
 
 pub(super) fn all() -> Calls<NodeHandle> {
     Calls::new()
-        .get("/v1/member", member)
-        .post("/v1/offers", offer)
-        .post("/v1/releases", upload)
-        .post("/v1/plan", plan)
-        .post("/v1/drafts", draft)
-        .post("/v1/orders", order)
-        .get("/v1/rollouts/{group}", rollout)
+        .add(routes::member(), member)
+        .add(routes::offer(), offer)
+        .add(routes::upload(), upload)
+        .add(routes::plan_from_outside(), plan)
+        .add(routes::draft(), draft)
+        .add(routes::order_from_outside(), order)
+        .add(routes::rollout(), rollout)
 }
 
 /// Returns the rights of a caller.

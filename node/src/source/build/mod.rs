@@ -61,8 +61,7 @@ pub async fn run(
     {
         return reuse(caller, &release, origin);
     }
-    let directory = format!("/v1/build-directories/{group}");
-    let directory: PathBuf = caller.client.get(&directory).await?;
+    let directory = caller.client.build_directory(&group).await?;
     caller.tell(|| format!("building {service} in {}", directory.display()));
     unit::run(caller, group, &directory, &source.path, &build).await?;
     let output = output(&source.path, build.output.as_ref(), &text)?;
@@ -75,7 +74,7 @@ async fn earlier(
     service: &ServiceName,
     version: &Version,
 ) -> Result<Option<ReleaseView>, Failed> {
-    let releases: Vec<ReleaseView> = caller.client.get("/v1/releases").await?;
+    let releases = caller.client.releases().await?;
     let is_same =
         |it: &ReleaseView| it.service == service.as_str() && it.version == version.as_str();
     Ok(releases.into_iter().find(is_same))

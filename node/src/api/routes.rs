@@ -1,0 +1,195 @@
+//! Table of all calls. The daemon serves from it, and each call is a method of the [`Client`].
+//!
+//! To add a call, write its line here, and name its handler in `server/routes.rs`.
+
+use std::fmt::Display;
+use std::marker::PhantomData;
+use std::path::PathBuf;
+
+use baton_protocol::fleet::signed_command::OutsideOrder;
+use baton_protocol::trust::certificate::Certificate;
+use hyper::Method;
+
+use super::client::Client;
+use super::environment::ServiceEnvironment;
+use super::export::Export;
+use super::health::MeshHealth;
+use super::monitoring::{Link, NumberedEvent, Trial};
+use super::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
+use super::request::{
+    Accepted, ActionRequest, After, ByPerson, CredentialRequest, DeployRequest, FetchRequest,
+    GroupRequest, Lines, MaintenanceRequest, OrderRequest, OverrideRequest, PlanRequest,
+    QuarantineRequest, RestartRequest, RightsRequest, SeedRequest, TakeoverRequest, TaskRequest,
+    TokenRequest, Which, WorkReport,
+};
+use super::view::{
+    AuditView, BalancerView, CredentialView, Fetch, GateView, GroupView, MaintenanceView, NodeView,
+    Overview, PastRollout, PermitView, Plan, ReleaseView, RolloutView, SeedView, SeededView,
+    Status, TokenView, Transfer,
+};
+use crate::exit::Failed;
+
+/// Call of the API. `Input` is the query of a GET request, and the body of any other.
+pub(crate) struct Route<Input, Answer> {
+    pub(crate) method: Method,
+    /// Path, with its parameters in braces.
+    pub(crate) path: &'static str,
+    pub(crate) summary: &'static str,
+    types: PhantomData<fn(Input) -> Answer>,
+}
+
+impl<Input, Answer> Route<Input, Answer> {
+    fn new(method: Method, path: &'static str, summary: &'static str) -> Self {
+        Self { method, path, summary, types: PhantomData }
+    }
+}
+
+/// Makes a function with the [`Route`] and a method of the client from each line.
+macro_rules! routes {
+    ($($summary:literal $method:ident $path:literal $name:ident($($part:ident),*) $(with $input:ident)? -> $answer:ty;)*) => {
+        $(
+            #[allow(unused_parens)] // without an input, they are its type
+            pub(crate) fn $name() -> Route<($($input)?), $answer> {
+                Route::new(Method::$method, $path, $summary)
+            }
+        )*
+
+        impl Client {$(
+            #[doc = $summary]
+            pub async fn $name(&self, $($part: &impl Display,)* $(input: &$input)?) -> Result<$answer, Failed> {
+                #[allow(clippy::useless_format)] // most paths have no parameters
+                let path = format!($path, $($part = $part),*);
+                self.call($name(), &path, routes!(@input $(input $input)?)).await
+            }
+        )*}
+    };
+    (@input) => { &() };
+    (@input $value:ident $input:ident) => { $value };
+}
+
+routes! {
+    "Describe this API"
+    GET "/v1/openapi.json" openapi() -> serde_json::Value;
+    "Show the mesh and its groups"
+    GET "/v1/status" status() -> Status;
+    "Show the mesh with all servers and its recent past"
+    GET "/v1/overview" overview() -> Overview;
+    "List the latest events"
+    GET "/v1/events" events() with After -> Vec<NumberedEvent>;
+    "List the members"
+    GET "/v1/nodes" nodes() -> Vec<NodeView>;
+    "List the groups"
+    GET "/v1/groups" groups() -> Vec<GroupView>;
+    "List the releases"
+    GET "/v1/releases" releases() -> Vec<ReleaseView>;
+    "List the open permits"
+    GET "/v1/permits" permits() -> Vec<PermitView>;
+    "Show how much of each release is here"
+    GET "/v1/transfers" transfers() -> Vec<Transfer>;
+    "Fetch a release to this server"
+    POST "/v1/transfers" fetch() with FetchRequest -> Fetch;
+    "Begin to check and repair the releases here"
+    POST "/v1/scrub" scrub() -> Vec<Transfer>;
+    "Show the audit log"
+    GET "/v1/audit" audit() -> Vec<AuditView>;
+    "Show the mesh as an archive has it"
+    GET "/v1/export" export() -> Export;
+    "Ask all servers for a self-check"
+    GET "/v1/health" health() -> MeshHealth;
+    "Show a group as its balancer needs it"
+    GET "/v1/balancers/{group}" balancer(group) -> BalancerView;
+    "Show a rollout"
+    GET "/v1/rollouts/{group}" rollout(group) with Which -> RolloutView;
+    "Steer the rollout under way"
+    POST "/v1/rollouts/{group}/orders" steer(group) with OrderRequest -> Accepted;
+    "Give an order that a rollout offers"
+    POST "/v1/rollouts/{group}/actions" act(group) with ActionRequest -> Accepted;
+    "Settle a task"
+    POST "/v1/rollouts/{group}/tasks/{task}" settle_task(group, task) with TaskRequest -> Accepted;
+    "Start a rollout"
+    POST "/v1/rollouts" deploy() with DeployRequest -> Accepted;
+    "Preview a rollout"
+    POST "/v1/plan" plan() with PlanRequest -> Plan;
+    "Make a release"
+    POST "/v1/seed" seed() with SeedRequest -> SeededView;
+    "Show the releases in the making"
+    GET "/v1/seeds" seeds() -> Vec<SeedView>;
+    "Change a policy"
+    POST "/v1/groups/{group}" set_group(group) with GroupRequest -> Accepted;
+    "List past rollouts"
+    GET "/v1/groups/{group}/rollouts" past_rollouts(group) -> Vec<PastRollout>;
+    "Restart the services"
+    POST "/v1/groups/{group}/restart" restart(group) with RestartRequest -> Accepted;
+    "Take this server out of a group"
+    POST "/v1/groups/{group}/leave" leave_group(group) with ByPerson -> Accepted;
+    "Measure a gate once"
+    POST "/v1/groups/{group}/gates/{gate}" measure_gate(group, gate) -> GateView;
+    "List the signing keys"
+    GET "/v1/credentials" credentials() -> Vec<CredentialView>;
+    "Add or revoke a signing key"
+    POST "/v1/credentials" set_credential() with CredentialRequest -> Accepted;
+    "List the join tokens"
+    GET "/v1/tokens" tokens() -> Vec<TokenView>;
+    "Announce a join token"
+    POST "/v1/tokens" announce_token() with TokenRequest -> Accepted;
+    "Withdraw a join token"
+    DELETE "/v1/tokens/{token}" withdraw_token(token) with ByPerson -> Accepted;
+    "Raise the level of the mesh"
+    POST "/v1/level" raise_level() with ByPerson -> Accepted;
+    "Go on as the only voter"
+    POST "/v1/takeover" take_over() with TakeoverRequest -> Accepted;
+    "Close a permit by hand"
+    POST "/v1/permits/{permit}/override" override_permit(permit) with OverrideRequest -> Accepted;
+    "List all maintenance"
+    GET "/v1/maintenance" maintenance() -> Vec<MaintenanceView>;
+    "Request maintenance"
+    POST "/v1/maintenance" maintain() with MaintenanceRequest -> Accepted;
+    "Report about maintenance"
+    POST "/v1/maintenance/report" report_work() with WorkReport -> Accepted;
+    "Begin or end a quarantine"
+    POST "/v1/nodes/{name}/quarantine" quarantine(name) with QuarantineRequest -> Accepted;
+    "Remove a server"
+    DELETE "/v1/nodes/{name}" remove_node(name) with ByPerson -> Accepted;
+    "Allow a server more groups"
+    POST "/v1/nodes/{name}/rights" extend_rights(name) with RightsRequest -> Accepted;
+    "Show the last lines of a service"
+    GET "/v1/logs/{group}" logs(group) with Lines -> Vec<String>;
+    "Show the environment of a service"
+    GET "/v1/environments/{group}" environment(group) -> ServiceEnvironment;
+    "Show where releases are built"
+    GET "/v1/build-directories/{group}" build_directory(group) -> PathBuf;
+    "Make a link that signs in to the web page"
+    POST "/v1/web/links" make_link() with ByPerson -> Link;
+    "Send a test to each destination"
+    POST "/v1/notifications/trials" try_notifications() with ByPerson -> Vec<Trial>;
+
+    // Calls from outside the mesh. The other ones of that port, below, send files or come before the check of the server.
+    "Preview a rollout, within the rights of a key"
+    POST "/v1/plan" plan_from_outside() with RemotePlanRequest -> Plan;
+    "Draft the order to deploy a release"
+    POST "/v1/drafts" draft() with DraftRequest -> Draft;
+    "Give an order that a key has signed"
+    POST "/v1/orders" order_from_outside() with OutsideOrder -> Accepted;
+}
+
+/// Answer that does not end, and has one [`NumberedEvent`] after the other.
+pub(crate) struct Events;
+
+/// Body that is a release file.
+pub(crate) struct FileBody;
+
+pub(crate) fn event_stream() -> Route<After, Events> {
+    Route::new(Method::GET, "/v1/events/stream", "Follow the events")
+}
+
+pub(crate) fn member() -> Route<(), Certificate> {
+    Route::new(Method::GET, "/v1/member", "Prove that this server belongs to the mesh")
+}
+
+pub(crate) fn offer() -> Route<FileBody, Offered> {
+    Route::new(Method::POST, "/v1/offers", "Ask which chunks of a release are missing")
+}
+
+pub(crate) fn upload() -> Route<FileBody, SeededView> {
+    Route::new(Method::POST, "/v1/releases", "Upload a release")
+}

@@ -1,0 +1,29 @@
+//! Types that a handler takes and returns, so that the compiler can compare them with those of its route.
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::HeaderMap;
+
+use super::handlers::events::EventStream;
+use super::handlers::{Body, Query};
+use crate::api::problem::Problem;
+use crate::api::routes::Events;
+
+/// Arguments of a handler whose body or query is an `Input`.
+pub(super) trait Takes<Input> {}
+
+impl Takes<()> for () {}
+impl<S> Takes<()> for (State<S>,) {}
+impl<S, P> Takes<()> for (State<S>, Path<P>) {}
+impl<S, I> Takes<I> for (State<S>, Body<I>) {}
+impl<S, P, I> Takes<I> for (State<S>, Path<P>, Body<I>) {}
+impl<S, I> Takes<I> for (State<S>, Query<I>) {}
+impl<S, P, I> Takes<I> for (State<S>, Path<P>, Query<I>) {}
+impl<S, I> Takes<I> for (State<S>, Query<I>, HeaderMap) {}
+
+/// Result of a handler that gives the client an `Answer`.
+pub(super) trait Returns<Answer> {}
+
+impl<A> Returns<A> for Json<A> {}
+impl Returns<Events> for EventStream {}
+impl<A, T: Returns<A>> Returns<A> for Result<T, Problem> {}
