@@ -11,14 +11,17 @@ use crate::caller::{Caller, person};
 use crate::config::{GroupConfig, UnitConfig, edit};
 use crate::exit::{Exit, Failed, Outcome};
 use crate::service::adopted::{OwnFiles, WORKERS_LINK, changes, files};
+use crate::service::kind::ServiceKind;
 use crate::service::systemd::{Systemd, drop_in, unit_file};
 use crate::store::{current_link, release_of_tree};
 
 /// Ends the adoption on this server. With `last`, its service restarts although no other server of the group is left.
 pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &Path) -> Outcome {
     let config = load(config_file)?;
-    let settings =
-        config.groups.get(group).filter(|it| it.unit.is_adopted() || it.container.is_some());
+    let settings = config.groups.get(group).filter(|it| match ServiceKind::under_systemd(it) {
+        ServiceKind::Adopted | ServiceKind::Container => true,
+        ServiceKind::Shim | ServiceKind::Process => false,
+    });
     let settings @ GroupConfig { unit, .. } = settings.ok_or_else(|| {
         let text =
             format!("{} names no unit for {group}; nothing was changed", config_file.display());
@@ -34,7 +37,7 @@ pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &P
     let state = config.run_dir.join(group.as_str());
     let current = current_link(&config.data_dir, group);
     // Before the first deployment, the service runs from its own files.
-    if unit.is_adopted() && current.exists() {
+    if ServiceKind::under_systemd(settings) == ServiceKind::Adopted && current.exists() {
         check_last(caller, group, last).await?;
         if let Some(warning) = changes::describe(
             &config,
@@ -125,7 +128,7 @@ async fn give_back(
 /// Removes what baton has written for the service.
 pub async fn clean_up(settings: &GroupConfig, current: &Path, state: &Path) -> Result<(), Failed> {
     let (unit, mut systemd) = (&settings.unit, Systemd::default());
-    if unit.is_adopted() {
+    if ServiceKind::under_systemd(settings) == ServiceKind::Adopted {
         let mut units = settings.worker_units().chain([unit.clone()]);
         units.try_for_each(|unit| drop_in::put(&unit, None).map(drop)).map_err(Failed::error)?;
         let _ = std::fs::remove_file(current);

@@ -10,7 +10,6 @@ use baton_protocol::artifact::header::SignedHeader;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GateName, GroupName, NodeId, ServiceName, Version};
 use baton_protocol::node::{Answer, Failure, Input, Node, Operation};
-use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -18,12 +17,11 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::contact::Contact;
 use super::packing::Packing;
-use crate::config::{GateConfig, GroupConfig, UnitConfig};
+use crate::config::{GateConfig, UnitConfig};
 use crate::gates::{self, Subject};
 use crate::service::environment::ServiceEnvironment;
-use crate::service::launch::state_dir;
-use crate::service::shutdown::{self, Shutdown};
-use crate::service::{logs, systemd};
+use crate::service::services::Services;
+use crate::service::shutdown;
 use crate::store::{PackProgress, Store};
 
 /// Timeout for an answer of the leader that a person waits for: some round trips on a long link.
@@ -43,7 +41,6 @@ pub(super) enum Request {
     Query(Vec<u8>, oneshot::Sender<Vec<u8>>),
     Ask(NodeId, Vec<u8>, oneshot::Sender<Vec<u8>>),
     Seed(Seed, oneshot::Sender<Result<Seeded, SeedError>>),
-    Environment(GroupName, oneshot::Sender<Result<ServiceEnvironment, String>>),
 }
 
 /// Directory that is to become a release, or release file.
@@ -100,12 +97,9 @@ pub enum SeedError {
 #[derive(Clone)]
 pub struct NodeHandle {
     pub(super) requests: mpsc::Sender<Request>,
-    pub(super) run_dir: PathBuf,
     pub(crate) data_dir: PathBuf,
-    /// Groups whose service systemd runs.
-    pub(super) units: BTreeMap<GroupName, GroupConfig>,
+    pub(super) services: Arc<Services>,
     pub(super) packing: Packing,
-    pub(super) shutdown: Shutdown,
     pub(super) contact: Contact,
     pub(super) publishes: bool,
     pub(super) store: Arc<Store>,
@@ -118,7 +112,7 @@ impl NodeHandle {
     /// Drains and stops all services, if the machine is shutting down. Otherwise they go on without the daemon.
     pub async fn end_services_at_shutdown(&self) {
         if shutdown::has_begun().await {
-            self.shutdown.end_services().await;
+            self.services.shutdown.end_services().await;
         }
     }
 
@@ -195,11 +189,8 @@ impl NodeHandle {
     /// # Errors
     /// There is no such service here, or its environment cannot be found out.
     pub async fn environment(&self, group: GroupName) -> Result<ServiceEnvironment, String> {
-        let (tell, told) = oneshot::channel();
-        let ending = || "the node is shutting down".to_owned();
-        let sent = self.requests.send(Request::Environment(group, tell)).await;
-        sent.map_err(|_| ending())?;
-        told.await.unwrap_or_else(|_| Err(ending()))
+        let instance = self.look(move |this, now| super::active_slot(this, now, &group).of(&group));
+        self.services.environment(&instance.await.ok_or("the node is shutting down")?).await
     }
 
     /// Measures a gate of this node once.
@@ -246,20 +237,11 @@ impl NodeHandle {
 
     /// Returns the last lines of a service's output on this node. Blocks.
     pub fn tail(&self, group: &GroupName, lines: u32) -> Vec<String> {
-        let lines = lines as usize;
-        if let Some(units) = self.units.get(group) {
-            return systemd::journal::tail(units.unit_patterns().iter().map(String::as_str), lines);
-        }
-        // A shim writes to its directory at each start.
-        let mut dirs = Slot::BOTH.map(|slot| state_dir(&self.run_dir, &slot.of(group)));
-        dirs.sort_by_key(|dir| dir.metadata().and_then(|it| it.modified()).ok());
-        let mut all: Vec<_> =
-            dirs.iter().flat_map(|dir| logs::tail(dir, lines).unwrap_or_default()).collect();
-        all.split_off(all.len().saturating_sub(lines))
+        self.services.tail(group, lines as usize)
     }
 
     /// Returns the unit that runs a group's service on this node; `None` if systemd runs no such service here.
     pub fn unit(&self, group: &GroupName) -> Option<&UnitConfig> {
-        self.units.get(group).map(|group| &group.unit)
+        self.services.unit(group)
     }
 }

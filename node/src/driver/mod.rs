@@ -7,7 +7,6 @@
 
 mod beginning;
 mod contact;
-mod environment;
 mod error;
 mod gates;
 mod handle;
@@ -61,15 +60,9 @@ use crate::config::{BalancerConfig, Config};
 use crate::disk::STATE_FILE;
 use crate::net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
 use crate::service::container::Engines;
-use crate::service::launch::{Launcher, slot_link, state_dir};
-use crate::service::secrets::Secrets;
-use crate::service::settings::SettingsKey;
+use crate::service::kind::Init;
+use crate::service::services::{Services, groups_of, link_slots};
 use crate::service::shim::exec::ShimProgram;
-use crate::service::shutdown::Shutdown;
-use crate::service::supervisor::shim::ShimSupervisor;
-use crate::service::supervisor::unit::UnitSupervisor;
-use crate::service::tasks::TaskRunner;
-use crate::service::{hooks, instance, systemd, tasks};
 use crate::store::Store;
 use crate::{clock, disk, keys};
 
@@ -80,9 +73,6 @@ use queries::Queries;
 use requests::Operations;
 use storage::Stored;
 use uploads::{Upload, Uploads};
-
-/// Purpose of the key that hides settings, for its derivation from the node's key.
-const SETTINGS_KEY_CONTEXT: &str = "baton 2026-12 hashes of a service's settings";
 
 /// Requests from the API that may wait.
 const REQUESTS_MAX: usize = 64;
@@ -109,15 +99,14 @@ pub async fn start(
     shim: ShimProgram,
     answer_query: AnswerQuery,
 ) -> Result<(NodeHandle, impl Future<Output = Result<(), NodeError>>), NodeError> {
-    let by_systemd = systemd::runs_this_process();
-    if let Some((group, _)) = config.groups.iter().find(|(_, it)| !by_systemd && it.needs_systemd())
-    {
-        return Err(NodeError::NeedsSystemd(group.clone()));
-    }
+    let init = Init::here();
+    let groups = groups_of(&config, init).map_err(NodeError::NeedsSystemd)?;
     let identity = identity::establish(&config)?;
     // The store's lock keeps a second daemon off this directory.
     let store = Arc::new(Store::open(&config.data_dir)?);
-    link_slots(&config, &store)?;
+    if let Some(group) = link_slots(&config, &store)? {
+        return Err(NodeError::SlotInUse(group));
+    }
     beginning::check_state(&config.data_dir.join(STATE_FILE))?;
     let disk = disk::open(&config.data_dir.join(STATE_FILE))?;
     let agent_check = listen_for_agent_checks(&config).await?;
@@ -136,51 +125,36 @@ pub async fn start(
     );
     let signs_releases = |it: &Signer| !it.credential().rights.services.is_empty();
     let publisher = identity.signer.filter(signs_releases).map(Arc::new);
-    let (packing, contact, shutdown) = Default::default();
+    let (packing, contact) = Default::default();
     let (requests, requested) = mpsc::channel(REQUESTS_MAX);
-    let units = config.groups.iter().filter(|(_, it)| by_systemd || it.unit.is_adopted());
-    let units = units.map(|(group, it)| (group.clone(), it.clone()));
-    let settings_key = blake3::derive_key(SETTINGS_KEY_CONTEXT, &identity.key.seed());
+    let services =
+        Services::new(&config, groups, Arc::clone(&store), shim, agent_check, identity.key.seed());
+    let services = Arc::new(services);
     let handle = NodeHandle {
         requests,
-        run_dir: config.run_dir.clone(),
         data_dir: config.data_dir.clone(),
-        units: units.collect(),
+        services: Arc::clone(&services),
         packing: Packing::clone(&packing),
         contact: Contact::clone(&contact),
         publishes: publisher.is_some(),
-        shutdown: Shutdown::clone(&shutdown),
         store: Arc::clone(&store),
         gates: Arc::new(config.gates.clone()),
         haproxy_socket: config.balancer.haproxy.clone(),
     };
     let Net { handle: net, events, bulk } = net;
     let (store_commands, stored) = storage::start(Arc::clone(&store), Engines::of(&config), bulk)?;
-    let (tell_service, services) = mpsc::channel(SERVICE_EVENTS_MAX);
+    let (tell_service, instances) = mpsc::channel(SERVICE_EVENTS_MAX);
     let (tell_task, tasks) = mpsc::channel(TASKS_MAX);
     let (tell_gate, gates) = mpsc::channel(GATES_MAX);
     let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone());
-    let readings = read_balancer(&config.balancer, by_systemd);
-    let secrets = Secrets::of(config.groups.values().map(|group| &group.unit.environment));
+    let readings = read_balancer(&config.balancer, init);
     let driver = Driver {
         config,
         node,
-        means: Means {
-            store,
-            agent_check,
-            net,
-            contact,
-            publisher,
-            shim,
-            by_systemd,
-            settings_key,
-            secrets,
-            shutdown,
-            answer_query,
-        },
+        instances: BTreeMap::new(),
+        means: Means { store, services, net, contact, publisher, answer_query },
         batches: disk.batches,
         store_commands,
-        services: BTreeMap::new(),
         tell_service,
         tell_task,
         tell_gate,
@@ -196,7 +170,7 @@ pub async fn start(
         synced,
         events,
         stored,
-        services,
+        services: instances,
         tasks,
         gates,
         readings,
@@ -204,25 +178,6 @@ pub async fn start(
         requested,
     };
     Ok((handle, driver.run(sources, founds)))
-}
-
-/// Adapts the links of the slots to the configuration. Refuses one that has lost a slot with an instance: nobody would
-/// supervise that instance, or ever stop it.
-fn link_slots(config: &Config, store: &Store) -> Result<(), NodeError> {
-    for (group, settings) in &config.groups {
-        let [first, second] = Slot::BOTH.map(|slot| slot_link(&slot.of(group)));
-        match (settings.second, store.current(&first)?, store.current(&second)?) {
-            (None, _, Some(_)) => return Err(NodeError::SlotInUse(group.clone())),
-            (None, Some(_), None) => store.remove_current(&first)?,
-            (Some(_), None, None) => {
-                if let Some(release) = store.current(group.as_str())? {
-                    store.set_current(&first, release)?;
-                }
-            }
-            _ => {}
-        }
-    }
-    Ok(())
 }
 
 async fn listen_for_agent_checks(config: &Config) -> Result<Option<Arc<AgentCheck>>, NodeError> {
@@ -235,11 +190,11 @@ async fn listen_for_agent_checks(config: &Config) -> Result<Option<Arc<AgentChec
 /// Starts to read the balancer beside this node, if there is one.
 fn read_balancer(
     config: &BalancerConfig,
-    by_systemd: bool,
+    init: Init,
 ) -> mpsc::Receiver<(GroupName, BalancerStatus)> {
     let (tell, readings) = mpsc::channel(READINGS_MAX);
     let haproxy = HaProxy { socket: config.haproxy.clone(), backends: config.backends.clone() };
-    for group in haproxy.backends.keys().filter(|_| by_systemd) {
+    for group in haproxy.backends.keys().filter(|_| init == Init::Systemd) {
         let file = state_file::path(&haproxy.socket, group);
         if let Err(error) = state_file::create_at_boot(&file, group) {
             tracing::warn!(%error, "with zero-warning, HAProxy may not start after a boot");
@@ -267,16 +222,10 @@ struct Sources {
 /// Resources for carrying out outputs.
 struct Means {
     store: Arc<Store>,
-    agent_check: Option<Arc<AgentCheck>>,
+    services: Arc<Services>,
     net: NetHandle,
     contact: Contact,
     publisher: Option<Arc<Signer>>,
-    shim: ShimProgram,
-    /// Whether systemd runs the services, and not only the adopted ones.
-    by_systemd: bool,
-    settings_key: SettingsKey,
-    secrets: Secrets,
-    shutdown: Shutdown,
     answer_query: AnswerQuery,
 }
 
@@ -287,7 +236,9 @@ struct Driver {
     means: Means,
     batches: mpsc::UnboundedSender<Batch>,
     store_commands: mpsc::UnboundedSender<StoreCommand>,
-    services: BTreeMap<InstanceName, mpsc::UnboundedSender<ServiceAction>>,
+    /// Queues of actions. A group that the config no longer has is missing: the node is about to leave it, and nothing may
+    /// happen to its service.
+    instances: BTreeMap<InstanceName, mpsc::UnboundedSender<ServiceAction>>,
     tell_service: mpsc::Sender<(InstanceName, ServiceEvent)>,
     tell_task: mpsc::Sender<(PermitId, TaskOutcome)>,
     tell_gate: mpsc::Sender<(Measurement, GateResult)>,
@@ -312,12 +263,8 @@ impl Driver {
     async fn run(mut self, mut from: Sources, founds: bool) -> Result<(), NodeError> {
         let mut wall = interval(Duration::from_secs(1));
         wall.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        self.instances = self.means.services.start(&self.tell_service);
         self.present();
-        let instances =
-            self.config.groups.iter().flat_map(|(name, it)| it.slots().map(|slot| slot.of(name)));
-        for instance in instances.collect::<Vec<_>>() {
-            self.service(&instance);
-        }
         self.apply_outputs();
         if founds {
             self.found(&mut from.synced).await?;
@@ -430,7 +377,7 @@ impl Driver {
             Output::Persist(batch) => drop(self.batches.send(batch)),
             Output::Store(command) => drop(self.store_commands.send(command)),
             Output::Service(instance, action) => {
-                self.service(&instance).map(|service| service.send(action));
+                self.instances.get(&instance).map(|service| service.send(action));
             }
             Output::Task(action) => self.run_task(action),
             Output::Measure(measurement) => self.measure(measurement),
@@ -457,68 +404,16 @@ impl Driver {
 
     /// Runs a task of a release in the background, or finds out how it has ended.
     fn run_task(&self, action: TaskAction) {
-        let (TaskAction::Start(permit, run) | TaskAction::Find(permit, run)) = &action;
-        let tell = self.tell_task.clone();
-        let Some((launcher, runner)) = self.task_runner(&run.group) else {
-            let reason = format!("the server's configuration has no [groups.{}]", run.group);
-            let told = tell.try_send((*permit, TaskOutcome::Unknown { reason }));
-            return told.unwrap_or_else(|error| tracing::error!(%error, "a task"));
-        };
-        tokio::spawn(async move {
-            let _ = tell.send(tasks::carry_out(action, launcher, runner).await).await;
-        });
+        let (TaskAction::Start(_, run) | TaskAction::Find(_, run)) = &action;
+        let slot = active_slot(&self.node, clock::now(), &run.group);
+        let (services, tell) = (Arc::clone(&self.means.services), self.tell_task.clone());
+        tokio::spawn(async move { tell.send(services.run_task(action, slot).await).await });
     }
+}
 
-    /// Returns what runs commands in the environment of a group's service; `None` if this server has none.
-    fn task_runner(&self, group: &GroupName) -> Option<(Launcher, TaskRunner)> {
-        let report = self.node.agent().report(clock::now());
-        let instance = report.services.get(group).map(|it| it.slot).unwrap_or_default().of(group);
-        let launcher = self.launcher(&instance)?;
-        let runner = if self.means.by_systemd || launcher.config.unit.is_adopted() {
-            let dir = state_dir(&self.config.run_dir, &instance);
-            let unit = UnitSupervisor::new(launcher.clone(), dir, self.config.data_dir.clone());
-            TaskRunner::Unit(Box::new(unit))
-        } else {
-            TaskRunner::Shim(self.means.shim.clone(), self.config.run_dir.clone())
-        };
-        Some((launcher, runner))
-    }
-
-    fn launcher(&self, instance: &InstanceName) -> Option<Launcher> {
-        let InstanceName { name: group, slot } = instance.clone();
-        let config = self.config.groups.get(&group)?.clone();
-        let (store, secrets) = (Arc::clone(&self.means.store), self.means.secrets.clone());
-        Some(Launcher { group, slot, config, store, secrets })
-    }
-
-    /// Returns the task of an instance; `None` if the config no longer has the group. The node is then about to
-    /// leave it, and nothing may happen to the service.
-    fn service(
-        &mut self,
-        instance: &InstanceName,
-    ) -> Option<&mpsc::UnboundedSender<ServiceAction>> {
-        let (group, launcher) = (&instance.name, self.launcher(instance)?);
-        Some(self.services.entry(instance.clone()).or_insert_with(|| {
-            let dir = state_dir(&self.config.run_dir, instance);
-            let setup = instance::Setup {
-                group: group.clone(),
-                dir: dir.clone(),
-                launcher: launcher.clone(),
-                hooks: hooks::Hooks::new(&launcher, self.config.name.clone()),
-                settings_key: self.means.settings_key,
-                agent_check: self.means.agent_check.clone(),
-                shutdown: self.means.shutdown.clone(),
-                tell: self.tell_service.clone(),
-            };
-            if self.means.by_systemd || launcher.config.unit.is_adopted() {
-                let data_dir = self.config.data_dir.clone();
-                instance::start(setup, UnitSupervisor::new(launcher, dir, data_dir))
-            } else {
-                let shim = ShimSupervisor::new(group.clone(), dir, self.means.shim.clone());
-                instance::start(setup, shim)
-            }
-        }))
-    }
+/// Returns the slot whose instance gets the users of a group.
+fn active_slot(node: &Node, now: Instant, group: &GroupName) -> Slot {
+    node.agent().report(now).services.get(group).map(|it| it.slot).unwrap_or_default()
 }
 
 fn unwritable() -> NodeError {

@@ -69,7 +69,6 @@ impl Driver {
             }
             Request::Ask(node, question, answer) => self.ask(node, question, answer),
             Request::Seed(seed, answer) => self.seed(seed, answer),
-            Request::Environment(group, answer) => self.find_environment(group, answer),
         }
     }
 

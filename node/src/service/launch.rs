@@ -12,6 +12,7 @@ use baton_protocol::id::{GroupName, PermitId, ReleaseId, Version};
 use baton_protocol::slot::{InstanceName, Slot};
 
 use super::container::Container;
+use super::kind::ServiceKind;
 use super::secrets::Secrets;
 use crate::config::{GroupConfig, SecondSlot};
 use crate::store::Store;
@@ -22,6 +23,7 @@ use crate::store::image::{self, ImageName};
 pub(crate) struct Launcher {
     pub(crate) group: GroupName,
     pub(crate) slot: Slot,
+    pub(crate) kind: ServiceKind,
     pub(crate) config: GroupConfig,
     pub(crate) store: Arc<Store>,
     pub(crate) secrets: Secrets,

@@ -1,5 +1,6 @@
 //! Services on this server: start, supervision, probes, drain and end.
 //!
+//! * [`kind`]: the kinds of services, and how each starts, stops and is seen; `services`: all services of this server
 //! * `instance`: the task that carries out the node's actions for one slot; `launch`: how a release is run
 //! * `supervisor`: owners of the processes, by [`systemd`] or by a [`shim`]
 //! * [`adopted`]: the own files of a service that ran before baton; [`container`]: releases that are images
@@ -15,11 +16,13 @@ pub mod drain;
 pub mod environment;
 pub(crate) mod hooks;
 pub(crate) mod instance;
+pub mod kind;
 pub(crate) mod launch;
 pub mod logs;
 pub mod memory;
 pub mod probe;
 pub mod secrets;
+pub(crate) mod services;
 pub(crate) mod settings;
 pub mod shim;
 pub(crate) mod shutdown;

@@ -374,6 +374,7 @@ impl<S: Supervisor> Service<S> {
 
 #[cfg(test)]
 mod tests {
+    use crate::service::kind::ServiceKind;
     use std::collections::BTreeMap;
 
     use super::*;
@@ -398,6 +399,7 @@ mod tests {
             container: None,
         };
         let launcher = Launcher {
+            kind: ServiceKind::Shim,
             group: group.clone(),
             slot: Default::default(),
             config,

@@ -10,6 +10,7 @@ use baton_protocol::id::ReleaseId;
 use super::UnitSupervisor;
 use crate::config::UnitConfig;
 use crate::service::container::Container;
+use crate::service::kind::Stop;
 use crate::service::launch::Launch;
 use crate::service::settings::SETTINGS_FILE;
 use crate::service::systemd::{SystemdError, container, stop, unit_file};
@@ -64,7 +65,7 @@ impl UnitSupervisor {
 
     /// Removes these lines from each unit whose old process has ended.
     pub(super) async fn drop_old_stops(&mut self) -> Result<(), SystemdError> {
-        if !self.has_old_stop || self.unit.is_adopted() {
+        if !self.has_old_stop || self.launcher.kind.stop() == Stop::AsUnit {
             return Ok(());
         }
         let mut is_left = false;
@@ -168,7 +169,8 @@ impl UnitSupervisor {
     ) -> Result<(), String> {
         let present = std::fs::read_to_string(unit_file::path(unit)).unwrap_or_default();
         let is_known = next.is_some_and(|next| present.contains(&container::removal(next)));
-        if unit.is_adopted() || is_known || !container::is_in_unit(&present) {
+        if self.launcher.kind.stop() == Stop::AsUnit || is_known || !container::is_in_unit(&present)
+        {
             return Ok(());
         }
         // With this file, the next daemon would think that a person has stopped the service.

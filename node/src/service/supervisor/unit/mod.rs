@@ -28,6 +28,7 @@ use crate::config::{UnitConfig, UnitOrigin};
 use crate::host::user;
 use crate::service::adopted::OwnFiles;
 use crate::service::container::release_of_client;
+use crate::service::kind::{self, Sight};
 use crate::service::launch::{Audience, Launch, Launcher};
 use crate::service::settings::{SETTINGS_FILE, SettingsFiles};
 use crate::service::shim::message::Start;
@@ -66,6 +67,11 @@ pub(crate) struct UnitSupervisor {
 }
 
 impl UnitSupervisor {
+    /// Returns whether the unit is a person's own, to which baton only adds a drop-in.
+    fn has_drop_in(&self) -> bool {
+        self.launcher.kind.start() == kind::Start::DropIn
+    }
+
     pub(crate) fn new(launcher: Launcher, dir: PathBuf, data_dir: PathBuf) -> Self {
         let mut looks = interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -88,7 +94,9 @@ impl UnitSupervisor {
     fn mounted(&self, process: u32) -> Result<Option<ReleaseId>, String> {
         let failed = |error| format!("the files of process {process}: {error}");
         match mounts::mounted_at(process, &self.unit.directory).map_err(failed)? {
-            None if !self.unit.is_adopted() => release_of_client(process).map_err(failed),
+            None if self.launcher.kind.sight() == Sight::MountOrImage => {
+                release_of_client(process).map_err(failed)
+            }
             mounted => Ok(mounted.as_deref().and_then(release_of_tree)),
         }
     }
@@ -106,7 +114,7 @@ impl UnitSupervisor {
     /// Whether the unit was started, and has not retired. If not, nobody can have stopped it.
     fn was_started(&self) -> bool {
         let has_run = self.dir.join(SETTINGS_FILE).exists();
-        if !self.unit.is_adopted() {
+        if !self.has_drop_in() {
             return has_run && unit_file::path(&self.unit).exists();
         }
         // A server that joins an adopted group has the unit, too, but no process of it was ever adopted there.
@@ -168,8 +176,7 @@ impl UnitSupervisor {
     /// at each start. The installation of the group's release replaces it.
     fn is_left_over(&self) -> Result<bool, String> {
         let container = self.launcher.config.container.as_ref();
-        let may_be_adopted =
-            self.unit.is_adopted() || container.is_some_and(|it| it.name.is_some());
+        let may_be_adopted = self.has_drop_in() || container.is_some_and(|it| it.name.is_some());
         Ok(!may_be_adopted && self.next_release()?.is_none())
     }
 
@@ -209,7 +216,7 @@ impl UnitSupervisor {
             moved.map_err(|it| it.to_string())?;
         }
         // A unit that baton writes has the present settings only once a restart applies them.
-        if self.unit.is_adopted() || is_other { self.show(mounted).await } else { Ok(()) }
+        if self.has_drop_in() || is_other { self.show(mounted).await } else { Ok(()) }
     }
 
     /// Makes the unit's next process see the files of `release`, or the service's own files.
@@ -282,7 +289,7 @@ impl UnitSupervisor {
         let user = self.prepare_user().await?;
         for kept in &self.unit.persist {
             let on_server = self.unit.directory.join(kept);
-            if !self.unit.is_adopted() {
+            if !self.has_drop_in() {
                 make_directory(&on_server, &user)?;
             }
             make_place(&on_server, &tree.join(kept))?;

@@ -97,7 +97,7 @@ impl UnitSupervisor {
     async fn try_to_empty(&mut self) -> Result<(), SystemdError> {
         // With this file, the next daemon would think that a person has stopped the unit.
         self.remove(SETTINGS_FILE)?;
-        if self.unit.is_adopted() || unit_file::path(&self.unit).exists() {
+        if self.has_drop_in() || unit_file::path(&self.unit).exists() {
             self.systemd.set_enabled(&self.unit.name, false).await?;
         }
         self.systemd.stop(&self.unit.name).await?;

@@ -129,13 +129,13 @@ impl UnitSupervisor {
         let unit = self.unit.named(name);
         let deletion = environment::deletion(&unit);
         let service = &self.unit.name;
-        let written = match unit.is_adopted() {
+        let written = match self.has_drop_in() {
             true => drop_in::path(&self.unit),
             false => unit_file::path(&self.unit),
         };
         let inherited = self.systemd.inherited(service, &written).await;
         let inherited = inherited.map_err(|error| format!("{service}: {error}"))?;
-        if unit.is_adopted() {
+        if self.has_drop_in() {
             let inherited = inherited.ok_or_else(|| format!("systemd cannot load {service}"))?;
             let tree = launch.map(|launch| launch.tree.as_path());
             let (directory, ours) = (unit.directory.display(), drop_in::settings(&unit, tree));

@@ -68,7 +68,7 @@ impl UnitSupervisor {
 
     fn worker_units(&self, launch: &Launch) -> Vec<UnitConfig> {
         let config = &self.launcher.config;
-        if config.unit.is_adopted() {
+        if self.has_drop_in() {
             return config.worker_units().collect();
         }
         let unit =
@@ -84,7 +84,7 @@ impl UnitSupervisor {
     ) -> Result<(), String> {
         record.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(failed_at(record))?;
         write_atomically(record, b"").map_err(|it| it.to_string())?;
-        if self.unit.is_adopted() {
+        if self.has_drop_in() {
             self.write_drop_ins(launch, units)?
         } else {
             self.write_workers(launch, units).await?

@@ -1,0 +1,210 @@
+//! All services of this server: the task of each instance, tasks of releases, and their logs.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use baton_protocol::agent::controller::ServiceAction;
+use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::agent::task::TaskAction;
+use baton_protocol::fleet::task::TaskOutcome;
+use baton_protocol::id::{GroupName, NodeName, PermitId};
+use baton_protocol::slot::{InstanceName, Slot};
+use tokio::sync::mpsc;
+
+use super::environment::{ServiceEnvironment, environment};
+use super::hooks::Hooks;
+use super::kind::{Init, ServiceKind, Start};
+use super::launch::{Launcher, slot_link, state_dir};
+use super::secrets::Secrets;
+use super::settings::SettingsKey;
+use super::shim::exec::ShimProgram;
+use super::shutdown::Shutdown;
+use super::supervisor::shim::ShimSupervisor;
+use super::supervisor::unit::UnitSupervisor;
+use super::tasks::{self, TaskRunner};
+use super::{instance, logs, systemd};
+use crate::balancer::agent_check::AgentCheck;
+use crate::config::{Config, GroupConfig, UnitConfig};
+use crate::store::{Store, StoreError};
+
+/// Purpose of the key that hides settings, for its derivation from the node's key.
+const SETTINGS_KEY_CONTEXT: &str = "baton 2026-12 hashes of a service's settings";
+
+/// Groups of this server, each with the kind of its service.
+pub(crate) type Groups = BTreeMap<GroupName, (ServiceKind, GroupConfig)>;
+
+/// Returns the groups of a configuration, or the first one whose settings work only under systemd.
+pub(crate) fn groups_of(config: &Config, init: Init) -> Result<Groups, GroupName> {
+    let with_kind = |(name, group): (&GroupName, &GroupConfig)| {
+        let kind = ServiceKind::of(group, init).ok_or_else(|| name.clone())?;
+        Ok((name.clone(), (kind, group.clone())))
+    };
+    config.groups.iter().map(with_kind).collect()
+}
+
+/// Means to run the services of this server.
+pub(crate) struct Services {
+    groups: Groups,
+    node: NodeName,
+    run_dir: PathBuf,
+    data_dir: PathBuf,
+    store: Arc<Store>,
+    shim: ShimProgram,
+    agent_check: Option<Arc<AgentCheck>>,
+    secrets: Secrets,
+    settings_key: SettingsKey,
+    pub(crate) shutdown: Shutdown,
+}
+
+impl Services {
+    /// Creates the means. `seed` is that of the node's key.
+    pub(crate) fn new(
+        config: &Config,
+        groups: Groups,
+        store: Arc<Store>,
+        shim: ShimProgram,
+        agent_check: Option<Arc<AgentCheck>>,
+        seed: [u8; 32],
+    ) -> Self {
+        Self {
+            groups,
+            node: config.name.clone(),
+            run_dir: config.run_dir.clone(),
+            data_dir: config.data_dir.clone(),
+            store,
+            shim,
+            agent_check,
+            secrets: Secrets::of(config.groups.values().map(|group| &group.unit.environment)),
+            settings_key: blake3::derive_key(SETTINGS_KEY_CONTEXT, &seed),
+            shutdown: Shutdown::default(),
+        }
+    }
+
+    /// Starts the task of each instance, and returns the queues of their actions. Each task first tells what is running.
+    pub(crate) fn start(
+        &self,
+        tell: &mpsc::Sender<(InstanceName, ServiceEvent)>,
+    ) -> BTreeMap<InstanceName, mpsc::UnboundedSender<ServiceAction>> {
+        let all =
+            self.groups.iter().flat_map(|(name, (_, it))| it.slots().map(|slot| slot.of(name)));
+        let start =
+            |launcher: Launcher| (launcher.instance(), self.start_one(launcher, tell.clone()));
+        all.filter_map(|instance| self.launcher(&instance)).map(start).collect()
+    }
+
+    fn start_one(
+        &self,
+        launcher: Launcher,
+        tell: mpsc::Sender<(InstanceName, ServiceEvent)>,
+    ) -> mpsc::UnboundedSender<ServiceAction> {
+        let (group, dir) = (launcher.group.clone(), state_dir(&self.run_dir, &launcher.instance()));
+        let setup = instance::Setup {
+            group: group.clone(),
+            dir: dir.clone(),
+            launcher: launcher.clone(),
+            hooks: Hooks::new(&launcher, self.node.clone()),
+            settings_key: self.settings_key,
+            agent_check: self.agent_check.clone(),
+            shutdown: self.shutdown.clone(),
+            tell,
+        };
+        match launcher.kind.start() {
+            Start::Shim => {
+                instance::start(setup, ShimSupervisor::new(group, dir, self.shim.clone()))
+            }
+            Start::WrittenUnit | Start::DropIn => {
+                instance::start(setup, UnitSupervisor::new(launcher, dir, self.data_dir.clone()))
+            }
+        }
+    }
+
+    /// Runs a task of a release beside the instance in `slot`, or finds out how it has ended.
+    pub(crate) async fn run_task(&self, action: TaskAction, slot: Slot) -> (PermitId, TaskOutcome) {
+        let (TaskAction::Start(permit, run) | TaskAction::Find(permit, run)) = &action;
+        let Some((launcher, runner)) = self.task_runner(&slot.of(&run.group)) else {
+            let reason = format!("the server's configuration has no [groups.{}]", run.group);
+            return (*permit, TaskOutcome::Unknown { reason });
+        };
+        tasks::carry_out(action, launcher, runner).await
+    }
+
+    /// Finds out the environment of an instance.
+    pub(crate) async fn environment(
+        &self,
+        instance: &InstanceName,
+    ) -> Result<ServiceEnvironment, String> {
+        let none = || format!("this server runs no service of the group {}", instance.name);
+        let (launcher, runner) = self.task_runner(instance).ok_or_else(none)?;
+        environment(&launcher, runner).await
+    }
+
+    /// Returns the last lines of a service's output. Blocks.
+    pub(crate) fn tail(&self, group: &GroupName, lines: usize) -> Vec<String> {
+        if let Some(units) = self.under_systemd(group) {
+            return systemd::journal::tail(units.unit_patterns().iter().map(String::as_str), lines);
+        }
+        // A shim writes to its directory at each start.
+        let mut dirs = Slot::BOTH.map(|slot| state_dir(&self.run_dir, &slot.of(group)));
+        dirs.sort_by_key(|dir| dir.metadata().and_then(|it| it.modified()).ok());
+        let mut all: Vec<_> =
+            dirs.iter().flat_map(|dir| logs::tail(dir, lines).unwrap_or_default()).collect();
+        all.split_off(all.len().saturating_sub(lines))
+    }
+
+    /// Returns the unit that runs a group's service; `None` if systemd runs no such service here.
+    pub(crate) fn unit(&self, group: &GroupName) -> Option<&UnitConfig> {
+        self.under_systemd(group).map(|group| &group.unit)
+    }
+
+    fn under_systemd(&self, group: &GroupName) -> Option<&GroupConfig> {
+        let (kind, config) = self.groups.get(group)?;
+        match kind.start() {
+            Start::Shim => None,
+            Start::WrittenUnit | Start::DropIn => Some(config),
+        }
+    }
+
+    /// Returns what runs commands in the environment of an instance; `None` if this server has no such group.
+    fn task_runner(&self, instance: &InstanceName) -> Option<(Launcher, TaskRunner)> {
+        let launcher = self.launcher(instance)?;
+        let runner = match launcher.kind.start() {
+            Start::Shim => TaskRunner::Shim(self.shim.clone(), self.run_dir.clone()),
+            Start::WrittenUnit | Start::DropIn => {
+                let dir = state_dir(&self.run_dir, instance);
+                TaskRunner::Unit(Box::new(UnitSupervisor::new(
+                    launcher.clone(),
+                    dir,
+                    self.data_dir.clone(),
+                )))
+            }
+        };
+        Some((launcher, runner))
+    }
+
+    fn launcher(&self, instance: &InstanceName) -> Option<Launcher> {
+        let InstanceName { name: group, slot } = instance.clone();
+        let (kind, config) = self.groups.get(&group)?.clone();
+        let (store, secrets) = (Arc::clone(&self.store), self.secrets.clone());
+        Some(Launcher { group, slot, kind, config, store, secrets })
+    }
+}
+
+/// Adapts the links of the slots to the configuration. Stops at a group that has lost a slot with an instance, and returns it:
+/// nobody would supervise that instance, or ever stop it.
+pub(crate) fn link_slots(config: &Config, store: &Store) -> Result<Option<GroupName>, StoreError> {
+    for (group, settings) in &config.groups {
+        let [first, second] = Slot::BOTH.map(|slot| slot_link(&slot.of(group)));
+        match (settings.second, store.current(&first)?, store.current(&second)?) {
+            (None, _, Some(_)) => return Ok(Some(group.clone())),
+            (None, Some(_), None) => store.remove_current(&first)?,
+            (Some(_), None, None) => {
+                if let Some(release) = store.current(group.as_str())? {
+                    store.set_current(&first, release)?;
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(None)
+}
