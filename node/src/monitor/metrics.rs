@@ -10,24 +10,31 @@ use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, TEXT_FORMAT, TextEncoder};
 
-use super::Monitor;
+use super::{Monitor, overview};
 use crate::api::problem::Problem;
 use crate::api::view::{
-    self, GateState, GroupView, MaintenanceState, RolloutState, RolloutView, ServiceState, Status,
+    self, GateState, GroupView, Level, MaintenanceState, RolloutState, RolloutView, ServiceState,
+    Status,
 };
 
 /// Answers a request of Prometheus.
 pub(crate) async fn scrape(State(monitor): State<Monitor>) -> Result<Response, Problem> {
     let (status, own) = monitor.look(|this, now| (view::status(this, now), own(this, now))).await?;
+    // These need an answer of the leader, which thousands of servers must not ask for at each scrape.
+    let problems = match own.votes {
+        true => Some(overview::status(&monitor).await?.notices_of(Level::Problem).count()),
+        false => None,
+    };
     let metrics =
         Metrics { registry: Registry::new(), mesh: status.mesh.clone().unwrap_or_default() };
-    let text = metrics.collect(&monitor, &status, &own).map_err(Problem::busy)?;
+    let text = metrics.collect(&monitor, &status, &own, problems).map_err(Problem::busy)?;
     Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response())
 }
 
 /// State of this server.
 struct Own {
     leads: bool,
+    votes: bool,
     /// Groups, each with whether its service is available here.
     services: Vec<(String, bool)>,
     bytes_to_fetch: u64,
@@ -38,6 +45,7 @@ fn own(this: &Node, now: Instant) -> Own {
     let transfers = view::transfers(this).into_iter().filter(|it| !it.staged);
     Own {
         leads: this.leads(),
+        votes: this.fleet().votes(this.id()),
         services: services
             .map(|(group, it)| (group.to_string(), it.condition.is_available()))
             .collect(),
@@ -62,7 +70,16 @@ struct Metrics {
 }
 
 impl Metrics {
-    fn collect(self, monitor: &Monitor, status: &Status, own: &Own) -> prometheus::Result<String> {
+    fn collect(
+        self,
+        monitor: &Monitor,
+        status: &Status,
+        own: &Own,
+        problems: Option<usize>,
+    ) -> prometheus::Result<String> {
+        let help =
+            "Problems that `baton status` shows on this server; 0 if all is well. Only on voters.";
+        self.gauge("problems", help, problems.map(|count| count as f64))?;
         self.of_server(monitor, own)?;
         self.of_mesh(status)?;
         self.of_groups(&status.groups)?;

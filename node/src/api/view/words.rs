@@ -97,10 +97,10 @@ impl RolloutView {
 }
 
 /// Number of servers that a sentence names. Further ones are counted.
-pub(super) const NAMED_MAX: usize = 4;
+pub(crate) const NAMED_MAX: usize = 4;
 
 /// Names a few servers, and counts the others.
-pub(super) fn named<T: std::borrow::Borrow<str>>(names: &[T]) -> String {
+pub(crate) fn named<T: std::borrow::Borrow<str>>(names: &[T]) -> String {
     match names.split_at_checked(NAMED_MAX) {
         Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
         _ => names.join(", "),

@@ -1,14 +1,6 @@
-//! Checks of the mesh as a whole.
+//! Check of the quorum.
 
 use super::{Finding, Observations};
-use crate::api::view::{GroupView, RolloutState, Status, first_line};
-
-/// Explains why this server is not a member of a mesh.
-pub fn membership(status: &Status) -> Option<Finding> {
-    let name = "this server";
-    let fix = "open tcp/7400 on the servers of the mesh; for a new token, run there: baton token";
-    status.node.is_none().then(|| Finding::of("membership", name, status.why_no_member(), fix))
-}
 
 /// Checks that the voters have a leader.
 pub fn quorum(seen: &Observations) -> Vec<Finding> {
@@ -42,55 +34,9 @@ pub fn quorum(seen: &Observations) -> Vec<Finding> {
     vec![Finding::general("quorum", problem, fix)]
 }
 
-/// Checks that the mesh survives the failure of a voter. A single server cannot.
-pub fn spare_voter(seen: &Observations) -> Vec<Finding> {
-    let status = &seen.status;
-    if status.members < 2 || status.voters_to_spare > 0 {
-        return Vec::new();
-    }
-    let voters = status.voters.join(" or ");
-    let problem = format!("while {voters} is down, nothing can be deployed or rolled back");
-    if status.connected > 2 {
-        return vec![Finding::general(
-            "voters",
-            problem,
-            "further servers are about to vote. In a minute: baton doctor",
-        )];
-    }
-    let fix = "add a server, or a witness that runs no service: baton init MESH --with HOST, or --witness HOST";
-    vec![Finding::general("voters", problem, fix)]
-}
-
-/// Names servers that run twice, from a copied disk.
-pub fn copies(seen: &Observations) -> Vec<Finding> {
-    let names = seen.status.there_twice.iter().flatten();
-    let finding = |name: &String| {
-        let problem = "runs twice, from a copied or restored disk, and gets no permit";
-        let fix = "on the copy: systemctl disable --now baton, then rm -r /var/lib/baton";
-        Finding::of("copies", name, problem, fix)
-    };
-    names.map(finding).collect()
-}
-
-/// Names rollouts that wait for a person.
-pub fn rollouts(seen: &Observations) -> Vec<Finding> {
-    let finding = |group: &GroupView| {
-        let name = &group.name;
-        let problem = match group.rollout {
-            Some(RolloutState::Paused) => "the rollout is paused",
-            Some(RolloutState::Blocked) => "the rollout is blocked",
-            _ => return None,
-        };
-        let reason = group.last_rollout.as_ref().and_then(|it| it.reason.as_deref());
-        let problem = reason
-            .map_or_else(|| problem.to_owned(), |why| format!("{problem}: {}", first_line(why)));
-        Some(Finding::of("rollouts", name, problem, format!("baton rollout status -g {name}")))
-    };
-    seen.status.groups.iter().filter_map(finding).collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::judge;
     use super::super::tests::three_servers;
     use super::*;
 
@@ -110,8 +56,8 @@ mod tests {
     fn two_servers_need_a_witness_and_one_alone_does_not() {
         let mut seen = three_servers();
         (seen.status.members, seen.status.connected, seen.status.voters_to_spare) = (2, 2, 0);
-        assert!(spare_voter(&seen)[0].fix.contains("--witness"));
+        assert!(judge(&seen)[0].fix.contains("--witness"));
         seen.status.members = 1;
-        assert_eq!(spare_voter(&seen), []);
+        assert_eq!(judge(&seen), []);
     }
 }

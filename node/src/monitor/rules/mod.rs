@@ -1,10 +1,17 @@
-//! Rules that say whether all is well.
+//! The one set of rules that says whether all is well.
+//!
+//! * `state`: rules about the state of the mesh. They are quick, and give the notices of `baton status`, the web page and the metrics
+//! * `mesh`, [`connections`], `servers`, `balancer`: rules that also need the self-check of each server; `files`: those for a server
+//!   without a daemon. Only `baton doctor` waits for these
+//!
+//! `baton doctor` runs all of them, so it has a finding whenever `baton status` has a problem.
 
 mod balancer;
 pub mod connections;
 mod files;
 mod mesh;
 mod servers;
+mod state;
 
 use std::path::Path;
 
@@ -81,28 +88,40 @@ pub async fn examine(caller: &Caller) -> Result<Vec<Finding>, Failed> {
     Ok(findings)
 }
 
+impl Status {
+    /// Computes the notices from the other fields.
+    #[must_use]
+    pub fn with_notices(self) -> Self {
+        let notices = state::judge(&self).into_iter().map(|it| it.notice).collect();
+        Self { notices, ..self }
+    }
+}
+
 fn judge(seen: &Observations) -> Vec<Finding> {
-    if let Some(outside) = mesh::membership(&seen.status) {
-        return vec![outside];
+    let by_state = state::judge(&seen.status);
+    if seen.status.node.is_none() {
+        // All other problems follow from this one, which comes first.
+        return by_state.into_iter().filter_map(|it| it.finding).take(1).collect();
     }
     let checks = [
         mesh::quorum,
-        mesh::spare_voter,
-        mesh::copies,
         connections::check,
         servers::clocks,
         servers::disks,
         servers::services,
-        servers::workers,
         servers::followers,
         servers::notifications,
         servers::versions,
-        mesh::rollouts,
         balancer::check,
         balancer::failed_checks,
         balancer::reboots,
     ];
-    checks.into_iter().flat_map(|check| check(seen)).collect()
+    let causes: Vec<_> = checks.into_iter().flat_map(|check| check(seen)).collect();
+    let unexplained = by_state
+        .into_iter()
+        .filter(|it| causes.iter().all(|cause| !it.explained_by.contains(&cause.check)));
+    let unexplained: Vec<_> = unexplained.filter_map(|it| it.finding).collect();
+    [causes, unexplained].concat()
 }
 
 #[cfg(test)]
@@ -117,7 +136,7 @@ mod tests {
         let names = ["lb1", "web1", "web2"];
         let status = json!({
             "mesh": "acme", "id": "x", "node": "web1", "members": 3, "connected": 3, "leader": "web1",
-            "voters": names, "voters_to_spare": 1, "applied": 9, "groups": [],
+            "voters": names, "voters_to_spare": 1, "applied": 9, "groups": [], "silent": [],
         });
         let node = |name: &str| NodeHealth { node: name.to_owned(), ..NodeHealth::default() };
         Observations {
@@ -130,6 +149,35 @@ mod tests {
     #[test]
     fn three_servers_without_a_problem_are_well() {
         assert_eq!(judge(&three_servers()), []);
+    }
+
+    #[test]
+    fn doctor_has_a_finding_for_each_problem_of_the_status() {
+        let changes: [fn(&mut Status); 7] = [
+            |it| it.node = None,
+            |it| it.leader = None,
+            |it| it.silent = None,
+            |it| it.silent = Some(vec!["web2".to_owned()]),
+            |it| it.there_twice = Some(vec!["web2".to_owned()]),
+            |it| it.refused_groups.push("the token does not allow billing".to_owned()),
+            |it| it.undelivered.push("notifications to chat fail".to_owned()),
+        ];
+        assert_eq!(three_servers().status.with_notices().verdict(), "All is well");
+        for change in changes {
+            let mut seen = three_servers();
+            change(&mut seen.status);
+            assert_eq!(seen.status.clone().with_notices().verdict(), "1 problem needs you");
+            assert_eq!(judge(&seen).len(), 1, "{:?}", judge(&seen));
+        }
+    }
+
+    #[test]
+    fn doctor_names_the_cause_in_place_of_the_symptom() {
+        let mut seen = three_servers();
+        (seen.status.silent, seen.health.silent) =
+            (Some(vec!["web2".to_owned()]), vec!["web2".to_owned()]);
+        let [finding] = judge(&seen).try_into().unwrap();
+        assert_eq!(finding.problem, "the daemon accepts connections, but does not answer");
     }
 
     #[test]

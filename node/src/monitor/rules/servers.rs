@@ -47,20 +47,6 @@ pub fn disks(seen: &Observations) -> Vec<Finding> {
     seen.health.nodes.iter().filter_map(finding).collect()
 }
 
-/// Names workers that do not run.
-pub fn workers(seen: &Observations) -> Vec<Finding> {
-    let failed = seen
-        .status
-        .groups
-        .iter()
-        .flat_map(|group| group.failed_workers.iter().map(|it| (&group.name, it)));
-    failed
-        .map(|(group, problem)| {
-            Finding::of("services", group, problem, format!("there: baton logs -g {group}"))
-        })
-        .collect()
-}
-
 /// Names servers that cannot deploy the latest push or release.
 pub fn followers(seen: &Observations) -> Vec<Finding> {
     let finding = |node: &str, FollowerState { group, obstacle, .. }: &FollowerState| {

@@ -1,0 +1,324 @@
+//! Rules that need only the state of the mesh. `baton status`, `baton doctor`, the web page and the metrics all run them.
+
+use baton_protocol::limits::REASON_BYTES_MAX;
+use baton_protocol::text::shorten;
+
+use super::Finding;
+use crate::api::health::FollowerState;
+use crate::api::view::{
+    GroupView, Level, MaintenanceState, NAMED_MAX, Notice, RolloutState, RolloutView, ServiceState,
+    Status, first_line, named,
+};
+
+/// Notice, and what `baton doctor` says instead if it is a problem.
+pub(super) struct Judgment {
+    pub(super) notice: Notice,
+    pub(super) finding: Option<Finding>,
+    /// Checks that find the cause with the help of all servers. If one of them has a finding, `baton doctor` shows only that.
+    pub(super) explained_by: &'static [&'static str],
+}
+
+/// Runs all rules. The most important judgments come first.
+pub(super) fn judge(status: &Status) -> Vec<Judgment> {
+    let mut notices = Notices(Vec::new());
+    notices.of_mesh(status);
+    for group in &status.groups {
+        notices.of_servers(status, group);
+        notices.of_group(group);
+        group.last_rollout.iter().for_each(|rollout| notices.of_rollout(group, rollout));
+    }
+    notices.of_work(status);
+    notices.0.sort_by_key(|it| it.notice.level);
+    notices.0
+}
+
+/// Checks that know why a server or its service is away.
+const OUTAGES: &[&str] = &["quorum", "connections", "services", "balancer"];
+
+/// Next step for a problem whose own text names one.
+const STATUS: &str = "afterwards: baton status";
+
+struct Notices(Vec<Judgment>);
+
+impl Notices {
+    fn push(
+        &mut self,
+        level: Level,
+        text: &str,
+        finding: Option<Finding>,
+        explained_by: &'static [&'static str],
+    ) {
+        let notice = Notice { level, text: shorten(first_line(text), REASON_BYTES_MAX) };
+        self.0.push(Judgment { notice, finding, explained_by });
+    }
+
+    fn activity(&mut self, text: impl AsRef<str>) {
+        self.push(Level::Activity, text.as_ref(), None, &[]);
+    }
+
+    fn advice(&mut self, text: impl AsRef<str>) {
+        self.push(Level::Advice, text.as_ref(), None, &[]);
+    }
+
+    /// Adds a problem: in one line, and as a finding with the command that helps.
+    fn problem(&mut self, text: impl AsRef<str>, finding: Finding) {
+        self.push(Level::Problem, text.as_ref(), Some(finding), &[]);
+    }
+
+    /// Adds a problem whose line says all that the state tells.
+    fn symptom(
+        &mut self,
+        check: &'static str,
+        text: &str,
+        fix: &str,
+        explained_by: &'static [&'static str],
+    ) {
+        // In the output of `baton doctor`, the advice to run it would be none.
+        let finding =
+            Finding::general(check, first_line(text).trim_end_matches(": baton doctor"), fix);
+        self.push(Level::Problem, text, Some(finding), explained_by);
+    }
+
+    fn of_mesh(&mut self, status: &Status) {
+        const JOURNAL: &str = "if that lasts: journalctl -u baton -n 20";
+        match (&status.node, &status.leader, &status.silent) {
+            (None, ..) => self.problem(
+                "this server is not a member of a mesh yet: baton status",
+                Finding::of("membership", "this server", status.why_no_member(), "open tcp/7400 on the servers of the mesh; for a new token, run there: baton token"),
+            ),
+            (_, None, _) => self.symptom("quorum", "there is no leader, so no permit can be granted. For the cause and the next step: baton doctor", JOURNAL, OUTAGES),
+            (.., None) => self.symptom("quorum", "the leader does not answer, or runs an older version of baton, so this state may be old: baton doctor", JOURNAL, &["quorum", "connections", "versions"]),
+            _ => {}
+        }
+        if status.members > 1 && status.voters_to_spare == 0 {
+            let problem = format!(
+                "while {} is down, nothing can be deployed or rolled back",
+                status.voters.join(" or ")
+            );
+            let fix = match status.connected {
+                ..=2 => {
+                    "add a server, or a witness that runs no service: baton init MESH --with HOST, or --witness HOST"
+                }
+                _ => "further servers are about to vote. In a minute: baton doctor",
+            };
+            self.problem(
+                format!("of the voters, {}", status.to_spare()),
+                Finding::general("voters", problem, fix),
+            );
+        }
+        let level = status.level.as_ref().filter(|_| status.node.is_some());
+        for problem in level.iter().flat_map(|level| level.problems()) {
+            self.symptom("level", &problem, "afterwards: baton level", &[]);
+        }
+        level.and_then(|level| level.outlook()).iter().for_each(|it| self.advice(it));
+        let is_expected = |name: &str| {
+            status.maintenance.iter().any(|it| it.node == name && it.permit.is_some())
+                || level.is_some_and(|level| level.too_old.iter().any(|it| it == name))
+        };
+        let silent = status.silent.iter().flatten().map(String::as_str);
+        let silent: Vec<_> = silent.filter(|name| !is_expected(name)).collect();
+        if !silent.is_empty() {
+            self.symptom(
+                "connections",
+                &format!("no answer from {}: baton doctor", named(&silent)),
+                JOURNAL,
+                OUTAGES,
+            );
+        }
+        let unreachable = status.unreachable.iter();
+        let unreachable = unreachable.filter(|it| !it.node.as_deref().is_some_and(is_expected));
+        for it in unreachable.take(NAMED_MAX) {
+            self.symptom("connections", &it.to_string(), JOURNAL, OUTAGES);
+        }
+        for name in status.there_twice.iter().flatten() {
+            let problem = "runs twice, from a copied or restored disk, and gets no permit";
+            let fix = "on the copy: systemctl disable --now baton, then rm -r /var/lib/baton";
+            self.problem(
+                format!("{name} is running twice, from a cloned or restored disk, and gets no permit until one copy is stopped"),
+                Finding::of("copies", name, problem, fix),
+            );
+        }
+        status.refused_groups.iter().for_each(|it| self.symptom("groups", it, STATUS, &[]));
+        for it in &status.undelivered {
+            self.symptom("notifications", it, STATUS, &["notifications"]);
+        }
+    }
+
+    /// Explains why not all servers of a group are in service, unless another notice does.
+    fn of_servers(&mut self, status: &Status, group: &GroupView) {
+        let name = &group.name;
+        let is_off =
+            |node: &str| group.switched_off.iter().any(|it| it.split(' ').next() == Some(node));
+        let in_state = |state| {
+            let out = group.unavailable.iter();
+            out.filter(move |(node, _)| group.states.get(*node) == Some(&state) && !is_off(node))
+        };
+        let details = format!("baton rollout status -g {name}");
+        for state in [ServiceState::Down, ServiceState::Starting] {
+            let lines = in_state(state)
+                .take(NAMED_MAX)
+                .map(|(node, why)| format!("{name}: {node} is out of service: {why}"));
+            let more = in_state(state).skip(NAMED_MAX).count();
+            for line in
+                lines.chain((more > 0).then(|| format!("{name}: and {more} more: {details}")))
+            {
+                match state {
+                    ServiceState::Down => self.symptom("services", &line, &details, OUTAGES),
+                    _ => self.activity(line),
+                }
+            }
+        }
+        for text in &group.switched_off {
+            self.symptom("services", &format!("{name}: {text}"), STATUS, &["services"]);
+        }
+        for text in &group.failed_workers {
+            let finding =
+                Finding::of("services", name, text, format!("there: baton logs -g {name}"));
+            self.problem(format!("{name}: {text}"), finding);
+        }
+        for text in group.failed_transfers.iter().take(NAMED_MAX) {
+            self.symptom("transfers", &format!("{name}: {text}"), STATUS, &["disks"]);
+        }
+        let new = group.members.saturating_sub(group.counted + group.quarantined.len());
+        if new > 0 && group.version.is_some() && status.silent.is_some() {
+            let has_failed = group.states.iter().any(|(node, state)| {
+                *state == ServiceState::Down && !group.unavailable.contains_key(node)
+            });
+            let text = format!(
+                "{name}: new servers that are not ready yet: {new}. If that lasts: baton doctor"
+            );
+            match has_failed {
+                true => self.symptom("services", &text, &details, OUTAGES),
+                false => self.activity(text),
+            }
+        }
+    }
+
+    fn of_group(&mut self, group: &GroupView) {
+        let name = &group.name;
+        if let (Some(why), Some(version)) = (&group.untrusted, &group.version) {
+            self.symptom("releases", &format!("{name} runs {version}: {why}"), STATUS, &[]);
+        }
+        if !group.outdated.is_empty() {
+            let names = named(&group.outdated);
+            let text = format!(
+                "{name}: settings have changed since the service was started on {names}; to apply them: baton restart -g {name}"
+            );
+            self.advice(text);
+        }
+        // This is no fault if a group has no balancer.
+        if group.counted > 0 && group.watchers.is_empty() {
+            let text = format!(
+                "{name}: no node reads its balancer, so baton cannot see whether that still sends requests: baton plan DIRECTORY -g {name}"
+            );
+            self.advice(text);
+        }
+    }
+
+    fn of_rollout(&mut self, group: &GroupView, rollout: &RolloutView) {
+        let RolloutView { group: name, version, .. } = rollout;
+        let reason = rollout.reason.as_deref().and_then(|it| it.lines().next()).unwrap_or_default();
+        let (status, what) = (format!("baton rollout status -g {name}"), rollout.title());
+        match rollout.phase {
+            RolloutState::Forward | RolloutState::RollingBack => {
+                self.activity(format!("{name}: {what}: {}", rollout.progress()));
+            }
+            RolloutState::Paused | RolloutState::Blocked => {
+                let more = if reason.contains("baton ") { String::new() } else { format!(". For the next step: {status}") };
+                let cause = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+                let finding = Finding::of("rollouts", name, format!("the rollout is {}{cause}", rollout.phase), &status);
+                self.problem(format!("{name}: the {what} is {}: {reason}{more}", rollout.phase), finding);
+            }
+            RolloutState::RolledBack => {
+                self.advice(format!("{name}: {version} was rolled back. For the reason: {status}"));
+            }
+            RolloutState::Aborted if !group.other_versions.is_empty() => self.symptom("rollouts", &format!(
+                "{name} runs several versions, as the {what} was aborted. Deploy a release, or go back: baton rollout rollback -g {name}"
+            ), &status, &[]),
+            RolloutState::Done | RolloutState::Aborted => {}
+        }
+    }
+
+    fn of_work(&mut self, status: &Status) {
+        for it in &status.spreading {
+            self.activity(format!("{} {} is spreading: {}", it.service, it.version, it.spread));
+        }
+        for it in &status.maintenance {
+            match it.state {
+                MaintenanceState::Failed => {
+                    self.symptom("maintenance", &it.to_string(), STATUS, &[])
+                }
+                _ => self.activity(it.to_string()),
+            }
+        }
+        for FollowerState { group, source, waits, obstacle } in &status.followers {
+            let follows = format!("{group}: this server follows {source}");
+            match (obstacle, waits) {
+                (Some(why), _) => self.symptom(
+                    "follow",
+                    &format!("{follows}; cannot deploy: {why}"),
+                    STATUS,
+                    &["follow"],
+                ),
+                (None, Some(why)) => self.activity(format!("{follows}; {why}")),
+                (None, None) => self.advice(follows),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// Returns the status of three servers, with these changes to their group.
+    fn status(changes: Value) -> Status {
+        let mut group = json!({
+            "name": "web", "version": "v1", "counted": 3, "serving": 3, "members": 3, "max_unavailable": "1",
+            "limit": 1, "permits": 0, "watchers": ["lb1"],
+        });
+        group.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        let status = json!({
+            "mesh": "acme", "id": "x", "node": "web1", "members": 3, "connected": 3, "leader": "web1", "silent": [],
+            "voters": ["lb1", "web1", "web2"], "voters_to_spare": 1, "applied": 9, "groups": [group],
+        });
+        serde_json::from_value::<Status>(status).unwrap().with_notices()
+    }
+
+    #[test]
+    fn a_server_under_a_permit_is_no_problem_and_a_broken_one_is() {
+        let with = |state| {
+            status(json!({"unavailable": {"web2": "not ready"}, "states": {"web2": state}}))
+        };
+        assert_eq!(with("updating").verdict(), "All is well");
+        assert_eq!(with("down").verdict(), "1 problem needs you");
+        assert_eq!(with("down").notices[0].text, "web: web2 is out of service: not ready");
+    }
+
+    #[test]
+    fn nothing_is_well_without_an_answer_of_the_leader() {
+        let status = Status { silent: None, ..status(json!({})) }.with_notices();
+        assert!(status.notices[0].text.starts_with("the leader does not answer"), "{status:?}");
+        assert_ne!(status.verdict(), "All is well");
+    }
+
+    #[test]
+    fn hundreds_of_silent_servers_fit_into_one_line() {
+        let silent = Some((1..=300).map(|number| format!("n{number}")).collect());
+        let status = Status { silent, ..status(json!({})) }.with_notices();
+        let texts: Vec<_> = status.notices_of(Level::Problem).collect();
+        assert_eq!(texts, ["no answer from n1, n2, n3, n4 and 296 more: baton doctor"]);
+    }
+
+    #[test]
+    fn changed_settings_are_advice_with_their_command() {
+        let status = status(json!({"outdated": ["web1 (COLOR)"]}));
+        let advice = status.notices_of(Level::Advice).next().unwrap();
+        assert!(
+            advice.ends_with("on web1 (COLOR); to apply them: baton restart -g web"),
+            "{advice}"
+        );
+    }
+}
