@@ -4,17 +4,17 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use baton_node::exit::{Exit, Failed, Outcome};
-use clap::{CommandFactory as _, Parser, Subcommand};
+use baton_node::exit::{Exit, Failed};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
-    self, adopt, credential, deploy, doctor, drain, events, export, follow, gate, get, group,
-    guard, import, init, join, lb, level, migrate, node, notify, recover, restart, rollout, run,
-    scrub, sign, status, task, token, top, upgrade, web,
+    adopt, audit, config, daemon, deploy, doctor, drain, events, export, follow, gate, group,
+    guard, import, init, join, key, lb, level, logs, migrate, notify, permit, recover, release,
+    restart, rollout, run, server, status, task, token, top, upgrade, web,
 };
 use crate::context::Shared;
-use crate::demo;
-use crate::output::printable;
+use crate::output::tell_line;
+use crate::{demo, help};
 
 /// Deploys to your own servers, with no moment of downtime and no cluster manager.
 ///
@@ -36,72 +36,80 @@ const SHUTDOWN_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    Init(init::Arguments),
-    Recover(recover::Arguments),
-    Token(token::Arguments),
-    Join(join::Arguments),
-    Node(Box<node::Arguments>),
-    /// Show or set the rollout policy of groups.
-    #[command(subcommand)]
-    Group(group::Command),
-    /// Configure the load balancer in front of a group.
-    #[command(subcommand)]
-    Lb(lb::Command),
-    /// Create a release from a directory or an image, or read it from its file, and spread it without activating it.
-    Seed(deploy::SeedArguments),
-    Sign(sign::Arguments),
-    /// Make, list or revoke keys that sign releases and orders.
-    #[command(subcommand)]
-    Credential(credential::Command),
-    /// Show what a deployment would do, without changing anything.
-    Plan(deploy::PlanArguments),
     Deploy(deploy::Arguments),
-    Follow(follow::Arguments),
-    Unfollow(follow::UnfollowArguments),
-    /// Show or control a rollout.
-    #[command(subcommand)]
-    Rollout(rollout::Command),
-    /// Settle a task of a release, such as a migration, that has failed or was interrupted.
-    #[command(subcommand)]
-    Task(task::Command),
-    Gate(gate::Arguments),
+    Rollback(rollout::rollback::Arguments),
+    /// Show what a deployment would do, without changing anything.
+    ///
+    /// Takes everything that `baton deploy` takes. Ends with exit code 2 if the deployment would be refused.
+    ///
+    /// Example:  baton plan ./build -g web
+    Plan(deploy::Arguments),
+    /// Show whether all is well, what runs where, what is happening, and what to do.
+    Status,
+    Logs(logs::Arguments),
     Restart(restart::Arguments),
     Run(run::Arguments),
     Guard(guard::Arguments),
     Drain(drain::DrainArguments),
     Return(drain::ReturnArguments),
+    /// Find common mistakes, each with the command that corrects it.
+    ///
+    /// Checks all that `baton status` does, and also ports, clocks, disks and the load balancer. Ends with exit code 0 if all
+    /// is well, and 4 if a person should act.
+    Doctor,
+    Top(top::Arguments),
+
+    /// Show or control a rollout.
+    #[command(subcommand)]
+    Rollout(rollout::Command),
+    /// List, make, fetch or repair releases.
+    #[command(subcommand)]
+    Release(release::Command),
+    /// Show or set the rollout policy of groups.
+    #[command(subcommand)]
+    Group(group::Command),
+    #[command(alias = "nodes")]
+    Server(server::Arguments),
+    /// Make, list or remove keys that sign releases and orders.
+    #[command(subcommand, alias = "credential")]
+    Key(key::Command),
+    Token(token::Arguments),
+    Follow(follow::Arguments),
+    /// Settle a task of a release, such as a migration, that has failed or was interrupted.
+    #[command(subcommand)]
+    Task(task::Command),
+    Gate(gate::Arguments),
+    #[command(alias = "permits")]
+    Permit(permit::Arguments),
+    /// Configure the load balancer in front of a group.
+    #[command(subcommand)]
+    Lb(lb::Command),
+
+    Web(web::Arguments),
+    Events(events::Arguments),
+    Notify(notify::Arguments),
+    /// Show the audit log: who did what.
+    Audit,
+
+    Init(init::Arguments),
+    Join(join::Arguments),
     Adopt(adopt::Arguments),
     Unadopt(adopt::UnadoptArguments),
+    /// Explain node.toml and baton.toml.
+    #[command(subcommand)]
+    Config(config::Command),
+    #[command(alias = "node")]
+    Daemon(Box<daemon::Arguments>),
+    /// Try baton on this machine alone, with twenty nodes and a load balancer.
+    Demo(demo::Args),
+
     Upgrade(upgrade::Arguments),
     Level(level::Arguments),
     Export(export::Arguments),
     Import(import::Arguments),
+    Recover(recover::Arguments),
     Migrate(migrate::Arguments),
-    /// Show whether all is well, what runs where, what is happening, and what to do.
-    Status,
-    Top(top::Arguments),
-    Web(web::Arguments),
-    Events(events::Arguments),
-    Notify(notify::Arguments),
-    /// Find common mistakes, each with the command that corrects it.
-    ///
-    /// Checks ports, clocks, disks, services, the load balancer and the quorum. Ends with exit code 0 if all is well,
-    /// and 4 if a person should act.
-    Doctor,
-    /// List the members, or replace, remove or quarantine one.
-    Nodes(commands::nodes::Arguments),
-    /// List the releases that the mesh knows.
-    Releases,
-    Get(get::Arguments),
-    Scrub(scrub::Arguments),
-    /// List the open permits: which services may be down now.
-    Permits,
-    /// Show the last lines that a service on this node has written.
-    Logs(commands::show::LogArguments),
-    /// Show the audit log: who did what.
-    Audit,
-    /// Try baton on this machine alone, with twenty nodes and a load balancer.
-    Demo(demo::Args),
+
     /// Print completions for a shell.
     Completions {
         /// Name of the shell.
@@ -113,6 +121,21 @@ enum Command {
         #[arg(long)]
         directory: Option<PathBuf>,
     },
+
+    // Names of earlier releases. Scripts rely on them.
+    #[command(hide = true)]
+    Releases,
+    #[command(hide = true)]
+    Seed(release::seed::Arguments),
+    #[command(hide = true)]
+    Sign(release::sign::Arguments),
+    #[command(hide = true)]
+    Get(release::get::Arguments),
+    #[command(hide = true)]
+    Scrub(release::scrub::Arguments),
+    #[command(hide = true)]
+    Unfollow(follow::RemoveArguments),
+
     #[command(hide = true, name = "demo-service")]
     DemoService(demo::service::Args),
     #[command(hide = true, name = "demo-reaper")]
@@ -125,7 +148,10 @@ impl Command {
         let is_free = matches!(
             self,
             Self::Deploy(_)
+                | Self::Plan(_)
                 | Self::Sign(_)
+                | Self::Release(release::Command::Sign(_))
+                | Self::Config(_)
                 | Self::Completions { .. }
                 | Self::Man { .. }
                 | Self::Demo(_)
@@ -138,100 +164,85 @@ impl Command {
 
 /// Parses the command line, and runs the command.
 pub fn run() -> ExitCode {
-    let cli = Cli::parse();
+    let matches = help::with_headings(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return ended(Err(Failed::error(error))),
+        Err(error) => return report(Failed::error(error)),
     };
-    let is_daemon = matches!(cli.command, Command::Node(_));
+    let is_daemon = matches!(cli.command, Command::Daemon(_));
     // Run on a worker: between this thread and a worker, each message would cost a context switch.
-    let done = runtime.block_on(runtime.spawn(act_or_demonstrate(cli)));
-    let code = done.unwrap_or_else(|panic| ended(Err(Failed::error(panic))));
+    let done = runtime.block_on(runtime.spawn(act(cli)));
+    let code = done.unwrap_or_else(|panic| Err(Failed::error(panic))).unwrap_or_else(report);
     // Tasks that still block must not keep the program from ending. The daemon also kills the commands that it runs.
     runtime.shutdown_timeout(if is_daemon { SHUTDOWN_WITHIN } else { Duration::ZERO });
     code
 }
 
-/// Runs a command. The demo has exit codes of its own, as it checks whether baton keeps its promises. `guard` and `run` end
-/// with the exit code of their command.
-async fn act_or_demonstrate(cli: Cli) -> ExitCode {
-    if !cli.shared.remote.is_empty() && cli.command.needs_node() {
-        let text = "from outside the mesh, a key can only deploy: --remote and BATON_REMOTE work with baton deploy alone. Run this \
-                    command on a server";
-        return ended(Err(Failed::refused(text)));
-    }
-    match cli.command {
-        Command::Demo(arguments) => demo::run(arguments, cli.shared.output).await,
-        Command::DemoService(arguments) => demo::service::run(arguments).await,
-        Command::DemoReaper(arguments) => demo::reaper::run(&arguments),
-        Command::Guard(arguments) => {
-            guard::run(&cli.shared, arguments).await.unwrap_or_else(|failed| ended(Err(failed)))
-        }
-        Command::Run(arguments) => {
-            run::run(&cli.shared, arguments).await.unwrap_or_else(|failed| ended(Err(failed)))
-        }
-        command => ended(act(cli.shared, command).await),
-    }
+fn report(failed: Failed) -> ExitCode {
+    tell_line(&format!("baton: {}", failed.message));
+    failed.exit.into()
 }
 
-fn ended(outcome: Outcome) -> ExitCode {
-    match outcome {
-        Ok(exit) => exit.into(),
-        Err(failed) => {
-            use std::io::Write as _;
-            let _ = writeln!(std::io::stderr(), "baton: {}", printable(&failed.message));
-            failed.exit.into()
-        }
+async fn act(Cli { shared, command }: Cli) -> Result<ExitCode, Failed> {
+    if !shared.remote.is_empty() && command.needs_node() {
+        return Err(Failed::refused(
+            "from outside the mesh, a key can only deploy: --remote and BATON_REMOTE work with baton deploy and baton plan alone. \
+             Run this command on a server",
+        ));
     }
-}
-
-async fn act(shared: Shared, command: Command) -> Outcome {
-    match command {
-        Command::Init(arguments) => init::run(&shared, arguments).await,
-        Command::Recover(arguments) => recover::run(&shared, &arguments).await,
-        Command::Token(arguments) => token::run(&shared, arguments).await,
-        Command::Join(arguments) => join::run(&shared, arguments).await,
-        Command::Node(arguments) => node::run(&shared, *arguments).await,
-        Command::Group(command) => group::run(&shared, command).await,
-        Command::Lb(command) => lb::run(&shared, command).await,
-        Command::Seed(arguments) => deploy::seed(&shared, arguments).await,
-        Command::Sign(arguments) => sign::run(&shared, arguments).await,
-        Command::Credential(command) => credential::run(&shared, command).await,
-        Command::Plan(arguments) => deploy::plan(&shared, arguments).await,
-        Command::Deploy(arguments) => deploy::run(&shared, arguments).await,
-        Command::Follow(arguments) => follow::run(&shared, arguments).await,
-        Command::Unfollow(arguments) => follow::unfollow(&shared, &arguments),
-        Command::Rollout(command) => rollout::run(&shared, command).await,
-        Command::Task(command) => task::run(&shared, command).await,
-        Command::Gate(arguments) => gate::run(&shared, arguments).await,
-        Command::Restart(arguments) => restart::run(&shared, arguments).await,
-        Command::Drain(arguments) => drain::run(&shared, arguments).await,
-        Command::Return(arguments) => drain::bring_back(&shared, arguments).await,
-        Command::Adopt(arguments) => adopt::run(&shared, arguments).await,
-        Command::Unadopt(arguments) => adopt::unadopt(&shared, arguments).await,
-        Command::Upgrade(arguments) => upgrade::run(&shared, arguments).await,
-        Command::Level(arguments) => level::run(&shared, arguments).await,
-        Command::Export(arguments) => export::run(&shared, arguments).await,
-        Command::Import(arguments) => import::run(&shared, arguments).await,
-        Command::Migrate(arguments) => migrate::run(&shared, arguments).await,
-        Command::Status => status::run(&shared).await,
-        Command::Top(_) => top::run(&shared).await,
-        Command::Web(_) => web::run(&shared).await,
-        Command::Events(arguments) => events::run(&shared, arguments).await,
-        Command::Notify(_) => notify::run(&shared).await,
-        Command::Doctor => doctor::run(&shared).await,
-        Command::Nodes(arguments) => commands::nodes::run(&shared, arguments).await,
-        Command::Releases => commands::show::releases(&shared).await,
-        Command::Get(arguments) => get::run(&shared, arguments).await,
-        Command::Scrub(arguments) => scrub::run(&shared, arguments).await,
-        Command::Permits => commands::show::permits(&shared).await,
-        Command::Logs(arguments) => commands::show::logs(&shared, arguments).await,
-        Command::Audit => commands::show::audit(&shared).await,
-        Command::Demo(_)
-        | Command::DemoService(_)
-        | Command::DemoReaper(_)
-        | Command::Guard(_)
-        | Command::Run(_) => Ok(Exit::Done),
+    let shared = &shared;
+    let outcome = match command {
+        // The demo has exit codes of its own, as it checks whether baton keeps its promises.
+        Command::Demo(arguments) => return Ok(demo::run(arguments, shared.output).await),
+        Command::DemoService(arguments) => return Ok(demo::service::run(arguments).await),
+        Command::DemoReaper(arguments) => return Ok(demo::reaper::run(&arguments)),
+        // These two end with the exit code of their command.
+        Command::Guard(arguments) => return guard::run(shared, arguments).await,
+        Command::Run(arguments) => return run::run(shared, arguments).await,
+        Command::Deploy(arguments) => deploy::run(shared, arguments).await,
+        Command::Rollback(arguments) => rollout::rollback::run(shared, arguments).await,
+        Command::Plan(arguments) => deploy::preview(shared, arguments).await,
+        Command::Logs(arguments) => logs::run(shared, arguments).await,
+        Command::Restart(arguments) => restart::run(shared, arguments).await,
+        Command::Rollout(arguments) => rollout::run(shared, arguments).await,
+        Command::Release(arguments) => release::run(shared, arguments).await,
+        Command::Group(arguments) => group::run(shared, arguments).await,
+        Command::Server(arguments) => server::run(shared, arguments).await,
+        Command::Key(arguments) => key::run(shared, arguments).await,
+        Command::Token(arguments) => token::run(shared, arguments).await,
+        Command::Follow(arguments) => follow::run(shared, arguments).await,
+        Command::Task(arguments) => task::run(shared, arguments).await,
+        Command::Gate(arguments) => gate::run(shared, arguments).await,
+        Command::Permit(arguments) => permit::run(shared, arguments).await,
+        Command::Lb(arguments) => lb::run(shared, arguments).await,
+        Command::Events(arguments) => events::run(shared, arguments).await,
+        Command::Init(arguments) => init::run(shared, arguments).await,
+        Command::Join(arguments) => join::run(shared, arguments).await,
+        Command::Adopt(arguments) => adopt::run(shared, arguments).await,
+        Command::Unadopt(arguments) => adopt::unadopt(shared, arguments).await,
+        Command::Upgrade(arguments) => upgrade::run(shared, arguments).await,
+        Command::Level(arguments) => level::run(shared, arguments).await,
+        Command::Export(arguments) => export::run(shared, arguments).await,
+        Command::Import(arguments) => import::run(shared, arguments).await,
+        Command::Migrate(arguments) => migrate::run(shared, arguments).await,
+        Command::Seed(arguments) => release::seed::run(shared, arguments).await,
+        Command::Sign(arguments) => release::sign::run(shared, arguments).await,
+        Command::Get(arguments) => release::get::run(shared, arguments).await,
+        Command::Scrub(arguments) => release::scrub::run(shared, arguments).await,
+        Command::Drain(arguments) => drain::run(shared, arguments).await,
+        Command::Return(arguments) => drain::bring_back(shared, arguments).await,
+        Command::Unfollow(arguments) => follow::remove(shared, arguments).await,
+        Command::Recover(arguments) => recover::run(shared, &arguments).await,
+        Command::Daemon(arguments) => daemon::run(shared, *arguments).await,
+        Command::Config(command) => config::run(command),
+        Command::Releases => release::run(shared, release::Command::List).await,
+        Command::Status => status::run(shared).await,
+        Command::Doctor => doctor::run(shared).await,
+        Command::Audit => audit::run(shared).await,
+        Command::Top(_) => top::run(shared).await,
+        Command::Web(_) => web::run(shared).await,
+        Command::Notify(_) => notify::run(shared).await,
         Command::Completions { shell } => {
             clap_complete::generate(shell, &mut Cli::command(), "baton", &mut std::io::stdout());
             Ok(Exit::Done)
@@ -241,10 +252,10 @@ async fn act(shared: Shared, command: Command) -> Outcome {
                 Some(directory) => clap_mangen::generate_to(Cli::command(), directory),
                 None => clap_mangen::Man::new(Cli::command()).render(&mut std::io::stdout()),
             };
-            written.map_err(Failed::error)?;
-            Ok(Exit::Done)
+            written.map(|()| Exit::Done).map_err(Failed::error)
         }
-    }
+    };
+    outcome.map(Into::into)
 }
 
 #[cfg(test)]
@@ -253,6 +264,18 @@ mod tests {
 
     #[test]
     fn the_command_line_is_sound() {
-        Cli::command().debug_assert();
+        help::with_headings(Cli::command()).debug_assert();
+    }
+
+    #[test]
+    fn each_command_that_is_not_hidden_stands_under_one_heading() {
+        let command = Cli::command();
+        let shown = command.get_subcommands().filter(|it| !it.is_hide_set());
+        let mut shown: Vec<_> = shown.map(clap::Command::get_name).collect();
+        let mut listed: Vec<_> =
+            help::HEADINGS.iter().flat_map(|(_, names)| names.split(' ')).collect();
+        shown.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(shown, listed);
     }
 }

@@ -13,6 +13,7 @@ use crate::terminal::Terminal;
 
 /// Options of every command.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Options of all commands")]
 pub struct Shared {
     /// Directory of this node's keys, state and releases.
     #[arg(long, global = true, env = "BATON_DATA_DIR", default_value = DATA_DIR)]
@@ -21,15 +22,8 @@ pub struct Shared {
     #[arg(long, global = true, env = "BATON_SOCKET")]
     pub socket: Option<PathBuf>,
     /// Server of the mesh that deploys for this machine, which is outside: HOST or HOST:PORT. Separate several by commas. Only for
-    /// `baton deploy`, with a key in the variable BATON_KEY.
-    #[arg(
-        long,
-        global = true,
-        hide = true,
-        env = "BATON_REMOTE",
-        value_name = "HOST",
-        value_delimiter = ','
-    )]
+    /// `baton deploy` and `baton plan`, with a key in the variable BATON_KEY.
+    #[arg(long, global = true, env = "BATON_REMOTE", value_name = "HOST", value_delimiter = ',')]
     pub remote: Vec<String>,
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value = "text")]

@@ -1,56 +1,22 @@
-//! `baton seed`, `plan` and `deploy`.
+//! `baton deploy` and `baton plan`.
 
 use std::time::Duration;
 
+use baton_node::caller::Caller;
 use baton_node::deploy::remote::Outside;
-use baton_node::deploy::{self, Request, plan, seeding};
+use baton_node::deploy::{self, Request, plan};
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::service::adopted::changes;
-use baton_node::source::{Source, build};
-use baton_protocol::artifact::service;
 use baton_protocol::fleet::command::Direction;
-use baton_protocol::id::{GroupName, ServiceName, Version};
+use baton_protocol::id::{ServiceName, Version};
 use clap::builder::ArgPredicate;
 
 use crate::context::Shared;
-use crate::output::{print_line, show};
+use crate::group_option::GroupOption;
+use crate::output::show;
 use crate::source_options::{AssetArguments, ImageArguments};
 use crate::value::parse_duration;
 use crate::views::rollout::follow;
-
-/// Arguments of `baton seed`.
-#[derive(Debug, clap::Args)]
-pub struct SeedArguments {
-    /// Directory to release, file of `baton sign`, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.
-    #[arg(required_unless_present_any = ["example_config", "image"], default_value_if("image", ArgPredicate::IsPresent, "."))]
-    source: Option<String>,
-    /// Print an example baton.toml that explains every key, and exit.
-    #[arg(long)]
-    example_config: bool,
-    /// Service that the release is for, instead of the one in baton.toml.
-    #[arg(long)]
-    service: Option<ServiceName>,
-    /// Version of the release. The content of a version never changes: other content needs another version.
-    #[arg(long)]
-    version: Option<Version>,
-    #[command(flatten)]
-    asset: AssetArguments,
-    #[command(flatten)]
-    image: ImageArguments,
-}
-
-/// Arguments of `baton plan`.
-#[derive(Debug, clap::Args)]
-pub struct PlanArguments {
-    /// Directory, or version that was seeded before.
-    what: String,
-    /// Group to deploy to.
-    #[arg(short, long)]
-    group: GroupName,
-    /// Version that the release of the directory would get. The plan warns if it is taken.
-    #[arg(long)]
-    version: Option<Version>,
-}
 
 /// Roll out a directory, an image, a release file or a seeded version, and wait for the end.
 ///
@@ -79,9 +45,8 @@ pub struct Arguments {
         default_value_if("image", ArgPredicate::IsPresent, ".")
     )]
     what: String,
-    /// Group to deploy to.
-    #[arg(short, long)]
-    group: GroupName,
+    #[command(flatten)]
+    group: GroupOption,
     /// Service of the release that is made from the directory, instead of the one in baton.toml.
     #[arg(long)]
     service: Option<ServiceName>,
@@ -103,65 +68,57 @@ pub struct Arguments {
     image: ImageArguments,
 }
 
-/// `baton seed`.
-pub async fn seed(shared: &Shared, arguments: SeedArguments) -> Outcome {
-    let SeedArguments { source, service, version, asset, image, .. } = arguments;
-    let Some(source) = source.filter(|_| !arguments.example_config) else {
-        print_line(service::EXAMPLE.trim_end());
-        return Ok(Exit::Done);
-    };
-    let caller = shared.caller();
-    let source = Source::find(&caller, &source, &asset.into())?
-        .with_image(&caller, &image.into(), None)
-        .await?;
-    build::refuse(&source)?;
-    source.check(&caller, version.as_ref())?;
-    let seeded = seeding::seed(&caller, &source, service, version).await?;
-    show(shared.output, &seeded, seeding::in_words);
-    match seeded.obstacle {
-        None => Ok(Exit::Done),
-        Some(why) => {
-            let text = format!(
-                "the release spreads, but is not registered yet: {why}; run the same command again"
-            );
-            Err(Failed { message: text, exit: Exit::NoQuorum })
-        }
-    }
-}
-
-/// `baton plan`.
-pub async fn plan(shared: &Shared, arguments: PlanArguments) -> Outcome {
-    let (caller, group) = (shared.caller(), &arguments.group);
-    let plan = plan::preview(&caller, group, &arguments.what, arguments.version.as_ref()).await?;
-    show(shared.output, &plan, plan::in_words);
-    changes::describe_hidden(&caller.data_dir, Some(group))
-        .into_iter()
-        .for_each(|warning| shared.tell(|| warning));
-    match (&plan.blocked, &plan.frozen) {
-        (Some(_), _) => Ok(Exit::Refused),
-        (None, Some(_)) => Ok(Exit::Frozen),
-        (None, None) => Ok(Exit::Done),
+impl Arguments {
+    /// Returns the request, the caller that talks to the right node, and the key of a machine outside the mesh.
+    async fn resolve(self, shared: &Shared) -> Result<(Request, Caller, Option<Outside>), Failed> {
+        let Self { what, group, service, version, ignore_freeze, asset, image, .. } = self;
+        let mut caller = shared.caller();
+        let (group, outside) = match shared.remote.as_slice() {
+            [] => (group.resolve(&caller.client).await?, None),
+            _ if ignore_freeze => {
+                return Err(Failed::refused(
+                    "--ignore-freeze works only on a server of the mesh, without --remote",
+                ));
+            }
+            servers => {
+                let outside = Outside::connect(&mut caller, servers)?;
+                (group.group.map_or_else(|| outside.only_group(), Ok)?, Some(outside))
+            }
+        };
+        let request =
+            Request { what, group, service, version, asset: asset.into(), image: image.into() };
+        Ok((request, caller, outside))
     }
 }
 
 /// `baton deploy`.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let direction = if arguments.ignore_freeze { Direction::Urgent } else { Direction::Forward };
-    let Arguments { what, group, service, version, no_wait, timeout, asset, image, .. } = arguments;
-    let request =
-        Request { what, group, service, version, asset: asset.into(), image: image.into() };
-    let mut caller = shared.caller();
-    let started = match shared.remote.as_slice() {
-        [] => deploy::begin(&caller, &request, None, direction).await?,
-        _ if direction == Direction::Urgent => {
-            return Err(Failed::refused(
-                "--ignore-freeze works only on a server of the mesh, without --remote",
-            ));
-        }
-        servers => {
-            let outside = Outside::connect(&mut caller, servers)?;
-            outside.begin(&caller, &request).await?
-        }
+    let Arguments { ignore_freeze, no_wait, timeout, .. } = arguments;
+    let direction = if ignore_freeze { Direction::Urgent } else { Direction::Forward };
+    let (request, caller, outside) = arguments.resolve(shared).await?;
+    let started = match outside {
+        None => deploy::begin(&caller, &request, None, direction).await?,
+        Some(outside) => outside.begin(&caller, &request).await?,
     };
     follow(&caller, shared.output, &request.group, started, no_wait, timeout).await
+}
+
+/// `baton plan`.
+pub async fn preview(shared: &Shared, arguments: Arguments) -> Outcome {
+    let ignore_freeze = arguments.ignore_freeze;
+    let (request, caller, outside) = arguments.resolve(shared).await?;
+    let mut plan = match outside {
+        None => plan::preview(&caller, &request).await?,
+        Some(outside) => outside.preview(&caller, &request).await?,
+    };
+    plan.frozen.take_if(|_| ignore_freeze);
+    show(shared.output, &plan, plan::in_words);
+    for warning in changes::describe_hidden(&caller.data_dir, Some(&request.group)) {
+        shared.tell(|| warning);
+    }
+    match (&plan.blocked, &plan.frozen) {
+        (Some(_), _) => Ok(Exit::Refused),
+        (None, Some(_)) => Ok(Exit::Frozen),
+        (None, None) => Ok(Exit::Done),
+    }
 }

@@ -25,6 +25,7 @@ use crate::value::parse_duration;
 #[derive(Debug, clap::Args)]
 pub struct DrainArguments {
     /// Server to take out of service.
+    #[arg(value_name = "SERVER")]
     node: NodeName,
     /// Reason, which every status shows.
     #[arg(long, default_value = "work by hand")]
@@ -43,6 +44,7 @@ pub struct DrainArguments {
 #[derive(Debug, clap::Args)]
 pub struct ReturnArguments {
     /// Server to bring back.
+    #[arg(value_name = "SERVER")]
     node: NodeName,
     /// How long to wait. The server returns also after this time.
     #[arg(long, default_value = "5m", value_parser = parse_duration)]

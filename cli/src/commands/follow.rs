@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use baton_node::api::health::FollowerState;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::follow::{self, Settings};
 use baton_node::source::{absolute, github};
@@ -11,7 +12,8 @@ use baton_protocol::id::GroupName;
 use serde_json::json;
 
 use crate::context::Shared;
-use crate::output::done;
+use crate::group_option::GroupOption;
+use crate::output::{done, or_dash, show, table};
 use crate::signals::Signals;
 use crate::value::parse_duration;
 
@@ -29,9 +31,13 @@ use crate::value::parse_duration;
 ///
 ///   baton unfollow -g web
 #[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// Branch to follow: github:OWNER/REPOSITORY#BRANCH, or git+URL#BRANCH. With --releases: github:OWNER/REPOSITORY.
-    source: String,
+    #[arg(required = true)]
+    source: Option<String>,
     /// Deploy the release that GitHub marks as the latest, whenever that changes.
     #[arg(long)]
     releases: bool,
@@ -39,9 +45,8 @@ pub struct Arguments {
     /// characters: 'shop-*.tar.gz'.
     #[arg(long, value_name = "NAME", requires = "releases")]
     asset: Option<String>,
-    /// Group to deploy to.
-    #[arg(short, long)]
-    group: GroupName,
+    #[command(flatten)]
+    group: GroupOption,
     /// Deploy a commit only when this other group runs it, for example because both migrate the same database.
     #[arg(long, value_name = "GROUP")]
     after: Option<GroupName>,
@@ -53,7 +58,7 @@ pub struct Arguments {
     webhook: Option<SocketAddr>,
     /// File with a GitHub token, to read a private repository and to report the result of each deployment. The token needs the rights
     /// "Contents: read", "Commit statuses: write" and "Deployments: write".
-    #[arg(long)]
+    #[arg(long = "github-token-file", alias = "token-file", value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// Address of GitHub's API. For GitHub Enterprise: https://HOST/api/v3
     #[arg(long, default_value = github::API)]
@@ -69,15 +74,22 @@ pub struct Arguments {
 ///
 /// Example:  baton unfollow -g web
 #[derive(Debug, clap::Args)]
-pub struct UnfollowArguments {
-    /// Group to which they were deployed.
-    #[arg(short, long)]
-    group: GroupName,
+pub struct RemoveArguments {
+    #[command(flatten)]
+    group: GroupOption,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// List what this server follows.
+    List,
+    Remove(RemoveArguments),
 }
 
 /// Follows a source here, or installs a systemd unit that does.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let Arguments {
+        command,
         source,
         releases,
         asset,
@@ -89,6 +101,12 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         api,
         foreground,
     } = arguments;
+    let source = match (command, source) {
+        (Some(Command::Remove(arguments)), _) => return remove(shared, arguments).await,
+        (None, Some(source)) => source,
+        (Some(Command::List) | None, _) => return list(shared).await,
+    };
+    let group = group.resolve(&shared.client()).await?;
     if after.as_ref() == Some(&group) {
         return Err(Failed::refused("--after needs another group than -g"));
     }
@@ -112,9 +130,21 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 }
 
 /// Stops and removes the unit.
-pub fn unfollow(shared: &Shared, UnfollowArguments { group }: &UnfollowArguments) -> Outcome {
-    follow::uninstall(group)?;
+pub async fn remove(shared: &Shared, RemoveArguments { group }: RemoveArguments) -> Outcome {
+    let group = group.resolve(&shared.client()).await?;
+    follow::uninstall(&group)?;
     let words = format!("this server no longer deploys to {group} by itself");
     done(shared.output, json!({"group": group, "branch": null}), &words);
+    Ok(Exit::Done)
+}
+
+async fn list(shared: &Shared) -> Outcome {
+    show(shared.output, &shared.client().status().await?.followers, |followers| {
+        let row = |it: &FollowerState| {
+            let state = or_dash(it.obstacle.as_ref().or(it.waits.as_ref()));
+            vec![it.group.to_string(), it.source.clone(), state]
+        };
+        table(&["GROUP", "SOURCE", "HELD UP BY"], &followers.iter().map(row).collect::<Vec<_>>())
+    });
     Ok(Exit::Done)
 }

@@ -2,9 +2,10 @@
 
 use baton_node::api::view::GateState;
 use baton_node::exit::{Exit, Outcome};
-use baton_protocol::id::{GateName, GroupName};
+use baton_protocol::id::GateName;
 
 use crate::context::Shared;
+use crate::group_option::GroupOption;
 use crate::output::show;
 use crate::views::gate_in_words;
 
@@ -18,14 +19,14 @@ use crate::views::gate_in_words;
 pub struct Arguments {
     /// Name of the gate, as in /etc/baton/node.toml.
     gate: GateName,
-    /// Group whose release is measured.
-    #[arg(short, long)]
-    group: GroupName,
+    #[command(flatten)]
+    group: GroupOption,
 }
 
 /// Measures the gate.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let Arguments { gate, group } = arguments;
+    let group = group.resolve(&shared.client()).await?;
     let view = shared.client().measure_gate(&group, &gate).await?;
     show(shared.output, &view, gate_in_words);
     Ok(match view.state {

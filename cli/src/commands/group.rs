@@ -10,6 +10,7 @@ use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
 use baton_protocol::id::{GateName, GroupName};
 
 use crate::context::Shared;
+use crate::group_option::GroupOption;
 use crate::output::show;
 use crate::value::{named, parse_duration};
 use crate::views::groups::groups_table;
@@ -31,13 +32,21 @@ pub enum Command {
     Set(SetArguments),
     /// List the groups.
     List,
+    /// Show one group with its policy.
+    Show {
+        /// Group to show [default: the only group of the mesh].
+        group: Option<GroupName>,
+    },
 }
 
 /// Arguments of `baton group set`.
 #[derive(Debug, clap::Args)]
 pub struct SetArguments {
-    /// Group to change. It is created if it does not exist.
-    group: GroupName,
+    /// Group to change. It is created if it does not exist [default: the only group of the mesh].
+    group: Option<GroupName>,
+    /// The same as GROUP, as other commands take it.
+    #[arg(short = 'g', long = "group", value_name = "GROUP", conflicts_with = "group")]
+    named: Option<GroupName>,
     /// How many services may be down at once: a count (2), a percentage (10%), which is rounded down, or both
     /// (2,10%), of which the stricter one applies.
     #[arg(long)]
@@ -86,11 +95,27 @@ pub struct SetArguments {
 /// Sets a policy, or lists the groups.
 pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let client = shared.client();
-    let Command::Set(arguments) = command else {
-        let groups = client.groups().await?;
-        show(shared.output, &groups, |groups| groups_table(groups));
-        return Ok(Exit::Done);
+    let arguments = match command {
+        Command::Set(arguments) => arguments,
+        Command::List => {
+            show(shared.output, &client.groups().await?, |groups| groups_table(groups));
+            return Ok(Exit::Done);
+        }
+        Command::Show { group } => {
+            let group = GroupOption { group }.resolve(&client).await?;
+            let found = client.groups().await?.into_iter().find(|it| it.name == group.as_str());
+            let unknown = || {
+                Failed::refused(format!(
+                    "there is no group {group}; to list them: baton group list"
+                ))
+            };
+            show(shared.output, &found.ok_or_else(unknown)?, |it| {
+                groups_table(std::slice::from_ref(it))
+            });
+            return Ok(Exit::Done);
+        }
     };
+    let group = GroupOption { group: arguments.group.or(arguments.named) }.resolve(&client).await?;
     let change = PolicyChange {
         max_unavailable: arguments.max_unavailable,
         allow_half: arguments.allow_half,
@@ -106,21 +131,17 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         freeze: arguments.freeze.as_deref().map(windows).transpose()?,
         time_zone: arguments.time_zone,
     };
-    client.set_group(&arguments.group, &GroupRequest { change, person: person() }).await?;
+    client.set_group(&group, &GroupRequest { change, person: person() }).await?;
     let groups = client.groups().await?;
-    let set: Vec<_> = groups.into_iter().filter(|it| it.name == arguments.group.as_str()).collect();
+    let set: Vec<_> = groups.into_iter().filter(|it| it.name == group.as_str()).collect();
     show(shared.output, &set, |groups| groups_table(groups));
     if let Some(time) = arguments.min_healthy {
         shared.tell(|| {
-            format!(
-                "{}: a service counts as available after {time:?} of readiness",
-                arguments.group
-            )
+            format!("{}: a service counts as available after {time:?} of readiness", group)
         });
     }
     if arguments.strategy == Some(Strategy::Canary) {
-        let apply =
-            format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", arguments.group);
+        let apply = format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", group);
         shared.tell(|| {
             format!("next, to keep each user on one version, on HAProxy's server: {apply}")
         });

@@ -24,8 +24,8 @@ const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 ///
 /// Starts the daemon if its systemd unit is installed.
 ///
-/// Asks for the token that `baton token` has printed. Whoever reads a token can join with it, so that it is read from standard
-/// input or a file, and not from the command line:
+/// Asks for the token that `baton token` has printed. Anyone who sees a token can join the mesh. Other users can see the
+/// arguments of a command, so the token is read from standard input or a file:
 ///
 ///   ssh web1 sudo baton token | sudo baton join
 #[derive(Debug, clap::Args)]

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use baton_node::balancer::configuration::{self, Applied, RELOAD, Request};
 use baton_node::exit::{Exit, Outcome};
-use baton_protocol::id::GroupName;
 use serde_json::json;
 
 use crate::context::Shared;
+use crate::group_option::GroupOption;
 use crate::output::{done, print_line};
 
 /// Supported load balancers.
@@ -24,9 +24,8 @@ pub enum Command {
 /// Arguments of `baton lb haproxy`.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Group whose servers the backend contains.
-    #[arg(short, long)]
-    group: GroupName,
+    #[command(flatten)]
+    group: GroupOption,
     /// Name of the backend [default: the backend that has the group's servers, or else the name of the group].
     #[arg(long)]
     backend: Option<String>,
@@ -53,6 +52,7 @@ pub struct Arguments {
 pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let Command::Haproxy(Arguments { group, backend, httpchk, no_cookie, diff, apply, reload }) =
         command;
+    let group = group.resolve(&shared.client()).await?;
     let reload = apply.is_some().then_some(reload);
     let (caller, request) =
         (shared.caller(), Request { group, backend, httpchk, no_cookie, reload });

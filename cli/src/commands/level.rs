@@ -23,6 +23,8 @@ pub struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
+    /// Show the level, and when it will rise. `baton level` alone does the same.
+    Show,
     /// Raise the level to that of this server's daemon. This cannot be undone: older daemons are refused from then on.
     Raise,
     /// Print the highest level that this program understands. `baton upgrade` asks the program in a package for it.
@@ -32,7 +34,7 @@ enum Command {
 
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     match arguments.command {
-        None => {}
+        None | Some(Command::Show) => {}
         Some(Command::Raise) => {
             present(shared).await?;
             shared.client().raise_level(&ByPerson { person: person() }).await?;

@@ -1,7 +1,9 @@
-//! Commands, each in its own file.
+//! Commands, each in its own file or folder. A command parses, calls and prints, and imports no other command.
 
 pub mod adopt;
-pub mod credential;
+pub mod audit;
+pub mod config;
+pub mod daemon;
 pub mod deploy;
 pub mod doctor;
 pub mod drain;
@@ -9,25 +11,24 @@ pub mod events;
 pub mod export;
 pub mod follow;
 pub mod gate;
-pub mod get;
 pub mod group;
 pub mod guard;
 pub mod import;
 pub mod init;
 pub mod join;
+pub mod key;
 pub mod lb;
 pub mod level;
+pub mod logs;
 pub mod migrate;
-pub mod node;
-pub mod nodes;
 pub mod notify;
+pub mod permit;
 pub mod recover;
+pub mod release;
 pub mod restart;
 pub mod rollout;
 pub mod run;
-pub mod scrub;
-pub mod show;
-pub mod sign;
+pub mod server;
 pub mod status;
 pub mod task;
 pub mod token;

@@ -40,7 +40,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Server that is switched off for good; may be given more than once.
-    #[arg(long = "off", value_name = "NODE")]
+    #[arg(long = "off", value_name = "SERVER")]
     lost: Vec<NodeName>,
     /// Go on with what this server knows, even if another one claims to know later changes.
     #[arg(long, requires = "lost")]

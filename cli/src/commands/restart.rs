@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use baton_node::deploy;
 use baton_node::exit::Outcome;
-use baton_protocol::id::{GroupName, NodeName};
+use baton_protocol::id::NodeName;
 
 use crate::context::Shared;
+use crate::group_option::GroupOption;
 use crate::value::parse_duration;
 use crate::views::rollout::follow;
 
@@ -20,11 +21,10 @@ use crate::views::rollout::follow;
 ///   baton restart -g web
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Group to restart.
-    #[arg(short, long)]
-    group: GroupName,
+    #[command(flatten)]
+    group: GroupOption,
     /// Restart the service on this server alone.
-    #[arg(long)]
+    #[arg(long = "server", alias = "node", value_name = "SERVER")]
     node: Option<NodeName>,
     /// Exit without waiting for the end of the restart.
     #[arg(long)]
@@ -36,7 +36,7 @@ pub struct Arguments {
 
 /// Requests the restart, and waits for its end.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let (caller, group) = (shared.caller(), &arguments.group);
+    let (caller, group) = (shared.caller(), &arguments.group.resolve(&shared.client()).await?);
     let started = deploy::restart(&caller, group, arguments.node).await?;
     follow(&caller, shared.output, group, started, arguments.no_wait, arguments.timeout).await
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 use baton_node::exit::{Failed, code_of};
 use baton_node::host::systemctl::escaped;
 use baton_node::service::environment::ServiceEnvironment;
-use baton_protocol::id::GroupName;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::sleep;
 
 use crate::context::Shared;
+use crate::group_option::GroupOption;
 use crate::signals::Signals;
 use crate::ssh::{Remote, destination, quoted};
 
@@ -28,17 +28,16 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 ///
 ///   baton run -g web -- ./manage.py shell
 ///
-///   baton run -g web --on web2 -- ./manage.py check
+///   baton run -g web --server web2 -- ./manage.py check
 ///
 /// The command sees the release that is installed on the server. The exit code is that of the command, or 128 and the
 /// signal's number if a signal ended it.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Group of the service.
-    #[arg(short, long)]
-    group: GroupName,
+    #[command(flatten)]
+    group: GroupOption,
     /// Run the command on this server, over ssh with your own keys.
-    #[arg(long, value_name = "[USER@]HOST", value_parser = destination)]
+    #[arg(long = "server", aliases = ["on", "node"], value_name = "[USER@]SERVER", value_parser = destination)]
     on: Option<String>,
     /// Command to run, with its arguments.
     #[arg(required = true, last = true)]
@@ -53,9 +52,10 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
     let Arguments { group, on, command } = arguments;
     if let Some(host) = on {
         let words: Vec<_> = command.iter().map(|word| quoted(&word.to_string_lossy())).collect();
-        let script = format!("exec baton run -g {group} -- {}", words.join(" "));
+        let script = format!("exec baton run{} -- {}", group.as_option(), words.join(" "));
         return Err(Remote::connect(host.as_str())?.hand_over(&script, has_terminal()));
     }
+    let group = group.resolve(&shared.client()).await?;
     match shared.client().environment(&group).await? {
         ServiceEnvironment::Systemd { unit, settings } => {
             run_in_unit(&unit, &settings, &[SHELL.map(OsString::from).into(), command].concat())

@@ -3,10 +3,11 @@
 use baton_node::api::request::TaskRequest;
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Outcome};
-use baton_protocol::id::{GroupName, TaskName};
+use baton_protocol::id::TaskName;
 use serde_json::json;
 
 use crate::context::Shared;
+use crate::group_option::GroupOption;
 use crate::output::done;
 
 /// Subcommands of `baton task`.
@@ -27,9 +28,8 @@ pub enum Command {
 pub struct Which {
     /// Name of the task, as in `baton.toml`.
     task: TaskName,
-    /// Group of the rollout.
-    #[arg(short, long)]
-    group: GroupName,
+    #[command(flatten)]
+    group: GroupOption,
 }
 
 /// Settles a task.
@@ -38,6 +38,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         Command::Again(which) => (which, false),
         Command::Done(which) => (which, true),
     };
+    let group = group.resolve(&shared.client()).await?;
     let request = TaskRequest { is_done, person: person() };
     shared.client().settle_task(&group, &task, &request).await?;
     let what = if is_done { "counts as done" } else { "runs again" };

@@ -19,7 +19,7 @@ use crate::value::parse_duration;
 
 /// Make a token with which other machines join, or list or withdraw tokens.
 ///
-/// A token is made where the mesh was founded, because it needs the mesh's key. Whoever reads it can join, so give it to the new
+/// A token is made where the mesh was founded, because it needs the mesh's key. Anyone who sees it can join, so give it to the new
 /// machine by standard input:
 ///
 ///   baton token | ssh web2 sudo baton join
@@ -36,12 +36,15 @@ pub struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
+    /// Make a token, and print it. `baton token` alone does the same.
+    New(Conditions),
     /// List the tokens: what they allow, and how often each was used.
     List,
     /// Withdraw a token. It admits nobody from then on. Servers that have joined with it stay.
     ///
     /// Example:  baton token withdraw 3f9a2c
-    Withdraw {
+    #[command(alias = "withdraw")]
+    Remove {
         /// First digits of the token's id, as `baton token list` shows it.
         token: String,
     },
@@ -80,18 +83,18 @@ struct Issued {
 
 /// Makes, lists or withdraws tokens.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    match arguments.command {
-        None => {
-            let Conditions { uses, ttl, witness, groups, balancers, addresses } = arguments.new;
+    match arguments.command.unwrap_or(Command::New(arguments.new)) {
+        Command::New(conditions) => {
+            let Conditions { uses, ttl, witness, groups, balancers, addresses } = conditions;
             let new = NewToken { uses, ttl, witness, groups, balancers, addresses };
             let token = token::issue(&shared.caller(), new).await?;
             show(shared.output, &Issued { token: token.to_string() }, |it| it.token.clone());
         }
-        Some(Command::List) => {
+        Command::List => {
             let tokens = shared.client().tokens().await?;
             show(shared.output, &tokens, |tokens| in_rows(tokens));
         }
-        Some(Command::Withdraw { token }) => withdraw(shared, &token).await?,
+        Command::Remove { token } => withdraw(shared, &token).await?,
     }
     Ok(Exit::Done)
 }

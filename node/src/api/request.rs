@@ -63,9 +63,12 @@ pub struct PlanRequest {
     /// Version or id of a release.
     #[serde(default)]
     pub release: Option<String>,
-    /// Directory on this machine, instead of a release.
+    /// Directory or release file on this machine, instead of a release.
     #[serde(default)]
     pub directory: Option<PathBuf>,
+    /// Service of the directory's release; without it, the one that `baton.toml` names.
+    #[serde(default)]
+    pub service: Option<ServiceName>,
 }
 
 /// Request to make a release of a directory, or to read a release file.

@@ -1,51 +1,80 @@
 //! Plans: what a deployment would do, and what forbids it.
 
-use std::path::PathBuf;
-
 use baton_protocol::id::{GateName, GroupName, Version};
 
-use super::is_path;
+use super::Request;
 use crate::api::client::Client;
 use crate::api::request::PlanRequest;
 use crate::api::view::{Plan, ReleaseView};
 use crate::caller::Caller;
 use crate::exit::{Exit, Failed};
 use crate::service::adopted::changes;
-use crate::source::{absolute, contents};
+use crate::source::{Source, build, contents};
 use crate::store::SERVICE_FILE;
 
-/// Returns what a deployment of a directory or a version would do.
-pub async fn preview(
-    caller: &Caller,
-    group: &GroupName,
-    what: &str,
-    version: Option<&Version>,
-) -> Result<Plan, Failed> {
-    let (release, directory) = match is_path(what) {
-        true => (None, Some(check_directory(what)?)),
-        false => (Some(what.to_owned()), None),
+/// Returns what a deployment would do. This fetches a repository, an asset or an image as the deployment would, and builds nothing.
+pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed> {
+    let Request { what, group, service, version, .. } = request;
+    let mut question = PlanRequest {
+        group: group.clone(),
+        release: None,
+        directory: None,
+        service: service.clone(),
     };
-    let lacks_definition = directory.as_ref().is_some_and(|it| !it.join(SERVICE_FILE).exists());
-    let inherited =
-        if lacks_definition { planned(&caller.client, group, None).await?.previous } else { None };
-    if let Some(from) = &inherited {
-        caller.tell(|| {
-            format!("{what} has no baton.toml; baton deploy copies that of release {from}")
-        });
+    let (mut version, mut contents) = (version.clone(), Ok(Vec::new()));
+    // A checkout vanishes with this value, and the daemon is still to read it.
+    let source = match request.has_files() {
+        true => Some(
+            Source::find(caller, what, &request.asset)?
+                .with_image(caller, &request.image, Some(group))
+                .await?,
+        ),
+        false => None,
+    };
+    match &source {
+        None => question.release = Some(what.clone()),
+        Some(source) => {
+            version = version.or_else(|| source.version.clone());
+            if source.path.is_dir() && !source.is_commit {
+                contents = contents::check(&source.path);
+            }
+            question.directory =
+                is_complete(caller, request, source).await?.then(|| source.path.clone());
+        }
     }
-    let contents = directory.as_deref().map_or(Ok(Vec::new()), contents::check);
-    let directory = directory.filter(|_| inherited.is_none());
-    let request = PlanRequest { group: group.clone(), release, directory };
-    let mut plan = caller.client.plan(&request).await?;
+    let mut plan = caller.client.plan(&question).await?;
     plan.blocked = plan.blocked.or_else(|| changes::obstacle(&caller.data_dir, group, what));
     match contents {
         Ok(warnings) => plan.warnings.extend(warnings),
         Err(failed) => plan.blocked = plan.blocked.or(Some(failed.message)),
     }
-    if let Some(version) = version {
+    if let Some(version) = &version {
         plan.warnings.extend(taken(&caller.client, version).await?);
     }
     Ok(plan)
+}
+
+/// Returns whether the files would be released as they are. Otherwise says what a deployment would add, and the plan is for any new
+/// release.
+async fn is_complete(
+    caller: &Caller,
+    Request { what, group, .. }: &Request,
+    source: &Source,
+) -> Result<bool, Failed> {
+    if build::is_needed(source)? {
+        caller.tell(|| format!("{what} has a [build], which baton deploy runs first; this plan does not know its result"));
+        return Ok(false);
+    }
+    if source.path.is_dir()
+        && !source.path.join(SERVICE_FILE).exists()
+        && let Some(from) = planned(&caller.client, group, None).await?.previous
+    {
+        caller.tell(|| {
+            format!("{what} has no baton.toml; baton deploy copies that of release {from}")
+        });
+        return Ok(false);
+    }
+    Ok(true)
 }
 
 /// Returns a warning for each release that has this version already.
@@ -58,14 +87,6 @@ async fn taken(client: &Client, version: &Version) -> Result<Vec<String>, Failed
     Ok(same.map(warning).collect())
 }
 
-fn check_directory(what: &str) -> Result<PathBuf, Failed> {
-    let path = absolute(what)?;
-    match path.is_dir() {
-        true => Ok(path),
-        false => Err(Failed::refused(format!("{what} is not a directory; nothing was changed"))),
-    }
-}
-
 /// Returns the plan for a release; without one, for any new release.
 pub async fn planned(
     client: &Client,
@@ -73,7 +94,9 @@ pub async fn planned(
     release: Option<&str>,
 ) -> Result<Plan, Failed> {
     let release = release.map(str::to_owned);
-    client.plan(&PlanRequest { group: group.clone(), release, directory: None }).await
+    client
+        .plan(&PlanRequest { group: group.clone(), release, directory: None, service: None })
+        .await
 }
 
 /// Refuses a rollout that no release could have.

@@ -10,7 +10,7 @@ use baton_protocol::fleet::command::Command;
 use baton_protocol::fleet::signed_command::{OutsideOrder, Statement};
 use baton_protocol::id::{GroupName, MeshId, ServiceName, Version};
 use baton_protocol::swarm::Bitmap;
-use baton_protocol::trust::credential::{KnownCredentials, Signer};
+use baton_protocol::trust::credential::{KnownCredentials, Rights, Scope, Signer};
 use baton_protocol::trust::release::{self, TrustedRelease};
 
 use crate::api::client::Client;
@@ -24,7 +24,7 @@ use crate::deploy::signed::{self, NewRelease, SignedRelease};
 use crate::deploy::{Request, plan};
 use crate::exit::{Exit, Failed};
 use crate::source::{Source, build};
-use crate::store::ReleaseFile;
+use crate::store::{ReleaseFile, check_runnable};
 use crate::wall_clock::since_1970;
 
 /// Machine outside the mesh, with its key and its connection to a server.
@@ -40,6 +40,34 @@ impl Outside {
         let server = Arc::new(RemoteServer::new(servers, signer.clone()));
         caller.client = Client::Remote(Arc::clone(&server));
         Ok(Self { signer, server })
+    }
+
+    /// Returns the group to which the key may deploy, if that is only one.
+    pub fn only_group(&self) -> Result<GroupName, Failed> {
+        let Rights { deployments, groups, .. } = &self.signer.credential().rights;
+        if let (Scope::Only(deployments), Scope::Only(groups)) = (deployments, groups)
+            && let [only] = Vec::from_iter(deployments.union(groups))[..]
+        {
+            return Ok(only.clone());
+        }
+        Err(Failed::refused("the key is not for exactly one group: name the group with -g"))
+    }
+
+    /// Returns what a deployment would do. New files are checked here, and nothing is uploaded.
+    pub async fn preview(&self, caller: &Caller, request: &Request) -> Result<Plan, Failed> {
+        if !request.has_files() {
+            return planned(caller, &request.group, Some(&request.what)).await;
+        }
+        let source = checked_source(caller, request).await?;
+        if source.path.is_file() {
+            ReleaseFile::open(&source.path).map_err(Failed::refused)?;
+        } else {
+            let named = check_runnable(&source.path, true).map_err(Failed::refused)?;
+            if let Some(service) = request.service.as_ref().or(named.as_ref()) {
+                release::check(self.signer.credential(), service).map_err(Failed::refused)?;
+            }
+        }
+        planned(caller, &request.group, None).await
     }
 
     /// Uploads a release, and signs the order to deploy it.
@@ -140,11 +168,7 @@ async fn upload(
     signer: &Signer,
     request: &Request,
 ) -> Result<Chosen, Failed> {
-    let source = Source::find(caller, &request.what, &request.asset)?
-        .with_image(caller, &request.image, None)
-        .await?;
-    build::refuse(&source)?;
-    source.check(caller, request.version.as_ref())?;
+    let source = checked_source(caller, request).await?;
     if source.path.is_file() {
         let file = ReleaseFile::open(&source.path).map_err(Failed::refused)?;
         let header = file.signed.header().map_err(Failed::refused)?;
@@ -226,6 +250,16 @@ fn version_of(origin: Option<&Origin>) -> Result<Version, Failed> {
     let commit = origin.filter(|origin| !origin.is_modified).map(Origin::short_commit);
     let version = commit.map_or_else(|| format!("t{}", since_1970().as_secs()), str::to_owned);
     version.parse().map_err(Failed::error)
+}
+
+/// Finds the files of a request, and refuses those that cannot be released from here.
+async fn checked_source(caller: &Caller, request: &Request) -> Result<Source, Failed> {
+    let source = Source::find(caller, &request.what, &request.asset)?
+        .with_image(caller, &request.image, None)
+        .await?;
+    build::refuse(&source)?;
+    source.check(caller, request.version.as_ref())?;
+    Ok(source)
 }
 
 #[cfg(test)]

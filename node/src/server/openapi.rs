@@ -18,7 +18,7 @@ use crate::api::problem::Problem;
 use crate::api::routes::Route;
 
 /// Version of the API. The first number is that of its paths. The second one grows when calls or fields are added.
-const VERSION: &str = "1.0.0";
+const VERSION: &str = "1.1.0";
 
 /// Argument or result of a handler.
 pub(super) trait Part {

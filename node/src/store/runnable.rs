@@ -74,13 +74,17 @@ fn check_program(source: &Path, name: &str) -> Result<(), StoreError> {
 ///
 /// # Errors
 /// The directory cannot become a release, with the path to blame.
-pub fn inspect(source: &Path) -> Result<(ServiceName, Vec<TaskTitle>), StoreError> {
+pub fn inspect(
+    source: &Path,
+    named: Option<ServiceName>,
+) -> Result<(ServiceName, Vec<TaskTitle>), StoreError> {
     if image::archive_in(source).is_none() {
         check_runnable(source, true)?;
         walk(source, &[])?;
     }
     let ServiceFile { service, spec, .. } = service_file(source)?;
-    let service = service.ok_or_else(|| StoreError::source(source, SourceError::NoService))?;
+    let service =
+        named.or(service).ok_or_else(|| StoreError::source(source, SourceError::NoService))?;
     Ok((service, spec.map(|spec| spec.titles()).unwrap_or_default()))
 }
 

@@ -11,6 +11,7 @@ use baton_node::host::paths::DEFAULT_CONFIG;
 use baton_protocol::id::GroupName;
 
 use crate::context::Shared;
+use crate::group_option::GroupOption;
 use crate::ssh::destination;
 use others::Others;
 
@@ -78,9 +79,8 @@ pub struct Arguments {
 /// Example:  baton unadopt -g web
 #[derive(Debug, clap::Args)]
 pub struct UnadoptArguments {
-    /// Group of the service.
-    #[arg(short, long)]
-    group: GroupName,
+    #[command(flatten)]
+    group: GroupOption,
     /// Restart the service although this is the last server of the group. Make sure that the balancer sends requests
     /// to the servers that were given back before.
     #[arg(long)]
@@ -130,5 +130,6 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 /// Ends the adoption on this server.
 pub async fn unadopt(shared: &Shared, arguments: UnadoptArguments) -> Outcome {
     let UnadoptArguments { group, last, config } = arguments;
+    let group = group.resolve(&shared.client()).await?;
     give_back::run(&shared.caller(), &group, last, &config).await
 }

@@ -51,7 +51,7 @@ pub struct Arguments {
     #[arg(long, conflicts_with_all = ["only", "login"])]
     here: bool,
     /// Upgrade only these servers, for example to try the new version.
-    #[arg(long, value_name = "SERVER", value_delimiter = ',')]
+    #[arg(long = "server", alias = "only", value_name = "SERVER", value_delimiter = ',')]
     only: Vec<String>,
     /// Way to log in to a server whose name is not enough: web2=admin@10.0.0.2
     #[arg(long, value_name = "SERVER=[USER@]HOST", value_delimiter = ',', value_parser = login)]

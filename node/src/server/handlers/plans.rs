@@ -1,10 +1,12 @@
 //! Calls that preview a rollout.
 
+use std::path::Path;
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use baton_protocol::id::GroupName;
+use baton_protocol::artifact::task::TaskTitle;
+use baton_protocol::id::{GroupName, ServiceName};
 
 use super::{Body, Node, Reply, look};
 use crate::api::problem::Problem;
@@ -12,6 +14,7 @@ use crate::api::request::PlanRequest;
 use crate::api::{Question, view};
 use crate::driver::{NodeHandle, SeedError};
 use crate::store;
+use crate::store::ReleaseFile;
 
 /// Time for an election and the first reports of the servers.
 const SETTLES_WITHIN: Duration = Duration::from_secs(5);
@@ -20,20 +23,21 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(5);
 const PLAN_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 pub(crate) async fn plan(State(node): Node, Body(body): Body<PlanRequest>) -> Reply<view::Plan> {
-    let PlanRequest { group, release, directory } = body;
+    let PlanRequest { group, release, directory, service } = body;
     let mut obstacles = Vec::new();
     let planned = match (release, directory) {
         (Some(release), _) => view::Planned::Release(release),
         (None, None) => view::Planned::Nothing,
         (None, Some(directory)) => {
-            if !node.publishes() {
+            // A release file is signed already.
+            if !node.publishes() && !directory.is_file() {
                 obstacles.push(SeedError::NotAPublisher.to_string());
             }
-            let inspected = tokio::task::spawn_blocking(move || store::inspect(&directory)).await;
+            let inspected = tokio::task::spawn_blocking(move || inspect(&directory, service)).await;
             match inspected.map_err(Problem::busy)? {
                 Ok((service, tasks)) => view::Planned::New(service, tasks),
                 Err(error) => {
-                    obstacles.push(error.to_string());
+                    obstacles.push(error);
                     view::Planned::Nothing
                 }
             }
@@ -82,4 +86,17 @@ async fn present_plan(
     }
     let plan = look(node, move |this, now| view::plan(this, now, &group, &planned));
     plan.await?.0.map_err(Problem::refused)
+}
+
+/// Returns the service and the tasks of the release that a directory or a release file would give.
+fn inspect(
+    source: &Path,
+    service: Option<ServiceName>,
+) -> Result<(ServiceName, Vec<TaskTitle>), String> {
+    if !source.is_file() {
+        return store::inspect(source, service).map_err(|error| error.to_string());
+    }
+    let file = ReleaseFile::open(source).map_err(|error| error.to_string())?;
+    let header = file.signed.header().map_err(|error| error.to_string())?;
+    Ok((header.service, header.tasks))
 }

@@ -106,6 +106,11 @@ fn reuse(caller: &Caller, release: &ReleaseView, origin: &Origin) -> Result<Buil
     }
 }
 
+/// Returns whether the files are those of a repository that has a build.
+pub fn is_needed(source: &Source) -> Result<bool, Failed> {
+    Ok(definition_of(source)?.1.build.is_some())
+}
+
 /// Refuses a repository that needs a build, for commands that do not build.
 pub fn refuse(source: &Source) -> Result<(), Failed> {
     match definition_of(source)?.1.build {

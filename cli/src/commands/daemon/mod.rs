@@ -1,4 +1,7 @@
-//! `baton node`: runs the daemon.
+//! `baton daemon`: runs the daemon.
+
+mod key_flags;
+mod logging;
 
 use std::path::PathBuf;
 
@@ -7,9 +10,9 @@ use baton_node::daemon::DaemonError;
 use baton_node::driver::NodeError;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::keys::KeyError;
+use key_flags::KeyFlags;
 
 use crate::context::Shared;
-use crate::key_flags::KeyFlags;
 use crate::node_config::load_config;
 use crate::output::tell_line;
 
@@ -20,14 +23,14 @@ use crate::output::tell_line;
 /// Every key of the config file can also be given as a flag, or as BATON_<KEY> in the environment. A node that has
 /// not founded or joined a mesh yet needs at least a file with a join token:
 ///
-///   baton node --token-file /etc/baton/token
+///   baton daemon --token-file /etc/baton/token
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Config file [default: /etc/baton/node.toml, if it exists].
     #[arg(long, env = "BATON_CONFIG")]
     config: Option<PathBuf>,
     /// Print an example config file that explains every key, and exit.
-    #[arg(long)]
+    #[arg(long, hide = true)]
     example_config: bool,
     /// Join token itself, as the first release took it.
     #[arg(long, hide = true)]
@@ -54,7 +57,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             config,
             |key| if key == "token" { token.clone() } else { keys.get(key) },
         )?;
-    crate::logging::start(config.monitoring.log_format);
+    logging::start(config.monitoring.log_format);
     baton_node::daemon::run(config).await.map_err(|error| Failed {
         message: error.to_string(),
         exit: match error {

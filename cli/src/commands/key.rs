@@ -64,7 +64,8 @@ pub enum Command {
     /// `baton credential list` shows the keys. The key of the server that founded the mesh is called `founder`.
     ///
     /// Example:  baton credential revoke github
-    Revoke {
+    #[command(alias = "revoke")]
+    Remove {
         /// Name of the key, or the first digits of its id.
         key: String,
     },
@@ -93,7 +94,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             create(shared, name, rights, ttl).await
         }
         Command::List => list(shared).await,
-        Command::Revoke { key } => revoke(shared, &key).await,
+        Command::Remove { key } => revoke(shared, &key).await,
         Command::Use => store(shared).await,
     }
 }

@@ -1,4 +1,4 @@
-//! `baton nodes`: lists and changes the members.
+//! `baton server`: lists and changes the members.
 
 use baton_node::admission::token;
 use baton_node::api::client::Client;
@@ -13,9 +13,12 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::context::Shared;
+use crate::group_option::GroupOption;
 use crate::output::{done, joined_or_dash, or_dash, short_id, show, table, yes};
 
-/// Arguments of `baton nodes`.
+/// List the servers of the mesh, or replace, remove or quarantine one.
+///
+/// Example:  baton server list
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(subcommand)]
@@ -24,19 +27,29 @@ pub struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Remove a node from the mesh for good. All servers cut it off at once, and its join token is withdrawn. An open
-    /// permit of the node counts until you override it.
-    Remove {
-        /// Node to remove.
+    /// List the servers.
+    List,
+    /// Show one server.
+    Show {
+        /// Server to show.
+        #[arg(value_name = "SERVER")]
         node: NodeName,
     },
-    /// Replace a dead node by a new machine with the same name.
+    /// Remove a server from the mesh for good. All servers cut it off at once, and its join token is withdrawn. An open
+    /// permit of the node counts until you override it.
+    Remove {
+        /// Server to remove.
+        #[arg(value_name = "SERVER")]
+        node: NodeName,
+    },
+    /// Replace a dead server by a new machine with the same name.
     ///
     /// Removes the dead node from the mesh, and prints a token for the new machine:
     ///
     ///   baton nodes replace web2
     Replace {
-        /// Dead node to replace.
+        /// Dead server to replace.
+        #[arg(value_name = "SERVER")]
         node: NodeName,
     },
     /// Let a server take part in more groups than its join token allows.
@@ -45,6 +58,7 @@ enum Command {
     #[command(group = clap::ArgGroup::new("rights").required(true).multiple(true))]
     Allow {
         /// Server that gets the rights.
+        #[arg(value_name = "SERVER")]
         node: NodeName,
         /// Group whose service the server may run; may be given more than once.
         #[arg(long = "group", group = "rights")]
@@ -53,13 +67,13 @@ enum Command {
         #[arg(long = "balancer", group = "rights")]
         balancers: Vec<GroupName>,
     },
-    /// Exclude a node with a lasting problem from the count of a group, or include it again.
+    /// Exclude a server with a lasting problem from the count of a group, or include it again.
     Quarantine {
-        /// Node to exclude or include.
+        /// Server to exclude or include.
+        #[arg(value_name = "SERVER")]
         node: NodeName,
-        /// Group that the node belongs to.
-        #[arg(short, long)]
-        group: GroupName,
+        #[command(flatten)]
+        group: GroupOption,
         /// Include the node again.
         #[arg(long)]
         end: bool,
@@ -70,7 +84,18 @@ enum Command {
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let client = shared.client();
     match arguments.command {
-        None => {
+        Some(Command::Show { node }) => {
+            let found = client.nodes().await?.into_iter().find(|it| it.name == node.as_str());
+            let unknown = || {
+                Failed::refused(format!(
+                    "there is no server {node}; to list them: baton server list"
+                ))
+            };
+            show(shared.output, &found.ok_or_else(unknown)?, |it| {
+                in_rows(std::slice::from_ref(it))
+            });
+        }
+        None | Some(Command::List) => {
             let nodes = client.nodes().await?;
             show(shared.output, &nodes, |nodes| in_rows(nodes));
         }
@@ -95,6 +120,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             done(shared.output, json!({"node": node}), &text);
         }
         Some(Command::Quarantine { node, group, end }) => {
+            let group = group.resolve(&shared.client()).await?;
             let request = QuarantineRequest { group: group.clone(), on: !end, person: person() };
             client.quarantine(&node, &request).await?;
             let word = if end { "counts again in" } else { "is out of the count of" };
@@ -105,7 +131,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// Removes a node. Returns whether the mesh has no quorum to record that, so that its servers have only cut off the node.
+/// Removes a server. Returns whether the mesh has no quorum to record that, so that its servers have only cut off the node.
 async fn remove(client: &Client, node: &NodeName) -> Result<bool, Failed> {
     let request = ByPerson { person: person() };
     let accepted = client.remove_node(&node, &request).await?;
@@ -149,7 +175,7 @@ async fn replace(shared: &Shared, name: &NodeName) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Refuses to replace a node that is alive. In a large mesh, only the leader is connected to every node.
+/// Refuses to replace a server that is alive. In a large mesh, only the leader is connected to every node.
 fn check_dead(status: &Status, node: &NodeView) -> Result<(), Failed> {
     let name = &node.name;
     if node.connected {

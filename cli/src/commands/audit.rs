@@ -1,0 +1,13 @@
+//! `baton audit`: shows the audit log.
+
+use baton_node::exit::{Exit, Outcome};
+
+use crate::context::Shared;
+use crate::output::show;
+use crate::views::audit_in_rows;
+
+pub async fn run(shared: &Shared) -> Outcome {
+    let entries = shared.client().audit().await?;
+    show(shared.output, &entries, |entries| audit_in_rows(entries));
+    Ok(Exit::Done)
+}

@@ -1,0 +1,60 @@
+//! `baton release seed`: makes a release, and spreads it.
+
+use baton_node::deploy::seeding;
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::source::{Source, build};
+use baton_protocol::artifact::service;
+use baton_protocol::id::{ServiceName, Version};
+use clap::builder::ArgPredicate;
+
+use crate::context::Shared;
+use crate::output::{print_line, show};
+use crate::source_options::{AssetArguments, ImageArguments};
+
+/// Create a release from a directory or an image, or read it from its file, and spread it without activating it.
+///
+/// Example:  baton release seed ./build --version v42
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Directory to release, file of `baton sign`, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.
+    #[arg(required_unless_present_any = ["example_config", "image"], default_value_if("image", ArgPredicate::IsPresent, "."))]
+    source: Option<String>,
+    /// Print an example baton.toml that explains every key, and exit.
+    #[arg(long, hide = true)]
+    example_config: bool,
+    /// Service that the release is for, instead of the one in baton.toml.
+    #[arg(long)]
+    service: Option<ServiceName>,
+    /// Version of the release. The content of a version never changes: other content needs another version.
+    #[arg(long)]
+    version: Option<Version>,
+    #[command(flatten)]
+    asset: AssetArguments,
+    #[command(flatten)]
+    image: ImageArguments,
+}
+
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let Arguments { source, service, version, asset, image, .. } = arguments;
+    let Some(source) = source.filter(|_| !arguments.example_config) else {
+        print_line(service::EXAMPLE.trim_end());
+        return Ok(Exit::Done);
+    };
+    let caller = shared.caller();
+    let source = Source::find(&caller, &source, &asset.into())?
+        .with_image(&caller, &image.into(), None)
+        .await?;
+    build::refuse(&source)?;
+    source.check(&caller, version.as_ref())?;
+    let seeded = seeding::seed(&caller, &source, service, version).await?;
+    show(shared.output, &seeded, seeding::in_words);
+    match seeded.obstacle {
+        None => Ok(Exit::Done),
+        Some(why) => {
+            let text = format!(
+                "the release spreads, but is not registered yet: {why}; run the same command again"
+            );
+            Err(Failed { message: text, exit: Exit::NoQuorum })
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Option `-g`, which may be left out if there is only one group.
+
+use baton_node::api::client::Client;
+use baton_node::exit::Failed;
+use baton_protocol::id::GroupName;
+
+/// Group that a command is about.
+#[derive(Clone, Debug, clap::Args)]
+pub struct GroupOption {
+    /// Group of servers [default: the only group of the mesh].
+    #[arg(short, long)]
+    pub group: Option<GroupName>,
+}
+
+impl GroupOption {
+    /// Returns the option for the same command on another server, with a space before it.
+    pub fn as_option(&self) -> String {
+        self.group.as_ref().map(|group| format!(" -g {group}")).unwrap_or_default()
+    }
+
+    /// Returns the group that is named, or else the only one of the mesh.
+    pub async fn resolve(self, client: &Client) -> Result<GroupName, Failed> {
+        if let Some(group) = self.group {
+            return Ok(group);
+        }
+        let names: Vec<_> = client.groups().await?.into_iter().map(|group| group.name).collect();
+        match names.as_slice() {
+            [only] => only.parse().map_err(Failed::error),
+            [] => Err(Failed::refused(
+                "the mesh has no group yet: add [groups.NAME] to /etc/baton/node.toml on its servers, or run baton adopt",
+            )),
+            several => Err(Failed::refused(format!(
+                "name one of the groups with -g: {}",
+                several.join(", ")
+            ))),
+        }
+    }
+}
