@@ -123,7 +123,7 @@ pub async fn fetch(
                 .trouble
                 .unwrap_or_else(|| "no neighbor of this server offers it".to_owned());
             let message = format!(
-                "{} does not arrive: {cause}. To see which servers have it: baton releases",
+                "{} does not arrive: {cause}. To see which servers have it: baton release list",
                 request.release
             );
             return Err(Failed { message, exit: Exit::TimedOut });

@@ -21,7 +21,7 @@ use crate::views::rollout::follow;
 /// Roll out a directory, an image, a release file or a seeded version, and wait for the end.
 ///
 /// On a machine outside the mesh, such as a CI runner, name a server with --remote. The variable BATON_KEY then holds a key that
-/// `baton credential new` has made, and the server has `remote_listen` in its configuration. Only new parts are uploaded.
+/// `baton key new` has made, and the server has `remote_listen` in its configuration. Only new parts are uploaded.
 ///
 /// Examples:
 ///
@@ -35,7 +35,7 @@ use crate::views::rollout::follow;
 ///
 ///   baton --remote web1.example.org deploy ./build -g web
 ///
-/// A repository can name a command that builds the release first: see [build] in `baton seed --example-config`.
+/// A repository can name a command that builds the release first: see [build] in `baton config example baton.toml`.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Directory, release file, version that was seeded before, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.

@@ -60,7 +60,9 @@ pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
                 let added = tokio::task::block_in_place(|| writer.add(id, &tree));
                 keeping.abort();
                 added.map_err(|error| {
-                    Failed::error(format!("{name}: {error}. To repair a release: baton scrub"))
+                    Failed::error(format!(
+                        "{name}: {error}. To repair a release: baton release scrub"
+                    ))
                 })?;
                 included.push(name);
             }

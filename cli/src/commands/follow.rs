@@ -29,7 +29,7 @@ use crate::value::parse_duration;
 ///
 ///   baton follow github:acme/shop --releases --asset 'shop-*.tar.gz' -g web
 ///
-///   baton unfollow -g web
+///   baton follow remove -g web
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Arguments {
@@ -50,7 +50,7 @@ pub struct Arguments {
     /// Deploy a commit only when this other group runs it, for example because both migrate the same database.
     #[arg(long, value_name = "GROUP")]
     after: Option<GroupName>,
-    /// Time between two checks. At least 3m for releases without --token-file, because GitHub then answers few requests.
+    /// Time between two checks. At least 3m for releases without --github-token-file, because GitHub then answers few requests.
     #[arg(long, default_value = "1m", value_parser = parse_duration)]
     every: Duration,
     /// Address for webhooks, such as 0.0.0.0:7404. Each webhook starts a check at once, whoever sends it and whatever it says.
@@ -72,7 +72,7 @@ pub struct Arguments {
 ///
 /// Services and releases stay as they are.
 ///
-/// Example:  baton unfollow -g web
+/// Example:  baton follow remove -g web
 #[derive(Debug, clap::Args)]
 pub struct RemoveArguments {
     #[command(flatten)]

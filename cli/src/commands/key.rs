@@ -1,4 +1,4 @@
-//! `baton credential`: keys that sign releases and orders, and their rights.
+//! `baton key`: keys that sign releases and orders, and their rights.
 
 use std::io::{IsTerminal as _, Read as _};
 use std::time::Duration;
@@ -23,14 +23,14 @@ use crate::value::parse_duration;
 pub enum Command {
     /// Make a key that may sign releases or orders, and print it.
     ///
-    /// Give the printed text to a CI system as the secret BATON_KEY, for `baton --remote HOST deploy` or `baton sign`, or to another
-    /// server with `baton credential use`. It is never shown again. This works only where the mesh was founded, because it needs the mesh's key.
+    /// Give the printed text to a CI system as the secret BATON_KEY, for `baton --remote HOST deploy` or `baton release sign`, or to another
+    /// server with `baton key use`. It is never shown again. This works only where the mesh was founded, because it needs the mesh's key.
     ///
     /// Examples:
     ///
-    ///   baton credential new github --service shop --deploy web --ttl 365d
+    ///   baton key new github --service shop --deploy web --ttl 365d
     ///
-    ///   baton credential new web2 --all-services --all-groups | ssh web2 baton credential use
+    ///   baton key new web2 --all-services --all-groups | ssh web2 baton key use
     #[command(group = clap::ArgGroup::new("rights").required(true).multiple(true))]
     New {
         /// Name of the key, which audit log and errors show.
@@ -61,17 +61,17 @@ pub enum Command {
     /// The mesh then refuses new orders of the key, and deployments of its releases. Nobody can go back to such a release. Servers
     /// that run one keep running it, and can restart it.
     ///
-    /// `baton credential list` shows the keys. The key of the server that founded the mesh is called `founder`.
+    /// `baton key list` shows the keys. The key of the server that founded the mesh is called `founder`.
     ///
-    /// Example:  baton credential revoke github
+    /// Example:  baton key remove github
     #[command(alias = "revoke")]
     Remove {
         /// Name of the key, or the first digits of its id.
         key: String,
     },
-    /// Let this server sign releases and give orders, with a key that `baton credential new` has printed.
+    /// Let this server sign releases and give orders, with a key that `baton key new` has printed.
     ///
-    /// Example:  baton credential use < key.txt
+    /// Example:  baton key use < key.txt
     Use,
 }
 
@@ -140,7 +140,7 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
     let view = match found.as_slice() {
         [one] => *one,
         [] => {
-            let text = format!("there is no key {which} with rights; see baton credential list");
+            let text = format!("there is no key {which} with rights; see baton key list");
             return Err(Failed::refused(text));
         }
         several => {
@@ -166,7 +166,7 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
     .await?;
     let words = format!(
         "the key {} is revoked. Its orders are refused, and nobody can deploy its releases or go back to them. Each group keeps its \
-         present release. To make a release valid again: baton seed DIRECTORY --version VERSION",
+         present release. To make a release valid again: baton release seed DIRECTORY --version VERSION",
         view.name
     );
     done(shared.output, json!({"key": view.key, "is_revoked": true}), &words);
@@ -177,9 +177,7 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
 async fn store(shared: &Shared) -> Outcome {
     let (dir, mesh) = (&shared.data_dir, credential::mesh_here(&shared.caller())?);
     if std::io::stdin().is_terminal() {
-        eprintln!(
-            "Paste the key that baton credential new has printed, then press Enter and Ctrl-D:"
-        );
+        eprintln!("Paste the key that baton key new has printed, then press Enter and Ctrl-D:");
     }
     let mut text = String::new();
     std::io::stdin().read_to_string(&mut text).map_err(Failed::error)?;

@@ -23,8 +23,8 @@ pub async fn run(shared: &Shared) -> Outcome {
     let trials = shared.client().try_notifications(&request).await?;
     if trials.is_empty() {
         return Err(Failed::refused(
-            "this server has no destination: add [notifications.NAME] to /etc/baton/node.toml (see baton node \
-             --example-config), then: systemctl restart baton",
+            "this server has no destination: add [notifications.NAME] to /etc/baton/node.toml (see baton config \
+             example node.toml), then: systemctl restart baton",
         ));
     }
     let line = |Trial { destination, error }: &Trial| match error {

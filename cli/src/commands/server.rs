@@ -46,7 +46,7 @@ enum Command {
     ///
     /// Removes the dead node from the mesh, and prints a token for the new machine:
     ///
-    ///   baton nodes replace web2
+    ///   baton server replace web2
     Replace {
         /// Dead server to replace.
         #[arg(value_name = "SERVER")]
@@ -54,7 +54,7 @@ enum Command {
     },
     /// Let a server take part in more groups than its join token allows.
     ///
-    /// Example:  baton nodes allow web3 --group billing
+    /// Example:  baton server allow web3 --group billing
     #[command(group = clap::ArgGroup::new("rights").required(true).multiple(true))]
     Allow {
         /// Server that gets the rights.
@@ -213,7 +213,7 @@ fn next_steps(it: &Replaced) -> String {
     });
     format!(
         "the old {name} is out of the mesh\non the new machine, with name = \"{name}\" in its config: {join}{}\n\
-         A signing key of the old {name} is still valid. If others may have its disk, read: baton credential revoke --help\n\
+         A signing key of the old {name} is still valid. If others may have its disk, read: baton key remove --help\n\
          To let the new one give orders, such as a rollback, run afterwards: baton init MESH --with {name}",
         permit.unwrap_or_default()
     )

@@ -43,7 +43,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     shared.client().settle_task(&group, &task, &request).await?;
     let what = if is_done { "counts as done" } else { "runs again" };
     let words = format!(
-        "the task {task} {what}, and the rollout continues. To wait for its end: baton rollout status -g {group} --wait"
+        "the task {task} {what}, and the rollout continues. To wait for its end: baton rollout show -g {group} --wait"
     );
     done(shared.output, json!({"task": task, "group": group, "is_done": is_done}), &words);
     Ok(Exit::Done)

@@ -42,7 +42,7 @@ enum Command {
     List,
     /// Withdraw a token. It admits nobody from then on. Servers that have joined with it stay.
     ///
-    /// Example:  baton token withdraw 3f9a2c
+    /// Example:  baton token remove 3f9a2c
     #[command(alias = "withdraw")]
     Remove {
         /// First digits of the token's id, as `baton token list` shows it.

@@ -234,7 +234,7 @@ pub async fn follow(
         return wait(caller, group, started.rollout, timeout).await;
     }
     let words = format!(
-        "the rollout is in progress. To wait for its end: baton rollout status -g {group} --wait"
+        "the rollout is in progress. To wait for its end: baton rollout show -g {group} --wait"
     );
     done(format, json!({"rollout": started.rollout, "group": group}), &words);
     Ok(Exit::Done)

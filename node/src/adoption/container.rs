@@ -204,7 +204,7 @@ fn check(inspected: &Inspected, name: &str) -> Result<(), Failed> {
     if let Some(setting) = inspected.obstacle() {
         return Err(Failed::refused(format!(
             "{name} cannot be adopted, because it has {setting}. Nothing was changed. To set the group up by hand, see \
-             [groups.web.container] in: baton node --example-config"
+             [groups.web.container] in: baton config example node.toml"
         )));
     }
     let variables = inspected.variables();

@@ -29,7 +29,7 @@ pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &P
     })?;
     if settings.second.is_some() {
         return Err(Failed::refused(format!(
-            "{group} has two slots here. When `baton rollout status -g {group}` shows only slot 1 for this server, remove \
+            "{group} has two slots here. When `baton rollout show -g {group}` shows only slot 1 for this server, remove \
              second_port from {}, restart baton, and repeat this command. `baton restart` changes the slot",
             config_file.display()
         )));

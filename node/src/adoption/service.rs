@@ -114,7 +114,7 @@ pub(super) fn definition(name: &str, ready: &Probe, port: u16) -> String {
         _ => "tcp = \"127.0.0.1:${port}\"".to_owned(),
     };
     format!(
-        "# Each release needs this file. `baton seed --example-config` explains every key.\n\
+        "# Each release needs this file. `baton config example baton.toml` explains every key.\n\
              service = \"{name}\"\n\n[ready]\n{ready}\n"
     )
 }

@@ -12,7 +12,7 @@ use crate::keys::MeshFile;
 use crate::store::StoreError;
 
 /// Instruction for starting the daemon where no unit is installed.
-pub const BY_HAND: &str = "baton node, as root, under your init system";
+pub const BY_HAND: &str = "baton daemon, as root, under your init system";
 
 /// Enables and restarts the unit, so that the daemon reads the files that the command has written. Returns whether
 /// there is a unit for this data directory.

@@ -154,7 +154,7 @@ pub const KEYS: &[Key] = &[
         sample: "0.0.0.0:7402",
         doc: &[
             "Address on which this node accepts deployments from outside the mesh, such as those of a CI system: ip:port, or",
-            "\"off\". The other end needs a key: baton credential new NAME --service SERVICE --deploy GROUP",
+            "\"off\". The other end needs a key: baton key new NAME --service SERVICE --deploy GROUP",
         ],
     },
     Key {

@@ -27,7 +27,7 @@ pub fn signer(file: Option<&Path>) -> Result<Signer, Failed> {
         None => std::env::var(KEY_VARIABLE).map_err(|_| {
             Failed::refused(format!(
                 "the variable {KEY_VARIABLE} is not set: pass the secret of the CI system to this step. To make a key, run \
-                 baton credential new on the server that founded the mesh"
+                 baton key new on the server that founded the mesh"
             ))
         })?,
     };

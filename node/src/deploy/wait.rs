@@ -62,7 +62,7 @@ pub async fn wait(
         }
         if Instant::now() >= until {
             let text = format!(
-                "the rollout is still in progress{}. To continue waiting: baton rollout status -g {group} --wait",
+                "the rollout is still in progress{}. To continue waiting: baton rollout show -g {group} --wait",
                 reason.unwrap_or_default()
             );
             return Err(Failed { message: text, exit: Exit::TimedOut });
@@ -70,7 +70,7 @@ pub async fn wait(
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY) => {}
             _ = tokio::signal::ctrl_c() => {
-                let text = format!("the rollout continues. To wait for it again: baton rollout status -g {group} --wait");
+                let text = format!("the rollout continues. To wait for it again: baton rollout show -g {group} --wait");
                 return Err(Failed { message: text, exit: Exit::TimedOut });
             }
         }
@@ -90,7 +90,7 @@ fn no_quorum(group: &GroupName) -> String {
     format!(
         "no quorum: there has been no leader for {LEADERLESS_FOR:?}, because too few voters reach each other \
          (baton status). Services keep running, and no other service is restarted until there is a leader. To \
-         continue waiting: baton rollout status -g {group} --wait"
+         continue waiting: baton rollout show -g {group} --wait"
     )
 }
 

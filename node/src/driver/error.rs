@@ -36,7 +36,7 @@ pub enum NodeError {
     /// The configuration no longer has a slot that is in use.
     #[error(
         "[groups.{0}] has no second_port, but an instance of {0} runs in the second slot. Put second_port back and start baton. \
-         You can remove it when `baton rollout status -g {0}` shows only slot 1 for this server; `baton restart` changes the slot"
+         You can remove it when `baton rollout show -g {0}` shows only slot 1 for this server; `baton restart` changes the slot"
     )]
     SlotInUse(GroupName),
     /// Joining by the config's token failed.

@@ -62,7 +62,7 @@ impl Uploads {
                     send(Some(bytes));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a chunk cannot be served; to repair it: baton scrub");
+                    tracing::warn!(%error, "a chunk cannot be served; to repair it: baton release scrub");
                     send(None);
                 }
             }

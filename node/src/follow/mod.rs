@@ -401,7 +401,7 @@ fn result_of(target: &Target, group: &GroupName, past: &[PastRollout]) -> Option
         Some(RolloutState::Done) if at == 0 => (State::Success, format!("{group} runs {version}")),
         Some(RolloutState::Done) => {
             let text = format!(
-                "{version} was deployed before; to return to it: baton rollout rollback -g {group} --to {version}"
+                "{version} was deployed before; to return to it: baton rollback -g {group} --to {version}"
             );
             (State::Success, text)
         }

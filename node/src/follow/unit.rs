@@ -110,7 +110,7 @@ fn text(settings: &Settings) -> String {
     words.extend(token_file.as_ref().map(|path| format!("--token-file={}", path.display())));
     let words: Vec<_> = words.iter().map(|word| quoted(word)).collect();
     format!(
-        "# Written by `baton follow`. To remove it: baton unfollow -g {group}\n\
+        "# Written by `baton follow`. To remove it: baton follow remove -g {group}\n\
          [Unit]\n\
          Description=Deploys what is new to the group {group}\n\
          Wants=network-online.target\n\

@@ -62,7 +62,7 @@ pub enum KeyError {
     /// The file holds no signing key of this mesh.
     #[error(
         "{} holds no signing key of this mesh; restore the file from a backup, or move it away, \
-         start the daemon, and store a new key: baton credential new, then baton credential use",
+         start the daemon, and store a new key: baton key new, then baton key use",
         .0.display()
     )]
     NoSigner(PathBuf),

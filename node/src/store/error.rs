@@ -116,8 +116,8 @@ pub enum SourceError {
     /// The path is not that of a directory.
     #[error("is not a directory")]
     NotADirectory,
-    /// The file was not written by `baton sign`.
-    #[error("is neither a directory nor a release file of `baton sign`")]
+    /// The file was not written by `baton release sign`.
+    #[error("is neither a directory nor a release file of `baton release sign`")]
     NoReleaseFile,
     /// The release file is not complete.
     #[error("ends too early; copy the file again")]
@@ -158,7 +158,7 @@ pub enum SourceError {
     /// No `baton.toml` says how the service is run.
     #[error(
         "has no baton.toml that says how to run the service. A minimal one:\n\n{LEAST_FILE}\n\
-         `baton seed --example-config` explains every key. For an adopted service, copy the baton.toml from its directory instead. For an image, replace [run] by [container] with its port"
+         `baton config example baton.toml` explains every key. For an adopted service, copy the baton.toml from its directory instead. For an image, replace [run] by [container] with its port"
     )]
     NotRunnable,
     /// The release is to run in a container, and has no image.

@@ -219,7 +219,7 @@ impl Index<&str> for Lab {
 impl Drop for Lab {
     fn drop(&mut self) {
         for server in self.servers.iter().filter(|_| std::thread::panicking()) {
-            let log = server.shell("journalctl --no-hostname -u 'baton*' -n 30 | cut -c 8-300; timeout 5 baton rollout status -g web");
+            let log = server.shell("journalctl --no-hostname -u 'baton*' -n 30 | cut -c 8-300; timeout 5 baton rollout show -g web");
             eprintln!("--- {}\n{}", server.name, log.stdout);
         }
         if let Some(mut remover) = self.remover.take() {

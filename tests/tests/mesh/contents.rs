@@ -21,22 +21,23 @@ fn files_in_git_lfs_are_fetched_or_refused() {
         mkdir theme; (cd theme; git init; commit)
         cd source-shop; git init; git -c filter.lfs.process='git-lfs filter-process' submodule add ../theme; commit";
     shell(&mesh, repositories).code(0);
-    let seed =
-        |version: &str| format!("baton seed git+file://$PWD/source-shop --version {version}");
+    let seed = |version: &str| {
+        format!("baton release seed git+file://$PWD/source-shop --version {version}")
+    };
     let same = "cmp files/logo.png source-shop/logo.png; cmp files/theme/logo.png theme/logo.png";
-    shell(&mesh, &format!("{}; baton get web@v1 --to files; {same}", seed("v1"))).code(0);
+    shell(&mesh, &format!("{}; baton release get web@v1 --to files; {same}", seed("v1"))).code(0);
 
     // The checkout of a CI job has only the pointers by default.
     let why =
-        shell(&mesh, "git clone source-shop checkout; baton seed checkout --version v2").code(2);
+        shell(&mesh, "git clone source-shop checkout; baton release seed checkout --version v2")
+            .code(2);
     assert!(why.stderr.contains("real files: logo.png. Run git lfs pull"), "{why:?}");
     shell(&mesh, "baton plan ./checkout -g web").code(2);
-    let text = "cd checkout; mv logo.png pointer.txt; git add .; git commit -m Test; baton seed . --version v3";
+    let text = "cd checkout; mv logo.png pointer.txt; git add .; git commit -m Test; baton release seed . --version v3";
     let warning = shell(&mesh, text).code(0).stderr;
     assert!(warning.contains("pointers of Git LFS, and not their files: pointer.txt"), "{warning}");
 
-    let package =
-        "cd checkout; mkdir vendor; mv pointer.txt vendor/logo.png; baton seed . --version v5";
+    let package = "cd checkout; mkdir vendor; mv pointer.txt vendor/logo.png; baton release seed . --version v5";
     assert!(shell(&mesh, package).code(0).stderr.contains("not their files: vendor/logo.png"));
 
     mesh.put_program("git-lfs", "#!/bin/sh\nexit 127\n");
@@ -54,15 +55,16 @@ fn a_working_copy_leaves_out_its_clones_and_names_its_untracked_settings() {
     let copy = "cd source-shop; git init; echo .env >.gitignore; touch .env .env.test; git add .; git commit -m First
         git commit --allow-empty -m Second; git init themes/blue; touch themes/blue/style.css .env.example";
     shell(&mesh, copy).code(0);
-    let said = shell(&mesh, "baton seed source-shop --version v1").code(0).stderr;
+    let said = shell(&mesh, "baton release seed source-shop --version v1").code(0).stderr;
     assert!(said.contains("the release contains .env, which git does not track"), "{said}");
     assert!(said.contains("themes/blue/.git"), "{said}");
-    let files = shell(&mesh, "baton get web@v1 --to files >&2; ls -A files/themes/blue").code(0);
+    let files =
+        shell(&mesh, "baton release get web@v1 --to files >&2; ls -A files/themes/blue").code(0);
     assert_eq!(files.stdout, "style.css\n");
     let plan = shell(&mesh, "baton plan ./source-shop -g web || true").stdout;
     assert!(plan.contains("warning: the release contains .env,"), "{plan}");
 
-    let earlier = "cd source-shop; baton seed . --version $(git rev-parse --short HEAD~)";
+    let earlier = "cd source-shop; baton release seed . --version $(git rev-parse --short HEAD~)";
     let said = shell(&mesh, earlier).code(0).stderr;
     assert!(said.contains("the version names the commit"), "{said}");
 }
@@ -71,7 +73,8 @@ fn a_working_copy_leaves_out_its_clones_and_names_its_untracked_settings() {
 fn a_probe_whose_port_is_no_number_is_refused_before_any_server_gets_it() {
     let mesh = Mesh::start(1, "1");
     mesh.release("shop", "");
-    let script = "sed -i '/^http/s/{port}/PORT/' source-shop/baton.toml; baton seed source-shop";
+    let script =
+        "sed -i '/^http/s/{port}/PORT/' source-shop/baton.toml; baton release seed source-shop";
     let why = shell(&mesh, script).code(2).stderr;
     assert!(why.contains("\"$PORT\"") && why.contains("write ${port}"), "{why}");
 }

@@ -106,11 +106,11 @@ fn a_ci_system_releases_its_own_service_until_its_key_is_revoked() {
 fn a_release_file_is_signed_deployed_and_revoked_as_the_guide_says() {
     let mesh = Mesh::start(1, "1");
     mesh.cli(0, &["group", "set", "web", "--allow-downtime"]).code(0);
-    let key = command(GUIDE, "baton credential new github").run_in(&mesh).code(0).stdout;
+    let key = command(GUIDE, "baton key new github").run_in(&mesh).code(0).stdout;
     std::fs::rename(mesh.release("v42", ""), mesh.dir().join("build")).unwrap();
     run(&mut mesh.shell(0, r#"sed -i 's/^service = .*/service = "shop"/' build/baton.toml"#))
         .code(0);
-    let sign = GUIDE.lines().find(|line| line.starts_with("baton sign ")).unwrap();
+    let sign = GUIDE.lines().find(|line| line.starts_with("baton release sign ")).unwrap();
     run(mesh.shell(0, sign).env("BATON_KEY", key.trim()).env_remove("BATON_DATA_DIR")).code(0);
     let [deploy] = exact_steps(GUIDE, "Without a connection to the servers");
     deploy.run_in(&mesh).code(0);

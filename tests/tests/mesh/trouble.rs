@@ -232,7 +232,7 @@ fn a_damaged_release_is_repaired_before_a_rollback_by_scrub_and_from_its_directo
     let content = |mesh: &Mesh, at| std::fs::read_to_string(notes(mesh, at)).unwrap();
 
     damage(&mesh, 1);
-    let scrubbed = command(DISTRIBUTION, "baton scrub").run_in(&mesh).code(0).stdout;
+    let scrubbed = command(DISTRIBUTION, "baton release scrub").run_in(&mesh).code(0).stdout;
     assert!(scrubbed.contains("repaired: damage in") && scrubbed.contains("sound"), "{scrubbed}");
     assert_eq!(content(&mesh, 1), "sound");
 
@@ -241,9 +241,9 @@ fn a_damaged_release_is_repaired_before_a_rollback_by_scrub_and_from_its_directo
     mesh.settle();
     (0..3).for_each(|at| damage(&mesh, at));
     let refused = mesh.cli(0, &["scrub", "--timeout", "1s"]).code(4).stderr;
-    assert!(refused.contains("baton seed DIR --version v1"), "{refused}");
+    assert!(refused.contains("baton release seed DIR --version v1"), "{refused}");
     std::fs::rename(&source, mesh.dir().join("v1")).unwrap();
-    command(DISTRIBUTION, "baton seed").run_in(&mesh).code(0);
+    command(DISTRIBUTION, "baton release seed").run_in(&mesh).code(0);
     mesh.cli(0, &["rollout", "rollback", "-g", "web"]).code(0);
     mesh.assert_version("v1");
     assert_eq!([0, 1, 2].map(|at| content(&mesh, at)), ["sound"; 3]);
@@ -262,10 +262,14 @@ fn a_server_outside_the_group_gets_the_files_of_a_release() {
     wait("the release is known", || {
         mesh.cli(outsider, &["releases"]).stdout.contains("v1").then_some(())
     });
-    let get = command(DISTRIBUTION, "baton get");
+    let get = command(DISTRIBUTION, "baton release get");
     get.run_in(&mesh).code(0);
     run(Command::new("diff").arg("-r").arg(&source).arg(mesh.dir().join("web-v1"))).code(0);
     assert!(get.run_in(&mesh).code(2).stderr.contains("not an empty directory"));
-    let unknown = run(&mut mesh.shell(outsider, "baton get web@v9 --to other"));
-    assert!(unknown.code != 0 && unknown.stderr.contains("baton releases"), "{}", unknown.stderr);
+    let unknown = run(&mut mesh.shell(outsider, "baton release get web@v9 --to other"));
+    assert!(
+        unknown.code != 0 && unknown.stderr.contains("baton release list"),
+        "{}",
+        unknown.stderr
+    );
 }

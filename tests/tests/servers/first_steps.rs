@@ -34,7 +34,7 @@ fn each_server_takes_one_command_and_a_closed_port_is_named() {
         web2.shell("baton status").stdout.contains("2 connected").then_some(())
     });
     join_as_witness.answer(&lab, &token).code(0);
-    web1.wait_for("baton nodes | grep '^lb1 .*witness'");
+    web1.wait_for("baton server list | grep '^lb1 .*witness'");
 }
 
 /// systemd waits 90 s for processes that ignore the shutdown.

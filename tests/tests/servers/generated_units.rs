@@ -183,7 +183,7 @@ fn deploy_builds(server: &Server) {
     server.shell(&format!("cd /root/shop && {COMMIT}")).code(0);
     let refused = server.shell(deploy).code(2).stderr;
     assert!(refused.ends_with("the build failed: exit code 3\nno compiler\n"), "{refused}");
-    assert_eq!(server.shell("baton releases | grep --count ^shop").stdout, "1\n");
+    assert_eq!(server.shell("baton release list | grep --count ^shop").stdout, "1\n");
 }
 
 /// Returns what a server's own service answers.

@@ -61,9 +61,9 @@ fn set_up(lab: &Lab) {
     lab["lb1"].shell("cat /tmp/web.cfg >>/etc/haproxy/haproxy.cfg").code(0);
     lab["lb1"].shell("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg").code(0);
     // The witness gives an order while both other servers reboot.
-    let key = lab["web1"].shell("baton credential new lb1 --group web").code(0).stdout;
+    let key = lab["web1"].shell("baton key new lb1 --group web").code(0).stdout;
     lab["lb1"].put_file("/root/key", key);
-    lab["lb1"].shell("baton credential use </root/key").code(0);
+    lab["lb1"].shell("baton key use </root/key").code(0);
 }
 
 /// Runs `script` under guard on a server, and returns when it ran.
@@ -148,7 +148,7 @@ fn reboots_during_a_rollout(lab: &Lab) {
     let servers = ["web1", "web2"].map(|name| &lab[name]);
     let boots = || servers.map(Server::boot);
     let before = boots();
-    lab["web1"].shell("baton seed /root/build --version v2").code(0);
+    lab["web1"].shell("baton release seed /root/build --version v2").code(0);
     let client = Client::browse((lab["lb1"].address, 80).into(), 50);
     std::thread::scope(|scope| {
         let deployed = scope.spawn(|| lab["lb1"].shell("baton deploy v2 -g web"));
@@ -156,7 +156,7 @@ fn reboots_during_a_rollout(lab: &Lab) {
         let order = "systemctl daemon-reload && systemctl start --no-block baton-reboot";
         lab["web2"].shell(&format!("touch /run/reboot-required && {order}")).code(0);
         let permits = || {
-            let permits = lab["lb1"].shell("baton permits -o json").code(0).stdout;
+            let permits = lab["lb1"].shell("baton permit list -o json").code(0).stdout;
             let permits: Vec<serde_json::Value> = serde_json::from_str(&permits).unwrap();
             assert!(permits.len() <= 1, "{permits:?}");
             permits.len()

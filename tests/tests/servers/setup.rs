@@ -75,7 +75,7 @@ fn one_command_sets_up_three_servers_and_doctor_names_what_breaks_later() {
     assert!(done.contains("lb1: joined as a witness\n"), "{done}");
     assert!(done.contains("all 3 servers reach each other\nvoters: "), "{done}");
     assert!(done.contains("(any 1 may fail)\nnext: "), "{done}");
-    let nodes = web1.shell("baton nodes -o json").code(0).stdout;
+    let nodes = web1.shell("baton server list -o json").code(0).stdout;
     let nodes: Vec<Value> = serde_json::from_str(&nodes).unwrap();
     let roles: Vec<_> = nodes.iter().map(|it| (&it["name"], &it["role"], &it["zone"])).collect();
     let expected = serde_json::json!([

@@ -61,7 +61,7 @@ fn add_slots(lab: &Lab, section: &str) {
         step.follow(lab, 0);
         if let Step::Run { server, command: "systemctl restart baton" } = step {
             let shows =
-                format!("baton rollout status -g web | grep '^{server} .* active  *available'");
+                format!("baton rollout show -g web | grep '^{server} .* active  *available'");
             wait("the mesh knows the slot", || (lab[server].shell(&shows).code == 0).then_some(()));
         }
     }

@@ -1,4 +1,4 @@
-//! Flags of `baton node` that override keys of the config file, one for each key.
+//! Flags of `baton daemon` that override keys of the config file, one for each key.
 
 use std::collections::BTreeMap;
 

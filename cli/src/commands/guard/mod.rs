@@ -123,7 +123,7 @@ async fn this_server(shared: &Shared, group: Option<&GroupName>) -> Result<Strin
     match group {
         Some(group) if !groups.contains(&group.to_string()) => {
             return Err(Failed::refused(format!(
-                "{name} is not in group {group}. To see its groups: baton nodes. To add a running service: baton adopt UNIT -g {group}"
+                "{name} is not in group {group}. To see its groups: baton server list. To add a running service: baton adopt UNIT -g {group}"
             )));
         }
         None if groups.is_empty() && role == MemberRole::Member => {

@@ -1,4 +1,4 @@
-//! `baton get`: fetches a release from the mesh, and copies its files into a directory.
+//! `baton release get`: fetches a release from the mesh, and copies its files into a directory.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ use crate::value::parse_duration;
 ///
 /// Nothing is started. This server need not run the service. The directory appears only when all files are verified.
 ///
-///   baton get shop@v2 --to ./shop-v2
+///   baton release get shop@v2 --to ./shop-v2
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Release: SERVICE@VERSION, a version that only one service has, or its id.
@@ -55,7 +55,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     };
     copied.map_err(|error| match error {
         StoreError::Rot { .. } => {
-            Failed::error(format!("{error}. To repair the release: baton scrub"))
+            Failed::error(format!("{error}. To repair the release: baton release scrub"))
         }
         _ => Failed::error(error),
     })?;

@@ -1,4 +1,4 @@
-//! `baton scrub`: checks the releases on this server, and repairs them from other servers.
+//! `baton release scrub`: checks the releases on this server, and repairs them from other servers.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::value::parse_duration;
 /// Compares each file with the signed manifest of its release. A file that differs is kept in the directory `damaged`
 /// beside the release. Services keep running. Ends with exit code 4 if a release cannot be repaired.
 ///
-///   baton scrub
+///   baton release scrub
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// How long to wait for a repair while nothing arrives. The repair continues after this time.
@@ -43,7 +43,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let Some(lost) = releases.iter().find(is_damaged) else { return Ok(Exit::Done) };
     let (service, version) = (&lost.service, lost.version.as_deref().unwrap_or_default());
     let message = format!(
-        "no server has sent a sound copy of {service} {version}. If you still have its directory: baton seed DIR --version {version}"
+        "no server has sent a sound copy of {service} {version}. If you still have its directory: baton release seed DIR --version {version}"
     );
     Err(Failed { message, exit: Exit::Paused })
 }

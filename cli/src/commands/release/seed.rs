@@ -16,7 +16,7 @@ use crate::source_options::{AssetArguments, ImageArguments};
 /// Example:  baton release seed ./build --version v42
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Directory to release, file of `baton sign`, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.
+    /// Directory to release, file of `baton release sign`, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.
     #[arg(required_unless_present_any = ["example_config", "image"], default_value_if("image", ArgPredicate::IsPresent, "."))]
     source: Option<String>,
     /// Print an example baton.toml that explains every key, and exit.

@@ -1,4 +1,4 @@
-//! `baton sign`: makes a signed release on a machine that is in no mesh.
+//! `baton release sign`: makes a signed release on a machine that is in no mesh.
 
 use std::path::{Path, PathBuf};
 
@@ -16,10 +16,10 @@ use crate::source_options::ImageArguments;
 
 /// Make a signed release file from a directory, for example in a CI system.
 ///
-/// The machine needs no access to the mesh, only a key from `baton credential new` in the variable BATON_KEY. Copy the file to
+/// The machine needs no access to the mesh, only a key from `baton key new` in the variable BATON_KEY. Copy the file to
 /// a server that may give orders, and deploy it there.
 ///
-///   baton sign ./build --version v42
+///   baton release sign ./build --version v42
 ///
 ///   baton deploy shop-v42.release -g web      # on a server
 #[derive(Debug, clap::Args)]

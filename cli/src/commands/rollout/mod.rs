@@ -52,7 +52,7 @@ pub enum Command {
     Rollback(rollback::Arguments),
     /// Close the permit of a node that never comes back.
     Override {
-        /// Permit to close, as listed by `baton permits`.
+        /// Permit to close, as listed by `baton permit list`.
         permit: PermitId,
         /// State that the node is powered off, or removed from the balancer. Only a node that is powered off runs no task.
         #[arg(long)]
@@ -124,20 +124,20 @@ async fn steer(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
         Order::Pause => "pauses when the servers that have begun are done".to_owned(),
         Order::Resume if latest(shared, group).await.is_ok_and(|view| view.back) => {
             format!(
-                "goes on with its rollback. To wait for its end: baton rollout status -g {group} --wait"
+                "goes on with its rollback. To wait for its end: baton rollout show -g {group} --wait"
             )
         }
         Order::Resume => {
             format!("goes on. If it awaits an approval: baton rollout promote -g {group}")
         }
         Order::Promote => {
-            format!("goes on. To wait for its end: baton rollout status -g {group} --wait")
+            format!("goes on. To wait for its end: baton rollout show -g {group} --wait")
         }
         Order::Abort => {
             "is stopped for good, and each server keeps the release that it has. If a push waits, it is deployed next".to_owned()
         }
         Order::Rollback => {
-            format!("turns back. To wait for its end: baton rollout status -g {group} --wait")
+            format!("turns back. To wait for its end: baton rollout show -g {group} --wait")
         }
     };
     done(

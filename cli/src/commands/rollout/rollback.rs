@@ -72,7 +72,7 @@ fn before(last: &RolloutView, past: &[PastRollout]) -> Result<String, Failed> {
     }
     if last.previous.is_some() && !last.back {
         return Err(Failed::refused(format!(
-            "{group} has gone back to {version} already. To choose another version: baton rollout rollback -g {group} --to VERSION",
+            "{group} has gone back to {version} already. To choose another version: baton rollback -g {group} --to VERSION",
             group = last.group,
             version = last.version
         )));
@@ -84,10 +84,10 @@ fn before(last: &RolloutView, past: &[PastRollout]) -> Result<String, Failed> {
     let (group, present) = (&last.group, last.previous.as_ref().unwrap_or(&last.version));
     Err(Failed::refused(match earlier.next() {
         Some(earlier) => format!(
-            "{group} is back on {present} already. To go back further: baton rollout rollback -g {group} --to {earlier}"
+            "{group} is back on {present} already. To go back further: baton rollback -g {group} --to {earlier}"
         ),
         None => format!(
-            "{group} has had no release before {present}. To choose one of baton releases: baton rollout rollback -g {group} --to VERSION"
+            "{group} has had no release before {present}. To choose one of baton release list: baton rollback -g {group} --to VERSION"
         ),
     }))
 }

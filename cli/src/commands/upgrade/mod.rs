@@ -134,7 +134,7 @@ fn check_rest(status: &Status) -> Result<(), Failed> {
     };
     let name = &group.name;
     let message = format!(
-        "a rollout of {name} is under way. Wait for its end: baton rollout status -g {name} --wait"
+        "a rollout of {name} is under way. Wait for its end: baton rollout show -g {name} --wait"
     );
     Err(Failed { message, exit: Exit::Conflict })
 }
@@ -148,7 +148,7 @@ async fn in_order(
     let mut nodes = shared.client().nodes().await?;
     if let Some(name) = only.iter().find(|name| nodes.iter().all(|node| node.name != **name)) {
         return Err(Failed::refused(format!(
-            "there is no server {name}; to list them: baton nodes"
+            "there is no server {name}; to list them: baton server list"
         )));
     }
     nodes.retain(|node| only.is_empty() || only.contains(&node.name));

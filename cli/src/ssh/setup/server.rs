@@ -107,6 +107,7 @@ pub async fn let_give_orders(shared: &Shared, server: &Remote) -> Result<bool, F
     let name = without_user(host).parse().or_else(|_| "operator".parse()).map_err(Failed::error)?;
     let rights = Rights::orders(Scope::All);
     let key = credential::issue(&shared.caller(), name, rights, None).await?.to_secret_text();
+    // The server may have an earlier baton, which knows only this name.
     let ended = server.run("baton credential use", Input::Text(&key))?;
     ended.succeeded.then_some(true).ok_or_else(|| failed(last_line(&ended.stderr)))
 }

@@ -39,7 +39,7 @@ type Body = BoxBody<Bytes, io::Error>;
 fn start_command() -> &'static str {
     // The Debian package has a unit for it.
     let has_unit = Path::new("/lib/systemd/system/baton.service").exists();
-    if has_unit { "systemctl start baton" } else { "baton node" }
+    if has_unit { "systemctl start baton" } else { "baton daemon" }
 }
 
 /// Client for the API of one node.

@@ -122,7 +122,7 @@ pub fn plan(
         Planned::Release(text) | Planned::NewOrEarlier(text) => {
             Some(find_release(this, group_name, text).ok_or_else(|| {
                 format!(
-                    "{group_name} has no release {text}; to list those that it has: baton releases"
+                    "{group_name} has no release {text}; to list those that it has: baton release list"
                 )
             })?)
         }

@@ -36,7 +36,7 @@ fn judge(seen: &Observations, name: &str) -> Finding {
                 CHECK,
                 name,
                 "the daemon does not run",
-                why + "; after the loss of its disk: baton nodes replace " + name,
+                why + "; after the loss of its disk: baton server replace " + name,
             )
         }
         (None, [(_, first), ..]) => {
@@ -49,7 +49,7 @@ fn judge(seen: &Observations, name: &str) -> Finding {
                 name,
                 problem,
                 format!(
-                    "start {name}, or {}\n    If {name} is lost for good: first baton recover, if {name} had the mesh's key, as the founding server does. Then, in any case: baton nodes replace {name}",
+                    "start {name}, or {}\n    If {name} is lost for good: first baton recover, if {name} had the mesh's key, as the founding server does. Then, in any case: baton server replace {name}",
                     open(name, first)
                 ),
             )

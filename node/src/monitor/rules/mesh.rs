@@ -12,7 +12,7 @@ pub fn quorum(seen: &Observations) -> Vec<Finding> {
         return Vec::new();
     }
     // Nobody tells a removed server, and `baton recover` would make a second mesh there.
-    let first = "if this server was down or cut off, first run baton nodes on another server. If this server is not listed there, it was \
+    let first = "if this server was down or cut off, first run baton server list on another server. If this server is not listed there, it was \
         removed: systemctl stop baton && rm -r /var/lib/baton, and add it again.\n    Otherwise, ";
     let (problem, fix) = match silent.as_slice() {
         [] => (

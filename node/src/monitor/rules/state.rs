@@ -153,7 +153,7 @@ impl Notices {
             let out = group.unavailable.iter();
             out.filter(move |(node, _)| group.states.get(*node) == Some(&state) && !is_off(node))
         };
-        let details = format!("baton rollout status -g {name}");
+        let details = format!("baton rollout show -g {name}");
         for state in [ServiceState::Down, ServiceState::Starting] {
             let lines = in_state(state)
                 .take(NAMED_MAX)
@@ -218,7 +218,7 @@ impl Notices {
     fn of_rollout(&mut self, group: &GroupView, rollout: &RolloutView) {
         let RolloutView { group: name, version, .. } = rollout;
         let reason = rollout.reason.as_deref().and_then(|it| it.lines().next()).unwrap_or_default();
-        let (status, what) = (format!("baton rollout status -g {name}"), rollout.title());
+        let (status, what) = (format!("baton rollout show -g {name}"), rollout.title());
         match rollout.phase {
             RolloutState::Forward | RolloutState::RollingBack => {
                 self.activity(format!("{name}: {what}: {}", rollout.progress()));
@@ -233,7 +233,7 @@ impl Notices {
                 self.advice(format!("{name}: {version} was rolled back. For the reason: {status}"));
             }
             RolloutState::Aborted if !group.other_versions.is_empty() => self.symptom("rollouts", &format!(
-                "{name} runs several versions, as the {what} was aborted. Deploy a release, or go back: baton rollout rollback -g {name}"
+                "{name} runs several versions, as the {what} was aborted. Deploy a release, or go back: baton rollback -g {name}"
             ), &status, &[]),
             RolloutState::Done | RolloutState::Aborted => {}
         }

@@ -80,7 +80,7 @@ pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -
     let Json(found) = look(&node, move |this, _| view::find_release(this, &name, &wanted)).await?;
     let release = found.ok_or_else(|| {
         Problem::refused(format!(
-            "{group} has no release {text}; to list those that it has: baton releases"
+            "{group} has no release {text}; to list those that it has: baton release list"
         ))
     })?;
     let deploy = Operation::Deploy { group: group.clone(), release, direction, person };

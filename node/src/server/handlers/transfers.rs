@@ -38,7 +38,7 @@ fn find(this: &node::Node, text: &str) -> Result<ReleaseId, Problem> {
     };
     match all.filter(fits).collect::<Vec<_>>().as_slice() {
         [] => Err(Problem::unknown(format!(
-            "there is no release {text}; to list the releases: baton releases"
+            "there is no release {text}; to list the releases: baton release list"
         ))),
         [(id, header)] if this.may_have_service(this.id(), Some(&header.service)) => Ok(*id),
         [(_, header)] => Err(Problem::refused(format!(

@@ -71,7 +71,7 @@ pub(super) async fn authorize(node: &NodeHandle, caller: Caller) -> Result<Right
     let credential: Option<Credential> = known.await?.0;
     let credential = credential.ok_or_else(|| {
         Problem::refused(
-            "this mesh does not know the key; make one on the server that founded it: baton credential new NAME --service \
+            "this mesh does not know the key; make one on the server that founded it: baton key new NAME --service \
              SERVICE --deploy GROUP",
         )
     })?;

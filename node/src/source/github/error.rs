@@ -55,17 +55,17 @@ impl fmt::Display for GithubError {
         match self {
             Self::NotFound => f.write_str("GitHub does not have this, or hides it from this token"),
             Self::WrongToken => f.write_str(
-                "GitHub does not know the token, or it has expired; write a new one to the file of --token-file",
+                "GitHub does not know the token, or it has expired; write a new one to the file of --github-token-file",
             ),
             Self::Forbidden => f.write_str(
-                "GitHub refuses this request: the token lacks a right for it. --help names the rights, next to --token-file",
+                "GitHub refuses this request: the token lacks a right for it. --help names the rights, next to --github-token-file",
             ),
             Self::RateLimited(until) => {
                 let until = until.map(|until| format!(" until {}", local_time(until)));
                 let until = until.unwrap_or_default();
                 write!(
                     f,
-                    "GitHub answers no more requests from here{until}; with --token-file, it answers more"
+                    "GitHub answers no more requests from here{until}; with --github-token-file, it answers more"
                 )
             }
             Self::NotWritten(why) => {

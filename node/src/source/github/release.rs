@@ -83,7 +83,7 @@ impl Github {
                 Failed::refused(format!("{name} has no {wanted} on GitHub; the latest are {tags}"))
             }
             Err(GithubError::NotFound) => Failed::refused(format!(
-                "GitHub shows no repository {name}; if it is private, add --token-file with a token that may read it"
+                "GitHub shows no repository {name}; if it is private, add --github-token-file with a token that may read it"
             )),
             Err(error) => error.into(),
         }

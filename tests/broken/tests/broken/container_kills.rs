@@ -46,7 +46,7 @@ fn roll_out(web: &Server, version: &str, step: &str, victims: &str) {
         web.wait_for(&format!("kill -9 $({victims})"));
         web.shell("systemctl kill --kill-whom=main --signal=CONT baton");
     });
-    web.wait_for(r#"baton rollout status -g web -o json | grep '"over": *true'"#);
+    web.wait_for(r#"baton rollout show -g web -o json | grep '"over": *true'"#);
 }
 
 fn kill_at_each_step(engine: &str, victims: &str) {
@@ -57,7 +57,7 @@ fn kill_at_each_step(engine: &str, victims: &str) {
         web.build_image(engine, &version);
         roll_out(web, &version, step, victims);
         let view: Value =
-            serde_json::from_str(&web.output("baton rollout status -g web -o json")).unwrap();
+            serde_json::from_str(&web.output("baton rollout show -g web -o json")).unwrap();
         eprintln!("{victims} at {step}: {}", view["phase"]);
         let right = match view["phase"].as_str() {
             Some("done") => &view["version"],

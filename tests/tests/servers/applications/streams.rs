@@ -85,7 +85,7 @@ fn a_service_with_websockets_is_deployed_restarted_and_rolled_back_without_a_fai
     all_hear("v2");
     eprintln!("{}", web1.output("baton restart -g web"));
     all_hear("v2");
-    eprintln!("{}", web1.output("baton rollout rollback -g web"));
+    eprintln!("{}", web1.output("baton rollback -g web"));
     all_hear("v1");
     let served = client.finish();
     eprintln!("{served:?}");

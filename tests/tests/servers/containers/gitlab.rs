@@ -23,7 +23,7 @@ const CRASH: &str =
 pub fn deploy_commits_and_go_back(lab: &mut Lab) {
     lab.add(["runner"]).unwrap();
     let lab = &*lab;
-    let key = command(RELEASES, "baton credential new github").run(lab).code(0).stdout;
+    let key = command(RELEASES, "baton key new github").run(lab).code(0).stdout;
     let runner = Runner { server: &lab["runner"], key: key.trim().to_owned() };
     let [first, second, broken] = std::thread::scope(|scope| {
         scope.spawn(|| open_mesh(lab));

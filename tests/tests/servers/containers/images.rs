@@ -53,11 +53,11 @@ fn deploy_update_and_roll_back(engine: &str) {
     web.build_image(engine, "v2");
     let before: Vec<_> = webs(&lab).map(received).collect();
     let client = Client::browse((lab["lb1"].address, 80).into(), 20);
-    web.output("baton seed shop --image shop:v2 && baton deploy v2 -g web");
+    web.output("baton release seed shop --image shop:v2 && baton deploy v2 -g web");
     assert_version(&lab, "v2");
     let most =
         webs(&lab).zip(before).map(|(server, before)| received(server) - before).max().unwrap();
-    web.output("baton rollout rollback -g web");
+    web.output("baton rollback -g web");
     assert_version(&lab, "v1");
     let served = client.finish();
     eprintln!("{engine}: at most {most} bytes received for the update; {served:?}");
@@ -93,7 +93,7 @@ fn switch_and_back(engine: &str) {
     web.shell("baton deploy --image shop:v2 -g web").code(4);
     assert_eq!(web.output("curl -sf -m 30 lb1 lb1 localhost:8001"), "v1v1v2");
     for (order, versions) in [("promote", "v2v2"), ("rollback", "v1v1")] {
-        web.output(&format!("baton rollout {order} -g web && baton rollout status -g web --wait"));
+        web.output(&format!("baton rollout {order} -g web && baton rollout show -g web --wait"));
         assert_eq!(web.output("curl -sf -m 30 lb1 lb1"), versions);
     }
     let served = client.finish();
@@ -144,15 +144,17 @@ fn every_kind_of_archive_gives_the_same_release() {
     {
         web.output(&format!("podman save -q --format {format} -o {path} shop:v1"));
     }
-    web.output("gzip -k docker.tar && baton seed --image shop:v1");
+    web.output("gzip -k docker.tar && baton release seed --image shop:v1");
     for path in ["layout", "oci.tar", "docker.tar", "docker.tar.gz"] {
         assert!(
-            web.output(&format!("baton seed --image {path}")).ends_with("it was here already"),
+            web.output(&format!("baton release seed --image {path}"))
+                .ends_with("it was here already"),
             "{path}"
         );
     }
-    let damaged =
-        web.shell("sed -i s/httpd/HTTPD/ docker.tar && baton seed --image docker.tar").code(1);
+    let damaged = web
+        .shell("sed -i s/httpd/HTTPD/ docker.tar && baton release seed --image docker.tar")
+        .code(1);
     assert!(damaged.stderr.contains("is damaged"), "{}", damaged.stderr);
 }
 
@@ -200,9 +202,9 @@ fn an_image_is_not_fetched_until_the_engine_has_room() {
     web.put_file("/root/shop/www/noise", baton_tests::noise(8_000_000));
     web.build_image("docker", "v1");
     web.output("baton deploy --image shop:v1 -g web --no-wait");
-    web.wait_for("baton rollout status -g web | grep '/var/lib/docker: .* are needed'");
+    web.wait_for("baton rollout show -g web | grep '/var/lib/docker: .* are needed'");
     assert!(received(full) < 2_000_000);
     full.output("mount -o remount,size=100M /var/lib/docker");
-    web.output("baton rollout status -g web --wait --timeout 3m");
+    web.output("baton rollout show -g web --wait --timeout 3m");
     assert_version(&lab, "v1");
 }

@@ -32,7 +32,7 @@ fn tasks_run_once_before_and_after_a_rollout_also_on_the_first_deployment() {
         + &task("clean", "after", &writes("$BATON_VERSION clean"));
     let key = baton(&lab, "credential new web2 --all-groups", 0).stdout;
     lab["web2"].put_file("/root/key", key);
-    lab["web2"].output("baton credential use <key");
+    lab["web2"].output("baton key use <key");
     for version in ["v1", "v2"] {
         deploy(&lab, version, &tasks, 0);
         assert_version(&lab, version);

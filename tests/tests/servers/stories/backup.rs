@@ -81,7 +81,7 @@ fn a_mesh_gets_a_new_root_key_while_its_services_keep_running() {
     let new_keys = web.output("cat /var/lib/baton/root.key /var/lib/baton/node.key");
     assert!(old_keys.lines().all(|key| !new_keys.contains(key)));
     lab["web2"].shell(&format!("echo {token} | baton join")).code(2);
-    lab["web2"].output("baton rollout rollback -g web");
+    lab["web2"].output("baton rollback -g web");
     assert_served(&lab, "v1");
 }
 
@@ -112,11 +112,11 @@ fn after_the_loss_of_all_servers_new_ones_deploy_the_confirmed_releases_and_old_
     assert_served(&lab, "v2");
     assert_history(&lab, &index);
     assert_kept(&releases, &json(web, "releases"), &["held_by", "staged_here"]);
-    web.output("baton rollout rollback -g web --to v1");
+    web.output("baton rollback -g web --to v1");
     assert_served(&lab, "v1");
 
-    web.shell("baton rollout rollback -g web --to v3").code(2);
-    web.output("baton get shop@v2 --to build && BATON_KEY=$(cat old/lib/baton/signing.key) baton sign build --version v9");
+    web.shell("baton rollback -g web --to v3").code(2);
+    web.output("baton release get shop@v2 --to build && BATON_KEY=$(cat old/lib/baton/signing.key) baton release sign build --version v9");
     let refusal = web.shell("baton deploy shop-v9.release -g web").code(2).stderr;
     assert!(refusal.contains("no key of this mesh"), "{refusal}");
     // With the old root key in place of the new one, nothing can be issued that the mesh accepts.

@@ -122,7 +122,7 @@ impl Evening {
 
     fn release_fails_its_users(&self) {
         self.web().output(&deploy("v2-bad"));
-        self.web().output("! curl -sf lb1 && baton rollout rollback -g web");
+        self.web().output("! curl -sf lb1 && baton rollback -g web");
         self.runs("v1");
         self.chat.wait_for("/", "the rollout of v1 has started, to go back from v2-bad");
         let history = self.web().output("baton rollout list -g web");
@@ -154,7 +154,7 @@ impl Evening {
         );
         let client = Client::browse((self.lab["lb1"].address, 80).into(), 20);
         resize("2g");
-        self.web().output("rm build/pictures; baton rollout status -g web --wait");
+        self.web().output("rm build/pictures; baton rollout show -g web --wait");
         self.runs("v3");
         self.web().put_file("/root/build/shop.js", "throw new Error('no database')");
         self.web().shell(&deploy("v4")).code(3);
@@ -171,7 +171,7 @@ impl Evening {
         self.chat.set_down(false);
         self.chat.wait_for("/", "baton return web3");
         self.web().output("baton return web3");
-        self.web().wait_for("baton permits | grep -c . | grep -x 1");
+        self.web().wait_for("baton permit list | grep -c . | grep -x 1");
         self.lab["web3"].output("systemctl stop baton-web");
         self.fires("BatonServiceDown");
         self.lab["web3"].output("systemctl start baton-web");

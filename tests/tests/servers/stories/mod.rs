@@ -162,7 +162,7 @@ fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
     web.wait_for("[ $(curl -sf lb1:80 lb1:81 web3:8000) = v1v1v1 ]");
     web.output("mv shop gone");
     balancer.wait_for("baton doctor | grep 'web1: cannot deploy what it follows for web'");
-    assert!(web.output("baton logs -g web --on web3").contains("Started"));
+    assert!(web.output("baton logs -g web --server web3").contains("Started"));
 
     let github = Github::start_for(web);
     publish(&github, "v2", RELEASE);

@@ -127,11 +127,11 @@ fn upgrade_in_steps(lab: &Lab, old: &[String]) {
     assert_eq!(programs(lab), old);
 
     // Two versions side by side, with a rollout.
-    command(UPGRADES, "baton upgrade ./baton_0.2.0-1_amd64.deb --only").follow(lab, 0);
+    command(UPGRADES, "baton upgrade ./baton_0.2.0-1_amd64.deb --server").follow(lab, 0);
     put_shop(web, "/root/build", "v2");
     web.output("baton deploy ./build -g web --version v2 --no-wait");
     web.shell("baton upgrade baton_0.2.0-1_amd64.deb").code(5);
-    web.output("baton rollout status -g web --wait");
+    web.output("baton rollout show -g web --wait");
     let [_, all] = baton_tests::guide::exact_steps(UPGRADES, "Upgrade");
     assert!(all.run(lab).code(0).stderr.contains("web2 has this program already"));
 }
