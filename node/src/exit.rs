@@ -9,19 +9,19 @@ use crate::api::problem::{Problem, ProblemKind};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// Done.
+    /// The command has done its work.
     Done = 0,
-    /// Error without a code of its own.
+    /// Error without a code of its own, or a rollout that a person has aborted.
     Error = 1,
-    /// Wrong usage, or a refused plan.
+    /// Wrong usage, a refused order, or a plan that is blocked.
     Refused = 2,
-    /// Failed, and rolled back.
+    /// The release has failed, and was rolled back.
     RolledBack = 3,
-    /// Paused, or not in a mesh yet: a person must act.
+    /// A person must act: the rollout is paused or blocked, `baton doctor` has a finding, or the daemon is in no mesh yet.
     Paused = 4,
     /// Another rollout is in the way.
     Conflict = 5,
-    /// No quorum.
+    /// Too few voters reach each other.
     NoQuorum = 6,
     /// The wait timed out; the rollout continues.
     TimedOut = 7,

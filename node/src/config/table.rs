@@ -276,59 +276,7 @@ const HEAD: &str = "\
 # data_dir. Commas separate the items of a list there.
 ";
 
-const GROUPS: &str = "
-# Values for the ${name} placeholders in the service of a group. Each group has its own table.
-#[groups.web]
-#vars = { port = \"8080\" }
-# Directory at which the service finds its files, and the files below it that belong to this server and not to a
-# release. They stay there, and the service may write to them.
-#directory = \"/srv/shop\"
-#persist = [\"uploads\", \".env\"]
-# User that the service runs as. Default: one of its own, named after the group.
-#user = \"shop\"
-# Settings and secrets, read at each start of the service: a file with lines NAME=value, a command that prints such
-# lines, and files that the service finds in $CREDENTIALS_DIRECTORY.
-#env_file = \"/etc/shop.env\"
-#env_command = [\"sops\", \"decrypt\", \"/etc/shop.env.sops\"]
-#credentials = { tls-key = \"/etc/shop/tls.key\" }
-# Commands that run as root at the steps of the service, and the time limit of each. They must be safe to repeat.
-#[groups.web.hooks]
-#before_drain = [\"/usr/local/bin/leave-balancer\"]
-#before_start = [\"/usr/local/bin/clear-cache\"]
-#after_ready = [\"/usr/local/bin/join-balancer\"]
-#timeout = \"20s\"
-# Lets the group run releases that are images. Only the engine is needed. The other keys are options of `docker run`.
-#[groups.web.container]
-#engine = \"docker\"
-#name = \"shop\"
-#network = \"backend\"
-#ip = \"172.20.0.10\"
-#aliases = [\"www\"]
-#ports = [\"10.0.0.1:${port}:80\"]
-#volumes = [\"uploads:/app/uploads\"]
-#user = \"1000:1000\"
-#memory = \"1g\"
-#cpus = \"2\"
-#arguments = [\"--cap-drop=ALL\"]
-# A service that has a systemd unit already. `baton adopt` writes this. With workers: units = [the service, its workers].
-#[groups.shop]
-#unit = \"shop.service\"
-#directory = \"/srv/shop\"
-# Second port, for two instances side by side. With socket, both share the first port.
-#[groups.api]
-#vars = { port = \"9000\" }
-#second_port = 9001
-#socket = true
-# Check that a release must pass before the next stage of a rollout. Each gate can have a timeout. Instead of command, it
-# can have http, or prometheus with query, pass, fail, requests and min_requests.
-#[gates.smoke]
-#command = [\"/usr/local/bin/smoke-test\"]
-# Destination of notifications. Instead of slack, it can have teams, webhook with headers, command, or email with from, smtp, user
-# and password_file. Without events, it gets the beginning and end of rollouts, and all trouble. To try it: baton notify
-#[notifications.chat]
-#slack = \"https://hooks.slack.com/services/T000/B000/XXXX\"
-#events = [\"trouble\", \"rollout-done\"]
-";
+const GROUPS: &str = include_str!("example_tables.toml");
 
 /// Returns the commented example. Keys without a fixed default are commented out.
 pub(super) fn example() -> String {
@@ -344,5 +292,5 @@ pub(super) fn example() -> String {
         };
         text.push_str(&line);
     }
-    text + GROUPS
+    text + "\n" + GROUPS
 }

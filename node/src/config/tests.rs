@@ -299,3 +299,16 @@ fn torn_toml_names_its_line() {
     assert!(error("name = \"a\"\nzone = \n").starts_with(":2: "));
     assert!(error("name = \"a\"\nname = \"b\"").starts_with(":2: "));
 }
+
+#[test]
+fn the_example_shows_each_key_of_each_table() {
+    let example = Config::example();
+    let lists: [&[&str]; 5] =
+        [&group::KEYS, &hooks::KEYS, &container::KEYS, &gate::KEYS, &notification::KEYS];
+    for key in lists.concat() {
+        assert!(
+            [format!("\n#{key} = "), format!(".{key}]\n")].iter().any(|it| example.contains(it)),
+            "{key}"
+        );
+    }
+}

@@ -1,5 +1,7 @@
 //! Metrics for Prometheus. Each node reports what it knows itself, and no label names another server.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use axum::extract::State;
@@ -10,6 +12,7 @@ use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, TEXT_FORMAT, TextEncoder};
 
+use super::notifications::Deliveries;
 use super::{Monitor, overview};
 use crate::api::problem::Problem;
 use crate::api::view::{
@@ -19,25 +22,56 @@ use crate::api::view::{
 
 /// Answers a request of Prometheus.
 pub(crate) async fn scrape(State(monitor): State<Monitor>) -> Result<Response, Problem> {
-    let (status, own) = monitor.look(|this, now| (view::status(this, now), own(this, now))).await?;
+    let (status, mut own) =
+        monitor.look(|this, now| (view::status(this, now), own(this, now))).await?;
     // These need an answer of the leader, which thousands of servers must not ask for at each scrape.
-    let problems = match own.votes {
-        true => Some(overview::status(&monitor).await?.notices_of(Level::Problem).count()),
-        false => None,
-    };
-    let metrics =
-        Metrics { registry: Registry::new(), mesh: status.mesh.clone().unwrap_or_default() };
-    let text = metrics.collect(&monitor, &status, &own, problems).map_err(Problem::busy)?;
+    if own.votes {
+        own.problems = Some(overview::status(&monitor).await?.notices_of(Level::Problem).count());
+    }
+    own.free_bytes = free_bytes(&monitor.node.data_dir);
+    own.events = EventKind::ALL.map(|kind| (kind, monitor.events.count(kind))).into();
+    own.deliveries = monitor.notifier.deliveries().clone();
+    let mesh = status.mesh.clone().unwrap_or_default();
+    let text =
+        Metrics { mesh, ..Metrics::default() }.collect(&status, &own).map_err(Problem::busy)?;
     Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response())
 }
 
+/// Description of a metric.
+#[derive(Clone, Debug)]
+pub struct Description {
+    /// Name, without `baton_`.
+    pub name: String,
+    /// `gauge` or `counter`.
+    pub kind: &'static str,
+    /// Labels besides `mesh`.
+    pub labels: Vec<String>,
+    /// Meaning.
+    pub help: String,
+}
+
+/// Describes all metrics, for the reference.
+///
+/// # Errors
+/// Prometheus would refuse a metric.
+pub fn describe() -> prometheus::Result<Vec<Description>> {
+    let metrics = Metrics::default();
+    metrics.collect(&Status::default(), &Own::default())?;
+    Ok(metrics.descriptions.take())
+}
+
 /// State of this server.
+#[derive(Default)]
 struct Own {
     leads: bool,
     votes: bool,
     /// Groups, each with whether its service is available here.
     services: Vec<(String, bool)>,
     bytes_to_fetch: u64,
+    problems: Option<usize>,
+    free_bytes: Option<f64>,
+    events: Vec<(EventKind, u64)>,
+    deliveries: BTreeMap<String, Deliveries>,
 }
 
 fn own(this: &Node, now: Instant) -> Own {
@@ -50,6 +84,7 @@ fn own(this: &Node, now: Instant) -> Own {
             .map(|(group, it)| (group.to_string(), it.condition.is_available()))
             .collect(),
         bytes_to_fetch: transfers.map(|it| it.bytes_total.saturating_sub(it.bytes_have)).sum(),
+        ..Own::default()
     }
 }
 
@@ -64,33 +99,33 @@ fn number(is_so: bool) -> f64 {
 
 type Done = prometheus::Result<()>;
 
+#[derive(Default)]
 struct Metrics {
+    descriptions: RefCell<Vec<Description>>,
     registry: Registry,
     mesh: String,
 }
 
 impl Metrics {
-    fn collect(
-        self,
-        monitor: &Monitor,
-        status: &Status,
-        own: &Own,
-        problems: Option<usize>,
-    ) -> prometheus::Result<String> {
+    fn collect(&self, status: &Status, own: &Own) -> prometheus::Result<String> {
         let help =
             "Problems that `baton status` shows on this server; 0 if all is well. Only on voters.";
-        self.gauge("problems", help, problems.map(|count| count as f64))?;
-        self.of_server(monitor, own)?;
+        self.gauge("problems", help, own.problems.map(|count| count as f64))?;
+        self.of_server(own)?;
         self.of_mesh(status)?;
         self.of_groups(&status.groups)?;
         self.of_rollouts(
             &status.groups.iter().flat_map(|it| &it.last_rollout).collect::<Vec<_>>(),
         )?;
-        self.of_events(monitor)?;
+        self.of_events(own)?;
         TextEncoder::new().encode_to_string(&self.registry.gather())
     }
 
-    fn options(&self, name: &str, help: &str) -> Opts {
+    fn options(&self, kind: &'static str, (name, help): (&str, &str), labels: &[&str]) -> Opts {
+        let labels = labels.iter().map(ToString::to_string).collect();
+        let description =
+            Description { name: name.to_owned(), kind, labels, help: help.to_owned() };
+        self.descriptions.borrow_mut().push(description);
         Opts::new(name, help).namespace("baton").const_label("mesh", &self.mesh)
     }
 
@@ -100,7 +135,7 @@ impl Metrics {
         labels: [&str; N],
         samples: impl IntoIterator<Item = ([String; N], f64)>,
     ) -> Done {
-        let family = GaugeVec::new(self.options(name, help), &labels)?;
+        let family = GaugeVec::new(self.options("gauge", (name, help), &labels), &labels)?;
         for (labels, value) in samples {
             family.get_metric_with_label_values(&labels)?.add(value);
         }
@@ -113,7 +148,7 @@ impl Metrics {
         labels: [&str; N],
         samples: impl IntoIterator<Item = ([String; N], u64)>,
     ) -> Done {
-        let family = CounterVec::new(self.options(name, help), &labels)?;
+        let family = CounterVec::new(self.options("counter", (name, help), &labels), &labels)?;
         for (labels, value) in samples {
             family.get_metric_with_label_values(&labels)?.inc_by(value as f64);
         }
@@ -125,15 +160,11 @@ impl Metrics {
         self.gauges((name, help), [], value.map(|value| ([], value)))
     }
 
-    fn of_server(&self, monitor: &Monitor, own: &Own) -> Done {
+    fn of_server(&self, own: &Own) -> Done {
         let version = [([crate::VERSION.to_owned()], 1.0)];
         self.gauges(("build_info", "Version of baton."), ["version"], version)?;
         self.gauge("is_leader", "Whether this server leads.", Some(number(own.leads)))?;
-        self.gauge(
-            "disk_free_bytes",
-            "Free space for releases on this server.",
-            free_bytes(&monitor.node.data_dir),
-        )?;
+        self.gauge("disk_free_bytes", "Free space for releases on this server.", own.free_bytes)?;
         let missing = Some(own.bytes_to_fetch as f64);
         self.gauge(
             "transfer_remaining_bytes",
@@ -263,10 +294,10 @@ impl Metrics {
         self.gauges(("gate_open_measurements", help), ["group", "gate"], gates)
     }
 
-    fn of_events(&self, monitor: &Monitor) -> Done {
-        let events = EventKind::ALL.map(|kind| ([kind.to_string()], monitor.events.count(kind)));
+    fn of_events(&self, own: &Own) -> Done {
+        let events = own.events.iter().map(|(kind, count)| ([kind.to_string()], *count));
         self.counters(("events_total", "Events that this server has seen."), ["kind"], events)?;
-        let deliveries = monitor.notifier.deliveries().clone();
+        let deliveries = &own.deliveries;
         let attempts = deliveries.iter().flat_map(|(name, it)| {
             [("sent", it.sent), ("failed", it.failed)]
                 .map(|(result, count)| ([name.clone(), result.to_owned()], count))

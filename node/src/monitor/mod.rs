@@ -6,7 +6,7 @@
 
 pub(crate) mod events;
 pub(crate) mod health;
-pub(crate) mod metrics;
+pub mod metrics;
 pub(crate) mod notifications;
 pub(crate) mod overview;
 pub(crate) mod queries;

@@ -4,6 +4,8 @@
 
 mod dependencies;
 mod documents;
+mod imports;
+mod reference;
 mod released;
 mod scripts;
 mod tiers;

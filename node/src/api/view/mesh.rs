@@ -27,7 +27,7 @@ use super::spread::{SpreadingRelease, spreading};
 use crate::api::health::FollowerState;
 
 /// The mesh, as one node sees it.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
     /// Name of the mesh; `None` until the node has joined it.
     pub mesh: Option<String>,

@@ -1,0 +1,164 @@
+//! Pages and JSON schemas of the two configuration files. The keys come from their examples, and the types from their parsers.
+
+use baton_node::config::{Config, ConfigError};
+use baton_protocol::artifact::service;
+use serde_json::{Value, json};
+
+use super::{compare, compare_page, table};
+
+/// Types of JSON Schema, each with a value in TOML.
+const TYPES: [(&str, &str); 6] = [
+    ("string", "\"1\""),
+    ("integer", "1"),
+    ("number", "1.5"),
+    ("boolean", "true"),
+    ("array", "[]"),
+    ("object", "{}"),
+];
+
+/// Tables whose second part is a name that people choose.
+const NAMED: [&str; 3] = ["groups", "gates", "notifications"];
+
+#[derive(Default)]
+struct Table {
+    /// Line that begins the table, such as `[groups.NAME]`. Empty for the top of the file.
+    head: String,
+    about: String,
+    keys: Vec<Key>,
+}
+
+struct Key {
+    name: String,
+    sample: String,
+    about: String,
+    types: Vec<&'static str>,
+}
+
+/// Reads an example file. `takes_type` says whether the parser takes the type of the only value in a file.
+fn tables(example: &str, takes_type: impl Fn(&str) -> bool) -> Vec<Table> {
+    let (mut tables, mut at, mut about) = (vec![Table::default()], 0, Vec::new());
+    for line in example.lines() {
+        if let Some(comment) = line.strip_prefix("# ") {
+            about.push(comment);
+            continue;
+        }
+        let (line, about) = (line.trim_start_matches('#'), std::mem::take(&mut about).join(" "));
+        if line.starts_with('[') {
+            let mut parts: Vec<_> = line.trim_matches(['[', ']']).split('.').collect();
+            let mut head = line.to_owned();
+            if NAMED.contains(&parts[0]) {
+                parts[1] = "NAME";
+                head = format!("[{}]", parts.join("."));
+            }
+            at = tables.iter().position(|it| it.head == head).unwrap_or(tables.len());
+            if at == tables.len() {
+                tables.push(Table { head, about, keys: Vec::new() });
+            }
+        } else if let Some((name, sample)) = line.split_once(" = ")
+            && tables[at].keys.iter().all(|key| key.name != name)
+        {
+            assert!(!about.is_empty(), "the example does not explain {name}");
+            let head = tables[at].head.replace("NAME", "web");
+            let types = TYPES
+                .iter()
+                .filter(|(_, value)| takes_type(&format!("{head}\n{name} = {value}\n")));
+            let types: Vec<_> = types.map(|(name, _)| *name).collect();
+            assert!((1..5).contains(&types.len()), "{name} takes {types:?}");
+            tables[at].keys.push(Key {
+                name: name.to_owned(),
+                sample: sample.to_owned(),
+                about,
+                types,
+            });
+        }
+    }
+    tables
+}
+
+fn page(file: &str, introduction: &str, tables: &[Table]) -> String {
+    let schema = format!("{}.schema.json", file.replace('.', "-"));
+    let mut text = format!(
+        "{introduction} `baton config example {file}` prints an example.\n\nEditors can check the file with [{schema}]({schema}). For those that \
+         use Taplo, begin it with `#:schema PATH/{schema}`.\n\n"
+    );
+    for Table { head, about, keys } in tables {
+        if !head.is_empty() {
+            text += &format!("## `{head}`\n\n{about}\n\n").replace("\n\n\n\n", "\n\n");
+        }
+        let rows = keys.iter().map(|key| {
+            [
+                format!("`{}`", key.name),
+                key.types.join(", "),
+                format!("`{}`", key.sample),
+                key.about.replace('$', "\\$"),
+            ]
+        });
+        text += &(table(["key", "type", "default, or an example", "meaning"], rows) + "\n");
+    }
+    text
+}
+
+/// Returns the schema of a part of a table, and makes `table` one that has no other parts.
+fn part<'a>(table: &'a mut Value, name: &str) -> &'a mut Value {
+    table["type"] = json!("object");
+    if name == "NAME" {
+        return &mut table["additionalProperties"];
+    }
+    table["additionalProperties"] = json!(false);
+    &mut table["properties"][name]
+}
+
+fn schema(file: &str, tables: &[Table]) -> String {
+    let mut top = json!({"$schema": "http://json-schema.org/draft-07/schema#", "title": file});
+    for Table { head, about, keys } in tables {
+        let mut table = head
+            .trim_matches(['[', ']'])
+            .split('.')
+            .filter(|it| !it.is_empty())
+            .fold(&mut top, part);
+        if !about.is_empty() {
+            table["description"] = json!(about);
+        }
+        if head.starts_with("[[") {
+            table["type"] = json!("array");
+            table = &mut table["items"];
+        }
+        for key in keys {
+            *key.name.split('.').fold(&mut *table, part) =
+                json!({"description": key.about, "type": key.types});
+        }
+    }
+    serde_json::to_string_pretty(&top).unwrap() + "\n"
+}
+
+fn compare_both(file: &str, introduction: &str, tables: &[Table]) {
+    let name = file.replace('.', "-");
+    compare_page(&format!("{name}.md"), file, &page(file, introduction, tables));
+    compare(&format!("{name}.schema.json"), &schema(file, tables));
+}
+
+#[test]
+fn the_page_and_the_schema_of_node_toml_are_current() {
+    let takes_type = |text: &str| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        !matches!(
+            Config::load(Some(file.path()), |_| None, |_| None),
+            Err(ConfigError::Type { .. })
+        )
+    };
+    let introduction = "`/etc/baton/node.toml` has the settings of one server, and all that gives power over it. The daemon reads it when it \
+                        starts. A variable and an option override each key of the first table: `BATON_DATA_DIR` and `--data-dir` for `data_dir`.";
+    compare_both("node.toml", introduction, &tables(&Config::example(), takes_type));
+}
+
+#[test]
+fn the_page_and_the_schema_of_baton_toml_are_current() {
+    let takes_type = |text: &str| {
+        let error = service::parse(text).err().map(|error| error.to_string()).unwrap_or_default();
+        !["invalid type", "did not match any variant"].iter().any(|it| error.contains(it))
+    };
+    let introduction = "`baton.toml` lies at the top of a release, and says how to run it. Each server fills in `${name}` from `vars` in its \
+                        [node.toml](node-toml.md).";
+    compare_both("baton.toml", introduction, &tables(service::EXAMPLE, takes_type));
+}

@@ -1,0 +1,115 @@
+//! Page of the limits that people can meet. Each value comes from its constant.
+
+use super::{compare_page, source, table};
+use Unit::{Bytes, Count, Seconds};
+
+#[derive(Clone, Copy)]
+enum Unit {
+    Count,
+    Bytes,
+    Seconds,
+}
+
+/// File, name and unit of a constant, and what it limits.
+type Limit = (&'static str, &'static str, Unit, &'static str);
+
+#[rustfmt::skip]
+const LIMITS: &[(&str, &[Limit])] = &[
+    ("Releases", &[
+        ("protocol/src/limits.rs", "SERVICE_FILE_BYTES_MAX", Bytes, "size of `baton.toml`"),
+        ("node/src/store/walk.rs", "ENTRIES_MAX", Count, "files and directories in a release"),
+        ("protocol/src/limits.rs", "PATH_BYTES_MAX", Bytes, "length of a path in a release"),
+        ("protocol/src/limits.rs", "PATH_COMPONENT_BYTES_MAX", Bytes, "length of a file's name"),
+        ("protocol/src/limits.rs", "MANIFEST_BYTES_MAX", Bytes, "size of the list of a release's files and chunks"),
+        ("protocol/src/artifact/links.rs", "FOLLOWED_MAX", Count, "links on the way to one file"),
+        ("protocol/src/limits.rs", "TASKS_MAX", Count, "tasks of a release"),
+        ("protocol/src/limits.rs", "WORKERS_MAX", Count, "workers of a release"),
+        ("protocol/src/artifact/service_file.rs", "SPAN_MAX", Seconds, "any duration in `baton.toml`"),
+        ("node/src/store/image/mod.rs", "LAYERS_MAX", Count, "layers of an image"),
+        ("node/src/source/archive.rs", "UNPACKED_BYTES_MAX", Bytes, "size of the files in an archive"),
+        ("node/src/source/archive.rs", "ENTRIES_MAX", Count, "entries of an archive"),
+        ("protocol/src/trust/release.rs", "SIGNATURES_MAX", Count, "signatures of a release"),
+    ]),
+    ("What baton keeps", &[
+        ("protocol/src/fleet/group.rs", "RETURNABLE_MAX", Count, "earlier releases of a group on each server, besides the present one, while the disk has room"),
+        ("protocol/src/agent/retention.rs", "AHEAD_MAX", Count, "seeded releases of a service that a server keeps for a later rollout"),
+        ("protocol/src/limits.rs", "RELEASES_PER_SERVICE", Count, "releases of a service that the mesh remembers"),
+        ("protocol/src/limits.rs", "ROLLOUT_HISTORY", Count, "past rollouts of a group"),
+        ("protocol/src/limits.rs", "AUDIT_ENTRIES", Count, "entries of the audit log"),
+        ("node/src/monitor/events/mod.rs", "EVENTS_MAX", Count, "events on each server"),
+    ]),
+    ("Mesh", &[
+        ("protocol/src/limits.rs", "NODES_MAX", Count, "servers"),
+        ("protocol/src/limits.rs", "GROUPS_MAX", Count, "groups"),
+        ("protocol/src/limits.rs", "NAME_BYTES_MAX", Bytes, "length of the name of a mesh, server, group, service or version"),
+        ("protocol/src/limits.rs", "REASON_BYTES_MAX", Bytes, "length of a reason, or of the last lines that a report quotes"),
+        ("protocol/src/fleet/roster.rs", "ADDRESSES_MAX", Count, "addresses of a server"),
+        ("protocol/src/fleet/join_token.rs", "TOKENS_MAX", Count, "join tokens"),
+        ("protocol/src/trust/credential.rs", "CREDENTIALS_MAX", Count, "signing keys"),
+        ("protocol/src/fleet/group.rs", "STAGES_MAX", Count, "stages of a group"),
+        ("protocol/src/fleet/group.rs", "GATES_MAX", Count, "gates of a group"),
+        ("protocol/src/limits.rs", "GATE_TIMEOUT_MAX", Seconds, "time limit of a gate"),
+        ("protocol/src/fleet/group.rs", "FREEZE_WINDOWS_MAX", Count, "freeze windows of a group"),
+        ("protocol/src/limits.rs", "WATCHERS_MAX", Count, "servers that read a balancer of one group"),
+        ("protocol/src/limits.rs", "BALANCER_SERVERS_MAX", Count, "servers in a backend that baton reads"),
+    ]),
+    ("One server", &[
+        ("node/src/config/file.rs", "FILE_BYTES_MAX", Bytes, "size of `node.toml`"),
+        ("node/src/config/mod.rs", "SOCKET_PATH_BYTES_MAX", Bytes, "length of the path of the API's socket"),
+        ("node/src/service/secrets/mod.rs", "FILE_BYTES_MAX", Bytes, "part of a file with secrets whose values are hidden in reports"),
+        ("protocol/src/agent/service.rs", "RESTARTS_MAX", Count, "restarts in a row of a service under the shim that does not get ready"),
+        ("node/src/server/handlers/groups.rs", "LINES_MAX", Count, "lines of `baton logs`"),
+        ("node/src/http.rs", "CONNECTIONS_MAX", Count, "connections to the web page, and to the metrics"),
+        ("node/src/server/access.rs", "SECRETS_MAX", Count, "people who are signed in to the web page"),
+        ("node/src/balancer/agent_check.rs", "CONNECTIONS_MAX", Count, "connections of balancers to the agent"),
+        ("node/src/server/remote/listener.rs", "CALLERS_MAX", Count, "connections of keys from outside the mesh"),
+        ("node/src/server/remote/turns.rs", "TURNS_MAX", Count, "keys from outside the mesh that upload at once"),
+        ("node/src/follow/webhook.rs", "CONNECTIONS_MAX", Count, "webhooks that `baton follow` answers at once"),
+    ]),
+];
+
+/// Returns the value of a constant that is a product of numbers.
+fn value(file: &str, name: &str) -> u64 {
+    let code = source(file);
+    let (_, rest) = code
+        .split_once(&format!("const {name}:"))
+        .unwrap_or_else(|| panic!("{file} has no {name}"));
+    let product = rest
+        .split(['=', ';'])
+        .nth(1)
+        .unwrap()
+        .trim()
+        .trim_start_matches("Duration::from_secs(")
+        .trim_end_matches(')');
+    product
+        .split('*')
+        .map(|factor| factor.trim().replace('_', "").parse::<u64>().unwrap())
+        .product()
+}
+
+fn in_words(value: u64, unit: Unit) -> String {
+    let steps: &[(u64, &str)] = match unit {
+        Count => &[(1, "")],
+        Bytes => &[(1 << 30, " GiB"), (1 << 20, " MiB"), (1 << 10, " KiB"), (1, " bytes")],
+        Seconds => &[(86_400, " days"), (60, " minutes"), (1, " s")],
+    };
+    let (step, name) = steps.iter().find(|(step, _)| value.is_multiple_of(*step)).unwrap();
+    let digits = (value / step).to_string().into_bytes();
+    let groups: Vec<_> = digits.rchunks(3).rev().map(String::from_utf8_lossy).collect();
+    groups.join(",") + name
+}
+
+#[test]
+fn the_page_of_limits_is_current() {
+    let rows = LIMITS.iter().flat_map(|(subject, limits)| {
+        limits.iter().map(|(file, name, unit, what)| {
+            [subject.to_lowercase(), (*what).to_owned(), in_words(value(file, name), *unit)]
+        })
+    });
+    let head = "These limits are fixed. [The measurements](../measurements.md) say which sizes were tried.";
+    compare_page(
+        "limits.md",
+        "Limits",
+        &format!("{head}\n\n{}", table(["subject", "limit", "at most"], rows)),
+    );
+}

@@ -1,0 +1,97 @@
+//! The pages in `docs/reference/` are what the code says. `BATON_WRITE_REFERENCE=1 ./check quick reference::` writes them.
+
+mod keys;
+mod limits;
+
+use std::process::Command;
+
+use baton_node::monitor::metrics;
+use baton_tests::programs::{baton, run};
+
+use crate::ROOT;
+
+const NOTE: &str = "<!-- Made from the code by tests/tests/repository/reference/. Do not edit. -->";
+
+fn compare(name: &str, text: &str) {
+    let path = format!("{ROOT}/docs/reference/{name}");
+    if std::env::var_os("BATON_WRITE_REFERENCE").is_some() {
+        std::fs::write(&path, text).unwrap();
+    }
+    let is_current = std::fs::read_to_string(&path).is_ok_and(|present| present == text);
+    assert!(is_current, "{name} is out of date: BATON_WRITE_REFERENCE=1 ./check quick reference::");
+}
+
+fn compare_page(name: &str, title: &str, text: &str) {
+    compare(name, &format!("{NOTE}\n# {title}\n\n{}\n", text.trim_end()));
+}
+
+fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    let rows =
+        [head.map(str::to_owned), [(); N].map(|()| "---".to_owned())].into_iter().chain(rows);
+    rows.map(|row| format!("| {} |\n", row.map(|cell| cell.replace('|', "\\|")).join(" | ")))
+        .collect()
+}
+
+fn source(path: &str) -> String {
+    std::fs::read_to_string(format!("{ROOT}/{path}")).unwrap()
+}
+
+/// Returns the sections about a command and its subcommands.
+fn sections(words: &[&str]) -> String {
+    let help = run(Command::new(baton()).env_clear().args(words).arg("--help")).code(0).stdout;
+    let after_usage = help.split_once("Usage:").unwrap().1;
+    let lists =
+        after_usage.split("\nOptions").next().unwrap().split("\nArguments:").next().unwrap();
+    let is_item = |line: &&str| line.starts_with("  ") && !line.starts_with("   ");
+    let names = lists.lines().filter(is_item).filter_map(|line| line.split_whitespace().next());
+    let below: String = names
+        .filter(|name| *name != "help")
+        .map(|name| sections(&[words, &[name]].concat()))
+        .collect();
+    let own = help.split("\nOptions of all commands:").next().unwrap();
+    let own: Vec<_> = own.trim_end().lines().map(str::trim_end).collect();
+    let title = [&["baton"], words].concat().join(" ");
+    format!(
+        "{} {title}\n\n```text\n{}\n```\n\n{below}",
+        "#".repeat(words.len().max(1) + 1),
+        own.join("\n")
+    )
+}
+
+#[test]
+fn the_page_of_commands_is_current() {
+    let head = "This is the text of `--help`. The options under `baton` itself work with every command. Names of earlier releases keep \
+                working, and are not listed; the [changelog](../../CHANGELOG.md) has them.";
+    let text = sections(&[]);
+    assert!(text.contains("### baton rollout show"), "{text}");
+    compare_page("commands.md", "Commands", &format!("{head}\n\n{text}"));
+}
+
+#[test]
+fn the_page_of_exit_codes_is_current() {
+    let code = source("node/src/exit.rs");
+    let variants = code.split_once("pub enum Exit {").unwrap().1.split_once("\n}").unwrap().0;
+    let rows = variants.split("/// ").skip(1).map(|variant| {
+        let (meaning, definition) = variant.split_once('\n').unwrap();
+        [definition.split(['=', ',']).nth(1).unwrap().trim().to_owned(), meaning.to_owned()]
+    });
+    let own = "`baton run` ends with the code of its command, and so does `baton guard` if its command fails. `baton demo --help` has the codes of the demo.";
+    compare_page(
+        "exit-codes.md",
+        "Exit codes",
+        &format!("{}\n{own}", table(["code", "meaning"], rows)),
+    );
+}
+
+#[test]
+fn the_page_of_metrics_is_current() {
+    let rows = metrics::describe().unwrap().into_iter().map(|it| {
+        [format!("`baton_{}`", it.name), it.kind.to_owned(), it.labels.join(", "), it.help]
+    });
+    let head = "Each daemon serves these at `/metrics`: see [monitoring](../guide/monitoring.md). All have the label `mesh`. A value that a server does not know is left out.";
+    compare_page(
+        "metrics.md",
+        "Metrics",
+        &format!("{head}\n\n{}", table(["name", "type", "labels", "meaning"], rows)),
+    );
+}
