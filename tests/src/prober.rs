@@ -1,28 +1,19 @@
-//! Judges readiness from outside: probes each port every 10 ms, over a new connection. Anything but a 200 within
-//! 500 ms counts as down.
+//! Record of when each port was down, by the prober that the demo uses, too.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-const EVERY: Duration = Duration::from_millis(10);
-const WITHIN: Duration = Duration::from_millis(500);
-
-/// Longest wait that counts toward a time limit. A wait that took longer shows that the prober itself had no processor, which
-/// says nothing about the service.
-const SLICE: Duration = Duration::from_millis(50);
+use baton_users::probe::{self, Probe, ask};
 
 /// Time for a service to say which version it is. A busy machine may take long, and the version is the question.
 const SAID_WITHIN: Duration = Duration::from_secs(5);
 
 /// Returns the body of a 200 from `/ready`; `None` if the service is down.
 pub fn probe(port: u16) -> Option<String> {
-    ask(local(port), "/ready", SAID_WITHIN)
+    ask(local(port), "/ready", SAID_WITHIN).ok()
 }
 
 fn local(port: u16) -> SocketAddr {
@@ -31,34 +22,12 @@ fn local(port: u16) -> SocketAddr {
 
 /// Returns the id of the process that serves on a port, as the service reports it.
 pub fn pid(port: u16) -> Option<u32> {
-    ask(local(port), "/pid", SAID_WITHIN)?.parse().ok()
-}
-
-/// Returns the body of a 200; `None` if it is not complete in time.
-fn ask(address: SocketAddr, path: &str, within: Duration) -> Option<String> {
-    let mut stream = TcpStream::connect_timeout(&address, within).ok()?;
-    stream.set_read_timeout(Some(SLICE)).ok()?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
-    let (mut answer, mut part, mut left) = (Vec::new(), [0; 4096], within);
-    loop {
-        let begun = Instant::now();
-        match stream.read(&mut part).map_err(|error| error.kind()) {
-            Ok(0) => break,
-            Ok(read) => answer.extend_from_slice(&part[..read]),
-            Err(ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
-            Err(_) => return None,
-        }
-        left = left.checked_sub(begun.elapsed().min(SLICE)).filter(|left| !left.is_zero())?;
-    }
-    let answer = String::from_utf8(answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    head.contains(" 200 ").then(|| body.to_owned())
+    ask(local(port), "/pid", SAID_WITHIN).ok()?.parse().ok()
 }
 
 /// Probes ports until [`Prober::finish`].
 pub struct Prober {
-    stop: Arc<AtomicBool>,
-    watchers: Vec<JoinHandle<()>>,
+    probes: probe::Prober,
     log: Arc<Mutex<Vec<Change>>>,
     ports: Vec<u16>,
     begun: Instant,
@@ -99,34 +68,25 @@ impl Prober {
 
     /// Starts to probe ports of any hosts.
     pub fn start_at(addresses: &[SocketAddr]) -> Self {
-        let (stop, log) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
-        let begun = Instant::now();
-        let watch = |(port, address): (usize, SocketAddr)| {
-            let (stop, log) = (Arc::clone(&stop), Arc::clone(&log));
-            std::thread::spawn(move || {
-                let mut up = true;
-                while !stop.load(Ordering::Relaxed) {
-                    let began = Instant::now();
-                    let now_up = ask(address, "/ready", WITHIN).is_some();
-                    if now_up != up {
-                        up = now_up;
-                        let seen = Instant::now();
-                        log.lock().unwrap().push(Change { at: began, seen, port, up });
-                    }
-                    std::thread::sleep(EVERY.saturating_sub(began.elapsed()));
-                }
-            })
-        };
-        let watchers = addresses.iter().copied().enumerate().map(watch).collect();
-        Self { stop, watchers, log, ports: addresses.iter().map(SocketAddr::port).collect(), begun }
+        let (log, begun) = (Arc::new(Mutex::new(Vec::new())), Instant::now());
+        let (changes, mut up) = (Arc::clone(&log), true);
+        let probes = probe::Prober::start(addresses, move |Probe { index, began, answer }| {
+            if answer.is_ok() != up {
+                up = answer.is_ok();
+                changes.lock().unwrap().push(Change {
+                    at: began,
+                    seen: Instant::now(),
+                    port: index,
+                    up,
+                });
+            }
+        });
+        Self { probes, log, ports: addresses.iter().map(SocketAddr::port).collect(), begun }
     }
 
     /// Stops, and returns the results.
     pub fn finish(self) -> Seen {
-        self.stop.store(true, Ordering::Relaxed);
-        for watcher in self.watchers {
-            watcher.join().unwrap();
-        }
+        drop(self.probes);
         let mut changes = self.log.lock().unwrap().clone();
         changes.sort_by_key(|change| change.at);
         let (most_down, ever_down) = count(&changes);
@@ -182,25 +142,6 @@ mod tests {
         let change = Change { at, seen: at, port: 1, up: false };
         let log = write_log(&[4001, 4002], begun, &[change]);
         assert_eq!(log, "0 4001 up\n0 4002 up\n1234000 4002 down\n");
-    }
-
-    #[test]
-    fn an_answer_that_only_trickles_is_too_late() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let trickle = std::thread::spawn(move || {
-            let (mut stream, _) = listener.accept().unwrap();
-            for byte in b"HTTP/1.1 200 OK\r\n\r\nv1" {
-                if stream.write_all(&[*byte]).is_err() {
-                    return;
-                }
-                std::thread::sleep(Duration::from_millis(50));
-            }
-        });
-        let begun = Instant::now();
-        assert_eq!(ask(local(port), "/ready", WITHIN), None);
-        assert!(begun.elapsed() < 2 * WITHIN, "{:?}", begun.elapsed());
-        trickle.join().unwrap();
     }
 
     #[test]

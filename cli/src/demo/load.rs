@@ -1,67 +1,26 @@
 //! Continuous requests, and a stand-in for a load balancer where none is installed.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
+use baton_users::load::{Load, Request};
+use baton_users::probe;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
-use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{sleep, timeout};
 
-use super::http;
 use super::plan::Node;
 
-/// Requests per second of all workers together. The demo promises 200; the rest makes up for workers whose requests
-/// are slow.
-pub const PER_SECOND: u64 = 240;
-const WORKERS: u64 = 24;
-
-/// Time limit for the answer to a request.
-const WITHIN: Duration = Duration::from_secs(5);
-
+/// Requests per second. The demo promises 200; the rest makes up for those that have not ended yet.
+pub const PER_SECOND: u32 = 240;
 /// Intervals and threshold of the stand-in, the same as in the configuration of HAProxy.
 const AGENT_INTERVAL: Duration = Duration::from_millis(200);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const CHECK_FALL: usize = 2;
-
-/// Maximum number of failures whose messages are kept. The first ones tell what happened.
-const FAILURES_KEPT: usize = 5;
-
-/// Number of requests and of failures.
-#[derive(Default)]
-pub struct Count {
-    sent: AtomicU64,
-    failed: AtomicU64,
-    failures: Mutex<Vec<String>>,
-}
-
-impl Count {
-    /// Returns how many requests were answered or have failed.
-    pub fn sent(&self) -> u64 {
-        self.sent.load(Relaxed)
-    }
-
-    /// Returns how many requests got no complete answer of status 200.
-    pub fn failed(&self) -> u64 {
-        self.failed.load(Relaxed)
-    }
-
-    /// Returns the messages of the first failures.
-    pub fn failures(&self) -> Vec<String> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    fn note(&self, ended: Result<(), String>) {
-        self.sent.fetch_add(1, Relaxed);
-        let Err(why) = ended else { return };
-        self.failed.fetch_add(1, Relaxed);
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        if failures.len() < FAILURES_KEPT {
-            failures.push(why);
-        }
-    }
-}
 
 /// State of a service, as its agent and its health check tell the stand-in.
 struct Server {
@@ -129,10 +88,37 @@ impl Front {
 }
 
 /// Requests that continue until this value is dropped.
-pub struct Load {
-    /// Results so far.
-    pub count: Arc<Count>,
-    _tasks: JoinSet<()>,
+pub struct Traffic {
+    /// Client, with the results so far.
+    pub load: Load,
+    _checks: JoinSet<()>,
+}
+
+impl Traffic {
+    /// Starts to send requests for `paths`, once the stand-in has checked the servers.
+    pub async fn start(front: &Arc<Front>, paths: Vec<String>) -> Self {
+        let (front, mut checks) = (Arc::clone(front), JoinSet::new());
+        watch(&front, &mut checks);
+        sleep(CHECK_INTERVAL * 2).await;
+        let load = Load::start(PER_SECOND, move |number| {
+            let path =
+                paths.get(number as usize % paths.len().max(1)).map_or("/VERSION", String::as_str);
+            Ok(Request::get(local(front.choose().ok_or("no service takes requests")?), path))
+        });
+        Self { load, _checks: checks }
+    }
+}
+
+/// Returns the address of a port of this host.
+pub fn local(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
+}
+
+/// Returns whether a port of this host answers with status 200.
+pub async fn answers(port: u16, path: &'static str, within: Duration) -> bool {
+    spawn_blocking(move || probe::ask(local(port), path, within))
+        .await
+        .is_ok_and(|answer| answer.is_ok())
 }
 
 /// Starts the checks of the stand-in, if it is used. They end when `tasks` is dropped.
@@ -140,46 +126,6 @@ fn watch(front: &Arc<Front>, tasks: &mut JoinSet<()>) {
     for n in 0..front.servers.len() {
         tasks.spawn(watch_agent(front.clone(), n));
         tasks.spawn(watch_check(front.clone(), n));
-    }
-}
-
-impl Load {
-    /// Starts to send requests for `paths`.
-    pub fn start(front: &Arc<Front>, paths: Vec<String>) -> Self {
-        let (count, mut tasks) = (Arc::new(Count::default()), JoinSet::new());
-        watch(front, &mut tasks);
-        let paths = Arc::new(paths);
-        for worker in 0..WORKERS {
-            tasks.spawn(work(worker, front.clone(), paths.clone(), count.clone()));
-        }
-        Self { count, _tasks: tasks }
-    }
-}
-
-async fn work(worker: u64, front: Arc<Front>, paths: Arc<Vec<String>>, count: Arc<Count>) {
-    let turn = Duration::from_micros(1_000_000 * WORKERS / PER_SECOND);
-    // Wait for the first checks of the servers, and spread the workers over time.
-    sleep(CHECK_INTERVAL * 2 + turn * u32::try_from(worker).unwrap_or(0) / 24).await;
-    let mut ticks = interval(turn);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let nothing = "/VERSION".to_owned();
-    for path in paths.iter().cycle().skip(usize::try_from(worker).unwrap_or(0) * 7) {
-        ticks.tick().await;
-        count.note(request(&front, path).await);
-    }
-    // Reached only if there are no paths.
-    loop {
-        ticks.tick().await;
-        count.note(request(&front, &nothing).await);
-    }
-}
-
-async fn request(front: &Front, path: &str) -> Result<(), String> {
-    let port = front.choose().ok_or("no service takes requests")?;
-    match http::get(port, path, WITHIN).await {
-        Ok(answer) if answer.status == 200 => Ok(()),
-        Ok(answer) => Err(format!("status {} from port {port} for {path}", answer.status)),
-        Err(error) => Err(format!("{error} from port {port} for {path}")),
     }
 }
 
@@ -205,8 +151,7 @@ async fn watch_check(front: Arc<Front>, n: usize) {
     let Some(server) = front.servers.get(n) else { return };
     let mut bad = 0;
     loop {
-        let answer = http::get(server.service, "/ready", CHECK_INTERVAL).await;
-        bad = if answer.is_ok_and(|answer| answer.status == 200) { 0 } else { bad + 1 };
+        bad = if answers(server.service, "/ready", CHECK_INTERVAL).await { 0 } else { bad + 1 };
         if bad == 0 || bad >= CHECK_FALL {
             server.check_up.store(bad == 0, Relaxed);
         }
@@ -241,14 +186,5 @@ mod tests {
         first.receive("up 100%\n");
         first.check_up.store(false, Relaxed);
         assert!(all_to_other());
-    }
-
-    #[test]
-    fn failures_are_counted_and_the_first_are_told() {
-        let count = Count::default();
-        count.note(Ok(()));
-        (0..9).for_each(|n| count.note(Err(format!("failure {n}"))));
-        assert_eq!((count.sent(), count.failed()), (10, 9));
-        assert_eq!(count.failures().len(), FAILURES_KEPT);
     }
 }

@@ -1,7 +1,6 @@
 //! `baton demo`: runs baton on one machine with real processes, and checks whether it keeps its promises.
 
 mod haproxy;
-mod http;
 mod load;
 mod plan;
 mod prober;

@@ -9,17 +9,21 @@ use anyhow::{Context as _, bail};
 use baton_node::api::view::{GroupView, RolloutView, Transfer};
 use baton_node::balancer::program::find;
 use baton_node::exit::Exit;
+use baton_users::load::{Load, Served};
 use tokio::time::sleep;
 
 use super::Args;
-use super::load::{self, Front, Load};
+use super::load::{self, Front, Traffic};
 use super::plan::{self, Node};
 use super::prober::Prober;
 use super::processes::{Processes, said};
 use super::summary::{Summary, mib};
 use super::view::{self, View};
-use super::{haproxy, http, transfers, tree};
+use super::{haproxy, transfers, tree};
 use crate::output::Format;
+
+/// Number of failed requests whose messages are shown. The first ones tell what happened.
+const FAILURES_SHOWN: usize = 5;
 
 /// Time limits for forming the mesh, and for getting each version onto all nodes.
 const JOIN_WITHIN: Duration = Duration::from_secs(120);
@@ -246,19 +250,20 @@ impl Play<'_> {
     }
 
     async fn roll_out(&mut self) -> anyhow::Result<Summary> {
-        let prober = Prober::start(self.nodes.iter().map(|node| node.service).collect())?;
+        let prober = Prober::start(self.nodes.iter().map(|node| node.service).collect());
         self.wait_for_version(&prober, "v1").await?;
         let (front, balancer) = self.balance().await?;
-        let load = Load::start(&front, tree::asked(&self.tree("v1"))?);
-        self.wait_for_requests(&load).await?;
-        let flowing = (Instant::now(), load.count.sent());
+        let traffic = Traffic::start(&front, tree::asked(&self.tree("v1"))?).await;
+        let load = &traffic.load;
+        self.wait_for_requests(load).await?;
+        let flowing = (Instant::now(), load.requests());
         prober.look(super::tally::Tally::begin);
         sleep(CALM).await;
         self.view.say("deploying version 2");
         let staged = tokio::spawn(staged(self.nodes.clone(), Instant::now()));
         let code = self
             .deploy("v2", ROLLOUT_WITHIN, |view| {
-                prober.look(|tally| view.show(tally, &load.count));
+                prober.look(|tally| view.show(tally, &load.served()));
             })
             .await?;
         let expected = if self.args.bad { Exit::RolledBack } else { Exit::Done } as i32;
@@ -269,12 +274,14 @@ impl Play<'_> {
         sleep(CALM).await;
         staged.abort();
         let staged = staged.await.ok().flatten();
-        let sent = load.count.sent();
+        let sent = load.requests();
         let rate = (sent - flowing.1) as f64 / flowing.0.elapsed().as_secs_f64();
         let mut summary = self.summary().await?;
         summary.staged = staged;
         (summary.balancer, summary.rate, summary.sent) = (balancer, rate, sent);
-        (summary.failed, summary.failures) = (load.count.failed(), load.count.failures());
+        let Served { failed, failures, .. } = load.served();
+        (summary.failed, summary.failures) =
+            (failed, failures.into_iter().take(FAILURES_SHOWN).collect());
         prober.look(|tally| {
             (summary.rollout, summary.restart) = (tally.took(), tally.downtime());
             (summary.most_down, summary.probes) = (tally.most_down(), tally.probes());
@@ -309,7 +316,7 @@ impl Play<'_> {
         command.arg("-db").arg("-f").arg(file);
         self.processes.start(command, &dir.join("haproxy.log")).context("HAProxy")?;
         let begun = Instant::now();
-        while !http::get(self.front, "/VERSION", LOOK).await.is_ok_and(|it| it.status == 200) {
+        while !load::answers(self.front, "/VERSION", LOOK).await {
             self.check_nodes()?;
             if begun.elapsed() > JOIN_WITHIN {
                 bail!("HAProxy passes no request on");
@@ -323,9 +330,9 @@ impl Play<'_> {
     /// Waits until requests flow.
     async fn wait_for_requests(&mut self, load: &Load) -> anyhow::Result<()> {
         let begun = Instant::now();
-        while load.count.sent() < load::PER_SECOND {
+        while load.requests() < u64::from(load::PER_SECOND) {
             if begun.elapsed() > JOIN_WITHIN {
-                bail!("no requests flow: {}", load.count.failures().join("; "));
+                bail!("no requests flow: {}", load.served().failures.join("; "));
             }
             sleep(LOOK).await;
         }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use baton_node::api::client::Client;
 use baton_node::api::view::Transfer;
+use tokio::time::timeout;
 
-use super::http;
 use super::plan::Node;
 
 /// Time limit for an answer. The caller asks again later.
@@ -12,7 +13,6 @@ const WITHIN: Duration = Duration::from_secs(2);
 
 /// Returns a node's transfer of a version; `None` if the node does not report one.
 pub async fn of(node: &Node, version: &str) -> Option<Transfer> {
-    let answer = http::get_unix(&node.socket(), "/v1/transfers", WITHIN).await.ok()?;
-    let all: Vec<Transfer> = serde_json::from_slice(&answer.body).ok()?;
+    let all = timeout(WITHIN, Client::Local(node.socket()).transfers()).await.ok()?.ok()?;
     all.into_iter().find(|transfer| transfer.version.as_deref() == Some(version))
 }

@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
+use baton_users::load::Served;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::load::Count;
 use super::tally::Tally;
 use crate::output::Format;
 
@@ -59,8 +59,8 @@ impl View {
     }
 
     /// Shows the state of the services.
-    pub fn show(&mut self, tally: &Tally, count: &Count) {
-        let flow = format!("{} requests, {} failed", count.sent(), count.failed());
+    pub fn show(&mut self, tally: &Tally, count: &Served) {
+        let flow = format!("{} requests, {} failed", count.requests, count.failed);
         if let Some(bar) = &self.bar {
             bar.set_message(format!("{flow}, {} down\n{}", tally.down(), picture(tally)));
         } else if self.last_line.elapsed() >= LINE_INTERVAL {

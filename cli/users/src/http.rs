@@ -1,0 +1,93 @@
+//! Just enough HTTP/1.1. A library would hide the faults that are to be counted, such as a closed connection, by trying again.
+
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+
+pub type Connection = BufReader<TcpStream>;
+
+/// Maximum size of an answer's body, or of one of its chunks.
+const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+pub struct Answer {
+    pub status: u16,
+    pub body: Vec<u8>,
+    /// Whether the server closes the connection.
+    pub closes: bool,
+}
+
+/// Returns whether an idle connection is still open. Its end, or any byte on it, would be readable.
+pub fn is_open(stream: &TcpStream) -> bool {
+    let peek = || {
+        stream.set_nonblocking(true)?;
+        let peeked = stream.peek(&mut [0]);
+        stream.set_nonblocking(false)?;
+        peeked
+    };
+    peek().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+}
+
+/// Returns whether a connection was closed before any part of an answer came.
+pub fn is_closed(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
+}
+
+fn wrong(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
+}
+
+pub fn exchange(connection: &mut Connection, request: &[u8]) -> io::Result<Answer> {
+    connection.get_mut().write_all(request)?;
+    let mut line = String::new();
+    if connection.read_line(&mut line)? == 0 {
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed without an answer"));
+    }
+    let status = line.split(' ').nth(1).and_then(|it| it.parse().ok());
+    let status = status.ok_or_else(|| wrong("an answer without a status"))?;
+    let (mut length, mut chunked, mut closes) = (0, false, false);
+    loop {
+        line.clear();
+        if connection.read_line(&mut line)? == 0 {
+            return Err(wrong("closed within the head"));
+        }
+        let head = line.trim().to_ascii_lowercase();
+        match head.split_once(':').map(|(name, value)| (name, value.trim())) {
+            None => break,
+            Some(("content-length", value)) => {
+                length = value.parse().map_err(|_| wrong("a length that is no number"))?;
+            }
+            Some(("transfer-encoding", value)) => chunked = value == "chunked",
+            Some(("connection", value)) => closes = value == "close",
+            Some(_) => {}
+        }
+    }
+    let body = if chunked { read_chunks(connection)? } else { read(connection, length)? };
+    Ok(Answer { status, body, closes })
+}
+
+fn read(connection: &mut Connection, length: usize) -> io::Result<Vec<u8>> {
+    if length > BODY_BYTES_MAX {
+        return Err(wrong("a body that is too large"));
+    }
+    let mut body = vec![0; length];
+    connection.read_exact(&mut body).map_err(|error| match error.kind() {
+        io::ErrorKind::UnexpectedEof => wrong("closed within the body"),
+        _ => error,
+    })?;
+    Ok(body)
+}
+
+/// Reads a chunked body (RFC 9112, section 7.1). The last chunk is empty.
+fn read_chunks(connection: &mut Connection) -> io::Result<Vec<u8>> {
+    let mut body = Vec::new();
+    loop {
+        let mut line = String::new();
+        connection.read_line(&mut line)?;
+        let length = usize::from_str_radix(line.trim(), 16).map_err(|_| wrong("no chunk"))?;
+        body.extend(read(connection, length)?);
+        read(connection, "\r\n".len())?;
+        if length == 0 {
+            return Ok(body);
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! A service as its users see it: a client that counts failed requests, and a prober that sees each moment of downtime.
+//!
+//! The demo and the tests both judge baton with these. They know only addresses, and nothing of baton.
+
+mod http;
+pub mod load;
+pub mod probe;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
