@@ -8,7 +8,6 @@ pub mod caller;
 mod clock;
 pub mod config;
 pub mod connection;
-pub mod curl;
 pub mod daemon;
 pub mod deploy;
 pub mod disk;

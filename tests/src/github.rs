@@ -10,7 +10,10 @@ use serde_json::{Value, json};
 
 use crate::lab::Server;
 use crate::mesh::wait;
-use crate::programs::run;
+use crate::programs::{baton, run};
+use crate::tls_front::TlsFront;
+
+const HOST: &str = "api.github.com";
 
 /// Token that the API asks for.
 pub const TOKEN: &str = "secret-token";
@@ -26,6 +29,7 @@ pub struct Github {
     /// Address of the API, as IP and port.
     pub address: String,
     state: Arc<Mutex<State>>,
+    front: Option<TlsFront>,
 }
 
 #[derive(Default)]
@@ -69,9 +73,10 @@ impl Github {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
         socket.connect((server.address, 1)).unwrap();
         let address = socket.local_addr().unwrap().ip();
-        let this = Self::start_on(address, address);
-        server.put_file("/usr/local/bin/curl", this.curl_script());
-        server.output("chmod +x /usr/local/bin/curl");
+        let mut this = Self::start_on(address, address);
+        let front = this.front.insert(TlsFront::start(HOST, (address, 443).into(), &this.address));
+        server.put_file("/tmp/github.crt", std::fs::read_to_string(front.certificate()).unwrap());
+        server.output(&format!("cat /tmp/github.crt >>/etc/ssl/certs/ca-certificates.crt && echo {address} {HOST} >>/etc/hosts"));
         this
     }
 
@@ -80,15 +85,18 @@ impl Github {
         let downloads = serve(downloads, &state, State::download);
         state.lock().unwrap().downloads = downloads;
         let address = serve(api, &state, State::answer);
-        Self { address, state }
+        Self { address, state, front: None }
     }
 
-    /// Returns a script in place of `curl` that sends baton's requests for api.github.com to this stand-in. baton passes the
-    /// address on standard input.
-    pub fn curl_script(&self) -> String {
+    /// Returns a script in place of `baton` that reaches this stand-in as api.github.com, through a proxy.
+    pub fn baton_script(&mut self) -> String {
+        let front =
+            self.front.insert(TlsFront::start(HOST, ([127, 0, 0, 1], 0).into(), &self.address));
+        let (port, certificate) = (front.port, front.certificate());
         format!(
-            "#!/bin/sh\nsed 's|https://api.github.com/|http://{}/|' | /usr/bin/curl \"$@\"\n",
-            self.address
+            "#!/bin/sh\nunset HTTPS_PROXY NO_PROXY CURL_CA_BUNDLE\nhttps_proxy=http://127.0.0.1:{port} no_proxy=127.0.0.0/8 SSL_CERT_FILE={} exec {} \"$@\"\n",
+            certificate.display(),
+            baton().display()
         )
     }
 
@@ -238,10 +246,12 @@ impl State {
         ("201 Created".to_owned(), json!({ "id": 7 }).to_string().into_bytes())
     }
 
-    /// Answers a request to the second host.
+    /// Answers a request to the second host, which first redirects to itself.
     fn download(&mut self, request: &Request) -> Answer {
         self.downloaded.push(request.head.clone());
-        let id: usize = request.path.trim_start_matches('/').parse().unwrap();
-        ("200 OK".to_owned(), self.files[id].clone())
+        match request.path.strip_prefix("/stored/") {
+            Some(id) => ("200 OK".to_owned(), self.files[id.parse::<usize>().unwrap()].clone()),
+            None => (format!("302 Found\r\nlocation: /stored{}", request.path), Vec::new()),
+        }
     }
 }

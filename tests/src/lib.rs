@@ -50,6 +50,7 @@ pub mod second_opinion;
 pub mod shaped;
 pub mod skip;
 pub mod soak;
+pub mod tls_front;
 pub mod trial;
 pub mod upkeep;
 pub mod users;

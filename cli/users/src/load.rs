@@ -215,6 +215,7 @@ impl Shared {
     }
 
     fn perform(&self, request: &Request) -> Result<(), String> {
+        let begun = Instant::now();
         let kept = if request.keep { self.take_kept() } else { None };
         let is_kept = kept.is_some();
         let mut connection = match kept {
@@ -235,6 +236,9 @@ impl Shared {
             if kept.len() < KEPT_MAX {
                 kept.push(connection);
             }
+        }
+        if begun.elapsed() > WITHIN {
+            return Err(format!("no whole answer within {WITHIN:?}"));
         }
         request.check(&answer)
     }

@@ -42,8 +42,17 @@ pub fn ask(address: SocketAddr, path: &str, within: Duration) -> Result<String, 
             return Err(format!("no answer within {within:?}"));
         }
     }
-    let answer = String::from_utf8_lossy(&answer);
+    body_of(&String::from_utf8_lossy(&answer))
+}
+
+fn body_of(answer: &str) -> Result<String, String> {
     let (head, body) = answer.split_once("\r\n\r\n").ok_or("no whole answer")?;
+    let length = |line: &str| {
+        line.to_lowercase().strip_prefix("content-length:")?.trim().parse::<usize>().ok()
+    };
+    if head.lines().find_map(length).is_some_and(|length| body.len() < length) {
+        return Err("no whole answer".to_owned());
+    }
     match head.split(' ').nth(1).unwrap_or_default() {
         "200" => Ok(body.to_owned()),
         status => Err(format!("{status} {:.80}", body.trim())),
@@ -100,6 +109,12 @@ impl Drop for Prober {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cut_answer_is_none() {
+        assert_eq!(body_of("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nv1").unwrap(), "v1");
+        assert!(body_of("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nv").is_err());
+    }
 
     #[test]
     fn an_answer_that_only_trickles_is_too_late() {

@@ -14,8 +14,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::config::{GateCheck, GateConfig};
-use crate::curl::CurlOptions;
-use crate::host::program;
+use crate::host::{http_client, program};
 use crate::service::command;
 
 /// Exit code of a command that has found nothing for or against the release: `EX_TEMPFAIL` of `sysexits.h`.
@@ -129,13 +128,10 @@ async fn run(words: &[String], subject: &Subject) -> GateResult {
 }
 
 async fn get(address: &str) -> GateResult {
-    let options = CurlOptions::default().with("url", address).with_flag("globoff");
-    let options = options.with("output", "/dev/null").with("write-out", "%{http_code}");
-    // The address may contain a password, and the result is public.
-    match options.answer().await {
-        Ok(status) if status.starts_with('2') => {
-            GateResult::Passed { finding: format!("status {status}") }
-        }
+    let answer =
+        async { http_client::client()?.get(address).send().await.map_err(http_client::reason) };
+    match answer.await.map(|answer| answer.status().as_u16()) {
+        Ok(status @ 200..300) => GateResult::Passed { finding: format!("status {status}") },
         Ok(status) => GateResult::Failed { finding: format!("status {status}") },
         Err(error) => GateResult::Inconclusive { reason: format!("no answer: {error}") },
     }

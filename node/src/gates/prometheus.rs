@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{Server, Subject};
 use crate::config::PrometheusCheck;
-use crate::curl::CurlOptions;
+use crate::host::http_client;
 
 /// Asks the server, and judges its answers.
 pub(super) async fn measure(check: &PrometheusCheck, subject: &Subject) -> GateResult {
@@ -67,10 +67,11 @@ fn escaped(text: &str) -> String {
 }
 
 async fn number(server: &str, query: &str) -> Result<f64, String> {
-    let options = CurlOptions::default().with("url", &format!("{server}/api/v1/query"));
-    let answer = options.with("data-urlencode", &format!("query={query}")).answer().await;
-    // The address may contain a password, and the reason is public.
-    read(&answer.map_err(|error| format!("Prometheus does not answer: {error}"))?)
+    let request =
+        http_client::client()?.post(format!("{server}/api/v1/query")).form(&[("query", query)]);
+    let answer =
+        async { http_client::text(request.send().await.map_err(http_client::reason)?).await };
+    read(&answer.await.map_err(|error| format!("Prometheus does not answer: {error}"))?)
 }
 
 /// Answer of the API. Only the fields that are needed.

@@ -2,6 +2,7 @@
 
 pub mod engine;
 pub mod file;
+pub(crate) mod http_client;
 pub mod paths;
 pub(crate) mod private;
 pub(crate) mod program;

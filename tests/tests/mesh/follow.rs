@@ -245,7 +245,7 @@ fn pack(mesh: &Mesh, version: &str, mode: &str) -> PathBuf {
 #[test]
 fn an_asset_of_a_release_is_deployed_and_only_the_api_gets_the_token() {
     let mesh = Mesh::start(2, "1");
-    let api = Github::start();
+    let mut api = Github::start();
     let missing = deploy_asset(&mesh, &api, "#v1", &["--asset", "shop.zip"]).code(2).stderr;
     assert!(missing.contains("acme/shop has no releases"), "{missing}");
     api.publish("v1", COMMIT);
@@ -264,7 +264,7 @@ fn an_asset_of_a_release_is_deployed_and_only_the_api_gets_the_token() {
     assert_eq!(releases[0]["origin"]["author"], "Ann");
 
     let downloads = api.downloaded();
-    assert_eq!(downloads.len(), 2);
+    assert_eq!(downloads.len(), 4, "each download is redirected once more");
     assert!(downloads.iter().all(|head| !head.contains(TOKEN)), "{downloads:?}");
 
     let missing = deploy_asset(&mesh, &api, "#v9", &["--asset", "shop.zip"]).code(2).stderr;
@@ -273,7 +273,7 @@ fn an_asset_of_a_release_is_deployed_and_only_the_api_gets_the_token() {
     assert!(missing.contains("no asset shop.zip, only shop-2.tar.gz"), "{missing}");
 
     // A public repository on github.com needs no options.
-    mesh.put_program("curl", &api.curl_script());
+    mesh.put_program("baton", &api.baton_script());
     let archive = mesh.dir().join("shop.tar.gz");
     std::fs::rename(pack(&mesh, "42", ""), &archive).unwrap();
     api.publish("v42", COMMIT);

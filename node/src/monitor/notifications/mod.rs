@@ -2,8 +2,9 @@
 //!
 //! Each destination gets its events in order. The leader lets one of the nodes with the same destination send each event.
 //!
-//! * `message`: an event as JSON and as an e-mail; `send`: one attempt to deliver it
+//! * `message`: an event as JSON and as an e-mail; `send`, `mail`: one attempt to deliver it
 
+mod mail;
 mod message;
 mod send;
 

@@ -1,15 +1,12 @@
 //! Single attempt to deliver a message.
 
-use std::fs::File;
-use std::io::Write as _;
-use std::os::fd::AsRawFd as _;
-
-use rustix::fs::{MemfdFlags, memfd_create};
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use tokio::process::Command;
 
+use super::mail;
 use super::message::Message;
-use crate::config::{Channel, EmailConfig, WebhookFormat};
-use crate::curl::CurlOptions;
+use crate::config::{Channel, WebhookFormat};
+use crate::host::http_client;
 use crate::service::command;
 use crate::service::secrets::Secrets;
 
@@ -19,7 +16,7 @@ pub(super) async fn send(channel: &Channel, message: &Message<'_>) -> Result<(),
         Channel::Webhook { address, format, headers } => {
             post(address, *format, headers, message).await
         }
-        Channel::Email(config) => mail(config, message).await,
+        Channel::Email(config) => mail::send(config, message).await,
         Channel::Command(words) => run(words, message).await,
     }
 }
@@ -30,41 +27,23 @@ async fn post(
     headers: &[String],
     message: &Message<'_>,
 ) -> Result<(), String> {
-    let options = CurlOptions::default()
-        .with("url", address)
-        .with_flag("globoff")
-        .with("header", "Content-Type: application/json")
-        .with("data-raw", &message.json(format).to_string())
-        .with("output", "/dev/null")
-        .with("write-out", "%{http_code}");
-    let options = headers.iter().fold(options, |options, header| options.with("header", header));
-    // curl takes a redirect for a success, although nothing was delivered.
-    let status = options.answer().await?;
-    status
-        .starts_with('2')
-        .then_some(())
-        .ok_or_else(|| format!("the server answers with status {status}"))
-}
-
-async fn mail(config: &EmailConfig, message: &Message<'_>) -> Result<(), String> {
-    // The standard input of curl has the password, so the text comes from a file. That file is in memory, as the disk may be full.
-    let file = memfd_create("e-mail", MemfdFlags::CLOEXEC)
-        .map(File::from)
-        .map_err(|error| error.to_string())?;
-    (&file).write_all(message.email(config).as_bytes()).map_err(|error| error.to_string())?;
-    let mut options = CurlOptions::default()
-        .with("url", &config.server)
-        .with("mail-from", &config.from)
-        .with("upload-file", &format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
-    options = config.to.iter().fold(options, |options, to| options.with("mail-rcpt", to));
-    if let Some((user, path)) = &config.login {
-        let password = std::fs::read_to_string(path)
-            .map_err(|error| format!("{}: {error}", path.display()))?;
-        // A password never goes over a connection without TLS.
-        options =
-            options.with("user", &format!("{user}:{}", password.trim_end())).with_flag("ssl-reqd");
+    let mut fields = HeaderMap::new();
+    for header in headers {
+        // The value may be a secret, so the error does not quote it.
+        let field = header.split_once(':').and_then(|(name, value)| {
+            Some((name.trim().parse::<HeaderName>().ok()?, value.trim().parse().ok()?))
+        });
+        let (name, value) = field.ok_or("one of the headers is not NAME: VALUE")?;
+        fields.append(name, value);
     }
-    options.answer().await.map(drop)
+    fields.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
+    let request =
+        http_client::client()?.post(address).headers(fields).body(message.json(format).to_string());
+    // A redirect counts as a failure, because nothing was delivered.
+    match request.send().await.map_err(http_client::reason)?.status().as_u16() {
+        200..300 => Ok(()),
+        status => Err(format!("the server answers with status {status}")),
+    }
 }
 
 async fn run(words: &[String], message: &Message<'_>) -> Result<(), String> {

@@ -1,6 +1,9 @@
 //! Reasons why GitHub's API does not do what it is asked.
 
 use std::fmt;
+use std::time::Duration;
+
+use reqwest::header::HeaderMap;
 
 use crate::api::view::local_time;
 use crate::exit::Failed;
@@ -19,31 +22,43 @@ pub enum GithubError {
     RateLimited(Option<u64>),
     /// The answer cannot be written to the disk.
     NotWritten(String),
+    /// GitHub answers with another status of failure.
+    Status(u16),
     /// Anything else, such as a lost connection.
     Failed(String),
 }
 
 impl GithubError {
-    /// Returns the reason that the headers of an answer give. `why` is the message of curl.
-    pub(super) fn of(headers: &str, why: &str) -> Self {
-        let status = headers.split(' ').nth(1).and_then(|status| status.parse().ok());
+    /// Returns the time after which the same request may succeed; `None` if waiting does not help.
+    pub(super) fn passes_after(&self) -> Option<Duration> {
+        match self {
+            Self::Failed(_) | Self::RateLimited(None) | Self::Status(408 | 500..) => {
+                Some(Duration::ZERO)
+            }
+            Self::RateLimited(Some(until)) => {
+                Some(Duration::from_secs(until.saturating_sub(since_1970().as_secs())))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the reason that an answer with this status gives.
+    pub(super) fn of(status: u16, headers: &HeaderMap) -> Self {
         match (status, answers_again(headers)) {
-            (Some(404), _) => Self::NotFound,
-            (Some(401), _) => Self::WrongToken,
-            (Some(403 | 429), Some(until)) => Self::RateLimited(Some(until)),
-            (Some(429), None) => Self::RateLimited(None),
-            (Some(403), None) => Self::Forbidden,
-            _ => Self::Failed(why.to_owned()),
+            (404, _) => Self::NotFound,
+            (401, _) => Self::WrongToken,
+            (403 | 429, Some(until)) => Self::RateLimited(Some(until)),
+            (429, None) => Self::RateLimited(None),
+            (403, None) => Self::Forbidden,
+            _ => Self::Status(status),
         }
     }
 }
 
 /// Returns the time from which GitHub answers again, if the limit of requests is reached.
-fn answers_again(headers: &str) -> Option<u64> {
-    let number = |wanted: &str| -> Option<u64> {
-        let mut fields = headers.lines().filter_map(|line| line.split_once(':'));
-        fields.find(|(name, _)| name.eq_ignore_ascii_case(wanted))?.1.trim().parse().ok()
-    };
+fn answers_again(headers: &HeaderMap) -> Option<u64> {
+    let number =
+        |wanted: &str| -> Option<u64> { headers.get(wanted)?.to_str().ok()?.trim().parse().ok() };
     match number("x-ratelimit-remaining") {
         Some(0) => number("x-ratelimit-reset"),
         _ => number("retry-after").map(|seconds| since_1970().as_secs().saturating_add(seconds)),
@@ -71,6 +86,7 @@ impl fmt::Display for GithubError {
             Self::NotWritten(why) => {
                 write!(f, "the download cannot be written, as on a full disk: {why}")
             }
+            Self::Status(status) => write!(f, "GitHub answers with status {status}"),
             Self::Failed(why) => write!(f, "no answer from GitHub: {why}"),
         }
     }
@@ -82,9 +98,10 @@ impl From<GithubError> for Failed {
             GithubError::NotFound | GithubError::WrongToken | GithubError::Forbidden => {
                 Self::refused(error)
             }
-            GithubError::RateLimited(_) | GithubError::NotWritten(_) | GithubError::Failed(_) => {
-                Self::error(error)
-            }
+            GithubError::RateLimited(_)
+            | GithubError::NotWritten(_)
+            | GithubError::Status(_)
+            | GithubError::Failed(_) => Self::error(error),
         }
     }
 }
@@ -95,14 +112,23 @@ mod tests {
 
     #[test]
     fn only_a_used_up_limit_makes_people_wait() {
-        let limited =
-            "HTTP/2 403 \r\nX-RateLimit-Remaining: 0\r\nx-ratelimit-reset: 1700000000\r\n";
-        let error = GithubError::of(limited, "403");
-        assert_eq!(error, GithubError::RateLimited(Some(1_700_000_000)));
-        let forbidden = "HTTP/2 403 \r\nx-ratelimit-remaining: 59\r\nx-ratelimit-reset: 17\r\n";
-        assert_eq!(GithubError::of(forbidden, "403"), GithubError::Forbidden);
-        assert_eq!(GithubError::of("HTTP/2 404 \r\n", "404"), GithubError::NotFound);
-        let unreachable = GithubError::of("", "curl: (6) Could not resolve host");
-        assert!(unreachable.to_string().ends_with("Could not resolve host"));
+        let limit = |remaining: &str| {
+            let fields =
+                [("X-RateLimit-Remaining", remaining), ("x-ratelimit-reset", "1700000000")];
+            HeaderMap::from_iter(
+                fields.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())),
+            )
+        };
+        assert_eq!(
+            GithubError::of(403, &limit("0")),
+            GithubError::RateLimited(Some(1_700_000_000))
+        );
+        assert_eq!(GithubError::of(403, &limit("59")), GithubError::Forbidden);
+        assert_eq!(GithubError::of(404, &limit("59")), GithubError::NotFound);
+        assert_eq!(GithubError::of(502, &limit("59")).passes_after(), Some(Duration::ZERO));
+        assert_eq!(GithubError::of(422, &limit("59")).passes_after(), None);
+        let later = HeaderMap::from_iter([(reqwest::header::RETRY_AFTER, 50.into())]);
+        let pause = GithubError::of(429, &later).passes_after().unwrap();
+        assert!((40..=50).contains(&pause.as_secs()), "{pause:?}");
     }
 }

@@ -1,8 +1,8 @@
 //! Client for GitHub's API.
 
-mod curl;
 mod error;
 pub mod release;
+mod request;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::git::Repository;
 use crate::exit::Failed;
 use crate::wall_clock::since_1970;
-use curl::Request;
+use request::Request;
 
 pub use error::GithubError;
 
@@ -85,13 +85,13 @@ impl Github {
         &self,
         path: &str,
         to: &Path,
-        progress: &mut dyn FnMut(u64),
+        progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<(), GithubError> {
         self.request(path, FILE).download(to, progress)
     }
 
-    fn request(&self, path: &str, accept: &str) -> Request {
-        Request::new(&self.url(path), self.token.as_deref(), accept)
+    fn request<'a>(&'a self, path: &str, accept: &'a str) -> Request<'a> {
+        Request { url: self.url(path), token: self.token.as_deref(), accept }
     }
 
     fn url(&self, path: &str) -> String {
@@ -111,7 +111,7 @@ pub fn read_token(path: &Path) -> Result<String, Failed> {
     let refused = |why: &str| Failed::refused(format!("{}: {why}", path.display()));
     let text = std::fs::read_to_string(path).map_err(|error| refused(&error.to_string()))?;
     let token = text.trim();
-    // Another file, such as a private key, must not reach the options of curl: its errors would show a part of it.
+    // Another file, such as a private key, must not be sent to GitHub.
     let is_token = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
     is_token.then(|| token.to_owned()).ok_or_else(|| refused("the file must hold only a token"))
 }

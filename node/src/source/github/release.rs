@@ -103,7 +103,7 @@ impl Github {
         &self,
         asset: &Asset,
         to: &Path,
-        progress: &mut dyn FnMut(u64),
+        progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<(), GithubError> {
         self.download(&format!("releases/assets/{}", asset.id), to, progress)
     }

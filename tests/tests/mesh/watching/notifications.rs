@@ -8,6 +8,7 @@ use baton_tests::ports::free_port;
 use baton_tests::programs::{baton, run};
 use baton_tests::receiver::Receiver;
 use baton_tests::skip::skip;
+use baton_tests::tls_front::make_certificate;
 
 const NOTIFICATIONS: &str = include_str!("../../../../docs/guide/notifications.md");
 
@@ -44,9 +45,8 @@ fn start_mail_server(mesh: &Mesh, port: u16) -> Option<MailServer> {
         skip("python3-aiosmtpd or openssl is not installed");
         return None;
     }
-    let certificate =
-        "openssl req -x509 -newkey ed25519 -nodes -subj /CN=localhost -keyout key -out certificate";
-    run(&mut mesh.shell(0, &format!("{certificate} && echo sesame >password"))).code(0);
+    make_certificate("localhost", mesh.dir());
+    std::fs::write(mesh.dir().join("password"), "sesame\n").unwrap();
     let inbox = std::fs::File::create(mesh.dir().join("inbox")).unwrap();
     let mut server = Command::new("/usr/bin/python3");
     server.args(["-c", MAIL_SERVER, &port.to_string()]).current_dir(mesh.dir());

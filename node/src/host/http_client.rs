@@ -1,0 +1,135 @@
+//! Requests to the servers of others, with the proxies and the certificates of this machine.
+
+use std::error::Error;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use reqwest::redirect::Policy;
+use reqwest::{Client, ClientBuilder, NoProxy, Proxy, Response};
+use rustls::pki_types::CertificateDer;
+use rustls::{ClientConfig, RootCertStore};
+
+/// Bytes of an answer that are read.
+const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// Time limit for a connection, with its handshake.
+const CONNECTED_WITHIN: Duration = Duration::from_secs(10);
+
+/// Directory of the system's certificates. A file that a variable names adds to them.
+const CERTIFICATES: &str = "/etc/ssl/certs";
+
+/// Returns the first of these variables of the environment that is not empty.
+fn variable(names: &[&str]) -> Option<String> {
+    names.iter().filter_map(|name| std::env::var(name).ok()).find(|value| !value.is_empty())
+}
+
+/// Returns the proxies of the environment, by the rules of curl: lower case comes first, and `HTTP_PROXY` does not count.
+fn proxies() -> Result<Vec<Proxy>, reqwest::Error> {
+    let exceptions = variable(&["no_proxy", "NO_PROXY"]).unwrap_or_default();
+    if exceptions.trim() == "*" {
+        return Ok(Vec::new());
+    }
+    let proxies = [
+        variable(&["http_proxy"]).map(Proxy::http),
+        variable(&["https_proxy", "HTTPS_PROXY"]).map(Proxy::https),
+        variable(&["all_proxy", "ALL_PROXY"]).map(Proxy::all),
+    ];
+    proxies
+        .into_iter()
+        .flatten()
+        .map(|proxy| Ok(proxy?.no_proxy(NoProxy::from_string(&exceptions))))
+        .collect()
+}
+
+/// Returns the certificates that this machine trusts. They are read each time, so that a new one needs no restart of the daemon.
+pub(crate) fn trusted_certificates() -> Vec<CertificateDer<'static>> {
+    let found = match variable(&["CURL_CA_BUNDLE", "SSL_CERT_FILE"]) {
+        Some(file) => {
+            let directory = variable(&["SSL_CERT_DIR"]).unwrap_or_else(|| CERTIFICATES.to_owned());
+            let directory = Some(Path::new(&directory)).filter(|it| it.is_dir());
+            rustls_native_certs::load_certs_from_paths(Some(Path::new(&file)), directory)
+        }
+        None => rustls_native_certs::load_native_certs(),
+    };
+    found
+        .errors
+        .iter()
+        .for_each(|error| tracing::warn!(%error, "cannot read trusted certificates"));
+    found.certs
+}
+
+/// Returns the settings of a client that follows no redirect. It obeys `https_proxy`, `http_proxy` and `no_proxy`.
+pub(crate) fn builder() -> Result<ClientBuilder, String> {
+    // Without any certificates, plain HTTP must still work.
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(trusted_certificates());
+    let tls =
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+    let proxies =
+        proxies().map_err(|error| format!("the address of the proxy: {}", reason(error)))?;
+    Ok(proxies
+        .into_iter()
+        .fold(Client::builder().no_proxy(), ClientBuilder::proxy)
+        .tls_backend_preconfigured(tls.with_root_certificates(roots).with_no_client_auth())
+        .user_agent("baton")
+        .redirect(Policy::none())
+        .connect_timeout(CONNECTED_WITHIN))
+}
+
+/// Returns a client with the settings of [`builder`].
+pub(crate) fn client() -> Result<Client, String> {
+    builder()?.build().map_err(reason)
+}
+
+/// Reads the body of an answer.
+pub(crate) async fn text(mut answer: Response) -> Result<String, String> {
+    let mut body = Vec::new();
+    while let Some(piece) = answer.chunk().await.map_err(reason)? {
+        body.extend(piece);
+        if body.len() > ANSWER_BYTES_MAX {
+            return Err(format!("the answer has more than {ANSWER_BYTES_MAX} bytes"));
+        }
+    }
+    Ok(String::from_utf8_lossy(&body).into_owned())
+}
+
+/// Says why a request has failed. Of its address, this names only the host: the rest may be a secret, and the reason is public.
+pub(crate) fn reason(error: reqwest::Error) -> String {
+    let host = error.url().and_then(|url| url.host_str()).map(|host| format!("{host}: "));
+    format!("{}{}", host.unwrap_or_default(), cause(&error.without_url()))
+}
+
+/// Returns the innermost cause of an error, with advice if it is about a certificate.
+pub(crate) fn cause(mut error: &dyn Error) -> String {
+    while let Some(next) = error.source() {
+        error = next;
+    }
+    match error.to_string() {
+        text if text.contains("UnknownIssuer") => {
+            format!(
+                "{text}. Install ca-certificates; add a private authority with update-ca-certificates"
+            )
+        }
+        text if text.contains("CaUsedAsEndEntity") => {
+            format!(
+                "{text}. A self-signed certificate needs CA:FALSE, and the host in subjectAltName"
+            )
+        }
+        text => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_failure_names_the_host_and_the_cause_but_no_secret_of_the_address() {
+        let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let client = builder().unwrap().no_proxy().build().unwrap();
+        let failed = client.get(format!("http://user:sesame@{nobody}/hooks/XXXX")).send().await;
+        assert_eq!(reason(failed.unwrap_err()), "127.0.0.1: Connection refused (os error 111)");
+    }
+}
