@@ -112,6 +112,10 @@ pub enum Mutant {
     RiseWhileBehind,
     /// A daemon applies each entry by the rules of its own level, and not by those of the mesh's.
     NewRulesForOldEntry,
+    /// At a shutdown, a service stops before its balancer has had the time to ask the agent.
+    ShutdownUnseen,
+    /// At a shutdown, a service stops although requests wait for their answers.
+    ShutdownCutsRequests,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no
     /// bug to detect, but a lie that must do no harm.
     AuthorsUnchecked,

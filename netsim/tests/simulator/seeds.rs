@@ -108,6 +108,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::NewFormTooEarly
         | Mutant::RiseWhileBehind
         | Mutant::NewRulesForOldEntry
+        | Mutant::ShutdownUnseen
+        | Mutant::ShutdownCutsRequests
         | Mutant::VoterIdReused => 10,
         // A third of all seeds catch the first one, and by chance none of the first thirteen.
         Mutant::PermitExpires

@@ -6,6 +6,7 @@
 //! * [`desired_state`]: the part of the log for this node; [`report`]: this node's evidence for the leader
 //! * [`maintenance`]: work of people on this server; [`task`]: commands of a release; `begin`: the first step of both
 //! * [`balancer`]: traffic that load balancers send to a service; [`gates`]: checks that a release must pass
+//! * [`shutdown`]: the drain when the machine shuts down
 
 pub mod balancer;
 mod begin;
@@ -18,6 +19,7 @@ pub mod releases;
 pub mod report;
 pub mod retention;
 pub mod service;
+pub mod shutdown;
 pub mod task;
 #[cfg(test)]
 mod tests;
