@@ -116,6 +116,8 @@ pub enum Mutant {
     ShutdownUnseen,
     /// At a shutdown, a service stops although requests wait for their answers.
     ShutdownCutsRequests,
+    /// Probes on a shared socket are believed while the other instance still answers them.
+    WarmUpIgnored,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no
     /// bug to detect, but a lie that must do no harm.
     AuthorsUnchecked,

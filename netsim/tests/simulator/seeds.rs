@@ -91,6 +91,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::StepBeforePersist
         | Mutant::AnswerBeforeCommit
         | Mutant::CloseUnproven
+        | Mutant::WarmUpIgnored
         | Mutant::OldIncarnation => 2,
         Mutant::SilenceIsConsent
         | Mutant::CapOverLiveOnly

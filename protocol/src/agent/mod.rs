@@ -6,7 +6,8 @@
 //! * [`desired_state`]: the part of the log for this node; [`report`]: this node's evidence for the leader
 //! * [`maintenance`]: work of people on this server; [`task`]: commands of a release; `begin`: the first step of both
 //! * [`balancer`]: traffic that load balancers send to a service; [`gates`]: checks that a release must pass
-//! * [`shutdown`]: the drain when the machine shuts down
+//! * [`shutdown`]: the drain when the machine shuts down; [`warm_up`]: when probes on a shared socket count. The runtime of each
+//!   instance drives these two itself
 
 pub mod balancer;
 mod begin;
@@ -23,6 +24,7 @@ pub mod shutdown;
 pub mod task;
 #[cfg(test)]
 mod tests;
+pub mod warm_up;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
