@@ -17,6 +17,7 @@ pub mod disk;
 pub mod failpoint;
 pub mod first_format;
 pub mod fleet;
+pub mod follow;
 #[cfg(test)]
 mod golden;
 pub mod gossip;

@@ -118,6 +118,10 @@ pub enum Mutant {
     ShutdownCutsRequests,
     /// Probes on a shared socket are believed while the other instance still answers them.
     WarmUpIgnored,
+    /// A follower never tries a refused push again.
+    RefusalFinal,
+    /// A follower deploys a push that the group of `--after` does not run yet.
+    AfterIgnored,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no
     /// bug to detect, but a lie that must do no harm.
     AuthorsUnchecked,

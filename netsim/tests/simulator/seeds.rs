@@ -92,6 +92,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::AnswerBeforeCommit
         | Mutant::CloseUnproven
         | Mutant::WarmUpIgnored
+        | Mutant::RefusalFinal
+        | Mutant::AfterIgnored
         | Mutant::OldIncarnation => 2,
         Mutant::SilenceIsConsent
         | Mutant::CapOverLiveOnly

@@ -1,0 +1,178 @@
+//! Tests of a follower's decisions and messages.
+
+use super::*;
+
+const IDLE: Step = Step::Wait { reason: None };
+
+fn at(seconds: u64) -> Instant {
+    Instant::from_micros(seconds * 1_000_000)
+}
+
+fn follower() -> Follower {
+    Follower::new("web".parse().unwrap(), None)
+}
+
+fn push(commit: &str) -> Target {
+    Target::Push { commit: commit.to_owned() }
+}
+
+fn rollout(commit: &str, phase: Phase) -> PastRollout {
+    let (version, commit) = (commit.to_owned(), Some(commit.to_owned()));
+    PastRollout { version, commit, phase, reason: None }
+}
+
+fn facts(latest: &str, past: &[PastRollout]) -> Facts {
+    Facts { latest: Some(push(latest)), ..Facts::new(past.to_vec()) }
+}
+
+fn report(commit: &str, verdict: Verdict, why: &str) -> Report {
+    Report { target: push(commit), verdict, why: why.to_owned() }
+}
+
+/// Lets the follower deploy a commit that it must consider due.
+fn attempt(follower: &mut Follower, now: u64, commit: &str, outcome: Outcome) -> Option<Report> {
+    assert_eq!(follower.next(at(now), &facts(commit, &[])), Step::Deploy(push(commit)));
+    let attempt = follower.begin_attempt(push(commit));
+    follower.end_attempt(at(now), attempt, outcome)
+}
+
+fn refused(took: u64) -> Outcome {
+    Outcome::Refused { reason: "the disk is full".to_owned(), took: Duration::from_secs(took) }
+}
+
+#[test]
+fn a_push_is_deployed_and_its_result_reported_once_before_the_source_is_read() {
+    let mut follower = follower();
+    assert_eq!(follower.next(at(0), &Facts::new(Vec::new())), Step::ReadSource);
+    assert_eq!(attempt(&mut follower, 0, "a", Outcome::UnderWay), None);
+    assert_eq!(follower.latest(), Some(&push("a")));
+    let open = Facts::new(vec![rollout("a", Phase::UnderWay)]);
+    assert_eq!(follower.next(at(2), &open), Step::AwaitRollout { reason: None });
+    let done = Facts::new(vec![rollout("a", Phase::Done)]);
+    let success = report("a", Verdict::Success, "web runs a");
+    assert_eq!(follower.next(at(4), &done), Step::Conclude(Some(success)));
+    assert_eq!(follower.next(at(4), &done), Step::ReadSource);
+    assert_eq!(follower.next(at(4), &facts("a", &done.past)), IDLE);
+    assert_eq!(follower.next(at(6), &facts("b", &done.past)), Step::Deploy(push("b")));
+}
+
+#[test]
+fn a_restarted_follower_reports_a_past_rollout_and_does_not_repeat_it() {
+    let because = |reason: &str, it| PastRollout { reason: Some(reason.to_owned()), ..it };
+    let past = [
+        rollout("e", Phase::Done),
+        because("web1 is not ready", rollout("d", Phase::RolledBack)),
+        rollout("c", Phase::Aborted),
+        because("after the task migrate had failed", rollout("b", Phase::Aborted)),
+        rollout("a", Phase::Done),
+    ];
+    let before = "a was deployed before; to return to it: baton rollout rollback -g web --to a";
+    for (commit, verdict, why) in [
+        ("e", Verdict::Success, "web runs e"),
+        ("d", Verdict::Failure, "rolled back: web1 is not ready"),
+        ("c", Verdict::Error, "stopped by a person"),
+        ("b", Verdict::Error, "stopped by a person after the task migrate had failed"),
+        ("a", Verdict::Success, before),
+    ] {
+        let (mut follower, facts) = (follower(), facts(commit, &past));
+        assert_eq!(follower.next(at(0), &facts), Step::Report(report(commit, verdict, why)));
+        assert_eq!(follower.next(at(0), &facts), IDLE);
+    }
+}
+
+#[test]
+fn a_paused_rollout_names_the_order_that_lets_later_pushes_through() {
+    for (back, order) in [(false, "abort"), (true, "resume")] {
+        let reason = Some("web1 has failed\nits last lines".to_owned());
+        let paused = PastRollout { reason, ..rollout("a", Phase::Paused { back }) };
+        let reason = Some(format!(
+            "later pushes wait, because the rollout of a is paused: web1 has failed. To let them through: baton rollout {order} -g web"
+        ));
+        assert_eq!(follower().next(at(0), &facts("b", &[paused])), Step::AwaitRollout { reason });
+    }
+}
+
+#[test]
+fn a_push_waits_until_the_last_rollout_of_the_first_group_has_completed_it() {
+    let first: GroupName = "staging".parse().unwrap();
+    let mut follower = Follower::new("web".parse().unwrap(), Some(first.clone()));
+    assert_eq!(follower.next(at(0), &facts("a", &[])), Step::ReadFirst(first));
+    let mut next = |past: &[PastRollout]| {
+        follower.next(at(0), &Facts { past_of_first: Some(past.to_vec()), ..facts("a", &[]) })
+    };
+    let waits = Step::Wait { reason: Some("commit a waits until staging runs it".to_owned()) };
+    assert_eq!(next(&[]), waits);
+    assert_eq!(next(&[rollout("a", Phase::UnderWay)]), waits);
+    assert_eq!(next(&[rollout("a", Phase::RolledBack)]), waits);
+    assert_eq!(next(&[rollout("b", Phase::Done), rollout("a", Phase::Done)]), waits);
+    assert_eq!(next(&[rollout("a", Phase::Done)]), Step::Deploy(push("a")));
+}
+
+#[test]
+fn a_refused_push_is_reported_once_and_tried_after_pauses_that_double_up_to_an_hour() {
+    let (mut follower, mut now) = (follower(), 0);
+    for pause in [2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048, 3600, 3600] {
+        let first = (now == 0).then(|| report("a", Verdict::Error, "the disk is full"));
+        assert_eq!(attempt(&mut follower, now, "a", refused(0)), first);
+        now += pause;
+        assert_eq!(follower.next(at(now - 1), &facts("a", &[])), IDLE);
+    }
+    assert_eq!(follower.refusal().unwrap(), "commit a: the disk is full");
+}
+
+#[test]
+fn the_pause_after_a_refusal_is_as_long_as_the_attempt_at_least() {
+    let mut follower = follower();
+    attempt(&mut follower, 0, "a", refused(300));
+    assert_eq!(follower.next(at(299), &facts("a", &[])), IDLE);
+    attempt(&mut follower, 300, "a", refused(1));
+    assert_eq!(follower.next(at(899), &facts("a", &[])), IDLE);
+}
+
+#[test]
+fn a_new_push_does_not_wait_for_the_pause_of_a_refused_one() {
+    let mut follower = follower();
+    attempt(&mut follower, 0, "a", refused(300));
+    assert_eq!(follower.next(at(1), &facts("b", &[])), Step::Deploy(push("b")));
+    assert_eq!(follower.refusal(), None);
+    assert!(attempt(&mut follower, 1, "b", refused(0)).is_some());
+    assert_eq!(follower.next(at(3), &facts("b", &[])), Step::Deploy(push("b")));
+}
+
+#[test]
+fn a_refusal_ends_when_another_server_has_deployed_the_push() {
+    let mut follower = follower();
+    attempt(&mut follower, 0, "a", refused(300));
+    let step = follower.next(at(9), &facts("a", &[rollout("a", Phase::Done)]));
+    assert_eq!(step, Step::Report(report("a", Verdict::Success, "web runs a")));
+    assert_eq!(follower.refusal(), None);
+}
+
+#[test]
+fn a_push_is_deployed_if_the_faster_follower_never_began_its_rollout() {
+    let mut follower = follower();
+    attempt(&mut follower, 0, "a", Outcome::UnderWay);
+    assert_eq!(follower.next(at(2), &facts("a", &[])), Step::Conclude(None));
+    assert_eq!(follower.next(at(2), &facts("a", &[])), Step::Deploy(push("a")));
+}
+
+#[test]
+fn a_dropped_attempt_is_repeated_at_the_next_check() {
+    let mut follower = follower();
+    attempt(&mut follower, 0, "a", refused(0));
+    drop(follower.begin_attempt(push("a")));
+    assert_eq!(follower.refusal(), None);
+    assert!(attempt(&mut follower, 2, "a", refused(0)).is_some());
+}
+
+#[test]
+fn a_push_is_known_by_its_commit_and_a_release_by_its_version() {
+    assert!(push("a").is("1.0", Some("a")));
+    assert!(!push("a").is("a", None));
+    let (tag, version) = ("v1.0".to_owned(), "1.0".parse().unwrap());
+    let release = Target::Release { tag, version, commit: "a".to_owned() };
+    assert!(release.is("1.0", None));
+    assert!(!release.is("1.1", Some("a")));
+    assert_eq!((release.commit(), release.reference()), ("a", "v1.0"));
+    assert_eq!(release.to_string(), "release v1.0");
+}
