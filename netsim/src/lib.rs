@@ -26,7 +26,14 @@ pub use scale::measurement::{Large, Measures, Watcher, scale, watch};
 
 use baton_protocol::mutant::Mutant;
 
-/// Returns the mesh in which to look for a mistake. Problems with voters show soonest where most members vote.
+/// Returns the options for a scenario of `netsim/scenarios/`, which becomes part of the program.
+macro_rules! scenario {
+    ($file:literal) => {
+        Options::of(Story::built_in($file, include_str!(concat!("../scenarios/", $file))))
+    };
+}
+
+/// Returns the mesh or the scenario in which to look for a mistake. Problems with voters show soonest where most members vote.
 pub fn options_for(mutant: Mutant) -> Options {
     let (hosts, two_slots) = match mutant {
         Mutant::VoterIdReused => (7, false),
@@ -44,13 +51,18 @@ pub fn options_for(mutant: Mutant) -> Options {
         | Mutant::NewRulesForOldEntry => {
             return Options { hosts: 5, upgrades: true, ..Options::default() };
         }
+        Mutant::ShutdownUnseen | Mutant::ShutdownCutsRequests => {
+            return scenario!("shutdowns.toml");
+        }
+        Mutant::WarmUpIgnored => return scenario!("shared-socket.toml"),
+        Mutant::RefusalFinal | Mutant::AfterIgnored => return scenario!("follower-waits.toml"),
         _ => (20, false),
     };
     Options { hosts, two_slots, ..Options::default() }
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 52] = [
+pub const MUTANTS: [Mutant; 57] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -103,4 +115,9 @@ pub const MUTANTS: [Mutant; 52] = [
     Mutant::NewFormTooEarly,
     Mutant::RiseWhileBehind,
     Mutant::NewRulesForOldEntry,
+    Mutant::ShutdownUnseen,
+    Mutant::ShutdownCutsRequests,
+    Mutant::WarmUpIgnored,
+    Mutant::RefusalFinal,
+    Mutant::AfterIgnored,
 ];

@@ -114,6 +114,9 @@ enum Command {
         /// Faults of the scenario to leave out, for example `0.1,0.3`.
         #[arg(long, value_delimiter = ',')]
         without: Vec<Item>,
+        /// Deliberate mistake to make, as named by `mutants`.
+        #[arg(long, value_parser = mutant_named)]
+        mutant: Option<Mutant>,
         /// SVG file to write a picture of the run to.
         #[arg(long)]
         picture: Option<PathBuf>,
@@ -159,13 +162,13 @@ fn main() -> anyhow::Result<()> {
                 nodes.into_iter().map(|nodes| Large { nodes, seed, full, threads, rollout_for });
             measure(meshes, args.output)
         }
-        Command::Run { scenario, seed, without, picture } => {
+        Command::Run { scenario, seed, without, mutant, picture } => {
             let story = Story::open(&scenario)
                 .with_context(|| format!("{} cannot be read", scenario.display()))?;
             println!("{}", story.about);
             let options = Options::of(story);
             let (without, picture_too) = (BTreeSet::from_iter(without), picture.is_some());
-            let options = Options { loud: true, without, picture: picture_too, ..options };
+            let options = Options { loud: true, without, mutant, picture: picture_too, ..options };
             match show_run(seed, options, picture.as_deref())? {
                 Ok(summary) => print_total(&summary.tally),
                 Err(failure) => bail!("{}", failure.reason),
@@ -337,8 +340,11 @@ fn mutants(
         let best = options_for(mutant);
         let (hosts, two_slots) = (hosts.unwrap_or(best.hosts), options.two_slots || best.two_slots);
         let upgrades = options.upgrades || best.upgrades;
-        let options =
-            Options { mutant: Some(mutant), hosts, two_slots, upgrades, ..options.clone() };
+        let options = match best.story {
+            // A scenario names its own mesh.
+            Some(_) => Options { mutant: Some(mutant), ..best },
+            None => Options { mutant: Some(mutant), hosts, two_slots, upgrades, ..options.clone() },
+        };
         let sound = Options { mutant: None, ..options.clone() };
         // A seed that also fails without the mistake has caught something else.
         let catch = |seed| run(seed, &options).err().filter(|_| run(seed, &sound).is_ok());

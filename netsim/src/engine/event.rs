@@ -1,9 +1,10 @@
 //! Events of the simulation.
 
 use baton_protocol::agent::controller::TrafficHook;
+use baton_protocol::agent::shutdown;
 use baton_protocol::id::PermitId;
 use baton_protocol::membership::Address;
-use baton_protocol::node::Operation;
+use baton_protocol::node::{Answer, Failure, Operation};
 use baton_protocol::slot::Slot;
 use baton_protocol::swarm::ObjectId;
 
@@ -35,6 +36,10 @@ pub(crate) enum Event {
     Service { host: Host, process: u64, step: Step },
     /// A hook ends that the daemon of a host has started.
     HookEnded { host: Host, slot: Slot, daemon_run: u64, hook: TrafficHook },
+    /// A step of the drain ends on a host that shuts down.
+    ShutdownStep { host: Host, slot: Slot, daemon_run: u64, input: shutdown::Input },
+    /// A follower gets the answer to its request. The end of a pause or a build counts as a success.
+    Follower { host: Host, run: u64, answer: Box<Result<Answer, Failure>> },
     /// A task ends, unless its machine went down.
     TaskEnds { host: Host, permit: PermitId },
     /// The runtime has found out about a task for a daemon that has restarted.

@@ -21,6 +21,7 @@ use crate::engine::queue::Queue;
 use crate::faults::liar::Manner;
 use crate::faults::triggered_actions::TriggeredAction;
 use crate::host::balancer::Balancer;
+use crate::host::follower::FollowerProcess;
 use crate::host::simulated_host::SimulatedHost;
 use crate::host::store::Catalog;
 use crate::invariants::Judge;
@@ -32,6 +33,7 @@ use crate::report::timeline::Timeline;
 use crate::report::trace::Trace;
 use crate::run::mesh::{EPOCH, Mesh, Voters, address};
 use crate::run::shape::Shape;
+use crate::run::source::Source;
 
 /// State of the whole simulation.
 pub(crate) struct World {
@@ -47,6 +49,8 @@ pub(crate) struct World {
     pub(crate) judge: Judge,
     pub(crate) triggered_actions: Vec<TriggeredAction>,
     pub(crate) balancer: Option<Balancer>,
+    pub(crate) source: Source,
+    pub(crate) followers: BTreeMap<Host, FollowerProcess>,
     /// Time until which the mesh's gates find no data.
     pub(crate) metrics_from: Instant,
     pub(crate) queue: Queue,
@@ -100,6 +104,8 @@ impl World {
             judge: Judge::default(),
             triggered_actions: Vec::new(),
             balancer: shape.balancer.clone().map(Balancer::new),
+            source: Source::default(),
+            followers: BTreeMap::new(),
             metrics_from: Instant::ZERO,
             queue: Queue::default(),
             bulk: Bulk::default(),
@@ -199,6 +205,10 @@ impl World {
                 self.hook_ended(host, slot, daemon_run, hook)
             }
             Event::Service { host, process, step } => self.service_step(host, process, step),
+            Event::ShutdownStep { host, slot, daemon_run, input } => {
+                self.end_shutdown_step(host, slot, daemon_run, input)
+            }
+            Event::Follower { host, run, answer } => self.wake_follower(host, run, *answer),
             Event::TaskEnds { host, permit } => self.task_ends(host, permit),
             Event::TaskFound { host, permit } => self.task_found(host, permit),
             Event::Measured(progress) => self.measured(*progress),

@@ -72,6 +72,8 @@ impl World {
             }
             Fault::PowerCut { hosts, wait } => self.power_cut(&hosts, wait).into(),
             Fault::Away { host, wait } => self.power_off(host, wait).into(),
+            Fault::ShutDown { host, wait } => self.shut_down(host, wait).into(),
+            Fault::CrashFollower { host, wait } => self.crash_follower(host, wait).into(),
             Fault::Pause { host, wait } => self.pause(host, wait).into(),
             Fault::Lose { host } => self.lose(host).into(),
             Fault::LoseHolder => self.holder().is_some_and(|host| self.lose(host)).into(),

@@ -42,6 +42,18 @@ pub(crate) enum Fault {
         #[serde(with = "seconds")]
         wait: Duration,
     },
+    /// Shuts a machine down in an orderly way and without a permit, and boots it `wait` after it has gone off.
+    ShutDown {
+        host: Host,
+        #[serde(with = "seconds")]
+        wait: Duration,
+    },
+    /// Ends the follower of a host, and starts it again after `wait`.
+    CrashFollower {
+        host: Host,
+        #[serde(with = "seconds")]
+        wait: Duration,
+    },
     /// Suspends a daemon, as a stop signal or swapping does.
     Pause {
         host: Host,
@@ -217,6 +229,8 @@ impl Fault {
             Self::CrashHolder { .. } => "crash of a permit's holder",
             Self::PowerCut { .. } => "power cut",
             Self::Away { .. } => "machine away",
+            Self::ShutDown { .. } => "machine shuts down",
+            Self::CrashFollower { .. } => "crash of a follower",
             Self::Pause { .. } => "daemon stands still",
             Self::Lose { .. } => "machine lost for ever",
             Self::LoseHolder => "a permit's holder lost for ever",
@@ -268,6 +282,7 @@ impl Fault {
             | Self::CrashHolder { wait }
             | Self::PowerCut { wait, .. }
             | Self::Away { wait, .. }
+            | Self::CrashFollower { wait, .. }
             | Self::Pause { wait, .. }
             | Self::Wipe { wait, .. }
             | Self::Restore { age: wait, .. }
@@ -285,6 +300,7 @@ impl Fault {
             | Self::FullDisk { wait, .. }
             | Self::ServiceIll { wait, .. }
             | Self::Lies { wait, .. } => *wait,
+            Self::ShutDown { wait, .. } => SHUTDOWN_WITHIN + *wait,
             Self::ServiceFlaps { times, .. } => FLAP_EVERY * *times,
             Self::Lose { .. }
             | Self::LoseHolder
@@ -312,6 +328,8 @@ impl Fault {
         match self {
             Self::Crash { host, .. }
             | Self::Away { host, .. }
+            | Self::ShutDown { host, .. }
+            | Self::CrashFollower { host, .. }
             | Self::Pause { host, .. }
             | Self::Lose { host }
             | Self::Wipe { host, .. }
@@ -359,6 +377,9 @@ impl Fault {
 
 /// Pause between two crashes of a flapping service: it gets ready, and cannot prove itself healthy.
 pub(crate) const FLAP_EVERY: Duration = Duration::from_secs(8);
+
+/// Longest drain at a shutdown: the hook (10 s), the balancer (3 s) and the requests (30 s).
+const SHUTDOWN_WITHIN: Duration = Duration::from_secs(44);
 
 /// Reads durations in seconds.
 pub(crate) mod seconds {

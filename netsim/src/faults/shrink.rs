@@ -26,9 +26,9 @@ impl Failure {
                 words.extend((!faults).then(|| "--calm".to_owned()));
                 words.extend(two_slots.then(|| "--two-slots".to_owned()));
                 words.extend(upgrades.then(|| "--upgrades".to_owned()));
-                words.extend(mutant.map(|mutant| format!("--mutant {mutant:?}")));
             }
         }
+        words.extend(mutant.map(|mutant| format!("--mutant {mutant:?}")));
         if !without.is_empty() {
             let items: Vec<_> = without.iter().map(ToString::to_string).collect();
             words.push(format!("--without {}", items.join(",")));

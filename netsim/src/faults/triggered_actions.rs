@@ -63,6 +63,8 @@ pub(crate) enum Action {
     CrashNode,
     /// Takes the node's machine down for a while.
     NodeAway,
+    /// Reboots the node's machine in an orderly way.
+    ShutDownNode,
     ServiceDies,
     /// Suspends the node's daemon for a while.
     StopNode,
@@ -217,6 +219,7 @@ impl World {
             Action::Downgrade => Fault::Downgrade { host },
             Action::CrashNode => Fault::Crash { host, wait },
             Action::NodeAway => Fault::Away { host, wait: wait * 2 },
+            Action::ShutDownNode => Fault::ShutDown { host, wait: wait / 2 },
             Action::ServiceDies => Fault::ServiceDies { host },
             Action::StopNode => Fault::Pause { host, wait },
             Action::CrashLeader => Fault::CrashLeader { wait },

@@ -40,6 +40,20 @@ pub(crate) struct Traits {
 }
 
 impl Traits {
+    /// Returns a balancer with the defaults of HAProxy: it checks, and asks the agents, every 2 s.
+    pub(crate) fn haproxy(host: Host) -> Self {
+        Self {
+            host,
+            agent_ticks: 8,
+            check_ticks: 8,
+            rise: 2,
+            fall: 3,
+            sticky: false,
+            unweighted_until: Instant::ZERO,
+            rng: Rng::new(0),
+        }
+    }
+
     /// Draws a balancer for half of the seeds. It has its own generator, so that the rest of the run stays the same
     /// with and without a balancer.
     pub(crate) fn drawn(seed: u64, shape: &Shape) -> Option<Self> {
@@ -86,6 +100,11 @@ impl Server {
 
     fn sends(&self) -> bool {
         self.is_up() && self.weight > Weight(0)
+    }
+
+    /// Returns whether any client gets to the server, if only one with a cookie.
+    fn is_reached(&self, traits: &Traits) -> bool {
+        self.sends() || (traits.sticky && self.is_up())
     }
 
     fn receive(&mut self, service: &Service) {
@@ -182,6 +201,11 @@ impl Balancer {
         BalancerStatus::Seen(self.servers.iter().filter_map(named).collect())
     }
 
+    /// Returns whether the balancer sends any request to a server.
+    pub(crate) fn reaches(&self, server: (Host, Slot)) -> bool {
+        self.servers.get(&server).is_some_and(|it| it.is_reached(&self.traits))
+    }
+
     /// Puts a server into maintenance, if the balancer knows it.
     fn maintain(&mut self, host: Host, until: Instant) -> bool {
         let Some(server) = self.servers.get_mut(&(host, Slot::First)) else { return false };
@@ -196,7 +220,7 @@ impl World {
         let Some(balancer) = &mut self.balancer else { return };
         balancer.tick(self.now, &mut self.hosts);
         for ((host, slot), server) in &balancer.servers {
-            let is_reached = server.sends() || (balancer.traits.sticky && server.is_up());
+            let is_reached = server.is_reached(&balancer.traits);
             self.judge.balanced(self.now, (*host, *slot), is_reached.then_some(server.weight));
             if is_reached {
                 self.judge.reached(&self.hosts[*host], *host, *slot);

@@ -2,9 +2,10 @@
 
 use core::time::Duration;
 
+use baton_protocol::agent::warm_up::WarmUp;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::NodeId;
-use baton_protocol::node::{Input, Node};
+use baton_protocol::node::{Failure, Input, Node};
 use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 
@@ -14,7 +15,8 @@ use crate::engine::world::World;
 use crate::faults::timed_effects::TimedEffect;
 use crate::host::service::{AgentAnswer, Process, Service};
 use crate::host::service_steps::PROBE_EVERY;
-use crate::host::simulated_host::SimulatedHost;
+use crate::host::shared_socket::SocketStart;
+use crate::host::simulated_host::{Asker, SimulatedHost};
 use crate::run::mesh::{Voters, mesh_name, name};
 
 /// Maximum number of inputs that wait for a suspended daemon: more than the kernel's queues hold.
@@ -43,6 +45,7 @@ impl World {
         let shares_socket = machine.shares_socket();
         for instance in [&mut machine.service, &mut machine.spare] {
             (instance.answer, instance.weight) = (AgentAnswer::Nothing, Weight::FULL);
+            (instance.warm_up, instance.socket_start) = (WarmUp::default(), SocketStart::Answering);
             if shares_socket && instance.is_hidden {
                 instance.process = Process::None; // a daemon stops an instance that it finds on the private socket
             }
@@ -94,10 +97,17 @@ impl World {
         machine.store.crash(&mut self.rng);
         machine.synced_until = Instant::ZERO;
         machine.stopped = None;
+        machine.shutdown = None;
         machine.effects.end(TimedEffect::Suspended);
         let requests = core::mem::take(&mut machine.requests);
         for asked in requests.into_values() {
-            self.again(asked.operation, asked.tries);
+            match asked.asker {
+                Asker::Operator { tries } => self.again(asked.operation, tries),
+                Asker::Follower { run } => {
+                    let answer = Err(Failure::NoQuorum("the daemon has ended".to_owned()));
+                    self.at(self.now, Event::Follower { host, run, answer: Box::new(answer) });
+                }
+            }
         }
         for other in self.net.peers_of(host) {
             if let Some(conn) = self.net.between(host, other) {
@@ -137,6 +147,7 @@ impl World {
         let died = self.instances_die(host);
         self.hosts[host].config.boot.0 += 1;
         self.hosts[host].tasks.clear();
+        self.crash_follower(host, wait);
         self.crash_for(host, wait) || died
     }
 
@@ -232,7 +243,8 @@ impl World {
 
     /// Suspends a daemon: no input reaches it, and its clock goes on.
     pub(crate) fn pause(&mut self, host: Host, wait: Duration) -> bool {
-        if self.hosts[host].daemon.is_none() {
+        // The rule Shutdown promises nothing for a daemon that does not answer its balancer.
+        if self.hosts[host].daemon.is_none() || self.hosts[host].shutdown.is_some() {
             return false;
         }
         self.judge.silent(self.now, host);

@@ -2,11 +2,13 @@
 
 use baton_protocol::agent::controller::{Balance, ServiceAction, TrafficHook};
 use baton_protocol::agent::service::{Connections, ServiceEvent};
+use baton_protocol::agent::warm_up::WarmUp;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::ReleaseId;
 use baton_protocol::slot::Slot;
 
 use crate::engine::event::Step;
+use crate::host::shared_socket::SocketStart;
 
 /// Process of a service. It survives its daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +65,10 @@ pub(crate) struct Service {
     has_served: bool,
     watched: bool,
     pub(crate) starts: u64,
+    /// Belief of the daemon about the start on a shared socket.
+    pub(crate) warm_up: WarmUp,
+    /// Real progress of that start.
+    pub(crate) socket_start: SocketStart,
 }
 
 /// Consequence of an action.
@@ -99,6 +105,8 @@ impl Service {
             has_served: false,
             watched: false,
             starts: 0,
+            warm_up: WarmUp::default(),
+            socket_start: SocketStart::default(),
         }
     }
 
@@ -137,6 +145,10 @@ impl Service {
     /// Carries out an action of the agent.
     pub(crate) fn act(&mut self, action: &ServiceAction) -> Follow {
         let served = self.serves();
+        if *action == ServiceAction::Retire {
+            self.warm_up.retired();
+            self.socket_start = SocketStart::Answering;
+        }
         let follow = match action {
             ServiceAction::Start { release } | ServiceAction::Prepare { release } => {
                 self.is_hidden = matches!(action, ServiceAction::Prepare { .. });
@@ -212,6 +224,9 @@ impl Service {
             }
             (Step::Ready, Process::Running { release, .. }) => {
                 self.process = Process::Running { release, ready: true };
+                if self.socket_start == SocketStart::Warming {
+                    self.socket_start = SocketStart::Answering;
+                }
                 None
             }
             (Step::Unready, Process::Running { release, .. }) => {

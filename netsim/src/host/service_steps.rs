@@ -30,6 +30,9 @@ const ASSETS_WITHIN: Duration = Duration::from_secs(5);
 impl World {
     /// Carries out an action on the service of `host`.
     pub(crate) fn act(&mut self, host: Host, slot: Slot, action: &ServiceAction) {
+        if self.hosts[host].shutdown.is_some() {
+            return;
+        }
         self.note(&format!("host {} service {action:?}", slot.of(&host)));
         self.follow_choice(host);
         if let ServiceAction::Start { release } | ServiceAction::Prepare { release } = action
@@ -111,6 +114,7 @@ impl World {
         self.judge.service_changed(self.now, &self.hosts, host);
         if step == Step::Started {
             let delay = self.pace(Duration::from_millis(200), Duration::from_secs(4));
+            let delay = self.hosts[host].started_on_socket(self.now, slot, delay);
             match self.behavior(host, slot) {
                 Some(ReleaseBehavior::Good | ReleaseBehavior::Errs) => {
                     self.step_after(delay, host, slot, Step::Ready)
@@ -130,6 +134,7 @@ impl World {
         }
         if let Some(event) = seen
             && self.hosts[host].daemon.is_some()
+            && self.hosts[host].shutdown.is_none()
         {
             self.feed(host, Input::Service(slot.of(&group()), event));
         }
@@ -147,7 +152,7 @@ impl World {
         if let Some(input) = self.probed(host, daemon_run) {
             self.feed(host, input);
         }
-        if let Some(event) = self.hosts[host].instance(Slot::Second).probe() {
+        if let Some(event) = self.hosts[host].probe(self.now, Slot::Second) {
             self.feed(host, Input::Service(Slot::Second.of(&group()), event));
         }
         for slot in self.hosts[host].slots() {
@@ -161,8 +166,7 @@ impl World {
     pub(crate) fn probed(&mut self, host: Host, daemon_run: u64) -> Option<Input> {
         self.after(PROBE_EVERY, Event::Probe { host, daemon_run });
         self.hosts[host]
-            .instance(Slot::First)
-            .probe()
+            .probe(self.now, Slot::First)
             .map(|event| Input::Service(Slot::First.of(&group()), event))
     }
 }

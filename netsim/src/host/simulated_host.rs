@@ -11,6 +11,7 @@ use crate::faults::liar::Liar;
 use crate::faults::timed_effects::TimedEffects;
 use crate::host::disk::Disk;
 use crate::host::service::Service;
+use crate::host::shutdown::Shutdown;
 use crate::host::store::Store;
 use crate::host::tasks::HostTask;
 
@@ -20,11 +21,20 @@ pub(crate) const SYNC_MILLIS: u64 = 8;
 /// Denominator of clock drift.
 const MILLION: u64 = 1_000_000;
 
-/// Request of an operator to a daemon.
+/// Sender of a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Asker {
+    /// An operator, who has made this number of attempts before, and tries another node if this one fails.
+    Operator { tries: u32 },
+    /// The follower on the same host, in this run.
+    Follower { run: u64 },
+}
+
+/// Request to a daemon.
 #[derive(Debug)]
 pub(crate) struct Asked {
     pub(crate) operation: Operation,
-    pub(crate) tries: u32,
+    pub(crate) asker: Asker,
     /// End of the log at the time of the request.
     pub(crate) since: LogIndex,
 }
@@ -70,6 +80,8 @@ pub(crate) struct SimulatedHost {
     pub(crate) wall_ahead: i64,
     /// Inputs that wait while the daemon is suspended.
     pub(crate) stopped: Option<VecDeque<Input>>,
+    /// Orderly shutdown that is under way.
+    pub(crate) shutdown: Option<Shutdown>,
     /// Maximum time of a sync, in milliseconds.
     pub(crate) sync_millis: u64,
     pub(crate) wake_at: Option<Instant>,
@@ -104,6 +116,7 @@ impl SimulatedHost {
             drift_ppm: 0,
             wall_ahead: 0,
             stopped: None,
+            shutdown: None,
             sync_millis: SYNC_MILLIS,
             wake_at: None,
             synced_until: Instant::ZERO,

@@ -197,6 +197,7 @@ fn said(outcome: Result<Vec<Event>, Refusal>) -> Result<Answer, Failure> {
         Err(
             refusal @ (Refusal::Conflict { .. }
             | Refusal::Stale(_)
+            | Refusal::HadRollout(_)
             | Refusal::InMaintenance { .. }
             | Refusal::Repeated),
         ) => Err(Failure::Conflict(refusal.to_string())),

@@ -176,6 +176,8 @@ impl Judge {
         }
         let gated = self.gates.follow(now, before, &self.newest);
         self.check(gated);
+        let followed = self.pushes.check(now, before, &self.newest);
+        self.check(followed);
         self.check(self.weights.check(before, &self.newest));
         if let Some(entry) = entry {
             self.check(self.check_switch(hosts, before, entry));

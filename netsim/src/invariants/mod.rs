@@ -15,6 +15,7 @@ mod drain;
 mod durable;
 mod evidence;
 mod first;
+mod follow;
 pub(crate) mod freeze;
 mod gates;
 mod handover;
@@ -27,9 +28,11 @@ mod operators;
 mod proofs;
 mod publishers;
 mod seats;
+pub(crate) mod shutdown;
 mod steps;
 mod switch;
 mod tasks;
+mod warm_up;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,6 +108,7 @@ pub(crate) struct Judge {
     gates: gates::Gates,
     weights: canary::Weights,
     drains: drain::Drains,
+    pub(crate) pushes: follow::Pushes,
     /// Release that no publisher has signed, once a liar has made it.
     pub(crate) forged: Option<ReleaseId>,
     answers: answers::Ledger,
@@ -342,6 +346,7 @@ impl Judge {
         if machine.side_by_side().is_some() {
             self.note_instances(now, machine, host);
             self.check(self.check_handover(machine, (host, slot), action));
+            self.check(warm_up::check(machine, (host, slot), action));
             self.check(self.check_switch_step(machine, (host, slot), action));
         }
         if slot != machine.service.slot {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use baton_protocol::agent::releases::Contents;
 use baton_protocol::artifact::header::{ChunkRef, Header};
+use baton_protocol::artifact::origin::Origin;
 use baton_protocol::artifact::service::{Drain, Probe, Readiness, Run, ServiceSpec};
 use baton_protocol::artifact::task::TaskTitle;
 use baton_protocol::fleet::group::Ports;
@@ -169,19 +170,43 @@ impl Mesh {
         tasks: Vec<TaskTitle>,
         rng: &mut Rng,
     ) -> Made {
+        self.release_from(sequence, None, behavior, tasks, rng)
+    }
+
+    /// Creates a signed release of a commit, whose id is also its version.
+    pub(crate) fn build(
+        &self,
+        sequence: u64,
+        commit: &str,
+        behavior: ReleaseBehavior,
+        rng: &mut Rng,
+    ) -> Made {
+        let (commit, author) = (commit.to_owned(), "ann".to_owned());
+        let origin = Origin { repository: None, commit, author, is_modified: false };
+        self.release_from(sequence, Some(origin), behavior, Vec::new(), rng)
+    }
+
+    fn release_from(
+        &self,
+        sequence: u64,
+        origin: Option<Origin>,
+        behavior: ReleaseBehavior,
+        tasks: Vec<TaskTitle>,
+        rng: &mut Rng,
+    ) -> Made {
         let shared = (0..8).map(|at| chunk(format!("shared {at}"), 65_536));
         let own = 8 + rng.below(24);
         let own = (0..own).map(|at| chunk(format!("chunk {sequence}.{at}"), 65_536));
         let chunks: Vec<_> = shared.chain(own).collect();
         let expires = rng.chance(1, 2).then_some(UnixTime(EPOCH + EXPIRES_AFTER));
-        self.sign(sequence, behavior, chunks, (expires, tasks), BALANCER_DELAY)
+        self.sign(sequence, behavior, chunks, (expires, tasks, origin), BALANCER_DELAY)
     }
 
     /// Creates a signed release of `count` chunks of `len` bytes, which no other release has. No balancer stands before
     /// its service.
     pub(crate) fn plain_release(&self, sequence: u64, count: usize, len: u32) -> Made {
         let own = (0..count).map(|at| chunk(format!("chunk {sequence}.{at}"), len));
-        let nothing = (None, Vec::new());
+        let nothing = (None, Vec::new(), None);
         self.sign(sequence, ReleaseBehavior::Good, own.collect(), nothing, Duration::ZERO)
     }
 
@@ -190,13 +215,15 @@ impl Mesh {
         sequence: u64,
         behavior: ReleaseBehavior,
         chunks: Vec<ChunkRef>,
-        (expires, tasks): (Option<UnixTime>, Vec<TaskTitle>),
+        (expires, tasks, origin): (Option<UnixTime>, Vec<TaskTitle>, Option<Origin>),
         balancer_delay: Duration,
     ) -> Made {
         let manifest = vec![chunk(format!("manifest {sequence}"), 4096)];
+        let version =
+            origin.as_ref().map_or_else(|| format!("v{sequence}"), |it| it.commit.clone());
         let header = Header {
             service: name("web"),
-            version: name(&format!("v{sequence}")),
+            version: name(&version),
             sequence: Sequence(sequence),
             expires,
             manifest: manifest.clone(),
@@ -205,7 +232,7 @@ impl Mesh {
             ready_path: None,
             has_assets: self.assets,
             tasks,
-            origin: None,
+            origin,
         };
         let signed = self.signer.sign(&header);
         let contents = Contents { chunks: chunks.into(), service: Some(spec(balancer_delay)) };

@@ -3,7 +3,7 @@
 //! * `seed`: runs a seed; `stages`: the stages of each run; `story`: scenarios that people write
 //! * `shape`: properties of a seed's mesh; `mesh`: its keys, tokens and releases
 //! * `operators`: actions of people; `requests`: what they ask a daemon for; `maintenance`: their work on servers
-//! * `settled`: the required end
+//! * `source`: pushes that followers deploy; `settled`: the required end
 
 mod maintenance;
 pub mod mesh;
@@ -12,5 +12,6 @@ pub mod requests;
 pub mod seed;
 pub mod settled;
 pub mod shape;
+pub mod source;
 pub mod stages;
 pub mod story;

@@ -7,7 +7,7 @@ use baton_protocol::node::{Answer, Failure, Input, Operation};
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
-use crate::host::simulated_host::Asked;
+use crate::host::simulated_host::{Asked, Asker};
 use crate::host::store::Made;
 use crate::report::tally::count;
 
@@ -28,11 +28,16 @@ impl World {
         if self.hosts[host].daemon.is_none() {
             return self.again(operation, tries);
         }
+        self.request(host, operation, Asker::Operator { tries });
+    }
+
+    /// Passes a request to the daemon of `host`, which runs.
+    pub(crate) fn request(&mut self, host: Host, operation: Operation, asker: Asker) {
         let machine = &mut self.hosts[host];
         machine.requested += 1;
         let id = RequestId(machine.requested);
         let since = self.judge.log_end();
-        let asked = Asked { operation: operation.clone(), tries, since };
+        let asked = Asked { operation: operation.clone(), asker, since };
         self.hosts[host].requests.insert(id, asked);
         self.note(&format!("host {host} is asked for {}", brief(&operation)));
         self.feed(host, Input::Operate(id, operation));
@@ -40,12 +45,19 @@ impl World {
 
     pub(crate) fn answered(&mut self, host: Host, id: RequestId, answer: Result<Answer, Failure>) {
         let Some(asked) = self.hosts[host].requests.remove(&id) else { return };
-        let Asked { operation, tries, since } = asked;
+        let Asked { operation, asker, since } = asked;
         self.judge.answered(&self.hosts[host], since, &operation, &answer);
         self.note(&format!("host {host} answers {}: {answer:?}", brief(&operation)));
         count(&mut self.tally.answers, answer_kind(&answer));
-        if matches!(answer, Err(Failure::NoQuorum(_) | Failure::Busy)) && tries < TRIES_MAX {
-            self.again(operation, tries);
+        let is_open = matches!(answer, Err(Failure::NoQuorum(_) | Failure::Busy));
+        match asker {
+            Asker::Operator { tries } if is_open && tries < TRIES_MAX => {
+                self.again(operation, tries)
+            }
+            Asker::Operator { .. } => {}
+            Asker::Follower { run } => {
+                self.at(self.now, Event::Follower { host, run, answer: Box::new(answer) });
+            }
         }
     }
 

@@ -312,6 +312,7 @@ impl Director {
         for behavior in &story.releases {
             self.deploy(world, *behavior);
         }
+        self.open_source(world, story);
         for planned in &story.faults {
             self.plan.add(world, planned.at, planned.fault.clone());
         }
@@ -323,12 +324,17 @@ impl Director {
 
     fn later(&mut self, world: &mut World) {
         // Allow time for one more rollout, because operators may restart all services.
-        self.overdue(world, self.rollouts_within(world, self.releases.len() + 1));
+        let pushes = self.options.story.as_ref().map_or(0, |story| story.pushes.len());
+        self.overdue(world, self.rollouts_within(world, self.releases.len() + pushes + 1));
         if world.now <= self.plan.last || !self.is_mended(world) {
-            return;
+            return world.source.note_hindrance(world.now);
         }
         if let Some(wanted) = self.outstanding(world) {
+            world.source.note_hindrance(world.now);
             return self.press_for(world, wanted);
+        }
+        if world.awaits_push() {
+            return;
         }
         self.rollouts[1] += world.now.since(self.since);
         world.note("all rollouts are over");

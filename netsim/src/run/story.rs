@@ -9,13 +9,16 @@ use std::path::{Path, PathBuf};
 use baton_protocol::fleet::policy::Cap;
 use baton_protocol::fleet::rollout::RolloutPhase;
 use baton_protocol::level::Level;
+use baton_protocol::slot::SideBySide;
 use serde::Deserialize;
 
 use crate::engine::event::Host;
 use crate::faults::fault::{Fault, seconds};
 use crate::faults::triggered_actions::{Action, Trigger};
+use crate::host::balancer::Traits;
 use crate::host::store::ReleaseBehavior;
 use crate::run::shape::{Shape, capped};
+use crate::run::source::Push;
 
 /// Maximum number of hosts, whose addresses start at 10.0.0.1.
 const HOSTS_MAX: usize = 250;
@@ -33,12 +36,30 @@ pub struct Story {
     /// Whether the hosts begin with the daemon of the lowest level.
     #[serde(default)]
     upgrades: bool,
+    /// Host beside which a balancer with the defaults of HAProxy runs.
+    balancer: Option<Host>,
+    /// Whether hooks take the services out of use and put them back.
+    #[serde(default)]
+    hooks: bool,
+    /// Whether each host has two slots on a shared socket.
+    #[serde(default)]
+    shared_socket: bool,
     /// Number of nodes that may be out of service at once.
     cap: u32,
     /// Host on which the releases are seeded; any one by default.
     pub(crate) origin: Option<Host>,
     /// Releases after the first one, each rolled out when the one before is over.
+    #[serde(default)]
     pub(crate) releases: Vec<ReleaseBehavior>,
+    /// Pushes to a branch, instead of `releases`.
+    #[serde(default, rename = "push")]
+    pub(crate) pushes: Vec<Push>,
+    /// Hosts that follow that branch.
+    #[serde(default)]
+    pub(crate) followers: Vec<Host>,
+    /// Time after each push from which another group runs it. With such a time, the followers wait for that group.
+    #[serde(default, with = "seconds")]
+    pub(crate) after: Duration,
     /// Required end of the last rollout.
     pub(crate) ends: End,
     #[serde(default, rename = "fault")]
@@ -113,7 +134,9 @@ pub enum StoryError {
     Cap,
     /// The scenario rolls nothing out.
     NoReleases,
-    /// A fault or the origin names a host that does not exist: which of them, the host, and number of hosts.
+    /// The scenario has pushes without followers, or beside releases.
+    Pushes,
+    /// A fault or a setting names a host that does not exist: which of them, the host, and number of hosts.
     NoHost(&'static str, Host, usize),
 }
 
@@ -124,6 +147,9 @@ impl fmt::Display for StoryError {
             Self::Hosts(hosts) => write!(f, "hosts = {hosts}: a mesh here has 1 to {HOSTS_MAX}"),
             Self::Cap => f.write_str("cap = 0: nothing could ever be rolled out"),
             Self::NoReleases => f.write_str("releases = []: nothing would be rolled out"),
+            Self::Pushes => {
+                f.write_str("[[push]]: pushes need followers, and take the place of releases")
+            }
             Self::NoHost(kind, host, hosts) => {
                 write!(f, "{kind}: no host {host}; they are 0 to {}", hosts - 1)
             }
@@ -141,6 +167,13 @@ impl Story {
     pub fn open(file: &Path) -> io::Result<Self> {
         let story = Self::read(&std::fs::read_to_string(file)?).map_err(io::Error::other)?;
         Ok(Self { file: file.to_owned(), ..story })
+    }
+
+    /// Returns a scenario of `netsim/scenarios/` from its name and its text.
+    #[allow(clippy::expect_used)]
+    pub(crate) fn built_in(name: &str, text: &str) -> Self {
+        let story = Self::read(text).expect("Invariant: the simulator's own scenarios are valid");
+        Self { file: Path::new("netsim/scenarios").join(name), ..story }
     }
 
     pub(crate) fn file(&self) -> &Path {
@@ -164,11 +197,17 @@ impl Story {
         if self.cap == 0 {
             return Err(StoryError::Cap);
         }
-        if self.releases.is_empty() {
+        if self.releases.is_empty() && self.pushes.is_empty() {
             return Err(StoryError::NoReleases);
         }
-        if let Some(origin) = self.origin.filter(|origin| *origin >= self.hosts) {
-            return Err(StoryError::NoHost("origin", origin, self.hosts));
+        if !self.pushes.is_empty() && (self.followers.is_empty() || !self.releases.is_empty()) {
+            return Err(StoryError::Pushes);
+        }
+        let followers = self.followers.iter().map(|host| ("followers", Some(*host)));
+        for (key, host) in followers.chain([("origin", self.origin), ("balancer", self.balancer)]) {
+            if let Some(host) = host.filter(|host| *host >= self.hosts) {
+                return Err(StoryError::NoHost(key, host, self.hosts));
+            }
         }
         for Planned { fault, .. } in &self.faults {
             if let Some(host) = fault.hosts().into_iter().find(|host| *host >= self.hosts) {
@@ -182,7 +221,13 @@ impl Story {
         let cap = Cap { count: Some(self.cap), ..Cap::default() };
         let (witness, policy) = (self.witness, capped(cap));
         let level = if self.upgrades { Level::LOWEST } else { Level::HIGHEST };
-        Shape { witness, policy, level, even: false, ..Shape::calm(self.hosts) }
+        let (balancer, hooks) = (self.balancer.map(Traits::haproxy), self.hooks);
+        let side_by_side = match self.shared_socket {
+            true => vec![Some(SideBySide::Socket); self.hosts],
+            false => Vec::new(),
+        };
+        let calm = Shape::calm(self.hosts);
+        Shape { witness, policy, level, balancer, hooks, side_by_side, even: false, ..calm }
     }
 }
 
@@ -204,6 +249,10 @@ mod tests {
         let text = refused("[0, 2]", "[0, 3]");
         assert_eq!(text, "partition: no host 3; they are 0 to 2");
         assert!(refused("[\"good\"]", "[]").starts_with("releases = []"));
+        let text = refused("cap = 1", "cap = 1\nfollowers = [3]");
+        assert_eq!(text, "followers: no host 3; they are 0 to 2");
+        let push = "[[push]]\nat = 0.0\nrelease = \"good\"\n[[fault]]";
+        assert!(refused("[[fault]]", push).starts_with("[[push]]"));
         assert!(refused("hosts = 3", "hosts = 0").starts_with("hosts = 0"));
         assert!(refused("cap = 1", "cap = 0").starts_with("cap = 0"));
         assert!(refused("rolled back", "rolledback").contains("rolled back"));

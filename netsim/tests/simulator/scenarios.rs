@@ -3,7 +3,8 @@
 use core::time::Duration;
 use std::path::{Path, PathBuf};
 
-use baton_netsim::{Options, Story, Summary, run};
+use baton_netsim::{Options, Story, Summary, options_for, run};
+use baton_protocol::mutant::Mutant;
 
 /// Number of seeds with which each scenario runs.
 const SEEDS: u64 = 3;
@@ -31,6 +32,33 @@ fn every_scenario_ends_as_it_says() {
         ran += 1;
     }
     assert!(ran >= 5, "{ran} scenarios");
+}
+
+#[test]
+fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
+    for (mutant, words) in [
+        (Mutant::ShutdownUnseen, "the balancer still sends to it"),
+        (Mutant::ShutdownCutsRequests, "a request waits for its answer"),
+        (Mutant::WarmUpIgnored, "rule Warm-up"),
+        (Mutant::RefusalFinal, "gets no rollout"),
+        (Mutant::AfterIgnored, "before the first group runs it"),
+    ] {
+        let options = Options { mutant: Some(mutant), ..options_for(mutant) };
+        let failure = (1..=10).find_map(|seed| run(seed, &options).err());
+        let reason = failure.unwrap_or_else(|| panic!("{mutant:?} is not caught")).reason;
+        assert!(reason.contains(words), "{mutant:?}: {reason}");
+    }
+}
+
+#[test]
+fn two_followers_race_for_a_push() {
+    let is_race = |seed| {
+        play(&scenarios().join("two-followers.toml"), seed)
+            .tally
+            .steps
+            .contains_key("follower overtaken")
+    };
+    assert!((1..=SEEDS).any(is_race), "the scenario does not show what it is for");
 }
 
 /// The holder asks again after a moment, instead of waiting until the answer is overdue, which would lose a second.

@@ -1,0 +1,148 @@
+//! Orderly shutdown of a machine, outside of any permit: each instance is drained and stopped, and then the power goes off.
+//!
+//! The node goes on meanwhile. As in the daemon, the runtime of its service takes no action any more, and reports nothing.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use baton_protocol::agent::controller::TrafficHook;
+use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::agent::shutdown::{self, Input, ShutdownDrain, Step};
+use baton_protocol::node;
+use baton_protocol::slot::Slot;
+use baton_protocol::time::Instant;
+
+use crate::engine::event::{self, Event, Host};
+use crate::engine::world::World;
+use crate::host::service::{AgentAnswer, Process};
+use crate::invariants::shutdown::Stop;
+use crate::run::mesh::{DRAIN_TIMEOUT, group};
+
+/// Longest time that a hook takes: some take longer than a shutdown allows.
+const HOOK_MAX: Duration = Duration::from_secs(15);
+
+/// Shutdown that is under way.
+pub(crate) struct Shutdown {
+    /// Start, in virtual time.
+    began: Instant,
+    /// Time from the end of the shutdown to the next boot.
+    off_for: Duration,
+    /// Instances that still run.
+    instances: BTreeMap<Slot, Instance>,
+}
+
+struct Instance {
+    drain: ShutdownDrain,
+    /// Time at which the slowest request is answered.
+    busy_until: Instant,
+}
+
+impl World {
+    /// Begins to shut a machine down, which boots again `off_for` after the end. Returns whether its daemon hears of it.
+    pub(crate) fn shut_down(&mut self, host: Host, off_for: Duration) -> bool {
+        let machine = &self.hosts[host];
+        if machine.daemon.is_none() || machine.stopped.is_some() || machine.shutdown.is_some() {
+            return false;
+        }
+        let mut instances = BTreeMap::new();
+        for slot in machine.slots() {
+            instances.extend(self.instance_to_drain(host, slot).map(|it| (slot, it)));
+        }
+        let slots: Vec<_> = instances.keys().copied().collect();
+        self.hosts[host].shutdown = Some(Shutdown { began: self.now, off_for, instances });
+        self.power_off_if_stopped(host);
+        for slot in slots {
+            self.take_shutdown_step(host, slot);
+        }
+        true
+    }
+
+    fn instance_to_drain(&mut self, host: Host, slot: Slot) -> Option<Instance> {
+        let (Process::Starting(release) | Process::Running { release, .. }) =
+            self.hosts[host].instance(slot).process
+        else {
+            return None;
+        };
+        let settings = &self.catalog.get(&release)?.contents.service.as_ref()?.drain;
+        let drain = ShutdownDrain::new(settings, self.balancer.is_some());
+        // Most instances have no slow request: the wait for it would hide a stop that comes too early for the balancer.
+        let slowest = if self.rng.chance(1, 3) { DRAIN_TIMEOUT * 2 } else { Duration::ZERO };
+        Some(Instance { drain, busy_until: self.now.after(self.within(slowest)) })
+    }
+
+    /// Ends the present step of an instance, unless its daemon has ended since.
+    pub(crate) fn end_shutdown_step(
+        &mut self,
+        host: Host,
+        slot: Slot,
+        daemon_run: u64,
+        input: Input,
+    ) {
+        let machine = &mut self.hosts[host];
+        let local = machine.local(self.now);
+        let shutdown = machine.shutdown.as_mut().filter(|_| machine.daemon_run == daemon_run);
+        let Some(instance) = shutdown.and_then(|it| it.instances.get_mut(&slot)) else { return };
+        if let Some(overdue) = instance.drain.handle(local, input) {
+            self.note(&format!("host {} warns: {overdue}", slot.of(&host)));
+        }
+        if input == Input::HookEnded && self.shape.hooks {
+            self.hosts[host].instance_mut(slot).last_hook = Some(TrafficHook::BeforeDrain);
+        }
+        self.take_shutdown_step(host, slot);
+    }
+
+    fn take_shutdown_step(&mut self, host: Host, slot: Slot) {
+        let Some(shutdown) = &self.hosts[host].shutdown else { return };
+        let Some(instance) = shutdown.instances.get(&slot) else { return };
+        let (began, is_busy) = (shutdown.began, self.now < instance.busy_until);
+        let (takes, input) = match instance.drain.step() {
+            Step::Withdraw => {
+                self.withdraw(host, slot);
+                (Duration::ZERO, Input::Withdrawn)
+            }
+            Step::RunHook { within } => {
+                let takes = self.within(if self.shape.hooks { HOOK_MAX } else { Duration::ZERO });
+                if takes < within { (takes, Input::HookEnded) } else { (within, Input::Timeout) }
+            }
+            Step::Wait(time) => (time, Input::Timeout),
+            Step::Count { .. } => (Duration::ZERO, Input::Counted(Some(usize::from(is_busy)))),
+            Step::Stop => return self.stop_at_shutdown(host, slot, began, is_busy),
+        };
+        let machine = &self.hosts[host];
+        let (end, daemon_run) =
+            (machine.global(machine.local(self.now).after(takes)), machine.daemon_run);
+        self.at(end, Event::ShutdownStep { host, slot, daemon_run, input });
+    }
+
+    fn withdraw(&mut self, host: Host, slot: Slot) {
+        let unready = ServiceEvent::Probed(Err(shutdown::REASON.to_owned()));
+        self.feed(host, node::Input::Service(slot.of(&group()), unready));
+        let machine = &mut self.hosts[host];
+        // On a shared socket, both instances are one server of the balancer, and the chosen one holds its answer.
+        let speaker = if machine.shares_socket() { machine.service.slot } else { slot };
+        let instance = machine.instance_mut(speaker);
+        (instance.answer, instance.drained) = (AgentAnswer::Down, true);
+        self.judge.service_changed(self.now, &self.hosts, host);
+    }
+
+    fn stop_at_shutdown(&mut self, host: Host, slot: Slot, began: Instant, is_busy: bool) {
+        let machine = &mut self.hosts[host];
+        let server = (host, if machine.shares_socket() { Slot::First } else { slot });
+        let is_sent_to = self.balancer.as_ref().is_some_and(|balancer| balancer.reaches(server));
+        let after = machine.local(self.now).since(machine.local(began));
+        self.judge.stops_at_shutdown(host, &Stop { after, is_sent_to, is_busy });
+        if let Some(shutdown) = &mut machine.shutdown {
+            shutdown.instances.remove(&slot);
+        }
+        let process = machine.instance(slot).number;
+        self.service_step(host, process, event::Step::Dies);
+        self.power_off_if_stopped(host);
+    }
+
+    fn power_off_if_stopped(&mut self, host: Host) {
+        let over = self.hosts[host].shutdown.as_ref().filter(|it| it.instances.is_empty());
+        if let Some(off_for) = over.map(|it| it.off_for) {
+            self.power_off(host, off_for);
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Rule Shutdown: when its machine shuts down, a service stops only after its balancer has stopped sending to it, and after its
+//! requests are answered or have had `drain.timeout`.
+
+use core::time::Duration;
+
+use super::Judge;
+use crate::engine::event::Host;
+use crate::run::mesh::DRAIN_TIMEOUT;
+
+/// Situation in which an instance stops.
+pub(crate) struct Stop {
+    /// Time since the shutdown began, by the clock of the host.
+    pub(crate) after: Duration,
+    /// Whether the balancer sends requests to the instance.
+    pub(crate) is_sent_to: bool,
+    /// Whether a request waits for its answer.
+    pub(crate) is_busy: bool,
+}
+
+impl Judge {
+    /// Checks an instance that `host` stops because it shuts down.
+    pub(crate) fn stops_at_shutdown(&mut self, host: Host, stop: &Stop) {
+        let Stop { after, is_sent_to, is_busy } = *stop;
+        let harm = match (is_sent_to, is_busy && after < DRAIN_TIMEOUT) {
+            (true, _) => "the balancer still sends to it",
+            (false, true) => "a request waits for its answer",
+            (false, false) => return,
+        };
+        self.fail(&format!("rule Shutdown: host {host} stops after {after:?}, and {harm}"));
+    }
+}

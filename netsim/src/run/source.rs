@@ -1,0 +1,114 @@
+//! Branch that followers watch: its pushes, and another group that may get each of them first.
+
+use core::time::Duration;
+
+use baton_protocol::follow::{PastRollout, Phase, Target};
+use baton_protocol::time::Instant;
+use serde::Deserialize;
+
+use crate::engine::world::World;
+use crate::faults::fault::seconds;
+use crate::host::store::ReleaseBehavior;
+use crate::run::stages::Director;
+use crate::run::story::Story;
+
+/// Time limit for followers to begin a rollout in a mesh that is at rest: a request that waits in vain, a check, and a build.
+const FOLLOW_WITHIN: Duration = Duration::from_secs(60);
+
+/// Push of a scenario.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Push {
+    /// Time after the first release runs everywhere.
+    #[serde(with = "seconds")]
+    at: Duration,
+    /// Behavior of the releases that are built from the push.
+    release: ReleaseBehavior,
+    /// Time after the push in which its builds fail, as with a full disk.
+    #[serde(default, with = "seconds")]
+    refused_for: Duration,
+}
+
+/// Source of a run. Only scenarios have pushes.
+#[derive(Debug, Default)]
+pub(crate) struct Source {
+    began: Instant,
+    /// Pushes with their commits, oldest first.
+    pushes: Vec<(String, Push)>,
+    /// Time after each push from which the group that goes first runs it; zero if no group goes first.
+    after: Duration,
+    /// Last time at which followers had a reason to wait.
+    hindered_at: Instant,
+}
+
+impl Source {
+    /// Returns the commit that was the latest one `ago`.
+    fn head(&self, now: Instant, ago: Duration) -> Option<&String> {
+        let is_pushed = |push: &Push| self.began.after(push.at + ago) <= now;
+        self.pushes.iter().rev().find(|(_, push)| is_pushed(push)).map(|(commit, _)| commit)
+    }
+
+    pub(crate) fn latest(&self, now: Instant) -> Option<Target> {
+        self.head(now, Duration::ZERO).cloned().map(|commit| Target::Push { commit })
+    }
+
+    /// Records that a fault or a rollout may keep the followers from deploying.
+    pub(crate) fn note_hindrance(&mut self, now: Instant) {
+        self.hindered_at = now;
+    }
+
+    pub(crate) fn has_first_group(&self) -> bool {
+        !self.after.is_zero()
+    }
+
+    /// Returns the last rollout of the group that goes first.
+    pub(crate) fn past_of_first(&self, now: Instant) -> Vec<PastRollout> {
+        let done = |commit: &String| PastRollout {
+            version: commit.clone(),
+            commit: Some(commit.clone()),
+            phase: Phase::Done,
+            reason: None,
+        };
+        self.head(now, self.after).map(done).into_iter().collect()
+    }
+
+    /// Returns how the release behaves that is built from `commit`; `None` if the build fails.
+    pub(crate) fn build(&self, now: Instant, commit: &str) -> Option<ReleaseBehavior> {
+        let (_, push) = self.pushes.iter().find(|(id, _)| id == commit)?;
+        (self.began.after(push.at + push.refused_for) <= now).then_some(push.release)
+    }
+}
+
+impl Director {
+    /// Plans the pushes of a scenario, and starts its followers.
+    pub(crate) fn open_source(&mut self, world: &mut World, story: &Story) {
+        let (began, after) = (world.now, story.after);
+        let mut pushes = story.pushes.clone();
+        pushes.sort_by_key(|push| push.at);
+        let pushes: Vec<_> = (1..).map(|number| format!("push{number}")).zip(pushes).collect();
+        for (commit, push) in &pushes {
+            world.judge.pushes.expect(commit.clone(), began.after(push.at + after));
+            // A follower's pause doubles, so the last one is about as long as all refusals before it.
+            self.plan.last =
+                self.plan.last.max(began.after(push.at + after + push.refused_for * 2));
+        }
+        world.source = Source { began, pushes, after, hindered_at: began };
+        for host in &story.followers {
+            world.start_follower(*host, Duration::ZERO);
+        }
+    }
+}
+
+impl World {
+    /// Returns whether the latest push still lacks its rollout. Liveness: without faults and other rollouts, that does not last.
+    pub(crate) fn awaits_push(&mut self) -> bool {
+        let Some((commit, _)) = self.source.pushes.last() else { return false };
+        if self.judge.pushes.has_had_rollout(commit) {
+            return false;
+        }
+        if self.now.since(self.source.hindered_at) > FOLLOW_WITHIN {
+            self.judge.fail(&format!("rule Follow: the latest push, {commit}, gets no rollout"));
+        }
+        true
+    }
+}
