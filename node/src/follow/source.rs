@@ -3,9 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use baton_protocol::id::Version;
+use baton_protocol::follow::{PAUSE, Target};
 
-use super::PAUSE;
 use crate::exit::Failed;
 use crate::source::asset::AssetChoice;
 use crate::source::git::{Repository, version_of};
@@ -28,25 +27,6 @@ pub enum Source {
         github: Github,
         /// Asset to deploy, instead of the files of the tag.
         asset: AssetChoice,
-    },
-}
-
-/// Push or release, which is deployed once.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// Commit at the end of a branch.
-    Push {
-        /// Id of the commit.
-        commit: String,
-    },
-    /// Release on GitHub.
-    Release {
-        /// Tag of the release.
-        tag: String,
-        /// Version that the release has in the mesh.
-        version: Version,
-        /// Commit of the tag.
-        commit: String,
     },
 }
 
@@ -123,41 +103,6 @@ impl fmt::Display for Source {
         match self {
             Self::Branch(repository) => write!(f, "{repository}"),
             Self::Releases { repository, .. } => write!(f, "releases of {}", repository.address()),
-        }
-    }
-}
-
-impl Target {
-    /// Returns the commit, to which results are reported.
-    pub fn commit(&self) -> &str {
-        match self {
-            Self::Push { commit } | Self::Release { commit, .. } => commit,
-        }
-    }
-
-    /// Returns the name under which git and GitHub know the target.
-    pub fn reference(&self) -> &str {
-        match self {
-            Self::Push { commit } => commit,
-            Self::Release { tag, .. } => tag,
-        }
-    }
-
-    /// Returns whether a release of the mesh was made from this target.
-    pub fn is(&self, version: &str, commit: Option<&str>) -> bool {
-        match self {
-            Self::Push { commit: this } => commit == Some(this),
-            // Two releases may have the same commit, and other assets.
-            Self::Release { version: this, .. } => version == this.as_str(),
-        }
-    }
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Push { commit } => write!(f, "commit {commit}"),
-            Self::Release { tag, .. } => write!(f, "release {tag}"),
         }
     }
 }

@@ -109,7 +109,7 @@ impl Target {
             Phase::Done if at == 0 => (Verdict::Success, format!("{group} runs {version}")),
             Phase::Done => {
                 let text = format!(
-                    "{version} was deployed before; to return to it: baton rollout rollback -g {group} --to {version}"
+                    "{version} was deployed before; to return to it: baton rollback -g {group} --to {version}"
                 );
                 (Verdict::Success, text)
             }

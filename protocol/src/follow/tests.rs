@@ -66,7 +66,7 @@ fn a_restarted_follower_reports_a_past_rollout_and_does_not_repeat_it() {
         because("after the task migrate had failed", rollout("b", Phase::Aborted)),
         rollout("a", Phase::Done),
     ];
-    let before = "a was deployed before; to return to it: baton rollout rollback -g web --to a";
+    let before = "a was deployed before; to return to it: baton rollback -g web --to a";
     for (commit, verdict, why) in [
         ("e", Verdict::Success, "web runs e"),
         ("d", Verdict::Failure, "rolled back: web1 is not ready"),

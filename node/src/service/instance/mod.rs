@@ -11,11 +11,13 @@ use std::time::Duration;
 
 use baton_protocol::agent::controller::{Balance, ServiceAction};
 use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::agent::warm_up::WarmUp;
 use baton_protocol::artifact::service::Run;
 use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::{GroupName, ReleaseId};
 use baton_protocol::slot::InstanceName;
+use baton_protocol::time;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
@@ -29,7 +31,6 @@ use crate::balancer::agent_check::AgentCheck;
 use crate::config::Hook;
 use crate::store::{Store, StoreError};
 use arrivals::Arrivals;
-use probes::WarmUp;
 
 /// Pause between two counts of connections while a service drains.
 const COUNT_EVERY: Duration = Duration::from_millis(100);
@@ -62,6 +63,8 @@ struct Service<S> {
     /// Whether the service has been ready since the daemon last started it.
     has_arrived: bool,
     warm_up: WarmUp,
+    /// Start of this task.
+    began: Instant,
     /// Connections of the service, while they are counted.
     arrivals: Option<Arrivals>,
     probing: bool,
@@ -104,7 +107,8 @@ async fn run<S: Supervisor>(
         changed: None,
         crash: None,
         has_arrived: true,
-        warm_up: WarmUp::None,
+        warm_up: WarmUp::default(),
+        began: Instant::now(),
         arrivals: None,
         probing: false,
         was_ready: false,
@@ -142,6 +146,11 @@ async fn run<S: Supervisor>(
 }
 
 impl<S: Supervisor> Service<S> {
+    /// Returns the time by a clock that stands still while the machine sleeps, as the service does.
+    fn awake_time(&self) -> time::Instant {
+        time::Instant::ZERO.after(self.began.elapsed())
+    }
+
     async fn tell(&self, event: ServiceEvent) {
         let _ = self.setup.tell.send((self.setup.launcher.instance(), event)).await;
     }
@@ -168,7 +177,7 @@ impl<S: Supervisor> Service<S> {
 
     /// Records that a process of `release` runs which the daemon has not started.
     fn found(&mut self, release: ReleaseId) {
-        let is_trial = matches!(self.warm_up, WarmUp::Measuring(_) | WarmUp::Measured(_));
+        let is_trial = self.warm_up.is_trial();
         match self
             .setup
             .launcher
@@ -300,11 +309,10 @@ impl<S: Supervisor> Service<S> {
             env: launch.spec.run.env.clone(),
         };
         let started = self.supervisor.start(&start, audience).await;
-        self.warm_up = match (audience, self.warm_up) {
-            (Audience::Probes, _) => WarmUp::Measuring(Instant::now()),
-            (Audience::Users, WarmUp::Measured(time)) => WarmUp::Until(Instant::now() + time),
-            (Audience::Users, _) => WarmUp::None,
-        };
+        match audience {
+            Audience::Probes => self.warm_up.started_trial(self.awake_time()),
+            Audience::Users => self.warm_up.started_for_users(self.awake_time()),
+        }
         started?;
         (self.running, self.crash, self.has_arrived) = (Some(launch), None, false);
         self.record_settings().await;
@@ -327,7 +335,8 @@ impl<S: Supervisor> Service<S> {
         failpoint::reach(Failpoint::Drained);
         self.supervisor.retire(&run).await;
         failpoint::reach(Failpoint::Stopped);
-        (self.balance, self.warm_up) = (None, WarmUp::None);
+        self.balance = None;
+        self.warm_up.retired();
         let link = self.setup.launcher.link();
         if let Err(error) = self.with_store(move |store| store.remove_current(&link)).await {
             tracing::warn!(group = %self.setup.group, error, "the release of a retired instance stays on the disk");

@@ -5,23 +5,10 @@ use std::time::Duration;
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::artifact::service::Probe;
 use baton_protocol::id::ReleaseId;
-use tokio::time::Instant;
 
 use super::{COUNT_EVERY, Service};
 use crate::service::probe::probe;
 use crate::service::supervisor::Supervisor;
-
-/// Time that an instance needs before it accepts connections. On a shared socket, the other instance answers all probes until
-/// then.
-#[derive(Clone, Copy)]
-pub(super) enum WarmUp {
-    None,
-    /// The trial of the instance has started at this time.
-    Measuring(Instant),
-    Measured(Duration),
-    /// Probes prove nothing before this time.
-    Until(Instant),
-}
 
 impl<S: Supervisor> Service<S> {
     /// Probes the service in the background. Returns the pause before the next probe.
@@ -50,8 +37,9 @@ impl<S: Supervisor> Service<S> {
 
     pub(super) async fn take_answer(&mut self, release: ReleaseId, answer: Result<(), String>) {
         self.probing = false;
-        let is_early = matches!(self.warm_up, WarmUp::Until(until) if Instant::now() < until);
-        if !is_early && self.running.as_ref().is_some_and(|running| running.release == release) {
+        if self.warm_up.believes_probe(self.awake_time())
+            && self.running.as_ref().is_some_and(|running| running.release == release)
+        {
             if answer.is_ok() {
                 self.passed_probe();
                 self.tend_workers().await;
@@ -69,9 +57,7 @@ impl<S: Supervisor> Service<S> {
 
     fn passed_probe(&mut self) {
         (self.has_arrived, self.crash) = (true, None);
-        if let WarmUp::Measuring(since) = self.warm_up {
-            self.warm_up = WarmUp::Measured(since.elapsed());
-        }
+        self.warm_up.passed_probe(self.awake_time());
         if !std::mem::replace(&mut self.was_ready, true) {
             self.tell_balancer();
         }

@@ -2,26 +2,19 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use baton_protocol::agent::controller::Balance;
 use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::agent::shutdown::{self, Input, ShutdownDrain, Step};
 use baton_protocol::failpoint::{self, Failpoint};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{COUNT_EVERY, Service};
+use super::Service;
 use crate::balancer::agent_check::AgentState;
 use crate::config::Hook;
 use crate::service::drain;
 use crate::service::supervisor::Supervisor;
-
-/// Least time that a balancer gets, at the machine's shutdown, to see that the service goes: HAProxy asks an
-/// agent every 2 s by default. A longer `balancer_delay` wins.
-const BALANCER_SEES_WITHIN: Duration = Duration::from_secs(3);
-
-/// Time for the hook at the machine's shutdown. The drain and the stop must still fit into systemd's 90 s.
-const SHUTDOWN_HOOK_WITHIN: Duration = Duration::from_secs(10);
 
 impl<S: Supervisor> Service<S> {
     /// Tells the balancer the new state. `Up` waits for the first successful probe: a daemon that has just
@@ -78,33 +71,40 @@ impl<S: Supervisor> Service<S> {
         }
     }
 
-    /// Drains and stops the service because the machine shuts down. Reports that the service is not ready, but
-    /// not that it has ended, because an end would count against its release.
+    /// Drains and stops the service because the machine shuts down.
     pub(super) async fn shut_down(&mut self) {
         let Some(running) = &self.running else { return };
-        let (group, drain) = (&self.setup.group, &running.spec.drain);
+        let (group, agent_check) = (&self.setup.group, self.setup.agent_check.as_ref());
         tracing::info!(%group, "the machine shuts down: draining and stopping the service");
-        self.tell(ServiceEvent::Probed(Err("the server is shutting down".to_owned()))).await;
-        let mut delay = drain.balancer_delay;
-        if let Some(agent_check) = &self.setup.agent_check {
-            agent_check.set(self.setup.launcher.balanced_as(), AgentState::DownDrain);
-            delay = delay.max(BALANCER_SEES_WITHIN);
-        }
-        let hook = self.setup.hooks.run(Hook::BeforeDrain, Some(running));
-        if timeout(SHUTDOWN_HOOK_WITHIN, hook).await.is_err() {
-            tracing::warn!(%group, "the hook before_drain has not ended within {SHUTDOWN_HOOK_WITHIN:?}");
-        }
-        sleep(delay).await;
-        if timeout(drain.timeout, self.all_answered()).await.is_err() {
-            tracing::warn!(%group, "requests are not answered within {:?}", drain.timeout);
-        }
-        self.supervisor.shut_down(&running.spec.run).await;
-    }
-
-    /// Returns when no request waits for an answer any more, or when that cannot be found out.
-    async fn all_answered(&self) {
-        while self.clients(drain::unanswered).await.is_some_and(|it| !it.is_empty()) {
-            sleep(COUNT_EVERY).await;
+        let mut steps = ShutdownDrain::new(&running.spec.drain, agent_check.is_some());
+        loop {
+            let input = match steps.step() {
+                Step::Withdraw => {
+                    self.tell(ServiceEvent::Probed(Err(shutdown::REASON.to_owned()))).await;
+                    agent_check.inspect(|it| {
+                        it.set(self.setup.launcher.balanced_as(), AgentState::DownDrain)
+                    });
+                    Input::Withdrawn
+                }
+                Step::RunHook { within } => {
+                    let hook = self.setup.hooks.run(Hook::BeforeDrain, Some(running));
+                    timeout(within, hook).await.map_or(Input::Timeout, |_| Input::HookEnded)
+                }
+                Step::Wait(time) => {
+                    sleep(time).await;
+                    Input::Timeout
+                }
+                Step::Count { within } => {
+                    match timeout(within, self.clients(drain::unanswered)).await {
+                        Ok(clients) => Input::Counted(clients.map(|it| it.len())),
+                        Err(_) => Input::Timeout,
+                    }
+                }
+                Step::Stop => return self.supervisor.shut_down(&running.spec.run).await,
+            };
+            if let Some(overdue) = steps.handle(self.awake_time(), input) {
+                tracing::warn!(%group, "{overdue}");
+            }
         }
     }
 }

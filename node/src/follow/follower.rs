@@ -1,0 +1,298 @@
+//! Loop of a follower: collects the facts that `baton_protocol::follow` asks for, and carries out its steps.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use baton_protocol::fleet::command::Direction;
+use baton_protocol::follow::{
+    self, Facts, Outcome, PAUSE, PastRollout, Phase, Step, Target, Verdict,
+};
+use baton_protocol::id::GroupName;
+use tokio::sync::Notify;
+
+use super::report::{Report, Reporter, State};
+use super::source::{Latest, Source};
+use super::{Settings, state};
+use crate::admission::credential::signer_here;
+use crate::api::health::FollowerState;
+use crate::api::request::Accepted;
+use crate::api::view;
+use crate::api::view::{ReleaseView, RolloutState, first_line};
+use crate::caller::Caller;
+use crate::deploy::{Request, plan};
+use crate::driver::SeedError;
+use crate::exit::{Exit, Failed};
+use crate::source::asset::AssetChoice;
+use crate::source::git::Repository;
+use crate::source::github::{Github, read_token};
+use crate::{clock, deploy};
+
+/// Checks that this server may make releases and deploy them. Otherwise it would report each push as a failure, although another
+/// server may deploy it.
+fn check_key(caller: &Caller, group: &GroupName) -> Result<(), Failed> {
+    let signer = signer_here(caller)?;
+    let rights = signer.as_ref().map(|signer| &signer.credential().rights);
+    let may_deploy = rights.is_some_and(|rights| {
+        let may_order = rights.groups.contains(group) || rights.deployments.contains(group);
+        may_order && !rights.services.is_empty()
+    });
+    may_deploy.then_some(()).ok_or_else(|| Failed::refused(SeedError::NotAPublisher))
+}
+
+/// Checks a source, and deploys what is new there.
+pub(super) struct Follower<'a> {
+    caller: &'a Caller,
+    pub(super) source: Source,
+    group: &'a GroupName,
+    /// Group that gets each target first.
+    after: Option<&'a GroupName>,
+    reporter: Option<Reporter>,
+    decisions: follow::Follower,
+    /// Report to GitHub about the deployment that this server has begun.
+    begun: Option<Report>,
+    /// Reason to wait that the last check has found.
+    waits_for: Option<String>,
+}
+
+impl<'a> Follower<'a> {
+    pub(super) fn new(caller: &'a Caller, settings: &'a Settings) -> Result<Self, Failed> {
+        let Settings { source, group, api, .. } = settings;
+        check_key(caller, group)?;
+        let repository = Repository::parse(source).ok_or_else(|| {
+            let text = format!(
+                "{source} names no repository: write github:OWNER/REPOSITORY#BRANCH, or put git+ before an address of git: git+URL#BRANCH"
+            );
+            Failed::refused(text)
+        })?;
+        let token = settings.token_file.as_deref().map(read_token).transpose()?;
+        let repository = repository.with_token(token);
+        let reporter = match repository.token() {
+            Some(_) => Some(Reporter::new(
+                Github::of(&repository, api)?,
+                group,
+                Arc::clone(&caller.console),
+            )),
+            None => None,
+        };
+        let source = match settings.releases {
+            true => {
+                let (asset, api) = (settings.asset.clone(), Some(api.clone()));
+                let asset = AssetChoice { asset, api, ..AssetChoice::default() };
+                Source::releases(repository, asset)?
+            }
+            false => Source::Branch(repository),
+        };
+        Ok(Self {
+            caller,
+            source,
+            group,
+            after: settings.after.as_ref(),
+            reporter,
+            decisions: follow::Follower::new(group.clone(), settings.after.clone()),
+            begun: None,
+            waits_for: None,
+        })
+    }
+
+    /// Checks the source again and again.
+    pub(super) async fn follow(&mut self, every: Duration, trigger: &Notify) {
+        self.caller.console.print(&format!("following {} for {}", self.source, self.group));
+        let mut last_obstacle = String::new();
+        loop {
+            let waited = self.waits_for.take();
+            let checked = self.check().await;
+            if let Some(reason) = self.waits_for.as_ref().filter(|_| self.waits_for != waited) {
+                self.caller.console.print(reason);
+            }
+            self.record(checked.as_ref().err());
+            let waits = match checked {
+                Ok(waits) => {
+                    last_obstacle.clear();
+                    waits
+                }
+                Err(failed) => {
+                    // An obstacle that lasts is reported once.
+                    if failed.message != last_obstacle {
+                        self.caller.console.print(&failed.message);
+                        last_obstacle = failed.message;
+                    }
+                    false
+                }
+            };
+            if waits {
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+            let pause = self.source.pause();
+            tokio::time::sleep(pause).await;
+            tokio::select! {
+                () = tokio::time::sleep(every.saturating_sub(pause)) => {}
+                () = trigger.notified() => {}
+            }
+        }
+    }
+
+    /// Records the state after a check. Errors are ignored, as the journal has the same facts.
+    fn record(&self, failed: Option<&Failed>) {
+        let (frozen, failure) = match failed {
+            Some(Failed { message, exit: Exit::Frozen }) => (Some(message), None),
+            other => (None, other.map(|failed| failed.message.clone())),
+        };
+        let refusal = self.decisions.refusal();
+        let state = FollowerState {
+            group: self.group.clone(),
+            source: self.source.to_string(),
+            waits: frozen.or(self.waits_for.as_ref()).map(|it| first_line(it).to_owned()),
+            obstacle: failure.or(refusal).map(|it| first_line(&it).to_owned()),
+        };
+        let _ = state::store(&self.caller.data_dir, &state);
+    }
+
+    /// Reports the result of the last deployment, and begins the next one. Returns whether a rollout is under way: then only the mesh
+    /// has news.
+    async fn check(&mut self) -> Result<bool, Failed> {
+        let mut facts = Facts::new(self.past().await?);
+        loop {
+            match self.decisions.next(clock::now(), &facts) {
+                Step::AwaitRollout { reason } => {
+                    self.waits_for = reason;
+                    return Ok(true);
+                }
+                Step::Conclude(result) => {
+                    self.record(None); // the next steps can take minutes, and the old reason to wait is gone
+                    let begun = self.begun.take();
+                    if let Some(result) = result {
+                        self.tell(&result, begun);
+                    }
+                }
+                Step::ReadSource => match self.latest().await? {
+                    Latest::Ready(target) => facts.latest = Some(target),
+                    Latest::Incomplete(why) => return Err(Failed::error(why)),
+                },
+                Step::ReadFirst(first) => facts.past_of_first = Some(self.past_of(&first).await?),
+                Step::Report(result) => self.tell(&result, None),
+                Step::Wait { reason } => {
+                    self.waits_for = reason;
+                    return Ok(false);
+                }
+                Step::Deploy(target) => return self.deploy(&target).await,
+            }
+        }
+    }
+
+    /// Finds a wrong address or a missing right. Returns why the latest release cannot be deployed yet, if that is so.
+    pub(super) async fn try_out(&self) -> Result<Option<String>, Failed> {
+        let latest = self.latest().await?;
+        self.past().await?;
+        self.past_of(self.after.unwrap_or(self.group)).await?;
+        Ok(match latest {
+            Latest::Ready(_) => None,
+            Latest::Incomplete(why) => Some(why),
+        })
+    }
+
+    /// Returns the latest push or release.
+    async fn latest(&self) -> Result<Latest, Failed> {
+        let (source, last) = (self.source.clone(), self.decisions.latest().cloned());
+        tokio::task::spawn_blocking(move || source.latest(last)).await.map_err(Failed::error)?
+    }
+
+    async fn past(&self) -> Result<Vec<PastRollout>, Failed> {
+        self.past_of(self.group).await
+    }
+
+    async fn past_of(&self, group: &GroupName) -> Result<Vec<PastRollout>, Failed> {
+        Ok(self.caller.client.past_rollouts(group).await?.into_iter().map(fact_of).collect())
+    }
+
+    /// Starts the rollout of a target. Returns whether it is under way.
+    async fn deploy(&mut self, target: &Target) -> Result<bool, Failed> {
+        // The first check after a freeze window deploys whatever is the latest by then.
+        plan::check_freeze(&plan::planned(&self.caller.client, self.group, None).await?)?;
+        let attempt = self.decisions.begin_attempt(target.clone());
+        self.caller.console.print(&format!("new {target}"));
+        let known = self.release_of(target).await?;
+        let started = Instant::now();
+        let outcome = match self.begin(target, known.clone()).await {
+            Ok(_) => {
+                self.begun = self.reporter.as_ref().map(|reporter| reporter.begin(target.commit()));
+                Outcome::UnderWay
+            }
+            Err(_) if self.is_overtaken(target, known.is_some()).await? => Outcome::UnderWay,
+            Err(Failed { message, exit: Exit::Refused }) => {
+                Outcome::Refused { reason: message, took: started.elapsed() }
+            }
+            Err(failed) => return Err(failed),
+        };
+        let is_under_way = outcome == Outcome::UnderWay;
+        if let Some(result) = self.decisions.end_attempt(clock::now(), attempt, outcome) {
+            self.tell(&result, None);
+        }
+        Ok(is_under_way)
+    }
+
+    /// Returns whether another server that follows the source was faster, with the rollout or with the release.
+    async fn is_overtaken(&self, target: &Target, was_known: bool) -> Result<bool, Failed> {
+        Ok(self.past().await?.iter().any(|rollout| rollout.is_of(target))
+            || (!was_known && self.release_of(target).await?.is_some()))
+    }
+
+    /// Starts the rollout of the release `known`, or else of a new one.
+    async fn begin(&self, target: &Target, known: Option<String>) -> Result<Accepted, Failed> {
+        let (caller, group) = (self.caller, self.group.clone());
+        if let Some(release) = known {
+            let request = Request::of(release, group);
+            return deploy::begin(caller, &request, None, Direction::Once).await;
+        }
+        let repository = self.source.repository().at(target.reference());
+        let request = Request::of(format!("{repository}"), group);
+        let request = Request { asset: self.source.asset(), ..request };
+        deploy::begin(caller, &request, Some(&repository), Direction::Once).await
+    }
+
+    /// Returns the id of the group's release of a target, if the mesh has one.
+    async fn release_of(&self, target: &Target) -> Result<Option<String>, Failed> {
+        let status = self.caller.client.status().await?;
+        let service_of = |name: &GroupName| status.group(name)?.service.clone();
+        // Before its first deployment, a group has no service. Without an asset of its own, it gets that of the first group.
+        let first = self.after.filter(|_| self.source.asset().asset.is_none());
+        let Some(service) = service_of(self.group).or_else(|| service_of(first?)) else {
+            return Ok(None);
+        };
+        let releases = self.caller.client.releases().await?;
+        let is_meant = |it: &ReleaseView| {
+            let origin = it.origin.as_ref().filter(|origin| !origin.is_modified);
+            let commit = origin.map(|origin| origin.commit.as_str());
+            it.registered && it.service == service && target.is(&it.version, commit)
+        };
+        Ok(releases.into_iter().find(is_meant).map(|release| release.id))
+    }
+
+    /// Reports the result of a target here and on GitHub. The next deployment does not wait for GitHub.
+    fn tell(
+        &self,
+        follow::Report { target, verdict, why }: &follow::Report,
+        begun: Option<Report>,
+    ) {
+        let state = match verdict {
+            Verdict::Success => State::Success,
+            Verdict::Failure => State::Failure,
+            Verdict::Error => State::Error,
+        };
+        self.caller.console.print(&format!("{target}: {state}: {why}"));
+        if let Some(reporter) = &self.reporter {
+            reporter.end(target.commit(), begun, state, why);
+        }
+    }
+}
+
+fn fact_of(view: view::PastRollout) -> PastRollout {
+    let phase = match (view.over, view.phase) {
+        (false, Some(RolloutState::Paused)) => Phase::Paused { back: view.back },
+        (false, _) => Phase::UnderWay,
+        (true, Some(RolloutState::Done)) => Phase::Done,
+        (true, Some(RolloutState::RolledBack)) => Phase::RolledBack,
+        (true, _) => Phase::Aborted,
+    };
+    PastRollout { version: view.version, commit: view.commit, phase, reason: view.reason }
+}
