@@ -6,6 +6,7 @@ mod attacks;
 mod balanced;
 mod balancer;
 mod canary;
+mod command_line;
 mod contents;
 mod credentials;
 mod demo;
