@@ -3,8 +3,6 @@
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitCode, ExitStatus};
 
-use crate::api::problem::{Problem, ProblemKind};
-
 /// Exit code of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -64,34 +62,5 @@ impl Failed {
     }
 }
 
-impl From<Problem> for Failed {
-    fn from(problem: Problem) -> Self {
-        let exit = match problem.kind {
-            ProblemKind::Refused | ProblemKind::Unknown | ProblemKind::Forbidden => Exit::Refused,
-            ProblemKind::Conflict => Exit::Conflict,
-            ProblemKind::Frozen => Exit::Frozen,
-            ProblemKind::NoQuorum => Exit::NoQuorum,
-            ProblemKind::Busy => Exit::Error,
-        };
-        Self { message: problem.error, exit }
-    }
-}
-
 /// Result of a command.
 pub type Outcome = Result<Exit, Failed>;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn errors_of_the_api_have_their_codes() {
-        let exit = |kind: &str| {
-            let body = serde_json::json!({"error": "", "kind": kind});
-            let problem: Problem = serde_json::from_value(body).unwrap();
-            Failed::from(problem).exit as u8
-        };
-        let kinds = ["refused", "unknown", "conflict", "no-quorum", "busy"];
-        assert_eq!(kinds.map(exit), [2, 2, 5, 6, 1]);
-    }
-}

@@ -2,6 +2,8 @@
 
 pub mod groups;
 pub mod rollout;
+#[cfg(test)]
+pub mod samples;
 
 use baton_node::api::view::{AuditView, GateView, PastRollout, first_line, local_time};
 use baton_protocol::artifact::origin::{Origin, short_commit};

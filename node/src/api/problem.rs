@@ -8,6 +8,8 @@ use baton_protocol::node::Failure;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::exit::{Exit, Failed};
+
 /// Error body of a request that failed.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
@@ -94,5 +96,34 @@ impl From<Failure> for Problem {
             Failure::Busy => ProblemKind::Busy,
         };
         Self::new(kind, failure)
+    }
+}
+
+impl From<Problem> for Failed {
+    fn from(problem: Problem) -> Self {
+        let exit = match problem.kind {
+            ProblemKind::Refused | ProblemKind::Unknown | ProblemKind::Forbidden => Exit::Refused,
+            ProblemKind::Conflict => Exit::Conflict,
+            ProblemKind::Frozen => Exit::Frozen,
+            ProblemKind::NoQuorum => Exit::NoQuorum,
+            ProblemKind::Busy => Exit::Error,
+        };
+        Self { message: problem.error, exit }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_of_the_api_have_their_codes() {
+        let exit = |kind: &str| {
+            let body = serde_json::json!({"error": "", "kind": kind});
+            let problem: Problem = serde_json::from_value(body).unwrap();
+            Failed::from(problem).exit as u8
+        };
+        let kinds = ["refused", "unknown", "conflict", "no-quorum", "busy"];
+        assert_eq!(kinds.map(exit), [2, 2, 5, 6, 1]);
     }
 }

@@ -91,8 +91,10 @@ fn no_command_imports_another_and_nothing_but_the_parser_imports_one() {
 fn the_client_needs_nothing_that_only_linux_has() {
     let portable = ["api", "connection", "exit", "wall_clock", "host::paths", "host::systemctl"];
     let is_portable = |path: &str| portable.iter().any(|it| path.starts_with(it));
-    for (path, code) in
-        modules("node/src/").into_iter().filter(|(path, _)| is_portable(&path.join("::")))
+    let is_shipped = |path: &[String]| path.last().is_some_and(|name| name != "tests");
+    for (path, code) in modules("node/src/")
+        .into_iter()
+        .filter(|(path, _)| is_portable(&path.join("::")) && is_shipped(path))
     {
         for import in code.split("crate::").skip(1) {
             assert!(is_portable(import), "{path:?} imports {}", import.lines().next().unwrap());

@@ -212,7 +212,7 @@ async fn give(shared: &Shared, group: &str, action: Action) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::status::tests::two_servers;
+    use crate::views::samples::two_servers;
 
     #[test]
     fn every_view_fits_any_terminal_and_a_service_cannot_control_it() {

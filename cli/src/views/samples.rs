@@ -1,0 +1,30 @@
+//! States of a mesh, for the tests of several commands.
+
+use baton_node::api::view::{Overview, Status};
+use serde_json::{Value, json};
+
+/// Returns an overview with the notices that follow from this status.
+pub fn overview(status: Value, servers: Value) -> Overview {
+    let status = serde_json::from_value::<Status>(status).unwrap().with_notices();
+    Overview {
+        status,
+        servers: serde_json::from_value(servers).unwrap(),
+        history: Vec::new(),
+        audit: Vec::new(),
+    }
+}
+
+/// Returns two servers without a witness, one of which is down.
+pub fn two_servers() -> Overview {
+    let status = json!({
+        "mesh": "acme", "id": "x", "node": "web1", "members": 2, "connected": 2, "leader": "web1",
+        "voters": ["web1"], "voters_to_spare": 0, "applied": 9, "silent": [],
+        "followers": [{"group": "web", "source": "main of shop", "waits": "commit 1 waits until api runs it"}],
+        "groups": [{
+            "name": "web", "version": "v1", "counted": 2, "serving": 1, "members": 2, "max_unavailable": "1", "limit": 1,
+            "permits": 0, "watchers": ["web1"], "unavailable": {"web2": "refused\u{1b}[2J"}, "states": {"web2": "down"},
+        }],
+    });
+    let server = |name, state| json!({"name": name, "role": "member", "services": [{"group": "web", "version": "v1", "state": state}]});
+    overview(status, json!([server("web1", "serving"), server("web2", "down")]))
+}
