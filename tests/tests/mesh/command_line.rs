@@ -44,10 +44,10 @@ fn a_release_file_and_a_repository_are_planned_and_nothing_changes() {
     run(mesh.shell(0, commit).current_dir(&source)).code(0);
 
     let of_directory = mesh.json(0, &format!("plan {source}")).unwrap();
-    assert!(of_directory["stages"].as_array().is_some_and(|it| !it.is_empty()), "{of_directory}");
+    assert_eq!(of_directory["restarts"], serde_json::json!(["n1", "n2"]));
     for what in [file, &format!("git+file://{source}#v2")] {
         let plan = mesh.json(0, &format!("plan {what} --no-wait --timeout 1m")).unwrap();
-        assert_eq!(plan["stages"], of_directory["stages"], "{what}");
+        assert_eq!(plan["restarts"], of_directory["restarts"], "{what}");
         assert!(plan["blocked"].is_null(), "{plan}");
     }
     assert_eq!(mesh.json(0, "release list").unwrap().as_array().unwrap().len(), 1);

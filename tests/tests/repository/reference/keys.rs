@@ -19,6 +19,10 @@ const TYPES: [(&str, &str); 6] = [
 /// Tables whose second part is a name that people choose.
 const NAMED: [&str; 3] = ["groups", "gates", "notifications"];
 
+/// Tables with a line without which the parser does not look at the other keys.
+const FIRST_KEYS: [(&str, &str); 2] =
+    [("[groups.web.container]", "engine = 'docker'"), ("[[worker]]", "name = 'mail'")];
+
 #[derive(Default)]
 struct Table {
     /// Line that begins the table, such as `[groups.NAME]`. Empty for the top of the file.
@@ -58,7 +62,12 @@ fn tables(example: &str, takes_type: impl Fn(&str) -> bool) -> Vec<Table> {
             && tables[at].keys.iter().all(|key| key.name != name)
         {
             assert!(!about.is_empty(), "the example does not explain {name}");
-            let head = tables[at].head.replace("NAME", "web");
+            let mut head = tables[at].head.replace("NAME", "web");
+            if let Some((_, line)) =
+                FIRST_KEYS.iter().find(|(table, line)| *table == head && !line.starts_with(name))
+            {
+                head = format!("{head}\n{line}");
+            }
             let types = TYPES
                 .iter()
                 .filter(|(_, value)| takes_type(&format!("{head}\n{name} = {value}\n")));
@@ -156,7 +165,9 @@ fn the_page_and_the_schema_of_node_toml_are_current() {
 fn the_page_and_the_schema_of_baton_toml_are_current() {
     let takes_type = |text: &str| {
         let error = service::parse(text).err().map(|error| error.to_string()).unwrap_or_default();
-        !["invalid type", "did not match any variant"].iter().any(|it| error.contains(it))
+        !["invalid type", "did not match any variant", "wanted "]
+            .iter()
+            .any(|it| error.contains(it))
     };
     let introduction = "`baton.toml` lies at the top of a release, and says how to run it. Each server fills in `${name}` from `vars` in its \
                         [node.toml](node-toml.md).";
