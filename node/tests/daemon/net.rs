@@ -70,10 +70,13 @@ async fn a_leader_takes_the_connections_of_hundreds_of_members() {
     for number in 0..MEMBERS {
         let key_seed = *blake3::hash(&number.to_le_bytes()).as_bytes();
         let config = NetConfig { key_seed, listen: Vec::new(), open_within: OPEN_WITHIN };
-        let member = Net::start(config).await.unwrap();
+        let mut member = Net::start(config).await.unwrap();
         member.handle.dial(address(&leader), Some(leader.id));
         let id = connected(&mut leader).await;
         leader.net.handle.admit(id);
+        // A node can admit only a peer that it knows to be connected. It would cut this one off after `OPEN_WITHIN`.
+        let event = timeout(SOON, member.events.recv()).await.unwrap();
+        assert!(matches!(event, Some(NetEvent::Connected { .. })), "{event:?}");
         member.handle.admit(leader.id);
         members.push(member);
     }
