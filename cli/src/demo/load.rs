@@ -17,6 +17,8 @@ use super::plan::Node;
 
 /// Requests per second. The demo promises 200; the rest makes up for those that have not ended yet.
 pub const PER_SECOND: u32 = 240;
+/// Requests in progress at once. Twenty nodes can use up the processors of one machine, and requests without a limit would then pile up.
+const USERS: usize = 24;
 /// Intervals and threshold of the stand-in, the same as in the configuration of HAProxy.
 const AGENT_INTERVAL: Duration = Duration::from_millis(200);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -100,7 +102,7 @@ impl Traffic {
         let (front, mut checks) = (Arc::clone(front), JoinSet::new());
         watch(&front, &mut checks);
         sleep(CHECK_INTERVAL * 2).await;
-        let load = Load::start(PER_SECOND, move |number| {
+        let load = Load::start_with_users(USERS, PER_SECOND, move |number| {
             let path =
                 paths.get(number as usize % paths.len().max(1)).map_or("/VERSION", String::as_str);
             Ok(Request::get(local(front.choose().ok_or("no service takes requests")?), path))

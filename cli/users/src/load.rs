@@ -122,6 +122,15 @@ impl Load {
         per_second: u32,
         request: impl Fn(u64) -> Result<Request, String> + Send + Sync + 'static,
     ) -> Self {
+        Self::start_with_users(usize::MAX, per_second, request)
+    }
+
+    /// Like [`Load::start`], with at most `users` requests in progress. Further ones begin late, and the client catches up afterwards.
+    pub fn start_with_users(
+        users: usize,
+        per_second: u32,
+        request: impl Fn(u64) -> Result<Request, String> + Send + Sync + 'static,
+    ) -> Self {
         let shared = Arc::new(Shared {
             begun: Instant::now(),
             request: Box::new(request),
@@ -134,7 +143,7 @@ impl Load {
             kept: Mutex::default(),
         });
         let its = Arc::clone(&shared);
-        std::thread::spawn(move || schedule(&its, per_second));
+        std::thread::spawn(move || schedule(&its, users, per_second));
         Self(shared)
     }
 
@@ -167,13 +176,16 @@ impl Drop for Load {
 }
 
 /// Starts each request at its time.
-fn schedule(shared: &Arc<Shared>, per_second: u32) {
+fn schedule(shared: &Arc<Shared>, users: usize, per_second: u32) {
     for number in 0.. {
         if shared.stop.load(Relaxed) {
             break;
         }
         let due = shared.begun + Duration::from_secs(number) / per_second;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
+        while shared.under_way.load(Relaxed) > users {
+            std::thread::sleep(Duration::from_millis(1));
+        }
         let late = due.elapsed().max(*locked(&shared.latest));
         *locked(&shared.latest) = late;
         begin(shared, number);
