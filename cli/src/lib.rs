@@ -1,30 +1,24 @@
 //! Program `baton`: the daemon and the command line. It is also a library, so that the tests can build the same
 //! program with failpoints.
 
-mod archive;
-mod checksum;
 mod cli;
-mod client;
 mod commands;
-mod contents;
 mod context;
 mod demo;
-mod exit;
-mod file;
-mod git;
-mod github;
-mod haproxy;
-mod image;
-mod key_flags;
-mod logging;
-mod login;
+mod founding;
+mod group_option;
+mod help;
+mod maintenance;
+mod node_config;
 mod output;
 mod progress;
-mod remote;
 mod signals;
+mod source_options;
 mod ssh;
+mod terminal;
 mod transfer;
 mod value;
+mod views;
 
 use std::process::ExitCode;
 
@@ -33,7 +27,7 @@ pub fn main() -> ExitCode {
     // The shim is this program, too. It must stay small, so it runs before anything else is set up.
     let mut arguments = std::env::args_os().skip(1);
     if arguments.next().is_some_and(|first| first == "shim") {
-        return baton_node::runtime::shim::main(arguments);
+        return baton_node::service::shim::main(arguments);
     }
     cli::run()
 }

@@ -1,32 +1,34 @@
 //! Daemon: sockets, disk, processes and the local API around the state machines of `baton-protocol`.
 
+pub mod admission;
 pub mod adoption;
 pub mod api;
 pub mod balancer;
+pub mod caller;
 mod clock;
 pub mod config;
-pub mod container;
-pub mod curl;
+pub mod connection;
 pub mod daemon;
+pub mod deploy;
+pub mod disk;
 pub mod driver;
-pub mod events;
+pub mod exit;
+pub mod follow;
 mod gates;
-pub mod health;
+pub mod host;
 mod http;
 pub mod joining;
 pub mod keys;
-mod metrics;
+pub mod monitor;
 pub mod net;
-pub mod notifications;
-mod private;
 mod quota;
-pub mod remote;
-pub mod runtime;
+pub mod server;
+pub mod service;
+pub mod source;
 pub mod store;
 pub mod succession;
+pub mod wall_clock;
 pub mod web;
-
-pub use driver::STATE_FILE;
 
 /// Version of baton.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -112,6 +112,16 @@ pub enum Mutant {
     RiseWhileBehind,
     /// A daemon applies each entry by the rules of its own level, and not by those of the mesh's.
     NewRulesForOldEntry,
+    /// At a shutdown, a service stops before its balancer has had the time to ask the agent.
+    ShutdownUnseen,
+    /// At a shutdown, a service stops although requests wait for their answers.
+    ShutdownCutsRequests,
+    /// Probes on a shared socket are believed while the other instance still answers them.
+    WarmUpIgnored,
+    /// A follower never tries a refused push again.
+    RefusalFinal,
+    /// A follower deploys a push that the group of `--after` does not run yet.
+    AfterIgnored,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no
     /// bug to detect, but a lie that must do no harm.
     AuthorsUnchecked,

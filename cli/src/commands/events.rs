@@ -3,12 +3,14 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use baton_node::events::{EventId, NumberedEvent};
+use baton_node::api::monitoring::{EventId, NumberedEvent};
+use baton_node::api::request::After;
+use baton_node::api::view::{first_line, local_time};
+use baton_node::exit::{Exit, Failed, Outcome};
 use http_body_util::BodyExt as _;
 
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{Format, first_line, in_one_line, local_time, printable, tell_line};
+use crate::output::{Format, in_one_line, printable, tell_line};
 
 /// How long the daemon may be away, as during its upgrade.
 const AWAY_FOR: Duration = Duration::from_secs(60);
@@ -36,7 +38,7 @@ pub struct Arguments {
 
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let mut last = EventId(arguments.after);
-    let past: Vec<NumberedEvent> = shared.client().get(&format!("/v1/events?after={last}")).await?;
+    let past = shared.client().events(&After { after: Some(last) }).await?;
     if !arguments.follow {
         past.iter().all(|event| print(shared.output, event));
         return Ok(Exit::Done);
@@ -63,7 +65,7 @@ enum End {
 }
 
 async fn follow(shared: &Shared, last: &mut EventId) -> Result<End, Failed> {
-    let mut body = shared.client().stream(&format!("/v1/events/stream?after={last}")).await?;
+    let mut body = shared.client().event_stream(&After { after: Some(*last) }).await?;
     let mut unread = Vec::new();
     while let Some(Ok(frame)) = body.frame().await {
         unread.extend(frame.into_data().unwrap_or_default());

@@ -3,15 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use baton_node::api::export::Export;
 use baton_node::api::request::FetchRequest;
-use baton_node::api::view::{ReleaseView, Transfer};
-use baton_node::succession::archive::{Export, Writer};
+use baton_node::api::view::ReleaseView;
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::succession::archive::Writer;
 use serde_json::json;
 
-use crate::commands::get;
 use crate::context::Shared;
-use crate::exit::{Exit, Failed, Outcome};
 use crate::output::{done, tell_line};
+use crate::transfer;
 
 /// Time without progress after which a release counts as one that no server has.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(30);
@@ -29,7 +30,7 @@ pub struct Arguments {
 }
 
 pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
-    let export: Export = shared.client().get("/v1/export").await?;
+    let export = shared.client().export().await?;
     if export.index.nodes.is_empty() {
         return Err(Failed::refused("this server is in no mesh yet"));
     }
@@ -43,7 +44,7 @@ pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
         .map_err(cannot_write)?;
     let handle = partial.reopen().map_err(cannot_write)?;
     let mut writer = Writer::begin(handle, &file, &export).map_err(Failed::error)?;
-    let here: Vec<Transfer> = shared.client().get("/v1/transfers").await?;
+    let here = shared.client().transfers().await?;
     let is_kept = |it: &&ReleaseView| {
         export.kept.contains(&it.id) || here.iter().any(|copy| copy.staged && copy.release == it.id)
     };
@@ -51,15 +52,17 @@ pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
     for release in export.index.releases.iter().filter(is_kept) {
         let name = format!("{}@{}", release.service, release.version);
         let request = FetchRequest { release: release.id.clone() };
-        match get::fetch(shared, &request, ARRIVES_WITHIN).await {
+        match transfer::fetch(shared, &request, ARRIVES_WITHIN).await {
             Ok((_, tree)) => {
                 let id = release.id.parse().map_err(Failed::error)?;
                 let (shared, request) = (shared.clone(), request.clone());
-                let keeping = tokio::spawn(async move { get::keep(&shared, &request).await });
+                let keeping = tokio::spawn(async move { transfer::keep(&shared, &request).await });
                 let added = tokio::task::block_in_place(|| writer.add(id, &tree));
                 keeping.abort();
                 added.map_err(|error| {
-                    Failed::error(format!("{name}: {error}. To repair a release: baton scrub"))
+                    Failed::error(format!(
+                        "{name}: {error}. To repair a release: baton release scrub"
+                    ))
                 })?;
                 included.push(name);
             }

@@ -1,11 +1,13 @@
 //! `baton gate`: measures a gate once, to try its configuration.
 
-use baton_node::api::view::{GateState, GateView};
-use baton_protocol::id::{GateName, GroupName};
+use baton_node::api::view::GateState;
+use baton_node::exit::{Exit, Outcome};
+use baton_protocol::id::GateName;
 
 use crate::context::Shared;
-use crate::exit::{Exit, Outcome};
+use crate::group_option::GroupOption;
 use crate::output::show;
+use crate::views::gate_in_words;
 
 /// Measure a gate of this server now, as after a stage of a rollout.
 ///
@@ -17,26 +19,19 @@ use crate::output::show;
 pub struct Arguments {
     /// Name of the gate, as in /etc/baton/node.toml.
     gate: GateName,
-    /// Group whose release is measured.
-    #[arg(short, long)]
-    group: GroupName,
+    #[command(flatten)]
+    group: GroupOption,
 }
 
 /// Measures the gate.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let Arguments { gate, group } = arguments;
-    let path = format!("/v1/groups/{group}/gates/{gate}");
-    let view: GateView = shared.client().post(&path, &()).await?;
-    show(shared.output, &view, in_words);
+    let group = group.resolve(&shared.client()).await?;
+    let view = shared.client().measure_gate(&group, &gate).await?;
+    show(shared.output, &view, gate_in_words);
     Ok(match view.state {
         GateState::Passed => Exit::Done,
         GateState::Failed => Exit::RolledBack,
         GateState::Inconclusive | GateState::Measuring => Exit::Paused,
     })
-}
-
-/// Describes a gate with its last result.
-pub fn in_words(gate: &GateView) -> String {
-    let finding = gate.finding.as_ref().map(|finding| format!(": {finding}"));
-    format!("gate {} on {}: {}{}", gate.name, gate.node, gate.state, finding.unwrap_or_default())
 }

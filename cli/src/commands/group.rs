@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use baton_node::api::request::{Accepted, GroupRequest};
-use baton_node::api::view::GroupView;
+use baton_node::api::request::GroupRequest;
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
 use baton_protocol::id::{GateName, GroupName};
 
-use crate::commands::deploy::tell;
-use crate::commands::show::short_commit;
-use crate::context::{Shared, person};
-use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{joined_or_dash, or_dash, show, table};
+use crate::context::Shared;
+use crate::group_option::GroupOption;
+use crate::output::show;
 use crate::value::{named, parse_duration};
+use crate::views::groups::groups_table;
 
 /// Subcommands of `baton group`.
 #[derive(Debug, clap::Subcommand)]
@@ -32,13 +32,21 @@ pub enum Command {
     Set(SetArguments),
     /// List the groups.
     List,
+    /// Show one group with its policy.
+    Show {
+        /// Group to show [default: the only group of the mesh].
+        group: Option<GroupName>,
+    },
 }
 
 /// Arguments of `baton group set`.
 #[derive(Debug, clap::Args)]
 pub struct SetArguments {
-    /// Group to change. It is created if it does not exist.
-    group: GroupName,
+    /// Group to change. It is created if it does not exist [default: the only group of the mesh].
+    group: Option<GroupName>,
+    /// The same as GROUP, as other commands take it.
+    #[arg(short = 'g', long = "group", value_name = "GROUP", conflicts_with = "group")]
+    named: Option<GroupName>,
     /// How many services may be down at once: a count (2), a percentage (10%), which is rounded down, or both
     /// (2,10%), of which the stricter one applies.
     #[arg(long)]
@@ -87,11 +95,27 @@ pub struct SetArguments {
 /// Sets a policy, or lists the groups.
 pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let client = shared.client();
-    let Command::Set(arguments) = command else {
-        let groups: Vec<GroupView> = client.get("/v1/groups").await?;
-        show(shared.output, &groups, |groups| groups_table(groups));
-        return Ok(Exit::Done);
+    let arguments = match command {
+        Command::Set(arguments) => arguments,
+        Command::List => {
+            show(shared.output, &client.groups().await?, |groups| groups_table(groups));
+            return Ok(Exit::Done);
+        }
+        Command::Show { group } => {
+            let group = GroupOption { group }.resolve(&client).await?;
+            let found = client.groups().await?.into_iter().find(|it| it.name == group.as_str());
+            let unknown = || {
+                Failed::refused(format!(
+                    "there is no group {group}; to list them: baton group list"
+                ))
+            };
+            show(shared.output, &found.ok_or_else(unknown)?, |it| {
+                groups_table(std::slice::from_ref(it))
+            });
+            return Ok(Exit::Done);
+        }
     };
+    let group = GroupOption { group: arguments.group.or(arguments.named) }.resolve(&client).await?;
     let change = PolicyChange {
         max_unavailable: arguments.max_unavailable,
         allow_half: arguments.allow_half,
@@ -107,23 +131,18 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         freeze: arguments.freeze.as_deref().map(windows).transpose()?,
         time_zone: arguments.time_zone,
     };
-    let path = format!("/v1/groups/{}", arguments.group);
-    let _: Accepted = client.post(&path, &GroupRequest { change, person: person() }).await?;
-    let groups: Vec<GroupView> = client.get("/v1/groups").await?;
-    let set: Vec<_> = groups.into_iter().filter(|it| it.name == arguments.group.as_str()).collect();
+    client.set_group(&group, &GroupRequest { change, person: person() }).await?;
+    let groups = client.groups().await?;
+    let set: Vec<_> = groups.into_iter().filter(|it| it.name == group.as_str()).collect();
     show(shared.output, &set, |groups| groups_table(groups));
     if let Some(time) = arguments.min_healthy {
-        tell(shared, || {
-            format!(
-                "{}: a service counts as available after {time:?} of readiness",
-                arguments.group
-            )
+        shared.tell(|| {
+            format!("{}: a service counts as available after {time:?} of readiness", group)
         });
     }
     if arguments.strategy == Some(Strategy::Canary) {
-        let apply =
-            format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", arguments.group);
-        tell(shared, || {
+        let apply = format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", group);
+        shared.tell(|| {
             format!("next, to keep each user on one version, on HAProxy's server: {apply}")
         });
     }
@@ -152,90 +171,6 @@ fn time_zone(name: &str) -> Result<TimeZone, String> {
     let rule = String::from_utf8_lossy(&file).lines().last().unwrap_or_default().to_owned();
     let zone = Some(TimeZone { name: name.to_owned(), rule }).filter(TimeZone::is_valid);
     zone.ok_or_else(|| "this machine has no such time zone; to list those of the package tzdata: timedatectl list-timezones".to_owned())
-}
-
-/// Describes the stages and the freeze windows of a group, if it has any.
-fn policy_lines(group: &GroupView) -> String {
-    let (name, Some(policy)) = (&group.name, &group.policy) else { return String::new() };
-    let mut lines = String::new();
-    if let Some(obstacle) = &group.obstacle {
-        lines += &format!("\n{name}: {}", obstacle.replace("GROUP", name));
-    }
-    if policy.stages.len() > 1 {
-        let stages: Vec<_> = policy.stages.iter().map(|stage| format!("{stage} %")).collect();
-        let whom = if policy.strategy == Strategy::Canary { "users" } else { "servers" };
-        lines +=
-            &format!("\n{name}: a new release goes to {} of the {whom}", stages.join(", then "));
-    }
-    let is_blue_green = policy.strategy == Strategy::BlueGreen;
-    if is_blue_green {
-        lines += &format!(
-            "\n{name}: blue-green; blue is kept for {} s after the switch",
-            policy.keep_ms / 1000
-        );
-    }
-    if !policy.gates.is_empty() {
-        let gates: Vec<_> = policy.gates.iter().map(GateName::as_str).collect();
-        let when = if is_blue_green { "before the switch" } else { "after each stage" };
-        lines += &format!("\n{name}: gates {when}: {}", gates.join(", "));
-    }
-    for window in &policy.freeze {
-        lines += &format!("\n{name}: freeze window {window} ({})", policy.time_zone);
-    }
-    lines
-}
-
-/// Formats a number that only the leader knows.
-fn or_unknown(number: Option<usize>) -> String {
-    number.map_or_else(|| "?".to_owned(), |it| it.to_string())
-}
-
-/// Names the group's version, and the others that some members run.
-fn versions(group: &GroupView) -> String {
-    let mut versions = or_dash(group.version.as_ref());
-    // The version of a branch's release begins with the commit.
-    let commit = group.origin.as_ref().map(short_commit);
-    if let Some(commit) = commit.filter(|commit| !versions.starts_with(commit.as_str())) {
-        versions.push_str(&format!(" ({commit})"));
-    }
-    for (other, members) in &group.other_versions {
-        versions.push_str(&format!(", {members} on {other}"));
-    }
-    versions
-}
-
-/// Formats the groups as a table.
-pub fn groups_table(groups: &[GroupView]) -> String {
-    let row = |group: &GroupView| {
-        let limit = match &group.limit {
-            Some(limit) => format!("{limit} of {}", group.members),
-            None => "none".to_owned(),
-        };
-        vec![
-            group.name.clone(),
-            versions(group),
-            format!("{}/{}", or_unknown(group.serving), group.members),
-            group.max_unavailable.clone(),
-            limit,
-            joined_or_dash(&group.quarantined),
-            group.permits.to_string(),
-            or_dash(group.rollout.as_ref()),
-            or_dash(Some(group.watchers.join(",")).filter(|it| !it.is_empty()).as_ref()),
-        ]
-    };
-    let rows: Vec<_> = groups.iter().map(row).collect();
-    let head = [
-        "GROUP",
-        "VERSION",
-        "IN SERVICE",
-        "MAX UNAVAILABLE",
-        "AT MOST DOWN",
-        "QUARANTINED",
-        "PERMITS",
-        "ROLLOUT",
-        "BALANCER READ BY",
-    ];
-    table(&head, &rows) + &groups.iter().map(policy_lines).collect::<String>()
 }
 
 #[cfg(test)]

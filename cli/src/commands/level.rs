@@ -1,11 +1,12 @@
 //! `baton level`: shows or raises the level of the mesh.
 
-use baton_node::api::request::{Accepted, ByPerson};
-use baton_node::api::view::{LevelView, Status};
+use baton_node::api::request::ByPerson;
+use baton_node::api::view::LevelView;
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::level::Level;
 
-use crate::context::{Shared, person};
-use crate::exit::{Exit, Failed, Outcome};
+use crate::context::Shared;
 use crate::output::{print_line, show};
 
 /// Show or raise the level of the mesh: the formats and rules that all of its servers use.
@@ -22,6 +23,8 @@ pub struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
+    /// Show the level, and when it will rise. `baton level` alone does the same.
+    Show,
     /// Raise the level to that of this server's daemon. This cannot be undone: older daemons are refused from then on.
     Raise,
     /// Print the highest level that this program understands. `baton upgrade` asks the program in a package for it.
@@ -31,10 +34,10 @@ enum Command {
 
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     match arguments.command {
-        None => {}
+        None | Some(Command::Show) => {}
         Some(Command::Raise) => {
             present(shared).await?;
-            shared.client().post::<Accepted>("/v1/level", &ByPerson { person: person() }).await?;
+            shared.client().raise_level(&ByPerson { person: person() }).await?;
         }
         Some(Command::Highest) => {
             print_line(&Level::HIGHEST.to_string());
@@ -46,7 +49,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 }
 
 async fn present(shared: &Shared) -> Result<LevelView, Failed> {
-    let level = shared.client().get::<Status>("/v1/status").await?.level;
+    let level = shared.client().status().await?.level;
     level.ok_or_else(|| {
         Failed::refused("the daemon of this server is older than this command: baton upgrade FILE")
     })

@@ -1,10 +1,11 @@
 //! `baton notify`: tries the destinations of notifications.
 
+use baton_node::api::monitoring::Trial;
 use baton_node::api::request::ByPerson;
-use baton_node::notifications::Trial;
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
 
-use crate::context::{Shared, person};
-use crate::exit::{Exit, Failed, Outcome};
+use crate::context::Shared;
 use crate::output::show;
 
 /// Send a test message to each destination of notifications on this server.
@@ -19,11 +20,11 @@ pub struct Arguments {}
 
 pub async fn run(shared: &Shared) -> Outcome {
     let request = ByPerson { person: person() };
-    let trials: Vec<Trial> = shared.client().post("/v1/notifications/trials", &request).await?;
+    let trials = shared.client().try_notifications(&request).await?;
     if trials.is_empty() {
         return Err(Failed::refused(
-            "this server has no destination: add [notifications.NAME] to /etc/baton/node.toml (see baton node \
-             --example-config), then: systemctl restart baton",
+            "this server has no destination: add [notifications.NAME] to /etc/baton/node.toml (see baton config \
+             example node.toml), then: systemctl restart baton",
         ));
     }
     let line = |Trial { destination, error }: &Trial| match error {

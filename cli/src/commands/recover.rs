@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::io::{BufRead as _, IsTerminal as _};
 use std::time::{Duration, Instant};
 
-use baton_node::api::request::{Accepted, TakeoverRequest};
-use baton_node::api::view::{NodeView, Status};
+use baton_node::api::request::TakeoverRequest;
+use baton_node::caller::{daemon, person};
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::keys::{self, KeyFile, MeshFile};
 use baton_protocol::id::{LogIndex, MeshId, NodeId, NodeName};
 use baton_protocol::membership::FULL_MESH_MAX;
@@ -15,9 +16,7 @@ use baton_protocol::trust::recovery;
 use baton_protocol::trust::takeover::{ENTRIES_SKIPPED, SignedTakeover, Takeover};
 use serde_json::json;
 
-use crate::commands::{daemon, join};
-use crate::context::{Shared, person};
-use crate::exit::{Exit, Failed, Outcome};
+use crate::context::Shared;
 use crate::output::done;
 
 /// Time in which a mesh elects a new leader after one was lost, with a margin.
@@ -41,7 +40,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Server that is switched off for good; may be given more than once.
-    #[arg(long = "off", value_name = "NODE")]
+    #[arg(long = "off", value_name = "SERVER")]
     lost: Vec<NodeName>,
     /// Go on with what this server knows, even if another one claims to know later changes.
     #[arg(long, requires = "lost")]
@@ -64,7 +63,7 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
     };
     let mut facts = Vec::new();
     if !had_key {
-        facts.push(match daemon::restart(shared)? {
+        facts.push(match daemon::restart(&shared.caller())? {
             true => "this server can make tokens and deploy releases".to_owned(),
             false => {
                 let text =
@@ -73,7 +72,7 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
                 return Ok(Exit::Done);
             }
         });
-        join::admitted(shared).await?;
+        daemon::admitted(&shared.caller()).await?;
     }
     if let Some(leader) = leader(shared).await? {
         if had_key && arguments.lost.is_empty() {
@@ -139,7 +138,7 @@ fn recovery_key() -> Result<String, Failed> {
 async fn leader(shared: &Shared) -> Result<Option<String>, Failed> {
     let until = Instant::now() + ELECTED_WITHIN;
     loop {
-        let status: Status = shared.client().get("/v1/status").await?;
+        let status = shared.client().status().await?;
         if status.leader.is_some() || Instant::now() >= until {
             return Ok(status.leader);
         }
@@ -151,8 +150,8 @@ async fn leader(shared: &Shared) -> Result<Option<String>, Failed> {
 async fn take_over(shared: &Shared, root: &SecretKey, arguments: &Arguments) -> Result<(), Failed> {
     let lost = &arguments.lost;
     let client = shared.client();
-    let status: Status = client.get("/v1/status").await?;
-    let nodes: Vec<NodeView> = client.get("/v1/nodes").await?;
+    let status = client.status().await?;
+    let nodes = client.nodes().await?;
     let voters: Vec<_> = nodes.iter().filter(|it| it.votes).collect();
     let names_all = voters.iter().all(|it| lost.iter().any(|name| name.as_str() == it.name));
     if nodes.len() > FULL_MESH_MAX && !voters.iter().any(|it| it.id == status.id) && !names_all {
@@ -195,6 +194,6 @@ async fn take_over(shared: &Shared, root: &SecretKey, arguments: &Arguments) -> 
     let takeover = Takeover { mesh: MeshId(root.public()), voter, at, lost };
     let takeover = SignedTakeover::issue(root, &takeover);
     let request = TakeoverRequest { takeover, as_is: arguments.as_is, person: person() };
-    let _: Accepted = client.post("/v1/takeover", &request).await?;
+    client.take_over(&request).await?;
     Ok(())
 }

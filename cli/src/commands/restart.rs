@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use baton_node::api::request::{Accepted, RestartRequest};
-use baton_protocol::id::{GroupName, NodeName};
+use baton_node::deploy;
+use baton_node::exit::Outcome;
+use baton_protocol::id::NodeName;
 
-use crate::commands::rollout::follow;
-use crate::context::{Shared, person};
-use crate::exit::Outcome;
+use crate::context::Shared;
+use crate::group_option::GroupOption;
 use crate::value::parse_duration;
+use crate::views::rollout::follow;
 
 /// Restart a group's services, so that a changed configuration takes effect.
 ///
@@ -20,11 +21,10 @@ use crate::value::parse_duration;
 ///   baton restart -g web
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Group to restart.
-    #[arg(short, long)]
-    group: GroupName,
+    #[command(flatten)]
+    group: GroupOption,
     /// Restart the service on this server alone.
-    #[arg(long)]
+    #[arg(long = "server", alias = "node", value_name = "SERVER")]
     node: Option<NodeName>,
     /// Exit without waiting for the end of the restart.
     #[arg(long)]
@@ -36,9 +36,7 @@ pub struct Arguments {
 
 /// Requests the restart, and waits for its end.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let group = &arguments.group;
-    let path = format!("/v1/groups/{group}/restart");
-    let request = RestartRequest { node: arguments.node, person: person() };
-    let started: Accepted = shared.client().post(&path, &request).await?;
-    follow(shared, group, started, arguments.no_wait, arguments.timeout).await
+    let (caller, group) = (shared.caller(), &arguments.group.resolve(&shared.client()).await?);
+    let started = deploy::restart(&caller, group, arguments.node).await?;
+    follow(&caller, shared.output, group, started, arguments.no_wait, arguments.timeout).await
 }

@@ -2,47 +2,29 @@
 
 use std::collections::BTreeMap;
 
-use baton_node::api::view::{GroupView, Level, Overview, ServiceState, Status, span};
+use baton_node::api::view::{GroupView, Level, Overview, ServiceState, local_time, span};
+use baton_node::exit::{Exit, Outcome};
+use baton_node::wall_clock::since_1970;
 
-use crate::commands::group::groups_table;
 use crate::context::Shared;
-use crate::exit::{Exit, Outcome};
-use crate::output::{Format, in_one_line, local_time, or_dash, print_line, show};
-use crate::value::since_1970;
+use crate::output::{Format, in_one_line, or_dash, print_line, show};
+use crate::views::groups::groups_table;
 
 /// Number of servers in one state that are named. Further ones are counted.
 const NAMED_MAX: usize = 6;
 
 pub async fn run(shared: &Shared) -> Outcome {
     match shared.output {
-        Format::Json => {
-            show(Format::Json, &shared.client().get::<Status>("/v1/status").await?, |_| {
-                String::new()
-            })
-        }
-        Format::Text => print_line(&in_words(&shared.client().get("/v1/overview").await?)),
+        Format::Json => show(Format::Json, &shared.client().status().await?, |_| String::new()),
+        Format::Text => print_line(&in_words(&shared.client().overview().await?)),
     }
     Ok(Exit::Done)
-}
-
-/// Explains why a node is not a member of a mesh yet.
-pub fn not_a_member(it: &Status) -> String {
-    let mut lines = vec!["not a member of a mesh yet".to_owned()];
-    lines.extend(it.refused.iter().map(|why| format!("the mesh does not admit this node: {why}")));
-    lines.extend(it.unreachable.iter().map(ToString::to_string));
-    if lines.len() == 1 {
-        lines.push(match it.connected {
-            0 | 1 => "looking for the mesh".to_owned(),
-            _ => "connected; waiting for the quorum of the mesh to admit this node".to_owned(),
-        });
-    }
-    lines.join("\n")
 }
 
 fn in_words(overview: &Overview) -> String {
     let it = &overview.status;
     if it.node.is_none() {
-        return not_a_member(it);
+        return it.why_no_member();
     }
     let mesh = format!(
         "mesh     {}\nnode     {}\nmembers  {}, {} connected\nleader   {}\nvoters   {} ({})",
@@ -95,35 +77,11 @@ fn places(overview: &Overview, group: &GroupView) -> String {
 }
 
 #[cfg(test)]
-pub mod tests {
-    use serde_json::{Value, json};
+mod tests {
+    use serde_json::json;
 
     use super::*;
-
-    fn overview(status: Value, servers: Value) -> Overview {
-        let status = serde_json::from_value::<Status>(status).unwrap().with_notices();
-        Overview {
-            status,
-            servers: serde_json::from_value(servers).unwrap(),
-            history: Vec::new(),
-            audit: Vec::new(),
-        }
-    }
-
-    /// Returns two servers without a witness, one of which is down.
-    pub fn two_servers() -> Overview {
-        let status = json!({
-            "mesh": "acme", "id": "x", "node": "web1", "members": 2, "connected": 2, "leader": "web1",
-            "voters": ["web1"], "voters_to_spare": 0, "applied": 9, "silent": [],
-            "followers": [{"group": "web", "source": "main of shop", "waits": "commit 1 waits until api runs it"}],
-            "groups": [{
-                "name": "web", "version": "v1", "counted": 2, "serving": 1, "members": 2, "max_unavailable": "1", "limit": 1,
-                "permits": 0, "watchers": ["web1"], "unavailable": {"web2": "refused\u{1b}[2J"}, "states": {"web2": "down"},
-            }],
-        });
-        let server = |name, state| json!({"name": name, "role": "member", "services": [{"group": "web", "version": "v1", "state": state}]});
-        overview(status, json!([server("web1", "serving"), server("web2", "down")]))
-    }
+    use crate::views::samples::{overview, two_servers};
 
     #[test]
     fn one_screen_says_what_runs_where_what_is_happening_and_what_is_wrong() {

@@ -1,11 +1,13 @@
 //! `baton task`: settles a task that has failed or was interrupted.
 
-use baton_node::api::request::{Accepted, TaskRequest};
-use baton_protocol::id::{GroupName, TaskName};
+use baton_node::api::request::TaskRequest;
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Outcome};
+use baton_protocol::id::TaskName;
 use serde_json::json;
 
-use crate::context::{Shared, person};
-use crate::exit::{Exit, Outcome};
+use crate::context::Shared;
+use crate::group_option::GroupOption;
 use crate::output::done;
 
 /// Subcommands of `baton task`.
@@ -26,9 +28,8 @@ pub enum Command {
 pub struct Which {
     /// Name of the task, as in `baton.toml`.
     task: TaskName,
-    /// Group of the rollout.
-    #[arg(short, long)]
-    group: GroupName,
+    #[command(flatten)]
+    group: GroupOption,
 }
 
 /// Settles a task.
@@ -37,12 +38,12 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         Command::Again(which) => (which, false),
         Command::Done(which) => (which, true),
     };
-    let path = format!("/v1/rollouts/{group}/tasks/{task}");
+    let group = group.resolve(&shared.client()).await?;
     let request = TaskRequest { is_done, person: person() };
-    let _: Accepted = shared.client().post(&path, &request).await?;
+    shared.client().settle_task(&group, &task, &request).await?;
     let what = if is_done { "counts as done" } else { "runs again" };
     let words = format!(
-        "the task {task} {what}, and the rollout continues. To wait for its end: baton rollout status -g {group} --wait"
+        "the task {task} {what}, and the rollout continues. To wait for its end: baton rollout show -g {group} --wait"
     );
     done(shared.output, json!({"task": task, "group": group, "is_done": is_done}), &words);
     Ok(Exit::Done)

@@ -91,6 +91,9 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::StepBeforePersist
         | Mutant::AnswerBeforeCommit
         | Mutant::CloseUnproven
+        | Mutant::WarmUpIgnored
+        | Mutant::RefusalFinal
+        | Mutant::AfterIgnored
         | Mutant::OldIncarnation => 2,
         Mutant::SilenceIsConsent
         | Mutant::CapOverLiveOnly
@@ -108,6 +111,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::NewFormTooEarly
         | Mutant::RiseWhileBehind
         | Mutant::NewRulesForOldEntry
+        | Mutant::ShutdownUnseen
+        | Mutant::ShutdownCutsRequests
         | Mutant::VoterIdReused => 10,
         // A third of all seeds catch the first one, and by chance none of the first thirteen.
         Mutant::PermitExpires

@@ -1,99 +1,195 @@
-//! Table of the calls of the API.
+//! Table of all calls. The daemon serves from it, and each call is a method of the [`Client`].
+//!
+//! To add a call, write its line here, and name its handler in `server/routes.rs`.
 
-use axum::Json;
-use axum::extract::State;
+use std::fmt::Display;
+use std::marker::PhantomData;
+use std::path::PathBuf;
 
-use super::handlers::{
-    Node, groups, look, members, monitoring, plans, releases, rollouts, transfers,
+use baton_protocol::fleet::signed_command::OutsideOrder;
+use baton_protocol::trust::certificate::Certificate;
+use hyper::Method;
+
+use super::client::Client;
+use super::environment::ServiceEnvironment;
+use super::export::Export;
+use super::health::MeshHealth;
+use super::monitoring::{Link, NumberedEvent, Trial};
+use super::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
+use super::request::{
+    Accepted, ActionRequest, After, ByPerson, CredentialRequest, DeployRequest, FetchRequest,
+    GroupRequest, Lines, MaintenanceRequest, OrderRequest, OverrideRequest, PlanRequest,
+    QuarantineRequest, RestartRequest, RightsRequest, SeedRequest, TakeoverRequest, TaskRequest,
+    TokenRequest, Which, WorkReport,
 };
-use super::openapi::Api;
-use super::{events, overview, view};
-use crate::succession::archive::Export;
+use super::view::{
+    AuditView, BalancerView, CredentialView, Fetch, GateView, GroupView, MaintenanceView, NodeView,
+    Overview, PastRollout, PermitView, Plan, ReleaseView, RolloutView, SeedView, SeededView,
+    Status, TokenView, Transfer,
+};
+use crate::exit::Failed;
 
-pub(super) fn all() -> Api {
-    Api::new()
-        .get("/v1/openapi.json", "Describe this API", async || Json(all().document()))
-        .get("/v1/status", "Show the mesh and its groups", async |State(node): Node| {
-            overview::status(&node).await.map(Json)
-        })
-        .get(
-            "/v1/overview",
-            "Show the mesh with all servers and its recent past",
-            async |State(node): Node| overview::overview(&node).await.map(Json),
-        )
-        .get("/v1/events", "List the latest events", events::list)
-        .get("/v1/events/stream", "Follow the events", events::stream)
-        .get("/v1/nodes", "List the members", async |State(node): Node| {
-            look(&node, |it, _| view::nodes(it)).await
-        })
-        .get("/v1/groups", "List the groups", async |State(node): Node| {
-            overview::status(&node).await.map(|it| Json(it.groups))
-        })
-        .get("/v1/releases", "List the releases", async |State(node): Node| {
-            look(&node, |it, _| view::releases(it)).await
-        })
-        .get("/v1/permits", "List the open permits", async |State(node): Node| {
-            look(&node, |it, _| view::permits(it)).await
-        })
-        .get("/v1/transfers", "Show how much of each release is here", async |State(node): Node| {
-            look(&node, |it, _| view::transfers(it)).await
-        })
-        .post("/v1/transfers", "Fetch a release to this server", transfers::fetch)
-        .post("/v1/scrub", "Begin to check and repair the releases here", transfers::scrub)
-        .get("/v1/audit", "Show the audit log", async |State(node): Node| {
-            look(&node, |it, _| view::audit(it)).await
-        })
-        .get("/v1/export", "Show the mesh as an archive has it", async |State(node): Node| {
-            look(&node, Export::of).await
-        })
-        .get("/v1/health", "Ask all servers for a self-check", async |State(node): Node| {
-            Json(node.check_health().await)
-        })
-        .get("/v1/balancers/{group}", "Show a group as its balancer needs it", groups::balancer)
-        .get("/v1/rollouts/{group}", "Show a rollout", rollouts::rollout)
-        .post("/v1/rollouts/{group}/orders", "Steer the rollout under way", rollouts::order)
-        .post("/v1/rollouts/{group}/actions", "Give an order that a rollout offers", rollouts::act)
-        .post("/v1/rollouts/{group}/tasks/{task}", "Settle a task", rollouts::settle_task)
-        .post("/v1/rollouts", "Start a rollout", rollouts::deploy)
-        .post("/v1/plan", "Preview a rollout", plans::plan)
-        .post("/v1/seed", "Make a release", releases::seed)
-        .get("/v1/seeds", "Show the releases in the making", async |State(node): Node| {
-            Json(view::seeds(node.packing()))
-        })
-        .post("/v1/groups/{group}", "Change a policy", groups::set_group)
-        .get("/v1/groups/{group}/rollouts", "List past rollouts", rollouts::past_rollouts)
-        .post("/v1/groups/{group}/restart", "Restart the services", rollouts::restart)
-        .post("/v1/groups/{group}/leave", "Take this server out of a group", groups::leave)
-        .post("/v1/groups/{group}/gates/{gate}", "Measure a gate once", groups::measure_gate)
-        .get("/v1/credentials", "List the signing keys", async |State(node): Node| {
-            look(&node, |it, _| view::credentials(it)).await
-        })
-        .post("/v1/credentials", "Add or revoke a signing key", members::set_credential)
-        .get("/v1/tokens", "List the join tokens", async |State(node): Node| {
-            look(&node, |it, _| view::join_tokens(it)).await
-        })
-        .post("/v1/tokens", "Announce a join token", members::announce_token)
-        .delete("/v1/tokens/{token}", "Withdraw a join token", members::withdraw_token)
-        .post("/v1/level", "Raise the level of the mesh", members::raise_level)
-        .post("/v1/takeover", "Go on as the only voter", members::take_over)
-        .post("/v1/permits/{permit}/override", "Close a permit by hand", rollouts::override_permit)
-        .get("/v1/maintenance", "List all maintenance", members::maintenance)
-        .post("/v1/maintenance", "Request maintenance", members::maintain)
-        .post("/v1/maintenance/report", "Report about maintenance", members::report_work)
-        .post("/v1/nodes/{name}/quarantine", "Begin or end a quarantine", members::quarantine)
-        .delete("/v1/nodes/{name}", "Remove a server", members::remove)
-        .post("/v1/nodes/{name}/rights", "Allow a server more groups", members::extend_rights)
-        .get("/v1/logs/{group}", "Show the last lines of a service", groups::logs)
-        .get("/v1/environments/{group}", "Show the environment of a service", groups::environment)
-        .get(
-            "/v1/build-directories/{group}",
-            "Show where releases are built",
-            releases::build_directory,
-        )
-        .post("/v1/web/links", "Make a link that signs in to the web page", monitoring::make_link)
-        .post(
-            "/v1/notifications/trials",
-            "Send a test to each destination",
-            monitoring::try_notifications,
-        )
+/// Call of the API. `Input` is the query of a GET request, and the body of any other.
+pub(crate) struct Route<Input, Answer> {
+    pub(crate) method: Method,
+    /// Path, with its parameters in braces.
+    pub(crate) path: &'static str,
+    pub(crate) summary: &'static str,
+    types: PhantomData<fn(Input) -> Answer>,
+}
+
+impl<Input, Answer> Route<Input, Answer> {
+    fn new(method: Method, path: &'static str, summary: &'static str) -> Self {
+        Self { method, path, summary, types: PhantomData }
+    }
+}
+
+/// Makes a function with the [`Route`] and a method of the client from each line.
+macro_rules! routes {
+    ($($summary:literal $method:ident $path:literal $name:ident($($part:ident),*) $(with $input:ident)? -> $answer:ty;)*) => {
+        $(
+            #[allow(unused_parens)] // without an input, they are its type
+            pub(crate) fn $name() -> Route<($($input)?), $answer> {
+                Route::new(Method::$method, $path, $summary)
+            }
+        )*
+
+        impl Client {$(
+            #[doc = $summary]
+            pub async fn $name(&self, $($part: &impl Display,)* $(input: &$input)?) -> Result<$answer, Failed> {
+                #[allow(clippy::useless_format)] // most paths have no parameters
+                let path = format!($path, $($part = $part),*);
+                self.call($name(), &path, routes!(@input $(input $input)?)).await
+            }
+        )*}
+    };
+    (@input) => { &() };
+    (@input $value:ident $input:ident) => { $value };
+}
+
+routes! {
+    "Describe this API"
+    GET "/v1/openapi.json" openapi() -> serde_json::Value;
+    "Show the mesh and its groups"
+    GET "/v1/status" status() -> Status;
+    "Show the mesh with all servers and its recent past"
+    GET "/v1/overview" overview() -> Overview;
+    "List the latest events"
+    GET "/v1/events" events() with After -> Vec<NumberedEvent>;
+    "List the members"
+    GET "/v1/nodes" nodes() -> Vec<NodeView>;
+    "List the groups"
+    GET "/v1/groups" groups() -> Vec<GroupView>;
+    "List the releases"
+    GET "/v1/releases" releases() -> Vec<ReleaseView>;
+    "List the open permits"
+    GET "/v1/permits" permits() -> Vec<PermitView>;
+    "Show how much of each release is here"
+    GET "/v1/transfers" transfers() -> Vec<Transfer>;
+    "Fetch a release to this server"
+    POST "/v1/transfers" fetch() with FetchRequest -> Fetch;
+    "Begin to check and repair the releases here"
+    POST "/v1/scrub" scrub() -> Vec<Transfer>;
+    "Show the audit log"
+    GET "/v1/audit" audit() -> Vec<AuditView>;
+    "Show the mesh as an archive has it"
+    GET "/v1/export" export() -> Export;
+    "Ask all servers for a self-check"
+    GET "/v1/health" health() -> MeshHealth;
+    "Show a group as its balancer needs it"
+    GET "/v1/balancers/{group}" balancer(group) -> BalancerView;
+    "Show a rollout"
+    GET "/v1/rollouts/{group}" rollout(group) with Which -> RolloutView;
+    "Steer the rollout under way"
+    POST "/v1/rollouts/{group}/orders" steer(group) with OrderRequest -> Accepted;
+    "Give an order that a rollout offers"
+    POST "/v1/rollouts/{group}/actions" act(group) with ActionRequest -> Accepted;
+    "Settle a task"
+    POST "/v1/rollouts/{group}/tasks/{task}" settle_task(group, task) with TaskRequest -> Accepted;
+    "Start a rollout"
+    POST "/v1/rollouts" deploy() with DeployRequest -> Accepted;
+    "Preview a rollout"
+    POST "/v1/plan" plan() with PlanRequest -> Plan;
+    "Make a release"
+    POST "/v1/seed" seed() with SeedRequest -> SeededView;
+    "Show the releases in the making"
+    GET "/v1/seeds" seeds() -> Vec<SeedView>;
+    "Change a policy"
+    POST "/v1/groups/{group}" set_group(group) with GroupRequest -> Accepted;
+    "List past rollouts"
+    GET "/v1/groups/{group}/rollouts" past_rollouts(group) -> Vec<PastRollout>;
+    "Restart the services"
+    POST "/v1/groups/{group}/restart" restart(group) with RestartRequest -> Accepted;
+    "Take this server out of a group"
+    POST "/v1/groups/{group}/leave" leave_group(group) with ByPerson -> Accepted;
+    "Measure a gate once"
+    POST "/v1/groups/{group}/gates/{gate}" measure_gate(group, gate) -> GateView;
+    "List the signing keys"
+    GET "/v1/credentials" credentials() -> Vec<CredentialView>;
+    "Add or revoke a signing key"
+    POST "/v1/credentials" set_credential() with CredentialRequest -> Accepted;
+    "List the join tokens"
+    GET "/v1/tokens" tokens() -> Vec<TokenView>;
+    "Announce a join token"
+    POST "/v1/tokens" announce_token() with TokenRequest -> Accepted;
+    "Withdraw a join token"
+    DELETE "/v1/tokens/{token}" withdraw_token(token) with ByPerson -> Accepted;
+    "Raise the level of the mesh"
+    POST "/v1/level" raise_level() with ByPerson -> Accepted;
+    "Go on as the only voter"
+    POST "/v1/takeover" take_over() with TakeoverRequest -> Accepted;
+    "Close a permit by hand"
+    POST "/v1/permits/{permit}/override" override_permit(permit) with OverrideRequest -> Accepted;
+    "List all maintenance"
+    GET "/v1/maintenance" maintenance() -> Vec<MaintenanceView>;
+    "Request maintenance"
+    POST "/v1/maintenance" maintain() with MaintenanceRequest -> Accepted;
+    "Report about maintenance"
+    POST "/v1/maintenance/report" report_work() with WorkReport -> Accepted;
+    "Begin or end a quarantine"
+    POST "/v1/nodes/{name}/quarantine" quarantine(name) with QuarantineRequest -> Accepted;
+    "Remove a server"
+    DELETE "/v1/nodes/{name}" remove_node(name) with ByPerson -> Accepted;
+    "Allow a server more groups"
+    POST "/v1/nodes/{name}/rights" extend_rights(name) with RightsRequest -> Accepted;
+    "Show the last lines of a service"
+    GET "/v1/logs/{group}" logs(group) with Lines -> Vec<String>;
+    "Show the environment of a service"
+    GET "/v1/environments/{group}" environment(group) -> ServiceEnvironment;
+    "Show where releases are built"
+    GET "/v1/build-directories/{group}" build_directory(group) -> PathBuf;
+    "Make a link that signs in to the web page"
+    POST "/v1/web/links" make_link() with ByPerson -> Link;
+    "Send a test to each destination"
+    POST "/v1/notifications/trials" try_notifications() with ByPerson -> Vec<Trial>;
+
+    // Calls from outside the mesh. The other ones of that port, below, send files or come before the check of the server.
+    "Preview a rollout, within the rights of a key"
+    POST "/v1/plan" plan_from_outside() with RemotePlanRequest -> Plan;
+    "Draft the order to deploy a release"
+    POST "/v1/drafts" draft() with DraftRequest -> Draft;
+    "Give an order that a key has signed"
+    POST "/v1/orders" order_from_outside() with OutsideOrder -> Accepted;
+}
+
+/// Answer that does not end, and has one [`NumberedEvent`] after the other.
+pub(crate) struct Events;
+
+/// Body that is a release file.
+pub(crate) struct FileBody;
+
+pub(crate) fn event_stream() -> Route<After, Events> {
+    Route::new(Method::GET, "/v1/events/stream", "Follow the events")
+}
+
+pub(crate) fn member() -> Route<(), Certificate> {
+    Route::new(Method::GET, "/v1/member", "Prove that this server belongs to the mesh")
+}
+
+pub(crate) fn offer() -> Route<FileBody, Offered> {
+    Route::new(Method::POST, "/v1/offers", "Ask which chunks of a release are missing")
+}
+
+pub(crate) fn upload() -> Route<FileBody, SeededView> {
+    Route::new(Method::POST, "/v1/releases", "Upload a release")
 }

@@ -3,8 +3,13 @@
 //! HAProxy reports its state on its stats socket (management guide, section 9.3, "show stat"). A connection
 //! takes one command, so each reading opens its own.
 
+pub mod agent_check;
+pub(crate) mod check_request;
 pub mod checks;
+pub mod configuration;
+pub(crate) mod http_check;
 pub mod processes;
+pub mod program;
 pub mod state_file;
 mod stats;
 

@@ -9,29 +9,23 @@ use baton_protocol::agent::gates::GateResult;
 use baton_protocol::artifact::header::SignedHeader;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GateName, GroupName, NodeId, ServiceName, Version};
-use baton_protocol::monitor::claims::{Claim, Turn};
 use baton_protocol::node::{Answer, Failure, Input, Node, Operation};
-use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
 use super::contact::Contact;
-use super::environment::ServiceEnvironment;
-use super::launch::state_dir;
 use super::packing::Packing;
-use super::shutdown::{self, Shutdown};
-use crate::config::{GateConfig, GroupConfig, UnitConfig};
-use crate::events::EventLog;
+use crate::config::{GateConfig, UnitConfig};
 use crate::gates::{self, Subject};
-use crate::notifications::Notifier;
-use crate::runtime::{logs, systemd};
+use crate::service::environment::ServiceEnvironment;
+use crate::service::services::Services;
+use crate::service::shutdown;
 use crate::store::{PackProgress, Store};
-use crate::web::Access;
 
 /// Timeout for an answer of the leader that a person waits for: some round trips on a long link.
-const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 /// Age of the data that a person's measurement of a gate takes into account. In a rollout, it is that of the stage.
 const TRIAL_WINDOW: Duration = Duration::from_secs(60);
@@ -45,10 +39,8 @@ pub(super) enum Request {
     Feed(Input),
     Look(View),
     Query(Vec<u8>, oneshot::Sender<Vec<u8>>),
-    Claim(Claim, oneshot::Sender<Vec<u8>>),
-    CheckHealth(NodeId, oneshot::Sender<Vec<u8>>),
+    Ask(NodeId, Vec<u8>, oneshot::Sender<Vec<u8>>),
     Seed(Seed, oneshot::Sender<Result<Seeded, SeedError>>),
-    Environment(GroupName, oneshot::Sender<Result<ServiceEnvironment, String>>),
 }
 
 /// Directory that is to become a release, or release file.
@@ -93,7 +85,7 @@ pub enum SeedError {
     /// This host has no key to sign releases.
     #[error(
         "this server has no key to sign releases. Deploy on the server that founded the mesh, or make a key there (baton \
-         credential new NAME --all-services --all-groups) and store it here (baton credential use). If that server is lost: baton recover"
+         credential new NAME --all-services --all-groups) and store it here (baton key use). If that server is lost: baton recover"
     )]
     NotAPublisher,
     /// The node is shutting down.
@@ -105,28 +97,22 @@ pub enum SeedError {
 #[derive(Clone)]
 pub struct NodeHandle {
     pub(super) requests: mpsc::Sender<Request>,
-    pub(super) run_dir: PathBuf,
     pub(crate) data_dir: PathBuf,
-    /// Groups whose service systemd runs.
-    pub(super) units: BTreeMap<GroupName, GroupConfig>,
+    pub(super) services: Arc<Services>,
     pub(super) packing: Packing,
-    pub(super) shutdown: Shutdown,
     pub(super) contact: Contact,
     pub(super) publishes: bool,
     pub(super) store: Arc<Store>,
     pub(super) gates: Arc<BTreeMap<GateName, GateConfig>>,
     /// Stats socket of the HAProxy beside this node.
     pub(crate) haproxy_socket: PathBuf,
-    pub(crate) events: EventLog,
-    pub(crate) notifier: Notifier,
-    pub(crate) web: Access,
 }
 
 impl NodeHandle {
     /// Drains and stops all services, if the machine is shutting down. Otherwise they go on without the daemon.
     pub async fn end_services_at_shutdown(&self) {
         if shutdown::has_begun().await {
-            self.shutdown.end_services().await;
+            self.services.shutdown.end_services().await;
         }
     }
 
@@ -163,22 +149,28 @@ impl NodeHandle {
     /// Asks the leader. Returns `None` if no other node leads or the leader does not answer in time.
     pub async fn ask_leader<T: DeserializeOwned>(&self, question: &impl Serialize) -> Option<T> {
         let question = serde_json::to_vec(question).ok()?;
-        self.query(|tell| Request::Query(question, tell)).await
+        let answer = self.query(|tell| Request::Query(question, tell), LEADER_ANSWERS_WITHIN);
+        serde_json::from_slice(&answer.await?).ok()
     }
 
-    /// Tells the leader, which may be this node, about a notification. Returns `None` if no leader answers in time.
-    pub(crate) async fn claim(&self, claim: Claim) -> Option<Turn> {
-        self.query(|tell| Request::Claim(claim, tell)).await
+    /// Asks a node, which may be this one. Returns `None` if that node is not connected, or does not answer `within` this time.
+    pub(crate) async fn ask(
+        &self,
+        node: NodeId,
+        question: Vec<u8>,
+        within: Duration,
+    ) -> Option<Vec<u8>> {
+        self.query(|tell| Request::Ask(node, question, tell), within).await
     }
 
-    async fn query<T: DeserializeOwned>(
+    async fn query(
         &self,
         request: impl FnOnce(oneshot::Sender<Vec<u8>>) -> Request,
-    ) -> Option<T> {
+        within: Duration,
+    ) -> Option<Vec<u8>> {
         let (tell, told) = oneshot::channel();
         self.requests.send(request(tell)).await.ok()?;
-        let answer = tokio::time::timeout(LEADER_ANSWERS_WITHIN, told).await.ok()?.ok()?;
-        serde_json::from_slice(&answer).ok()
+        tokio::time::timeout(within, told).await.ok()?.ok()
     }
 
     /// Makes a release of a directory, or reads one from its file, and announces it to the mesh.
@@ -197,11 +189,8 @@ impl NodeHandle {
     /// # Errors
     /// There is no such service here, or its environment cannot be found out.
     pub async fn environment(&self, group: GroupName) -> Result<ServiceEnvironment, String> {
-        let (tell, told) = oneshot::channel();
-        let ending = || "the node is shutting down".to_owned();
-        let sent = self.requests.send(Request::Environment(group, tell)).await;
-        sent.map_err(|_| ending())?;
-        told.await.unwrap_or_else(|_| Err(ending()))
+        let instance = self.look(move |this, now| super::active_slot(this, now, &group).of(&group));
+        self.services.environment(&instance.await.ok_or("the node is shutting down")?).await
     }
 
     /// Measures a gate of this node once.
@@ -248,20 +237,11 @@ impl NodeHandle {
 
     /// Returns the last lines of a service's output on this node. Blocks.
     pub fn tail(&self, group: &GroupName, lines: u32) -> Vec<String> {
-        let lines = lines as usize;
-        if let Some(units) = self.units.get(group) {
-            return systemd::journal::tail(units.unit_patterns().iter().map(String::as_str), lines);
-        }
-        // A shim writes to its directory at each start.
-        let mut dirs = Slot::BOTH.map(|slot| state_dir(&self.run_dir, &slot.of(group)));
-        dirs.sort_by_key(|dir| dir.metadata().and_then(|it| it.modified()).ok());
-        let mut all: Vec<_> =
-            dirs.iter().flat_map(|dir| logs::tail(dir, lines).unwrap_or_default()).collect();
-        all.split_off(all.len().saturating_sub(lines))
+        self.services.tail(group, lines as usize)
     }
 
     /// Returns the unit that runs a group's service on this node; `None` if systemd runs no such service here.
     pub fn unit(&self, group: &GroupName) -> Option<&UnitConfig> {
-        self.units.get(group).map(|group| &group.unit)
+        self.services.unit(group)
     }
 }

@@ -1,63 +1,19 @@
-//! `baton adopt`: takes over a service that runs under systemd or in a container, without a restart.
-//!
-//! * `service`: what the unit and its processes say about the service
-//! * `container`, `inspected`: the same from an engine; `subject`: either of the two
+//! `baton adopt` and `baton unadopt`: take over a service that runs already, and give it back.
 
-pub mod changes;
-mod container;
-mod inspected;
 mod others;
-mod service;
-mod subject;
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
 
-use baton_node::adoption::OwnFiles;
-use baton_node::adoption::files::Difference;
-use baton_node::api::request::{Accepted, ByPerson, RestartRequest, SeedRequest};
-use baton_node::api::view::{ReleaseView, RolloutView, SeededView, Status};
-use baton_node::config::{Config, GroupConfig};
-use baton_node::container::Engine;
-use baton_node::runtime::systemd::unit_file;
-use baton_node::store::current_link;
-use baton_protocol::fleet::command::Direction;
-use baton_protocol::fleet::group::Standing;
-use baton_protocol::id::{GroupName, ReleaseId};
-use tempfile::TempDir;
+use baton_node::adoption::{self, Request, give_back};
+use baton_node::exit::{Exit, Outcome};
+use baton_node::host::engine::Engine;
+use baton_node::host::paths::DEFAULT_CONFIG;
+use baton_protocol::id::GroupName;
 
-use crate::commands::credential::signer_here;
-use crate::commands::definition::files_of;
-use crate::commands::node::DEFAULT_CONFIG;
-use crate::commands::rollout::{follow, start};
-use crate::commands::unadopt::clean_up;
-use crate::commands::{daemon, join};
-use crate::context::{DATA_DIR, Shared, person};
-use crate::exit::{Exit, Failed, Outcome};
-use crate::file::replace;
-use crate::output::{bytes, is_confirmed, print_line};
+use crate::context::Shared;
+use crate::group_option::GroupOption;
 use crate::ssh::destination;
 use others::Others;
-use subject::Subject;
-
-/// Version of the files that a service had before its adoption.
-const FIRST: &str = "0";
-
-/// Interval at which the state of the node is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-
-/// How long the node may take to join the group. With a quorum this needs a second.
-const JOINED_WITHIN: Duration = Duration::from_secs(30);
-
-/// How long the release of the group may take to arrive on this server.
-const FETCHED_WITHIN: Duration = Duration::from_secs(60 * 60);
-
-/// How long the service may take to count as a member of the group, which needs `min_healthy` and a few seconds.
-const COUNTED_WITHIN: Duration = Duration::from_secs(120);
-
-/// Differences that are named. Further ones are counted.
-const NAMED_MAX: usize = 10;
 
 /// Adopt a service that runs under systemd or in a container, without a restart.
 ///
@@ -115,319 +71,65 @@ pub struct Arguments {
     config: PathBuf,
 }
 
-impl Arguments {
-    /// Returns the name of the service's unit or container.
-    fn name(&self) -> &str {
-        self.units.first().or(self.container.as_ref()).map_or("", String::as_str)
-    }
-}
-
-/// Adoption on this server.
-struct Adoption<'a> {
-    shared: &'a Shared,
-    group: &'a GroupName,
-    subject: Subject,
-    settings: GroupConfig,
-    config_file: &'a Path,
-    /// Config file before the adoption.
-    before: String,
-    /// Directory for the state of the group's service on this node.
-    state: PathBuf,
-    data_dir: PathBuf,
+/// Give an adopted service back to its unit.
+///
+/// The files of the present release go to the directory of the service. After one restart under a permit, the service
+/// runs without baton. A container needs no restart: it runs on in the unit that baton has written.
+///
+/// Example:  baton unadopt -g web
+#[derive(Debug, clap::Args)]
+pub struct UnadoptArguments {
+    #[command(flatten)]
+    group: GroupOption,
+    /// Restart the service although this is the last server of the group. Make sure that the balancer sends requests
+    /// to the servers that were given back before.
+    #[arg(long)]
+    last: bool,
+    /// Config file of this node.
+    #[arg(long, default_value = DEFAULT_CONFIG)]
+    config: PathBuf,
 }
 
 /// Adopts the service, here and on the other servers.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let others = Others::connect(&arguments)?;
-    let exit = if is_adopted(&arguments)? {
-        print_line(&format!("{} was adopted here already", arguments.name()));
-        Exit::Done
-    } else {
-        adopt(shared, &arguments).await?
+    let Arguments {
+        units,
+        container,
+        engine,
+        group,
+        directory,
+        persist,
+        port,
+        ready,
+        replace,
+        dry_run,
+        config,
+        ..
+    } = arguments;
+    let request = Request {
+        units,
+        container,
+        engine,
+        group,
+        directory,
+        persist,
+        port,
+        ready,
+        replace,
+        dry_run,
+        config,
     };
-    if exit == Exit::Done && !arguments.dry_run {
-        others.adopt(&arguments)?;
+    let exit = adoption::run(&shared.caller(), &request).await?;
+    if exit == Exit::Done && !dry_run {
+        others.adopt(&request)?;
     }
     Ok(exit)
 }
 
-/// Whether an earlier adoption of this service was completed. Refuses a group whose service baton runs already.
-fn is_adopted(arguments: &Arguments) -> Result<bool, Failed> {
-    let (group, config) = (&arguments.group, load(&arguments.config)?);
-    let Some(GroupConfig { unit, container, workers, .. }) = config.groups.get(group) else {
-        return Ok(false);
-    };
-    let name = container.as_ref().and_then(|it| it.name.as_ref()).unwrap_or(&unit.name);
-    let is_done =
-        name == arguments.name() && OwnFiles::load(&config.run_dir.join(group.as_str())).is_some();
-    let has_release = current_link(&config.data_dir, group).exists();
-    if !is_done && !unit.is_adopted() && has_release && unit_file::path(unit).exists() {
-        let text = format!("{group} is the group of {}, which runs here already", unit.name);
-        return Err(Failed::refused(text));
-    }
-    match arguments.units.iter().skip(1).find(|worker| is_done && !workers.contains(worker)) {
-        Some(worker) => Err(Failed::refused(format!(
-            "{name} was adopted without {worker}. In {}, write units = {:?}, and run: systemctl restart baton",
-            arguments.config.display(),
-            arguments.units
-        ))),
-        None => Ok(is_done),
-    }
-}
-
-async fn adopt(shared: &Shared, arguments: &Arguments) -> Outcome {
-    let Arguments { group, config: config_file, .. } = arguments;
-    let subject = Subject::inspect(arguments).await?;
-    let status: Status = shared.client().get("/v1/status").await?;
-    let known = status.group(group);
-    let version = known.and_then(|group| group.version.clone());
-    let before = std::fs::read_to_string(config_file).map_err(|error| {
-        Failed::refused(format!("{}: {error}; name it with --config", config_file.display()))
-    })?;
-    let after = subject.config(&before, group);
-    let after =
-        after.map_err(|error| Failed::refused(format!("{}: {error}", config_file.display())))?;
-    let definition = subject.missing_definition().filter(|_| version.is_none());
-    print_line(&subject.in_words());
-    if arguments.dry_run {
-        print_line(&format!("\nwould write {}:\n\n{after}", config_file.display()));
-        if let Some((path, text)) = &definition {
-            print_line(&format!("would write {}:\n\n{text}", path.display()));
-        }
-        print_line(&subject.preview());
-        return Ok(Exit::Done);
-    }
-    if version.is_none() && signer_here(shared)?.is_none() {
-        return Err(Failed::refused(format!(
-            "{group} has no release yet, and this server has no key to make one. Adopt the service on the server that founded the mesh first, and then repeat this command"
-        )));
-    }
-    if !is_confirmed("Adopt it like this? To change something: baton adopt --help") {
-        return Err(Failed::refused("nothing was changed"));
-    }
-    if let Some((path, text)) = definition {
-        write(&path, &text)?;
-    }
-    write(config_file, &after)?;
-    let config = match load(config_file) {
-        Ok(config) => config,
-        Err(failed) => {
-            write(config_file, &before)?;
-            return Err(failed);
-        }
-    };
-    let adoption = Adoption {
-        shared,
-        group,
-        subject,
-        settings: config
-            .groups
-            .get(group)
-            .cloned()
-            .ok_or_else(|| Failed::error("the group was not written"))?,
-        config_file,
-        before,
-        state: config.run_dir.join(group.as_str()),
-        data_dir: config.data_dir,
-    };
-    let adopted = adoption.complete(version, arguments.replace).await;
-    // After a timeout or Ctrl-C, a restart may still be under way. The server must stay in the group until it is over.
-    if adopted.as_ref().is_err_and(|failed| failed.exit != Exit::TimedOut) {
-        adoption.undo().await?;
-    }
-    adopted
-}
-
-impl Adoption<'_> {
-    /// Lets the daemon take over. `version` is that of the group's release, if it has one.
-    async fn complete(&self, version: Option<String>, replace: bool) -> Outcome {
-        if let Subject::Container(container) = &self.subject {
-            container.watch(&self.settings.unit, &self.data_dir).await?;
-        }
-        restart_daemon(self.shared).await?;
-        match version {
-            None => self.first().await,
-            Some(version) => self.further(&version, replace).await,
-        }
-    }
-
-    /// Makes the files of this server the first release of the group.
-    async fn first(&self) -> Outcome {
-        self.joined().await?;
-        let client = self.shared.client();
-        let releases: Vec<ReleaseView> = client.get("/v1/releases").await?;
-        // After an earlier adoption there is another release 0. The new one is named after the time.
-        let is_taken = releases.iter().any(|release| release.version == FIRST);
-        let version = (!is_taken).then(|| FIRST.parse()).transpose().map_err(Failed::error)?;
-        let (directory, image) = (&self.settings.unit.directory, self.image().await?);
-        let source = image.as_ref().map_or(directory.as_path(), TempDir::path).to_owned();
-        let request = SeedRequest { source, service: None, version, origin: None };
-        let seeded: SeededView = client.post("/v1/seed", &request).await?;
-        if let Some(why) = seeded.obstacle {
-            return Err(Failed { message: why, exit: Exit::NoQuorum });
-        }
-        let release = parsed(&seeded.release)?;
-        self.record(release)?;
-        let content = match image {
-            Some(_) => format!("the image of the container ({})", bytes(seeded.size_bytes)),
-            None => format!("{} ({} files)", directory.display(), seeded.files),
-        };
-        print_line(&format!("release {} = {content}; nothing was restarted", seeded.version));
-        let started =
-            start(self.shared, self.group.clone(), seeded.release, Direction::Forward).await?;
-        follow(self.shared, self.group, started, false, COUNTED_WITHIN).await
-    }
-
-    async fn image(&self) -> Result<Option<TempDir>, Failed> {
-        let Subject::Container(container) = &self.subject else { return Ok(None) };
-        print_line("reading the image");
-        container.files().await.map(Some)
-    }
-
-    /// Adds this server to a group that has a release.
-    async fn further(&self, version: &str, replace: bool) -> Outcome {
-        let (release, tree) = self.fetched(version).await?;
-        let difference = self.subject.difference(&tree, version)?;
-        if let Some(difference) = difference.as_ref().filter(|_| !replace) {
-            return Err(Failed::refused(format!(
-                "{difference}\nThe service was not touched. To replace it by a restart under a permit, add --replace"
-            )));
-        }
-        self.record(release)?;
-        self.counted().await?;
-        if difference.is_none() {
-            print_line(&format!("identical to release {version}; nothing was restarted"));
-            return Ok(Exit::Done);
-        }
-        print_line(&format!("restarting with release {version} under a permit"));
-        restart_here(self.shared, self.group).await
-    }
-
-    /// Waits until the log has the group, which this node joins after the start of its daemon.
-    async fn joined(&self) -> Result<(), Failed> {
-        let until = Instant::now() + JOINED_WITHIN;
-        loop {
-            let status: Status = self.shared.client().get("/v1/status").await?;
-            if status.groups.iter().any(|it| it.name == self.group.as_str() && it.members > 0) {
-                return Ok(());
-            }
-            if Instant::now() >= until {
-                let message = "the mesh has no quorum: baton status".to_owned();
-                return Err(Failed { message, exit: Exit::NoQuorum });
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-
-    /// Waits for the group's release, and returns it with the directory of its files.
-    async fn fetched(&self, version: &str) -> Result<(ReleaseId, PathBuf), Failed> {
-        let until = Instant::now() + FETCHED_WITHIN;
-        loop {
-            let status: Status = self.shared.client().get("/v1/status").await?;
-            let group = status.group(self.group);
-            let service = group.and_then(|group| group.service.clone());
-            let releases: Vec<ReleaseView> = self.shared.client().get("/v1/releases").await?;
-            let staged = releases.iter().find(|it| {
-                it.staged_here && it.version == version && Some(&it.service) == service.as_ref()
-            });
-            if let Some(staged) = staged {
-                return Ok((parsed(&staged.id)?, files_of(&self.data_dir, staged)));
-            }
-            if Instant::now() >= until {
-                return Err(Failed::error(format!("release {version} has not arrived here")));
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-
-    /// Waits until the service counts as a member of the group.
-    async fn counted(&self) -> Result<(), Failed> {
-        let until = Instant::now() + COUNTED_WITHIN;
-        let me = join::admitted(self.shared).await?;
-        loop {
-            let path = format!("/v1/rollouts/{}", self.group);
-            let rollout: RolloutView = self.shared.client().get(&path).await?;
-            let here = rollout.nodes.iter().find(|node| node.name == me);
-            if here.is_some_and(|node| node.standing == Standing::Counted) {
-                return Ok(());
-            }
-            if Instant::now() >= until {
-                let condition = here.and_then(|node| node.condition.clone()).unwrap_or_default();
-                let text =
-                    format!("the service is not a member of {} yet: {condition}", self.group);
-                return Err(Failed::error(text));
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-
-    /// Records which release the service's own files are. The daemon then knows what runs.
-    fn record(&self, release: ReleaseId) -> Result<(), Failed> {
-        OwnFiles { release, leaves: false }.store(&self.state).map_err(Failed::error)
-    }
-
-    /// Takes this server out of the group again. The service was not touched.
-    async fn undo(&self) -> Result<(), Failed> {
-        leave(self.shared, self.group, self.config_file, &self.before).await?;
-        let current = current_link(&self.data_dir, self.group);
-        clean_up(&self.settings, &current, &self.state).await
-    }
-}
-
-/// Restarts the service on this server alone, under a permit.
-pub async fn restart_here(shared: &Shared, group: &GroupName) -> Outcome {
-    let node = join::admitted(shared).await?.parse().map_err(Failed::error)?;
-    let path = format!("/v1/groups/{group}/restart");
-    let request = RestartRequest { node: Some(node), person: person() };
-    let started = shared.client().post(&path, &request).await?;
-    follow(shared, group, started, false, FETCHED_WITHIN).await
-}
-
-/// Takes this server out of a group. The config must not name the group any more, or the node would join it again.
-pub async fn leave(
-    shared: &Shared,
-    group: &GroupName,
-    config_file: &Path,
-    config: &str,
-) -> Result<(), Failed> {
-    write(config_file, config)?;
-    restart_daemon(shared).await?;
-    let path = format!("/v1/groups/{group}/leave");
-    let request = ByPerson { person: person() };
-    shared.client().post(&path, &request).await.map(|_: Accepted| ())
-}
-
-/// Makes the daemon read its config file. The services go on.
-async fn restart_daemon(shared: &Shared) -> Result<(), Failed> {
-    if !daemon::restart(shared)? {
-        let text = format!("this needs the daemon under systemd, with its data in {DATA_DIR}");
-        return Err(Failed::refused(text));
-    }
-    join::admitted(shared).await.map(drop)
-}
-
-/// Loads the config file of this node.
-pub fn load(file: &Path) -> Result<Config, Failed> {
-    Config::load(Some(file), |key| std::env::var(key).ok(), |_| None).map_err(Failed::refused)
-}
-
-fn write(path: &Path, text: &str) -> Result<(), Failed> {
-    replace(path, text).map_err(|error| Failed::error(format!("{}: {error}", path.display())))
-}
-
-fn parsed(release: &str) -> Result<ReleaseId, Failed> {
-    release.parse().map_err(Failed::error)
-}
-
-fn in_words(differences: &BTreeSet<Difference>) -> String {
-    let line = |difference: &Difference| match difference {
-        Difference::Changed(path) => format!("  differs      {}", path.display()),
-        Difference::Added(path) => format!("  only here    {}", path.display()),
-        Difference::Missing(path) => format!("  missing here {}", path.display()),
-    };
-    let mut lines: Vec<_> = differences.iter().take(NAMED_MAX).map(line).collect();
-    if differences.len() > NAMED_MAX {
-        lines.push(format!("  and {} more", differences.len() - NAMED_MAX));
-    }
-    lines.join("\n")
+/// Ends the adoption on this server.
+pub async fn unadopt(shared: &Shared, arguments: UnadoptArguments) -> Outcome {
+    let UnadoptArguments { group, last, config } = arguments;
+    let group = group.resolve(&shared.client()).await?;
+    give_back::run(&shared.caller(), &group, last, &config).await
 }

@@ -1,35 +1,36 @@
 //! `baton rollout`: shows, awaits and controls rollouts.
 
-mod report;
-mod wait;
+pub mod rollback;
 
 use std::time::Duration;
 
-use baton_node::api::request::{Accepted, DeployRequest, OrderRequest, OverrideRequest};
+use baton_node::api::request::{OrderRequest, OverrideRequest, Which};
 use baton_node::api::view::{
-    GateView, InstanceView, PastRollout, RolloutNode, RolloutState, RolloutView, TaskView, span,
+    GateView, InstanceView, PastRollout, RolloutNode, RolloutView, TaskView, first_line, span,
 };
-use baton_protocol::artifact::origin::short_commit;
-use baton_protocol::fleet::command::{Direction, Order};
+use baton_node::caller::person;
+use baton_node::deploy::wait::wait;
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::wall_clock::since_1970;
+use baton_protocol::fleet::command::Order;
 use baton_protocol::id::{GroupName, PermitId};
 use serde_json::json;
 
-pub use wait::wait;
-
-use crate::commands::deploy::tell;
-use crate::commands::gate;
-use crate::context::{Shared, person};
-use crate::exit::{Exit, Failed, Outcome};
-use crate::output::{done, first_line, local_time, or_dash, show, table, tell_line, yes};
-use crate::value::{parse_duration, since_1970};
+use crate::context::Shared;
+use crate::group_option::GroupOption;
+use crate::output::{done, or_dash, show, table, tell_line, yes};
+use crate::value::parse_duration;
+use crate::views::rollout::stage;
+use crate::views::{gate_in_words, past_in_rows};
 
 /// Subcommands of `baton rollout`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Show the last rollout of a group.
-    Status {
+    #[command(alias = "status")]
+    Show {
         #[command(flatten)]
-        on: On,
+        on: GroupOption,
         /// Wait for the end of the rollout.
         #[arg(long)]
         wait: bool,
@@ -38,32 +39,20 @@ pub enum Command {
         timeout: Duration,
     },
     /// List the last rollouts of a group.
-    List(On),
+    List(GroupOption),
     /// Pause a rollout: servers that have begun finish, and no others begin.
-    Pause(On),
+    Pause(GroupOption),
     /// Continue a paused rollout.
-    Resume(On),
+    Resume(GroupOption),
     /// Begin the next stage or switch to green now, without waiting for the end of the soak or for gates.
-    Promote(On),
+    Promote(GroupOption),
     /// Stop a rollout for good: updated servers stay updated, and no others begin.
-    Abort(On),
-    /// Return to the previous release, or to an older one.
-    Rollback {
-        #[command(flatten)]
-        on: On,
-        /// Version to return to [default: the version before the last rollout].
-        #[arg(long)]
-        to: Option<String>,
-        /// Exit without waiting for the end of the rollback.
-        #[arg(long)]
-        no_wait: bool,
-        /// How long to wait. The rollback continues after this time.
-        #[arg(long, default_value = "1h", value_parser = parse_duration)]
-        timeout: Duration,
-    },
+    Abort(GroupOption),
+    #[command(hide = true)]
+    Rollback(rollback::Arguments),
     /// Close the permit of a node that never comes back.
     Override {
-        /// Permit to close, as listed by `baton permits`.
+        /// Permit to close, as listed by `baton permit list`.
         permit: PermitId,
         /// State that the node is powered off, or removed from the balancer. Only a node that is powered off runs no task.
         #[arg(long)]
@@ -74,66 +63,45 @@ pub enum Command {
     },
 }
 
-/// Selects a rollout by its group.
-#[derive(Debug, clap::Args)]
-pub struct On {
-    /// Group of the rollout.
-    #[arg(short, long)]
-    group: GroupName,
-}
-
 /// Shows or controls a rollout.
 pub async fn run(shared: &Shared, command: Command) -> Outcome {
+    let caller = shared.caller();
     match command {
-        Command::Status { on, wait: true, timeout } => {
+        Command::Show { on, wait: true, timeout } => {
+            let group = on.resolve(&caller.client).await?;
             // After a push, this is often still the rollout before the one that the person means.
             if let Ok(RolloutView { version, ended_at: Some(at), .. }) =
-                latest(shared, &on.group).await
+                latest(shared, &group).await
             {
                 let ago = span(since_1970().as_secs().saturating_sub(at));
                 tell_line(&format!(
                     "no rollout is under way; the last one, of {version}, ended {ago} ago"
                 ));
             }
-            wait(shared, &on.group, None, timeout).await
+            wait(&caller, &group, None, timeout).await
         }
-        Command::Status { on, .. } => {
-            show(shared.output, &latest(shared, &on.group).await?, in_rows);
+        Command::Show { on, .. } => {
+            let group = on.resolve(&caller.client).await?;
+            show(shared.output, &latest(shared, &group).await?, in_rows);
             Ok(Exit::Done)
         }
         Command::List(on) => {
-            show(shared.output, &past(shared, &on.group).await?, |past| past_in_rows(past, false));
+            let group = on.resolve(&caller.client).await?;
+            show(shared.output, &past(shared, &group).await?, |past| past_in_rows(past, false));
             Ok(Exit::Done)
         }
-        Command::Pause(on) => steer(shared, &on.group, Order::Pause).await,
-        Command::Resume(on) => steer(shared, &on.group, Order::Resume).await,
-        Command::Promote(on) => steer(shared, &on.group, Order::Promote).await,
-        Command::Abort(on) => steer(shared, &on.group, Order::Abort).await,
-        Command::Rollback { on, to, no_wait, timeout } => {
-            let last = latest(shared, &on.group).await?;
-            if last.leader.is_none() {
-                tell_line(
-                    "this server reaches no leader, and waits for one. If it is cut off, use another server",
-                );
-            }
-            if to.is_none() && !last.over {
-                return match no_wait {
-                    true => steer(shared, &on.group, Order::Rollback).await,
-                    false => reverse(shared, &on.group, last.id, timeout).await,
-                };
-            }
-            let version = match to {
-                Some(version) => version,
-                None => before(&last, &past(shared, &on.group).await?)?,
-            };
-            let started = start(shared, on.group.clone(), version.clone(), Direction::Back).await?;
-            tell(shared, || format!("{} goes back to {version}", on.group));
-            follow(shared, &on.group, started, no_wait, timeout).await
+        Command::Pause(on) => steer(shared, &on.resolve(&caller.client).await?, Order::Pause).await,
+        Command::Resume(on) => {
+            steer(shared, &on.resolve(&caller.client).await?, Order::Resume).await
         }
+        Command::Promote(on) => {
+            steer(shared, &on.resolve(&caller.client).await?, Order::Promote).await
+        }
+        Command::Abort(on) => steer(shared, &on.resolve(&caller.client).await?, Order::Abort).await,
+        Command::Rollback(arguments) => rollback::run(shared, arguments).await,
         Command::Override { permit, fenced, reason } => {
             let request = OverrideRequest { fenced, reason, person: person() };
-            let path = format!("/v1/permits/{permit}/override");
-            let _: Accepted = shared.client().post(&path, &request).await?;
+            shared.client().override_permit(&permit, &request).await?;
             let told = json!({"permit": permit.to_string(), "closed": true});
             done(shared.output, told, &format!("permit {permit} is closed"));
             Ok(Exit::Done)
@@ -141,80 +109,13 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     }
 }
 
-/// Starts a rollout of `release` on a group.
-pub async fn start(
-    shared: &Shared,
-    group: GroupName,
-    release: String,
-    direction: Direction,
-) -> Result<Accepted, Failed> {
-    let request = DeployRequest { group, release, direction, person: person() };
-    shared.client().post("/v1/rollouts", &request).await
-}
-
-/// Waits for the end of a rollout that this command has started, or says how to wait for it later.
-pub async fn follow(
-    shared: &Shared,
-    group: &GroupName,
-    started: Accepted,
-    no_wait: bool,
-    timeout: Duration,
-) -> Outcome {
-    if !no_wait {
-        return wait(shared, group, started.rollout, timeout).await;
-    }
-    let words = format!(
-        "the rollout is in progress. To wait for its end: baton rollout status -g {group} --wait"
-    );
-    done(shared.output, json!({"rollout": started.rollout, "group": group}), &words);
-    Ok(Exit::Done)
-}
-
 async fn latest(shared: &Shared, group: &GroupName) -> Result<RolloutView, Failed> {
-    shared.client().get(&format!("/v1/rollouts/{group}")).await
+    shared.client().rollout(&group, &Which::default()).await
 }
 
 /// Returns the last rollouts of a group, the latest first.
 async fn past(shared: &Shared, group: &GroupName) -> Result<Vec<PastRollout>, Failed> {
-    shared.client().get(&format!("/v1/groups/{group}/rollouts")).await
-}
-
-/// Returns the version that was in service before a rollout that is over. A repeated rollback must not bring back the release from
-/// which the first one has saved the group.
-fn before(last: &RolloutView, past: &[PastRollout]) -> Result<String, Failed> {
-    if let Some(version) = &last.returns_to {
-        return Ok(version.clone());
-    }
-    if last.previous.is_some() && !last.back {
-        return Err(Failed::refused(format!(
-            "{group} has gone back to {version} already. To choose another version: baton rollout rollback -g {group} --to VERSION",
-            group = last.group,
-            version = last.version
-        )));
-    }
-    let served =
-        past.iter().filter(|it| it.phase == Some(RolloutState::Done)).map(|it| &it.version);
-    let mut earlier =
-        served.filter(|it| **it != last.version && Some(*it) != last.previous.as_ref());
-    let (group, present) = (&last.group, last.previous.as_ref().unwrap_or(&last.version));
-    Err(Failed::refused(match earlier.next() {
-        Some(earlier) => format!(
-            "{group} is back on {present} already. To go back further: baton rollout rollback -g {group} --to {earlier}"
-        ),
-        None => format!(
-            "{group} has had no release before {present}. To choose one of baton releases: baton rollout rollback -g {group} --to VERSION"
-        ),
-    }))
-}
-
-/// Turns the current rollout back, and waits for the end.
-async fn reverse(shared: &Shared, group: &GroupName, id: String, timeout: Duration) -> Outcome {
-    order(shared, group, Order::Rollback).await?;
-    // Here a rollback is the requested result, not a failure.
-    match wait(shared, group, Some(id), timeout).await? {
-        Exit::RolledBack => Ok(Exit::Done),
-        other => Ok(other),
-    }
+    shared.client().past_rollouts(&group).await
 }
 
 async fn steer(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
@@ -223,20 +124,20 @@ async fn steer(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
         Order::Pause => "pauses when the servers that have begun are done".to_owned(),
         Order::Resume if latest(shared, group).await.is_ok_and(|view| view.back) => {
             format!(
-                "goes on with its rollback. To wait for its end: baton rollout status -g {group} --wait"
+                "goes on with its rollback. To wait for its end: baton rollout show -g {group} --wait"
             )
         }
         Order::Resume => {
             format!("goes on. If it awaits an approval: baton rollout promote -g {group}")
         }
         Order::Promote => {
-            format!("goes on. To wait for its end: baton rollout status -g {group} --wait")
+            format!("goes on. To wait for its end: baton rollout show -g {group} --wait")
         }
         Order::Abort => {
             "is stopped for good, and each server keeps the release that it has. If a push waits, it is deployed next".to_owned()
         }
         Order::Rollback => {
-            format!("turns back. To wait for its end: baton rollout status -g {group} --wait")
+            format!("turns back. To wait for its end: baton rollout show -g {group} --wait")
         }
     };
     done(
@@ -248,28 +149,8 @@ async fn steer(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
 }
 
 async fn order(shared: &Shared, group: &GroupName, order: Order) -> Result<(), Failed> {
-    let path = format!("/v1/rollouts/{group}/orders");
     let request = OrderRequest { order, person: person() };
-    shared.client().post::<Accepted>(&path, &request).await.map(drop)
-}
-
-/// Formats past rollouts as a table, with or without their groups.
-pub fn past_in_rows(past: &[PastRollout], with_groups: bool) -> String {
-    let row = |it: &PastRollout| {
-        let cells = [
-            it.group.clone(),
-            local_time(it.created_at),
-            it.version.clone(),
-            or_dash(it.commit.as_deref().map(short_commit).as_ref()),
-            or_dash(it.phase.as_ref()),
-            it.ordered_by(),
-            it.reason.as_deref().map_or("-", first_line).to_owned(),
-        ];
-        cells.into_iter().skip((!with_groups).into()).collect()
-    };
-    let head = ["GROUP", "STARTED", "VERSION", "COMMIT", "STATE", "BY", "REASON"];
-    let head: Vec<_> = head.into_iter().skip((!with_groups).into()).collect();
-    table(&head, &past.iter().map(row).collect::<Vec<_>>())
+    shared.client().steer(&group, &request).await.map(drop)
 }
 
 fn in_rows(view: &RolloutView) -> String {
@@ -300,7 +181,7 @@ fn in_rows(view: &RolloutView) -> String {
             node.unwrap_or_default()
         )
     };
-    let gate = |gate: &GateView| format!("\n{}", gate::in_words(gate));
+    let gate = |gate: &GateView| format!("\n{}", gate_in_words(gate));
     let tasks: String = view.tasks.iter().map(task).chain(view.gates.iter().map(gate)).collect();
     format!(
         "{} of {} on {}: {}{}, {}, permits {} of {}{}{tasks}\n\n{}",
@@ -308,7 +189,7 @@ fn in_rows(view: &RolloutView) -> String {
         view.version,
         view.group,
         view.phase,
-        report::stage(view),
+        stage(view),
         view.arrivals(),
         view.permits,
         or_dash(view.limit.as_ref()),

@@ -7,13 +7,14 @@ mod views;
 
 use std::time::Duration;
 
-use baton_node::api::request::{Accepted, ActionRequest};
+use baton_node::api::request::ActionRequest;
 use baton_node::api::view::{Action, Overview, RolloutView};
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::fleet::command::Order;
 use console::{Key, style};
 
-use crate::context::{Shared, person};
-use crate::exit::{Exit, Failed, Outcome};
+use crate::context::Shared;
 use crate::output::{Format, in_one_line, show};
 use crate::signals::Signals;
 use terminal::Terminal;
@@ -43,7 +44,7 @@ const ORDER_KEYS: [(char, Order); 5] = [
 pub struct Arguments {}
 
 pub async fn run(shared: &Shared) -> Outcome {
-    let overview: Overview = shared.client().get("/v1/overview").await?;
+    let overview = shared.client().overview().await?;
     if shared.output == Format::Json || !Terminal::is_present() {
         show(shared.output, &overview, |it| View::Overview.lines(it, None, 100).join("\n"));
         return Ok(Exit::Done);
@@ -54,7 +55,7 @@ pub async fn run(shared: &Shared) -> Outcome {
     let (tell, mut updates) = tokio::sync::mpsc::channel(1);
     let client = shared.client();
     tokio::spawn(async move {
-        while tell.send(client.get("/v1/overview").await).await.is_ok() {
+        while tell.send(client.overview().await).await.is_ok() {
             tokio::time::sleep(UPDATE_EVERY).await;
         }
     });
@@ -202,8 +203,7 @@ impl Top {
 async fn give(shared: &Shared, group: &str, action: Action) -> String {
     let label = action.label();
     let request = ActionRequest { order: action.order, state: action.state, person: person() };
-    match shared.client().post::<Accepted>(&format!("/v1/rollouts/{group}/actions"), &request).await
-    {
+    match shared.client().act(&group, &request).await {
         Ok(_) => format!("{label}: the mesh has accepted your order for {group}."),
         Err(failed) => format!("{label}: {}", failed.message),
     }
@@ -212,7 +212,7 @@ async fn give(shared: &Shared, group: &str, action: Action) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::status::tests::two_servers;
+    use crate::views::samples::two_servers;
 
     #[test]
     fn every_view_fits_any_terminal_and_a_service_cannot_control_it() {

@@ -7,14 +7,15 @@ mod here;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use baton_node::api::view::{LevelView, NodeView, Status};
+use baton_node::api::view::{LevelView, Status};
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::level::Level;
 use serde_json::json;
 
-use crate::commands::setup::package::Package;
-use crate::context::{Shared, person};
-use crate::exit::{Exit, Failed, Outcome};
+use crate::context::Shared;
 use crate::output::{done, tell_line};
+use crate::ssh::package::Package;
 use crate::ssh::{self, Remote, destination};
 
 /// Takes the package from standard input, and runs the program in it. A program that does not work on a server fails before
@@ -50,7 +51,7 @@ pub struct Arguments {
     #[arg(long, conflicts_with_all = ["only", "login"])]
     here: bool,
     /// Upgrade only these servers, for example to try the new version.
-    #[arg(long, value_name = "SERVER", value_delimiter = ',')]
+    #[arg(long = "server", alias = "only", value_name = "SERVER", value_delimiter = ',')]
     only: Vec<String>,
     /// Way to log in to a server whose name is not enough: web2=admin@10.0.0.2
     #[arg(long, value_name = "SERVER=[USER@]HOST", value_delimiter = ',', value_parser = login)]
@@ -68,7 +69,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let copied = std::fs::copy(&arguments.package, &copy);
     copied.map_err(|error| Failed::refused(format!("{}: {error}", arguments.package.display())))?;
     let version = Package::find(Some(arguments.package.clone()))?.version;
-    let status: Status = shared.client().get("/v1/status").await?;
+    let status = shared.client().status().await?;
     check_rest(&status)?;
     check_level(shared, &status, copy.path())?;
     if arguments.here {
@@ -87,7 +88,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         })?;
     }
     let names: Vec<_> = servers.into_iter().map(|(name, _)| name).collect();
-    let level = shared.client().get::<Status>("/v1/status").await?.level;
+    let level = shared.client().status().await?.level;
     let outlook = level.as_ref().and_then(LevelView::outlook).map(|it| format!("\n{it}"));
     let words = format!(
         "done: {count} of {} servers run baton {version}{}",
@@ -133,7 +134,7 @@ fn check_rest(status: &Status) -> Result<(), Failed> {
     };
     let name = &group.name;
     let message = format!(
-        "a rollout of {name} is under way. Wait for its end: baton rollout status -g {name} --wait"
+        "a rollout of {name} is under way. Wait for its end: baton rollout show -g {name} --wait"
     );
     Err(Failed { message, exit: Exit::Conflict })
 }
@@ -144,10 +145,10 @@ async fn in_order(
     status: &Status,
     only: &[String],
 ) -> Result<Vec<String>, Failed> {
-    let mut nodes: Vec<NodeView> = shared.client().get("/v1/nodes").await?;
+    let mut nodes = shared.client().nodes().await?;
     if let Some(name) = only.iter().find(|name| nodes.iter().all(|node| node.name != **name)) {
         return Err(Failed::refused(format!(
-            "there is no server {name}; to list them: baton nodes"
+            "there is no server {name}; to list them: baton server list"
         )));
     }
     nodes.retain(|node| only.is_empty() || only.contains(&node.name));

@@ -24,10 +24,10 @@ use super::notice::Notice;
 use super::overview::{ServiceState, service_state};
 use super::rollout::{RolloutState, RolloutView, phase_and_reason, rollout_summary};
 use super::spread::{SpreadingRelease, spreading};
-use crate::health::FollowerState;
+use crate::api::health::FollowerState;
 
 /// The mesh, as one node sees it.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
     /// Name of the mesh; `None` until the node has joined it.
     pub mesh: Option<String>,

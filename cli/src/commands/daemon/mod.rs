@@ -1,0 +1,74 @@
+//! `baton daemon`: runs the daemon.
+
+mod key_flags;
+mod logging;
+
+use std::path::PathBuf;
+
+use baton_node::config::Config;
+use baton_node::daemon::DaemonError;
+use baton_node::driver::NodeError;
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::keys::KeyError;
+use key_flags::KeyFlags;
+
+use crate::context::Shared;
+use crate::node_config::load_config;
+use crate::output::tell_line;
+
+/// Run the daemon until it is told to stop.
+///
+/// Services keep running without the daemon.
+///
+/// Every key of the config file can also be given as a flag, or as BATON_<KEY> in the environment. A node that has
+/// not founded or joined a mesh yet needs at least a file with a join token:
+///
+///   baton daemon --token-file /etc/baton/token
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Config file [default: /etc/baton/node.toml, if it exists].
+    #[arg(long, env = "BATON_CONFIG")]
+    config: Option<PathBuf>,
+    /// Print an example config file that explains every key, and exit.
+    #[arg(long, hide = true)]
+    example_config: bool,
+    /// Join token itself, as the first release took it.
+    #[arg(long, hide = true)]
+    token: Option<String>,
+    #[command(flatten)]
+    keys: KeyFlags,
+}
+
+/// Reads the config and runs the node.
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    if arguments.example_config {
+        crate::output::print_line(&Config::example());
+        return Ok(Exit::Done);
+    }
+    let Arguments { config, token, keys, .. } = arguments;
+    if token.is_some() {
+        tell_line(
+            "warning: other users of this machine can see a token in arguments: use --token-file",
+        );
+    }
+    let config =
+        load_config(
+            shared,
+            config,
+            |key| if key == "token" { token.clone() } else { keys.get(key) },
+        )?;
+    logging::start(config.monitoring.log_format);
+    baton_node::daemon::run(config).await.map_err(|error| Failed {
+        message: error.to_string(),
+        exit: match error {
+            // This code keeps a service manager from restarting the daemon before a person has acted.
+            DaemonError::Node(
+                NodeError::NoMesh
+                | NodeError::NoTokenFile(_)
+                | NodeError::Keys(KeyError::FirstFormat(_)),
+            ) => Exit::Paused,
+            _ => Exit::Error,
+        },
+    })?;
+    Ok(Exit::Done)
+}

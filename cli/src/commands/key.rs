@@ -1,0 +1,197 @@
+//! `baton key`: keys that sign releases and orders, and their rights.
+
+use std::io::{IsTerminal as _, Read as _};
+use std::time::Duration;
+
+use baton_node::admission::{credential, token};
+use baton_node::api::view::{CredentialView, local_time};
+use baton_node::caller::daemon;
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::keys;
+use baton_node::wall_clock::since_1970;
+use baton_protocol::id::{GroupName, KeyName, MeshId, ServiceName};
+use baton_protocol::time::UnixTime;
+use baton_protocol::trust::credential::{Credential, Rights, Scope, SignedCredential, Signer};
+use serde_json::json;
+
+use crate::context::Shared;
+use crate::output::{done, listed, short_id, show, table, yes};
+use crate::value::parse_duration;
+
+/// Commands about signing keys.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Make a key that may sign releases or orders, and print it.
+    ///
+    /// Give the printed text to a CI system as the secret BATON_KEY, for `baton --remote HOST deploy` or `baton release sign`, or to another
+    /// server with `baton key use`. It is never shown again. This works only where the mesh was founded, because it needs the mesh's key.
+    ///
+    /// Examples:
+    ///
+    ///   baton key new github --service shop --deploy web --ttl 365d
+    ///
+    ///   baton key new web2 --all-services --all-groups | ssh web2 baton key use
+    #[command(group = clap::ArgGroup::new("rights").required(true).multiple(true))]
+    New {
+        /// Name of the key, which audit log and errors show.
+        name: KeyName,
+        /// Service whose releases the key may sign; may be given more than once.
+        #[arg(long = "service", group = "rights")]
+        services: Vec<ServiceName>,
+        /// Let the key sign releases of every service.
+        #[arg(long, conflicts_with = "services", group = "rights")]
+        all_services: bool,
+        /// Group to which the key may deploy releases of these services, and do nothing else; may be given more than once.
+        #[arg(long = "deploy", value_name = "GROUP", group = "rights")]
+        deployments: Vec<GroupName>,
+        /// Group for which the key may sign every order, such as a change of its policy; may be given more than once.
+        #[arg(long = "group", group = "rights")]
+        groups: Vec<GroupName>,
+        /// Let the key sign orders for all groups and servers.
+        #[arg(long, conflicts_with = "groups", group = "rights")]
+        all_groups: bool,
+        /// How long the mesh accepts new releases and orders of this key [default: forever].
+        #[arg(long, value_parser = parse_duration)]
+        ttl: Option<Duration>,
+    },
+    /// List the signing keys and their rights, also of revoked keys.
+    List,
+    /// Take all rights from a key.
+    ///
+    /// The mesh then refuses new orders of the key, and deployments of its releases. Nobody can go back to such a release. Servers
+    /// that run one keep running it, and can restart it.
+    ///
+    /// `baton key list` shows the keys. The key of the server that founded the mesh is called `founder`.
+    ///
+    /// Example:  baton key remove github
+    #[command(alias = "revoke")]
+    Remove {
+        /// Name of the key, or the first digits of its id.
+        key: String,
+    },
+    /// Let this server sign releases and give orders, with a key that `baton key new` has printed.
+    ///
+    /// Example:  baton key use < key.txt
+    Use,
+}
+
+/// Runs a command about signing keys.
+pub async fn run(shared: &Shared, command: Command) -> Outcome {
+    match command {
+        Command::New { services, all_services: false, deployments, .. }
+            if services.is_empty() && !deployments.is_empty() =>
+        {
+            Err(Failed::refused(
+                "--deploy needs the service that the key may deploy: add --service SERVICE",
+            ))
+        }
+        Command::New { name, services, all_services, deployments, groups, all_groups, ttl } => {
+            let rights = Rights {
+                services: scope(services, all_services),
+                deployments: scope(deployments, false),
+                groups: scope(groups, all_groups),
+            };
+            create(shared, name, rights, ttl).await
+        }
+        Command::List => list(shared).await,
+        Command::Remove { key } => revoke(shared, &key).await,
+        Command::Use => store(shared).await,
+    }
+}
+
+fn scope<T: Ord>(names: Vec<T>, all: bool) -> Scope<T> {
+    if all { Scope::All } else { Scope::Only(names.into_iter().collect()) }
+}
+
+async fn create(shared: &Shared, name: KeyName, rights: Rights, ttl: Option<Duration>) -> Outcome {
+    let expires = ttl.map(|ttl| UnixTime(since_1970().saturating_add(ttl).as_secs()));
+    let text = credential::issue(&shared.caller(), name, rights, expires).await?.to_secret_text();
+    show(shared.output, &json!({ "key": text }), |_| text.clone());
+    Ok(Exit::Done)
+}
+
+async fn list(shared: &Shared) -> Outcome {
+    let credentials = shared.client().credentials().await?;
+    show(shared.output, &credentials, |credentials| {
+        let row = |it: &CredentialView| {
+            vec![
+                it.name.clone(),
+                short_id(&it.key),
+                listed(it.services.as_ref()),
+                listed(Some(&it.deployments)),
+                listed(it.groups.as_ref()),
+                it.expires.map_or_else(|| "never".to_owned(), local_time),
+                yes(it.is_revoked),
+            ]
+        };
+        let rows: Vec<_> = credentials.iter().map(row).collect();
+        table(&["KEY", "ID", "SERVICES", "DEPLOYS TO", "ORDERS ABOUT", "EXPIRES", "REVOKED"], &rows)
+    });
+    Ok(Exit::Done)
+}
+
+async fn revoke(shared: &Shared, which: &str) -> Outcome {
+    let root = token::mesh_key(&shared.caller())?;
+    let all = shared.client().credentials().await?;
+    let is_meant = |it: &&CredentialView| {
+        !it.is_revoked && (it.name == which || (which.len() >= 4 && it.key.starts_with(which)))
+    };
+    let found: Vec<_> = all.iter().filter(is_meant).collect();
+    let view = match found.as_slice() {
+        [one] => *one,
+        [] => {
+            let text = format!("there is no key {which} with rights; see baton key list");
+            return Err(Failed::refused(text));
+        }
+        several => {
+            let ids = several.iter().map(|it| short_id(&it.key));
+            let ids = ids.collect::<Vec<String>>().join(", ");
+            return Err(Failed::refused(format!(
+                "several keys are called {which}: name one by its id ({ids})"
+            )));
+        }
+    };
+    let credential = Credential {
+        mesh: MeshId(root.public()),
+        key: view.key.parse().map_err(Failed::error)?,
+        name: view.name.parse().map_err(Failed::error)?,
+        serial: view.serial,
+        expires: None,
+        rights: Rights::all(),
+    };
+    credential::announce(
+        &shared.caller(),
+        SignedCredential::issue(&root, &credential.revocation()),
+    )
+    .await?;
+    let words = format!(
+        "the key {} is revoked. Its orders are refused, and nobody can deploy its releases or go back to them. Each group keeps its \
+         present release. To make a release valid again: baton release seed DIRECTORY --version VERSION",
+        view.name
+    );
+    done(shared.output, json!({"key": view.key, "is_revoked": true}), &words);
+    Ok(Exit::Done)
+}
+
+/// Stores the key from standard input, so that it appears in no list of processes and no shell history.
+async fn store(shared: &Shared) -> Outcome {
+    let (dir, mesh) = (&shared.data_dir, credential::mesh_here(&shared.caller())?);
+    if std::io::stdin().is_terminal() {
+        eprintln!("Paste the key that baton key new has printed, then press Enter and Ctrl-D:");
+    }
+    let mut text = String::new();
+    std::io::stdin().read_to_string(&mut text).map_err(Failed::error)?;
+    let signer: Signer = text.parse().map_err(Failed::refused)?;
+    if signer.credential().mesh != mesh.mesh {
+        return Err(Failed::refused(format!("this is a key of another mesh than {}", mesh.name)));
+    }
+    keys::store_signer(dir, &signer).map_err(Failed::refused)?;
+    let next = match daemon::restart(&shared.caller())? {
+        true => daemon::admitted(&shared.caller()).await.map(|_| "")?,
+        false => "; restart the daemon now",
+    };
+    let Credential { name, rights, .. } = signer.credential();
+    let words = format!("this server signs {rights} with the key {name}{next}");
+    done(shared.output, json!({"key": name}), &words);
+    Ok(Exit::Done)
+}

@@ -1,0 +1,96 @@
+//! `baton release get`: fetches a release from the mesh, and copies its files into a directory.
+
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use baton_node::api::request::FetchRequest;
+use baton_node::api::view::Transfer;
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::store::{StoreError, copy_release};
+use serde_json::json;
+use tokio::task::spawn_blocking;
+
+use crate::context::Shared;
+use crate::output::done;
+use crate::signals::Signals;
+use crate::transfer::{fetch, keep};
+use crate::value::parse_duration;
+
+/// Fetch a release from the mesh, and copy its files into a directory.
+///
+/// Nothing is started. This server need not run the service. The directory appears only when all files are verified.
+///
+///   baton release get shop@v2 --to ./shop-v2
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Release: SERVICE@VERSION, a version that only one service has, or its id.
+    release: String,
+    /// Directory for the files. It must be empty, or not exist.
+    #[arg(long, value_name = "DIR")]
+    to: PathBuf,
+    /// How long to wait while nothing arrives.
+    #[arg(long, default_value = "5m", value_parser = parse_duration)]
+    timeout: Duration,
+}
+
+/// Fetches the release, and copies it.
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let to = std::path::absolute(&arguments.to).map_err(Failed::error)?;
+    // The directory is made twice: first to refuse a bad place before a long transfer, and then once signals are caught.
+    drop(directory_beside(&to)?);
+    let request = FetchRequest { release: arguments.release };
+    let (transfer, tree) = fetch(shared, &request, arguments.timeout).await?;
+    let (signals, copy) = (Signals::catch()?, directory_beside(&to)?);
+    let release = transfer.release.parse().map_err(Failed::error)?;
+    let (stop, path) = (Arc::new(AtomicBool::new(false)), copy.path().to_owned());
+    let stopped = Arc::clone(&stop);
+    let copying = spawn_blocking(move || copy_release(release, &tree, &path, &stopped));
+    let copied = tokio::select! {
+        copied = copying => copied.map_err(Failed::error)?,
+        never = keep(shared, &request) => match never {},
+        never = stop_at_signal(signals, &stop) => match never {},
+    };
+    copied.map_err(|error| match error {
+        StoreError::Rot { .. } => {
+            Failed::error(format!("{error}. To repair the release: baton release scrub"))
+        }
+        _ => Failed::error(error),
+    })?;
+    let moved = std::fs::rename(copy.path(), &to);
+    moved.map_err(|error| {
+        Failed::error(format!("cannot move the files to {}: {error}", to.display()))
+    })?;
+    let Transfer { release, service, version, .. } = transfer;
+    let words =
+        format!("{service} {} is in {}", version.as_deref().unwrap_or_default(), to.display());
+    let result =
+        json!({ "release": release, "service": service, "version": version, "directory": to });
+    done(shared.output, result, &words);
+    Ok(Exit::Done)
+}
+
+/// Stops the copy at a signal, instead of the process, so that its directory is still removed.
+async fn stop_at_signal(mut signals: Signals, stop: &AtomicBool) -> Infallible {
+    loop {
+        signals.next().await;
+        stop.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Returns a temporary directory that can take the place of `to`.
+fn directory_beside(to: &Path) -> Result<tempfile::TempDir, Failed> {
+    let is_free = !to.exists() || to.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+    let Some(parent) = to.parent().filter(|_| is_free) else {
+        return Err(Failed::refused(format!(
+            "{} is not an empty directory: name a new one",
+            to.display()
+        )));
+    };
+    let made = std::fs::create_dir_all(parent);
+    let made =
+        made.and_then(|()| tempfile::Builder::new().prefix(".baton-get-").tempdir_in(parent));
+    made.map_err(|error| Failed::error(format!("cannot write to {}: {error}", parent.display())))
+}

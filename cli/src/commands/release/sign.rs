@@ -1,0 +1,105 @@
+//! `baton release sign`: makes a signed release on a machine that is in no mesh.
+
+use std::path::{Path, PathBuf};
+
+use baton_node::api::view::bytes;
+use baton_node::deploy::signed::{NewRelease, SignedRelease, signer};
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::source::Source;
+use baton_protocol::id::{ServiceName, Version};
+use clap::builder::ArgPredicate;
+use serde::Serialize;
+
+use crate::context::Shared;
+use crate::output::show;
+use crate::source_options::ImageArguments;
+
+/// Make a signed release file from a directory, for example in a CI system.
+///
+/// The machine needs no access to the mesh, only a key from `baton key new` in the variable BATON_KEY. Copy the file to
+/// a server that may give orders, and deploy it there.
+///
+///   baton release sign ./build --version v42
+///
+///   baton deploy shop-v42.release -g web      # on a server
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Directory to release. Its baton.toml says how to run the service.
+    #[arg(
+        required = false,
+        required_unless_present = "image",
+        default_value_if("image", ArgPredicate::IsPresent, ".")
+    )]
+    directory: PathBuf,
+    /// Version of the release.
+    #[arg(long)]
+    version: Version,
+    /// Service that the release is for, instead of the one in baton.toml.
+    #[arg(long)]
+    service: Option<ServiceName>,
+    /// File to write [default: SERVICE-VERSION.release].
+    #[arg(long)]
+    to: Option<PathBuf>,
+    /// File with the key, instead of the variable BATON_KEY.
+    #[arg(long)]
+    key_file: Option<PathBuf>,
+    #[command(flatten)]
+    image: ImageArguments,
+}
+
+#[derive(Serialize)]
+struct Signed {
+    release: String,
+    service: String,
+    version: String,
+    file: PathBuf,
+    size_bytes: u64,
+    files: u64,
+}
+
+/// Signs a release, and writes it to a file.
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let Arguments { directory, version, service, to, key_file, image } = arguments;
+    let signer = signer(key_file.as_deref())?;
+    let beside = to.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
+    let beside = if beside.as_os_str().is_empty() { Path::new(".") } else { beside };
+    let caller = shared.caller();
+    let source = Source::here(&directory.to_string_lossy())?
+        .with_image(&caller, &image.into(), None)
+        .await?;
+    source.check(&caller, Some(&version))?;
+    let (directory, origin) = (source.path.clone(), source.origin.clone());
+    check_outside(&directory, beside)?;
+    let new = NewRelease { directory, service, version, origin };
+    let release = SignedRelease::make(&signer, new, beside)?;
+    let header = release.header();
+    let name = format!("{}-{}.release", header.service, header.version);
+    let file = to.unwrap_or_else(|| name.into());
+    release.write(None, &file)?;
+    let signed = Signed {
+        release: release.id().to_string(),
+        service: header.service.to_string(),
+        version: header.version.to_string(),
+        size_bytes: header.size_bytes,
+        files: header.files,
+        file,
+    };
+    show(shared.output, &signed, |it| {
+        let size = bytes(it.size_bytes);
+        let file = it.file.display();
+        format!("release {} {} ({} files, {size}) is in {file}", it.service, it.version, it.files)
+    });
+    Ok(Exit::Done)
+}
+
+/// Refuses to write the release file into the directory: the next release would contain it.
+fn check_outside(source: &Path, target: &Path) -> Result<(), Failed> {
+    let (source, target) = (source.canonicalize(), target.canonicalize());
+    match (source, target) {
+        (Ok(source), Ok(target)) if target.starts_with(&source) => Err(Failed::refused(
+            "the release file cannot be written into the directory that is released; name another place, for example \
+             --to ../shop.release",
+        )),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,252 @@
+//! `baton server`: lists and changes the members.
+
+use baton_node::admission::token;
+use baton_node::api::client::Client;
+use baton_node::api::request::{ByPerson, QuarantineRequest, RightsRequest};
+use baton_node::api::view::{NodeView, Status};
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_protocol::id::{GroupName, NodeName};
+use baton_protocol::membership::FULL_MESH_MAX;
+use baton_protocol::trust::certificate::ServerRights;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::context::Shared;
+use crate::group_option::GroupOption;
+use crate::output::{done, joined_or_dash, or_dash, short_id, show, table, yes};
+
+/// List the servers of the mesh, or replace, remove or quarantine one.
+///
+/// Example:  baton server list
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// List the servers.
+    List,
+    /// Show one server.
+    Show {
+        /// Server to show.
+        #[arg(value_name = "SERVER")]
+        node: NodeName,
+    },
+    /// Remove a server from the mesh for good. All servers cut it off at once, and its join token is withdrawn. An open
+    /// permit of the node counts until you override it.
+    Remove {
+        /// Server to remove.
+        #[arg(value_name = "SERVER")]
+        node: NodeName,
+    },
+    /// Replace a dead server by a new machine with the same name.
+    ///
+    /// Removes the dead node from the mesh, and prints a token for the new machine:
+    ///
+    ///   baton server replace web2
+    Replace {
+        /// Dead server to replace.
+        #[arg(value_name = "SERVER")]
+        node: NodeName,
+    },
+    /// Let a server take part in more groups than its join token allows.
+    ///
+    /// Example:  baton server allow web3 --group billing
+    #[command(group = clap::ArgGroup::new("rights").required(true).multiple(true))]
+    Allow {
+        /// Server that gets the rights.
+        #[arg(value_name = "SERVER")]
+        node: NodeName,
+        /// Group whose service the server may run; may be given more than once.
+        #[arg(long = "group", group = "rights")]
+        groups: Vec<GroupName>,
+        /// Group whose load balancer the server may read; may be given more than once.
+        #[arg(long = "balancer", group = "rights")]
+        balancers: Vec<GroupName>,
+    },
+    /// Exclude a server with a lasting problem from the count of a group, or include it again.
+    Quarantine {
+        /// Server to exclude or include.
+        #[arg(value_name = "SERVER")]
+        node: NodeName,
+        #[command(flatten)]
+        group: GroupOption,
+        /// Include the node again.
+        #[arg(long)]
+        end: bool,
+    },
+}
+
+/// Lists the members, or changes one.
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let client = shared.client();
+    match arguments.command {
+        Some(Command::Show { node }) => {
+            let found = client.nodes().await?.into_iter().find(|it| it.name == node.as_str());
+            let unknown = || {
+                Failed::refused(format!(
+                    "there is no server {node}; to list them: baton server list"
+                ))
+            };
+            show(shared.output, &found.ok_or_else(unknown)?, |it| {
+                in_rows(std::slice::from_ref(it))
+            });
+        }
+        None | Some(Command::List) => {
+            let nodes = client.nodes().await?;
+            show(shared.output, &nodes, |nodes| in_rows(nodes));
+        }
+        Some(Command::Remove { node }) => {
+            let waits = remove(&client, &node).await?;
+            let text = match waits {
+                false => format!("removed {node}"),
+                true => format!(
+                    "all servers that this one reaches have cut off {node}. The mesh has no majority of its voters, and records the \
+                     removal once it has one. Start the silent voters. Only if they are lost for good: baton recover"
+                ),
+            };
+            done(shared.output, json!({"removed": node, "waits_for_quorum": waits}), &text);
+        }
+        Some(Command::Replace { node }) => replace(shared, &node).await?,
+        Some(Command::Allow { node, groups, balancers }) => {
+            let rights =
+                ServerRights { groups: token::only(&groups), balancers: token::only(&balancers) };
+            let text = format!("{node} may also take part in {rights}");
+            let request = RightsRequest { rights, person: person() };
+            client.extend_rights(&node, &request).await?;
+            done(shared.output, json!({"node": node}), &text);
+        }
+        Some(Command::Quarantine { node, group, end }) => {
+            let group = group.resolve(&shared.client()).await?;
+            let request = QuarantineRequest { group: group.clone(), on: !end, person: person() };
+            client.quarantine(&node, &request).await?;
+            let word = if end { "counts again in" } else { "is out of the count of" };
+            let told = json!({"node": node, "group": group, "quarantined": !end});
+            done(shared.output, told, &format!("{node} {word} {group}"));
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// Removes a server. Returns whether the mesh has no quorum to record that, so that its servers have only cut off the node.
+async fn remove(client: &Client, node: &NodeName) -> Result<bool, Failed> {
+    let request = ByPerson { person: person() };
+    let accepted = client.remove_node(&node, &request).await?;
+    Ok(accepted.waits_for_quorum)
+}
+
+#[derive(Serialize)]
+struct Replaced {
+    replaced: NodeName,
+    /// Absent if this node does not hold the mesh's key.
+    token: Option<String>,
+    /// Open permit of the dead node. It still counts against the cap.
+    permit: Option<String>,
+}
+
+async fn replace(shared: &Shared, name: &NodeName) -> Result<(), Failed> {
+    let client = shared.client();
+    let status = client.status().await?;
+    let nodes = client.nodes().await?;
+    let node = nodes.iter().find(|node| node.name == name.as_str());
+    let node = node.ok_or_else(|| Failed::refused(format!("there is no node {name}")))?;
+    check_dead(&status, node)?;
+    // Issue the token before the removal, so that a failure here changes nothing.
+    let token = match token::can_issue(&shared.caller()) {
+        true => {
+            let new = token::NewToken::for_one(node.role, &node.rights);
+            Some(token::issue(&shared.caller(), new).await?.to_string())
+        }
+        false => None,
+    };
+    let permits = client.permits().await?;
+    let permit = permits.into_iter().find(|permit| permit.node == name.as_str());
+    if remove(&client, name).await? {
+        let text = format!(
+            "{name} is cut off, but the mesh has no majority of its voters, and admits no new machine before it has one: baton recover"
+        );
+        return Err(Failed { exit: Exit::NoQuorum, ..Failed::error(text) });
+    }
+    let permit = permit.map(|permit| permit.id);
+    show(shared.output, &Replaced { replaced: name.clone(), token, permit }, next_steps);
+    Ok(())
+}
+
+/// Refuses to replace a server that is alive. In a large mesh, only the leader is connected to every node.
+fn check_dead(status: &Status, node: &NodeView) -> Result<(), Failed> {
+    let name = &node.name;
+    if node.connected {
+        return Err(Failed::refused(format!(
+            "{name} is alive and in the mesh; nothing was changed. If another machine is to be called \
+             {name} by mistake, change the `name` in its config"
+        )));
+    }
+    match &status.leader {
+        Some(leader) if status.members > FULL_MESH_MAX && status.node.as_ref() != Some(leader) => {
+            Err(Failed::refused(format!(
+                "only {leader}, which leads, knows whether {name} is dead: run this there"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn next_steps(it: &Replaced) -> String {
+    let name = &it.replaced;
+    let join = it.token.as_ref().map_or_else(
+        || {
+            format!(
+                "baton join\nIt needs a token, and this server cannot make one. Run baton token on the server that founded the mesh. \
+                 If that was {name}, run here: baton recover && baton token"
+            )
+        },
+        |token| format!("baton join, with this token:\n{token}"),
+    );
+    let permit = it.permit.as_ref().map(|permit| {
+        format!(
+            "\nthe old {name} holds permit {permit}, which counts until you state that it is powered off: \
+             baton rollout override {permit} --fenced --reason WHY"
+        )
+    });
+    format!(
+        "the old {name} is out of the mesh\non the new machine, with name = \"{name}\" in its config: {join}{}\n\
+         A signing key of the old {name} is still valid. If others may have its disk, read: baton key remove --help\n\
+         To let the new one give orders, such as a rollback, run afterwards: baton init MESH --with {name}",
+        permit.unwrap_or_default()
+    )
+}
+
+fn in_rows(nodes: &[NodeView]) -> String {
+    let row = |node: &NodeView| {
+        vec![
+            node.name.clone(),
+            node.role.to_string(),
+            joined_or_dash(&node.groups),
+            or_dash(node.zone.as_ref()),
+            yes(node.votes),
+            yes(node.connected),
+            joined_or_dash(&node.quarantined_in),
+            node.addresses.join(" "),
+            short_id(&node.id),
+        ]
+    };
+    let rows: Vec<_> = nodes.iter().map(row).collect();
+    let head = [
+        "NODE",
+        "ROLE",
+        "GROUPS",
+        "ZONE",
+        "VOTES",
+        "CONNECTED",
+        "QUARANTINED IN",
+        "ADDRESSES",
+        "ID",
+    ];
+    let maintenance =
+        nodes.iter().filter_map(|node| Some((&node.name, node.maintenance.as_ref()?)));
+    let maintenance = maintenance.map(|(name, state)| format!("\n{name} is {state}"));
+    table(&head, &rows) + &maintenance.collect::<String>()
+}

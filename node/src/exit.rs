@@ -1,0 +1,66 @@
+//! Exit codes. Scripts rely on them.
+
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{ExitCode, ExitStatus};
+
+/// Exit code of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Exit {
+    /// The command has done its work.
+    Done = 0,
+    /// Error without a code of its own, or a rollout that a person has aborted.
+    Error = 1,
+    /// Wrong usage, a refused order, or a plan that is blocked.
+    Refused = 2,
+    /// The release has failed, and was rolled back.
+    RolledBack = 3,
+    /// A person must act: the rollout is paused or blocked, `baton doctor` has a finding, or the daemon is in no mesh yet.
+    Paused = 4,
+    /// Another rollout is in the way.
+    Conflict = 5,
+    /// Too few voters reach each other.
+    NoQuorum = 6,
+    /// The wait timed out; the rollout continues.
+    TimedOut = 7,
+    /// The group is in a freeze window.
+    Frozen = 8,
+    /// The rollback did not reach every node.
+    RollbackIncomplete = 9,
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(exit as u8)
+    }
+}
+
+/// Returns the exit code of a command that baton has run, as a shell would.
+pub fn code_of(status: ExitStatus) -> ExitCode {
+    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1).into()
+}
+
+/// Error message with its exit code.
+#[derive(Debug)]
+pub struct Failed {
+    /// Message that says what is wrong, and what to do.
+    pub message: String,
+    /// Exit code of the command.
+    pub exit: Exit,
+}
+
+impl Failed {
+    /// Creates an error about wrong usage.
+    pub fn refused(message: impl ToString) -> Self {
+        Self { message: message.to_string(), exit: Exit::Refused }
+    }
+
+    /// Creates an error without a code of its own.
+    pub fn error(message: impl ToString) -> Self {
+        Self { message: message.to_string(), exit: Exit::Error }
+    }
+}
+
+/// Result of a command.
+pub type Outcome = Result<Exit, Failed>;

@@ -1,0 +1,73 @@
+//! Deployment of each push to a branch, or of each release on GitHub, without a CI system. This runs in a process of its own.
+//!
+//! * `follower`: its loop. The decisions are in `baton_protocol::follow`
+//! * `source`: what is followed; `webhook`: starts a check early; `report`: tells GitHub the results
+//! * `unit`: the systemd unit of the process; [`state`]: what the daemon learns of it
+
+mod follower;
+mod report;
+mod source;
+pub mod state;
+mod unit;
+mod webhook;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use baton_protocol::id::GroupName;
+use tokio::sync::Notify;
+
+use crate::caller::Caller;
+use crate::exit::Failed;
+use follower::Follower;
+
+pub use unit::uninstall;
+
+/// Source that a server follows for a group.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Branch or repository, as a person has written it.
+    pub source: String,
+    /// Whether the releases on GitHub are followed, and not a branch.
+    pub releases: bool,
+    /// Name of the archive that is attached to each release.
+    pub asset: Option<String>,
+    /// Group to deploy to.
+    pub group: GroupName,
+    /// Group that gets each push first.
+    pub after: Option<GroupName>,
+    /// Time between two checks.
+    pub every: Duration,
+    /// Address for webhooks.
+    pub webhook: Option<SocketAddr>,
+    /// Full path of the file with a token of GitHub.
+    pub token_file: Option<PathBuf>,
+    /// Address of GitHub's API.
+    pub api: String,
+}
+
+/// Installs and starts a systemd unit that follows the source. Returns the name of the unit.
+pub async fn install(caller: &Caller, settings: &Settings) -> Result<String, Failed> {
+    let follower = Follower::new(caller, settings)?;
+    if let Some(why) = follower.try_out().await? {
+        caller.tell(|| why);
+    }
+    unit::install(caller, settings, follower.source.repository()).await
+}
+
+/// Follows the source in this process, until `end` completes.
+pub async fn run(caller: &Caller, settings: &Settings, end: impl Future) -> Result<(), Failed> {
+    let mut follower = Follower::new(caller, settings)?;
+    let trigger = Arc::new(Notify::new());
+    if let Some(address) = settings.webhook {
+        tokio::spawn(webhook::listen(address, Arc::clone(&trigger)).await?);
+    }
+    tokio::select! {
+        () = follower.follow(settings.every, &trigger) => {}
+        _ = end => {}
+    }
+    let _ = state::remove(&caller.data_dir, &settings.group); // none before the first check
+    Ok(())
+}

@@ -1,0 +1,11 @@
+//! Small tools of this machine that several folders need: users, programs, container engines, sockets and private files.
+
+pub mod engine;
+pub mod file;
+pub(crate) mod http_client;
+pub mod paths;
+pub(crate) mod private;
+pub(crate) mod program;
+pub mod systemctl;
+pub(crate) mod tcp_table;
+pub mod user;

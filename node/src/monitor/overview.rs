@@ -1,0 +1,45 @@
+//! State of the mesh for people: what the leader knows, together with what only this node knows.
+
+use super::Monitor;
+use crate::api::Question;
+use crate::api::problem::Problem;
+use crate::api::view::{self, Overview, Status};
+use crate::follow::state;
+
+/// Returns the mesh as this node sees it, with the groups as the leader sees them.
+pub(crate) async fn status(monitor: &Monitor) -> Result<Status, Problem> {
+    let own = monitor.look(view::status).await?;
+    complete(monitor, own, monitor.node.ask_leader(&Question::Status).await).await
+}
+
+/// Returns the status with all servers and the recent past.
+pub(crate) async fn overview(monitor: &Monitor) -> Result<Overview, Problem> {
+    let own = monitor.look(view::overview).await?;
+    let (leader, servers) = monitor.node.ask_leader(&Question::Servers).await.unzip();
+    let status = complete(monitor, own.status, leader).await?;
+    Ok(Overview { status, servers: servers.unwrap_or(own.servers), ..own })
+}
+
+async fn complete(
+    monitor: &Monitor,
+    own: Status,
+    leader: Option<Status>,
+) -> Result<Status, Problem> {
+    let mut status = match leader {
+        Some(Status {
+            groups, there_twice, silent, spreading, maintenance, level, node, ..
+        }) => {
+            let level =
+                own.level.map(|own| own.with_leader(node.as_ref(), level, silent.as_deref()));
+            Status { groups, there_twice, silent, spreading, maintenance, level, ..own }
+        }
+        None => own,
+    };
+    let failed = monitor.node.contact().unreachable();
+    status.unreachable = monitor.look(|this, _| view::unreachable(this, failed)).await?;
+    status.refused = monitor.node.contact().refusal();
+    let groups: Vec<_> = status.groups.iter().filter_map(|group| group.name.parse().ok()).collect();
+    status.followers = state::load(&monitor.node.data_dir, &groups);
+    status.undelivered = monitor.notifier.failures();
+    Ok(status.with_notices())
+}

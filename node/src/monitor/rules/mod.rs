@@ -1,0 +1,188 @@
+//! The one set of rules that says whether all is well.
+//!
+//! * `state`: rules about the state of the mesh. They are quick, and give the notices of `baton status`, the web page and the metrics
+//! * `mesh`, [`connections`], `servers`, `balancer`: rules that also need the self-check of each server; `files`: those for a server
+//!   without a daemon. Only `baton doctor` waits for these
+//!
+//! `baton doctor` runs all of them, so it has a finding whenever `baton status` has a problem.
+
+mod balancer;
+pub mod connections;
+mod files;
+mod mesh;
+mod servers;
+mod state;
+
+use std::path::Path;
+
+use serde::Serialize;
+
+use crate::api::client::Client;
+use crate::api::health::MeshHealth;
+use crate::api::view::Status;
+use crate::caller::Caller;
+use crate::exit::Failed;
+
+/// Problem, and the way to correct it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// Name of the check, for scripts.
+    pub check: &'static str,
+    /// Server or group that has the problem, if it is a single one.
+    pub subject: Option<String>,
+    /// Description.
+    pub problem: String,
+    /// Command that corrects the problem, and where to run it.
+    pub fix: String,
+}
+
+impl Finding {
+    fn of(check: &'static str, subject: &str, problem: impl ToString, fix: impl ToString) -> Self {
+        let (problem, fix) = (problem.to_string(), fix.to_string());
+        Self { check, subject: Some(subject.to_owned()), problem, fix }
+    }
+
+    fn general(check: &'static str, problem: impl ToString, fix: impl ToString) -> Self {
+        Self { check, subject: None, problem: problem.to_string(), fix: fix.to_string() }
+    }
+
+    /// Returns the finding in two lines.
+    pub fn to_text(&self) -> String {
+        let subject = self.subject.as_ref().map(|it| format!("{it}: ")).unwrap_or_default();
+        format!("{subject}{}\n    {}", self.problem, self.fix)
+    }
+}
+
+/// Link that exists while the package's timer for reboots is enabled.
+const REBOOT_TIMER: &str = "/etc/systemd/system/timers.target.wants/baton-reboot.timer";
+
+/// State of the mesh that the checks judge.
+pub struct Observations {
+    /// State of the mesh.
+    pub status: Status,
+    /// Self-checks of the servers.
+    pub health: MeshHealth,
+    /// Whether the package's timer for reboots is enabled on this server.
+    pub reboots_by_timer: bool,
+}
+
+impl Observations {
+    /// Asks the daemon, which asks all others. Takes some seconds if a server does not answer.
+    pub async fn collect(client: &Client) -> Result<Self, Failed> {
+        let status = client.status().await?;
+        let health = client.health().await?;
+        Ok(Self { status, health, reboots_by_timer: Path::new(REBOOT_TIMER).is_symlink() })
+    }
+}
+
+/// Checks this server, and with the help of the others the whole mesh.
+pub async fn examine(caller: &Caller) -> Result<Vec<Finding>, Failed> {
+    let mut findings = files::check(&caller.data_dir);
+    match files::check_daemon(caller)? {
+        Some(finding) => findings.push(finding),
+        None => {
+            let seen = Observations::collect(&caller.client).await?;
+            findings.extend(judge(&seen));
+        }
+    }
+    Ok(findings)
+}
+
+impl Status {
+    /// Computes the notices from the other fields.
+    #[must_use]
+    pub fn with_notices(self) -> Self {
+        let notices = state::judge(&self).into_iter().map(|it| it.notice).collect();
+        Self { notices, ..self }
+    }
+}
+
+fn judge(seen: &Observations) -> Vec<Finding> {
+    let by_state = state::judge(&seen.status);
+    if seen.status.node.is_none() {
+        // All other problems follow from this one, which comes first.
+        return by_state.into_iter().filter_map(|it| it.finding).take(1).collect();
+    }
+    let checks = [
+        mesh::quorum,
+        connections::check,
+        servers::clocks,
+        servers::disks,
+        servers::services,
+        servers::followers,
+        servers::notifications,
+        servers::versions,
+        balancer::check,
+        balancer::failed_checks,
+        balancer::reboots,
+    ];
+    let causes: Vec<_> = checks.into_iter().flat_map(|check| check(seen)).collect();
+    let unexplained = by_state
+        .into_iter()
+        .filter(|it| causes.iter().all(|cause| !it.explained_by.contains(&cause.check)));
+    let unexplained: Vec<_> = unexplained.filter_map(|it| it.finding).collect();
+    [causes, unexplained].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::api::health::NodeHealth;
+    use serde_json::json;
+
+    use super::*;
+
+    /// Three servers on which all is well.
+    pub fn three_servers() -> Observations {
+        let names = ["lb1", "web1", "web2"];
+        let status = json!({
+            "mesh": "acme", "id": "x", "node": "web1", "members": 3, "connected": 3, "leader": "web1",
+            "voters": names, "voters_to_spare": 1, "applied": 9, "groups": [], "silent": [],
+        });
+        let node = |name: &str| NodeHealth { node: name.to_owned(), ..NodeHealth::default() };
+        Observations {
+            reboots_by_timer: false,
+            status: serde_json::from_value(status).unwrap(),
+            health: MeshHealth { nodes: names.map(node).into(), silent: Vec::new() },
+        }
+    }
+
+    #[test]
+    fn three_servers_without_a_problem_are_well() {
+        assert_eq!(judge(&three_servers()), []);
+    }
+
+    #[test]
+    fn doctor_has_a_finding_for_each_problem_of_the_status() {
+        let changes: [fn(&mut Status); 7] = [
+            |it| it.node = None,
+            |it| it.leader = None,
+            |it| it.silent = None,
+            |it| it.silent = Some(vec!["web2".to_owned()]),
+            |it| it.there_twice = Some(vec!["web2".to_owned()]),
+            |it| it.refused_groups.push("the token does not allow billing".to_owned()),
+            |it| it.undelivered.push("notifications to chat fail".to_owned()),
+        ];
+        assert_eq!(three_servers().status.with_notices().verdict(), "All is well");
+        for change in changes {
+            let mut seen = three_servers();
+            change(&mut seen.status);
+            assert_eq!(seen.status.clone().with_notices().verdict(), "1 problem needs you");
+            assert_eq!(judge(&seen).len(), 1, "{:?}", judge(&seen));
+        }
+    }
+
+    #[test]
+    fn doctor_names_the_cause_in_place_of_the_symptom() {
+        let mut seen = three_servers();
+        (seen.status.silent, seen.health.silent) =
+            (Some(vec!["web2".to_owned()]), vec!["web2".to_owned()]);
+        let [finding] = judge(&seen).try_into().unwrap();
+        assert_eq!(finding.problem, "the daemon accepts connections, but does not answer");
+    }
+
+    #[test]
+    fn a_finding_names_the_server_the_problem_and_the_command() {
+        let finding = Finding::of("disk", "web1", "the disk is full", "on web1: apt-get clean");
+        assert_eq!(finding.to_text(), "web1: the disk is full\n    on web1: apt-get clean");
+    }
+}

@@ -1,0 +1,23 @@
+//! Calls for the web page and for notifications.
+
+use axum::Json;
+use axum::extract::State;
+
+use super::{Body, Monitored, Reply};
+use crate::api::monitoring::{Link, Trial};
+use crate::api::request::ByPerson;
+use crate::server::access::Access;
+
+pub(crate) async fn make_link(
+    State(access): State<Access>,
+    Body(body): Body<ByPerson>,
+) -> Reply<Link> {
+    access.link(body.person).map(Json)
+}
+
+pub(crate) async fn try_notifications(
+    State(monitor): Monitored,
+    Body(body): Body<ByPerson>,
+) -> Json<Vec<Trial>> {
+    Json(monitor.notifier.try_all(&monitor, &body.person).await)
+}

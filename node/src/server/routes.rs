@@ -1,0 +1,81 @@
+//! Handler of each call of the API. The compiler compares its types with those in the [table](crate::api::routes).
+
+use axum::Json;
+use axum::extract::State;
+
+use super::handlers::{
+    Monitored, Node, events, groups, look, members, monitoring, plans, releases, rollouts,
+    transfers,
+};
+use super::openapi::Api;
+use crate::api::export::Export;
+use crate::api::{routes, view};
+use crate::monitor::overview;
+
+pub(super) fn all() -> Api {
+    Api::new()
+        .add(routes::openapi(), async || Json(all().document()))
+        .add(routes::status(), async |State(monitor): Monitored| {
+            overview::status(&monitor).await.map(Json)
+        })
+        .add(routes::overview(), async |State(monitor): Monitored| {
+            overview::overview(&monitor).await.map(Json)
+        })
+        .add(routes::events(), events::list)
+        .add(routes::event_stream(), events::stream)
+        .add(routes::nodes(), async |State(node): Node| look(&node, |it, _| view::nodes(it)).await)
+        .add(routes::groups(), async |State(monitor): Monitored| {
+            overview::status(&monitor).await.map(|it| Json(it.groups))
+        })
+        .add(routes::releases(), async |State(node): Node| {
+            look(&node, |it, _| view::releases(it)).await
+        })
+        .add(routes::permits(), async |State(node): Node| {
+            look(&node, |it, _| view::permits(it)).await
+        })
+        .add(routes::transfers(), async |State(node): Node| {
+            look(&node, |it, _| view::transfers(it)).await
+        })
+        .add(routes::fetch(), transfers::fetch)
+        .add(routes::scrub(), transfers::scrub)
+        .add(routes::audit(), async |State(node): Node| look(&node, |it, _| view::audit(it)).await)
+        .add(routes::export(), async |State(node): Node| look(&node, Export::of).await)
+        .add(routes::health(), async |State(monitor): Monitored| Json(monitor.check_health().await))
+        .add(routes::balancer(), groups::balancer)
+        .add(routes::rollout(), rollouts::rollout)
+        .add(routes::steer(), rollouts::order)
+        .add(routes::act(), rollouts::act)
+        .add(routes::settle_task(), rollouts::settle_task)
+        .add(routes::deploy(), rollouts::deploy)
+        .add(routes::plan(), plans::plan)
+        .add(routes::seed(), releases::seed)
+        .add(routes::seeds(), releases::seeds)
+        .add(routes::set_group(), groups::set_group)
+        .add(routes::past_rollouts(), rollouts::past_rollouts)
+        .add(routes::restart(), rollouts::restart)
+        .add(routes::leave_group(), groups::leave)
+        .add(routes::measure_gate(), groups::measure_gate)
+        .add(routes::credentials(), async |State(node): Node| {
+            look(&node, |it, _| view::credentials(it)).await
+        })
+        .add(routes::set_credential(), members::set_credential)
+        .add(routes::tokens(), async |State(node): Node| {
+            look(&node, |it, _| view::join_tokens(it)).await
+        })
+        .add(routes::announce_token(), members::announce_token)
+        .add(routes::withdraw_token(), members::withdraw_token)
+        .add(routes::raise_level(), members::raise_level)
+        .add(routes::take_over(), members::take_over)
+        .add(routes::override_permit(), rollouts::override_permit)
+        .add(routes::maintenance(), members::maintenance)
+        .add(routes::maintain(), members::maintain)
+        .add(routes::report_work(), members::report_work)
+        .add(routes::quarantine(), members::quarantine)
+        .add(routes::remove_node(), members::remove)
+        .add(routes::extend_rights(), members::extend_rights)
+        .add(routes::logs(), groups::logs)
+        .add(routes::environment(), groups::environment)
+        .add(routes::build_directory(), releases::build_directory)
+        .add(routes::make_link(), monitoring::make_link)
+        .add(routes::try_notifications(), monitoring::try_notifications)
+}
