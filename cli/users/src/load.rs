@@ -1,5 +1,6 @@
 //! Open-loop client: requests begin on schedule, whether or not earlier ones were answered, so that a service that
 //! stalls is not asked less. The client keeps connections and sends bodies, as real clients do.
+//! Only [`Load::start_with_users`] lets requests wait for earlier ones.
 
 use std::io::{self, BufReader};
 use std::net::{SocketAddr, TcpStream};
