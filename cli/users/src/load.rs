@@ -108,8 +108,10 @@ struct Shared {
     begun: Instant,
     request: Box<dyn Fn(u64) -> Result<Request, String> + Send + Sync>,
     stop: AtomicBool,
-    /// Requests in progress. The scheduler counts as one until it has stopped.
+    /// Threads that schedule or send requests.
     under_way: AtomicUsize,
+    /// Number of the next request.
+    next: AtomicU64,
     requests: AtomicU64,
     repeated: AtomicU64,
     latest: Mutex<Duration>,
@@ -123,7 +125,10 @@ impl Load {
         per_second: u32,
         request: impl Fn(u64) -> Result<Request, String> + Send + Sync + 'static,
     ) -> Self {
-        Self::start_with_users(usize::MAX, per_second, request)
+        let shared = Shared::new(1, request);
+        let its = Arc::clone(&shared);
+        std::thread::spawn(move || schedule(&its, per_second));
+        Self(shared)
     }
 
     /// Like [`Load::start`], with at most `users` requests in progress. Further ones begin late, and the client catches up afterwards.
@@ -132,19 +137,17 @@ impl Load {
         per_second: u32,
         request: impl Fn(u64) -> Result<Request, String> + Send + Sync + 'static,
     ) -> Self {
-        let shared = Arc::new(Shared {
-            begun: Instant::now(),
-            request: Box::new(request),
-            stop: AtomicBool::new(false),
-            under_way: AtomicUsize::new(1),
-            requests: AtomicU64::new(0),
-            repeated: AtomicU64::new(0),
-            latest: Mutex::default(),
-            failures: Mutex::default(),
-            kept: Mutex::default(),
-        });
-        let its = Arc::clone(&shared);
-        std::thread::spawn(move || schedule(&its, users, per_second));
+        let shared = Shared::new(users, request);
+        // Each user has a thread. On a busy machine, a single thread that starts all requests gets too few turns.
+        for _ in 0..users {
+            let its = Arc::clone(&shared);
+            std::thread::spawn(move || {
+                while let Some(number) = its.await_next(per_second) {
+                    its.send(number);
+                }
+                its.under_way.fetch_sub(1, Release);
+            });
+        }
         Self(shared)
     }
 
@@ -176,45 +179,71 @@ impl Drop for Load {
     }
 }
 
-/// Starts each request at its time.
-fn schedule(shared: &Arc<Shared>, users: usize, per_second: u32) {
-    for number in 0.. {
-        if shared.stop.load(Relaxed) {
-            break;
+/// Starts each request at its time, in a thread of its own.
+fn schedule(shared: &Arc<Shared>, per_second: u32) {
+    while let Some(number) = shared.await_next(per_second) {
+        if let Err(why) = begin(shared, number) {
+            shared.ended(Err(why));
+            shared.under_way.fetch_sub(1, Release);
         }
-        let due = shared.begun + Duration::from_secs(number) / per_second;
-        std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        while shared.under_way.load(Relaxed) > users {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        let late = due.elapsed().max(*locked(&shared.latest));
-        *locked(&shared.latest) = late;
-        begin(shared, number);
     }
     shared.under_way.fetch_sub(1, Release);
 }
 
-fn begin(shared: &Arc<Shared>, number: u64) {
+fn begin(shared: &Arc<Shared>, number: u64) -> Result<(), String> {
     if shared.under_way.fetch_add(1, Relaxed) > UNDER_WAY_MAX {
-        return shared.ended(Err("too many requests without an answer".to_owned()));
+        return Err("too many requests without an answer".to_owned());
     }
     let its = Arc::clone(shared);
-    let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
-    let started = thread.spawn(move || {
-        its.ended((its.request)(number).and_then(|request| {
-            let Request { to, path, keep, .. } = &request;
-            let connection = if *keep { "kept" } else { "new" };
-            its.perform(&request).map_err(|why| {
-                format!("{why}: {} {path} at {to}, on a {connection} connection", request.method())
-            })
-        }));
+    let started = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
+        its.send(number);
+        its.under_way.fetch_sub(1, Release);
     });
-    if let Err(error) = started {
-        shared.ended(Err(format!("no thread: {error}")));
-    }
+    started.map(drop).map_err(|error| format!("no thread: {error}"))
 }
 
 impl Shared {
+    fn new(
+        threads: usize,
+        request: impl Fn(u64) -> Result<Request, String> + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            begun: Instant::now(),
+            request: Box::new(request),
+            stop: AtomicBool::new(false),
+            under_way: AtomicUsize::new(threads),
+            next: AtomicU64::new(0),
+            requests: AtomicU64::new(0),
+            repeated: AtomicU64::new(0),
+            latest: Mutex::default(),
+            failures: Mutex::default(),
+            kept: Mutex::default(),
+        })
+    }
+
+    /// Waits until the next request is due, and returns its number; `None` once the client has stopped.
+    fn await_next(&self, per_second: u32) -> Option<u64> {
+        if self.stop.load(Relaxed) {
+            return None;
+        }
+        let number = self.next.fetch_add(1, Relaxed);
+        let due = self.begun + Duration::from_secs(number) / per_second;
+        std::thread::sleep(due.saturating_duration_since(Instant::now()));
+        let mut latest = locked(&self.latest);
+        *latest = due.elapsed().max(*latest);
+        Some(number)
+    }
+
+    fn send(&self, number: u64) {
+        self.ended((self.request)(number).and_then(|request| {
+            let Request { to, path, keep, .. } = &request;
+            let connection = if *keep { "kept" } else { "new" };
+            self.perform(&request).map_err(|why| {
+                format!("{why}: {} {path} at {to}, on a {connection} connection", request.method())
+            })
+        }));
+    }
+
     fn ended(&self, result: Result<(), String>) {
         self.requests.fetch_add(1, Relaxed);
         if let Err(why) = result {
@@ -224,7 +253,6 @@ impl Shared {
                 failures.1.push(format!("{:.1} s: {why}", self.begun.elapsed().as_secs_f32()));
             }
         }
-        self.under_way.fetch_sub(1, Release);
     }
 
     fn perform(&self, request: &Request) -> Result<(), String> {
