@@ -133,6 +133,13 @@ impl UnitSupervisor {
 
     /// Orders the restart of these workers. A worker may take minutes to finish its job.
     async fn restart_workers(&mut self, units: &[UnitConfig]) -> Result<(), SystemdError> {
+        // systemd could start a crashing worker from its new file, and the restart would then interrupt the first job.
+        for unit in units {
+            let state = self.systemd.state(&unit.name).await?;
+            if matches!(state, UnitState::Starting | UnitState::Ended { .. }) {
+                self.systemd.order_stop(&unit.name).await?;
+            }
+        }
         if !units.is_empty() {
             self.systemd.reload().await?;
         }
