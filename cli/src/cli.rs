@@ -9,8 +9,8 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
     adopt, audit, config, daemon, deploy, doctor, drain, events, export, follow, gate, group,
-    guard, import, init, join, key, lb, level, logs, migrate, notify, permit, recover, release,
-    restart, rollout, run, server, status, task, token, top, upgrade, web,
+    guard, import, init, join, key, lb, level, logs, migrate, new, notify, permit, recover,
+    release, restart, rollout, run, server, status, task, token, top, upgrade, web,
 };
 use crate::context::Shared;
 use crate::output::tell_line;
@@ -93,6 +93,7 @@ enum Command {
 
     Init(init::Arguments),
     Join(join::Arguments),
+    New(new::Arguments),
     Adopt(adopt::Arguments),
     Unadopt(adopt::UnadoptArguments),
     /// Explain node.toml and baton.toml.
@@ -152,6 +153,7 @@ impl Command {
                 | Self::Sign(_)
                 | Self::Release(release::Command::Sign(_))
                 | Self::Config(_)
+                | Self::New(_)
                 | Self::Completions { .. }
                 | Self::Man { .. }
                 | Self::Demo(_)
@@ -236,6 +238,7 @@ async fn act(Cli { shared, command }: Cli) -> Result<ExitCode, Failed> {
         Command::Recover(arguments) => recover::run(shared, &arguments).await,
         Command::Daemon(arguments) => daemon::run(shared, *arguments).await,
         Command::Config(command) => config::run(command),
+        Command::New(arguments) => new::run(shared, arguments),
         Command::Releases => release::run(shared, release::Command::List).await,
         Command::Status => status::run(shared).await,
         Command::Doctor => doctor::run(shared).await,

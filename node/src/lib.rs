@@ -21,6 +21,7 @@ pub mod joining;
 pub mod keys;
 pub mod monitor;
 pub mod net;
+pub mod project;
 mod quota;
 pub mod server;
 pub mod service;

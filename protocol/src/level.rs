@@ -49,8 +49,13 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 1] =
-    [(Level::THIRD, "upgrades are recorded as a kind of maintenance of their own")];
+const FEATURES: [(Level, &str); 2] = [
+    (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
+    (
+        Level::THIRD,
+        "baton.toml can have [files], drain.on_timeout, and probes with host, headers, status, socket or https",
+    ),
+];
 
 impl Default for Level {
     fn default() -> Self {

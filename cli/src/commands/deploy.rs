@@ -35,7 +35,9 @@ use crate::views::rollout::follow;
 ///
 ///   baton --remote web1.example.org deploy ./build -g web
 ///
-/// A repository can name a command that builds the release first: see [build] in `baton config example baton.toml`.
+///   baton deploy . --build -g web
+///
+/// A project can name a command that builds the release first: see [build] in `baton config example baton.toml`.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Directory, release file, version that was seeded before, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.
@@ -53,6 +55,9 @@ pub struct Arguments {
     /// Version of the release that is made from the directory.
     #[arg(long)]
     version: Option<Version>,
+    /// Run the [build] of the directory's baton.toml first, in a copy without the files that .gitignore names. Not with --remote.
+    #[arg(long, conflicts_with_all = ["image", "asset"])]
+    build: bool,
     /// Deploy also in a freeze window. The audit log records this. Not with --remote.
     #[arg(long)]
     ignore_freeze: bool,
@@ -71,7 +76,7 @@ pub struct Arguments {
 impl Arguments {
     /// Returns the request, the caller that talks to the right node, and the key of a machine outside the mesh.
     async fn resolve(self, shared: &Shared) -> Result<(Request, Caller, Option<Outside>), Failed> {
-        let Self { what, group, service, version, ignore_freeze, asset, image, .. } = self;
+        let Self { what, group, service, version, ignore_freeze, asset, image, build, .. } = self;
         let mut caller = shared.caller();
         let (group, outside) = match shared.remote.as_slice() {
             [] => (group.resolve(&caller.client).await?, None),
@@ -85,8 +90,15 @@ impl Arguments {
                 (group.group.map_or_else(|| outside.only_group(), Ok)?, Some(outside))
             }
         };
-        let request =
-            Request { what, group, service, version, asset: asset.into(), image: image.into() };
+        let request = Request {
+            what,
+            group,
+            service,
+            version,
+            asset: asset.into(),
+            image: image.into(),
+            builds: build,
+        };
         Ok((request, caller, outside))
     }
 }

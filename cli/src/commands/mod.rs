@@ -21,6 +21,7 @@ pub mod lb;
 pub mod level;
 pub mod logs;
 pub mod migrate;
+pub mod new;
 pub mod notify;
 pub mod permit;
 pub mod recover;

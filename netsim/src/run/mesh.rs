@@ -271,15 +271,18 @@ fn spec(balancer_delay: Duration) -> ServiceSpec {
             interval: Duration::from_millis(500),
             timeout: Duration::from_secs(1),
             deadline: Duration::from_secs(20),
+            question: Default::default(),
         },
         drain: Drain {
             listen: Some("127.0.0.1:80".to_owned()),
             timeout: DRAIN_TIMEOUT,
             balancer_delay,
+            on_timeout: Default::default(),
         },
         tasks: Vec::new(),
         assets: Vec::new(),
         workers: [].into(),
         container: None,
+        is_files: false,
     }
 }

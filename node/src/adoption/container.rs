@@ -46,8 +46,7 @@ impl RunningContainer {
         let inspected = Inspected { engine, container, image };
         check(&inspected, name)?;
         let port = request.port.map_or_else(|| only_port(&ports(&inspected)), Ok)?;
-        let (config, ready) =
-            (inspected.config(port), readiness(request.ready.as_deref(), port).await?);
+        let (config, ready) = (inspected.config(port), readiness(request, port, &[]).await?);
         if config.has_proxy() && matches!(ready, Probe::Tcp(_)) {
             return Err(Failed::refused(format!(
                 "no usual path answers at http://127.0.0.1:{port}: name one with --ready"

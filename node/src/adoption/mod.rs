@@ -1,11 +1,12 @@
 //! Adoption: baton takes over a service that runs under systemd or in a container, without a restart. [`give_back`] ends it.
 //!
-//! * `service`: what the unit and its processes say about the service
+//! * `service`: what the unit and its processes say about the service; `kept`: its files that belong to the server
 //! * `container`, `inspected`: the same from an engine; `subject`: either of the two
 
 mod container;
 pub mod give_back;
 mod inspected;
+mod kept;
 mod service;
 mod subject;
 
@@ -69,6 +70,8 @@ pub struct Request {
     pub port: Option<u16>,
     /// HTTP path that answers with status 200 while the service is ready; by default /ready, /health, /healthz or /.
     pub ready: Option<String>,
+    /// Header `Host` of the probe.
+    pub host: Option<String>,
     /// If the files differ from the group's release, replace them by a restart under a permit.
     pub replace: bool,
     /// Print what would be written, and change nothing.

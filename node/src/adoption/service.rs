@@ -1,15 +1,12 @@
 //! Facts about a running service, from its unit and its processes.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirEntry};
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::{Duration, SystemTime};
+use std::fs;
+use std::path::Path;
 
-use baton_protocol::artifact::service::Probe;
+use baton_protocol::artifact::service::{Probe, Readiness};
 
-use super::Request;
+use super::{Request, kept};
 use crate::config::UnitConfig;
 use crate::exit::Failed;
 use crate::service::probe::probe;
@@ -22,8 +19,8 @@ const READY_PATHS: [&str; 4] = ["/ready", "/health", "/healthz", "/"];
 /// Path that no service has.
 const UNKNOWN_PATH: &str = "/baton-adopt-asks-for-no-such-page";
 
-/// Time limit for the answer to a probe.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+/// Parts of the names of units that usually serve several sites.
+const SHARED_UNITS: [&str; 4] = ["fpm", "nginx", "apache2", "httpd"];
 
 /// State of a listening socket in `/proc/net/tcp`.
 const LISTENS: &str = "0A";
@@ -35,6 +32,9 @@ pub(super) struct Service {
     pub(super) port: u16,
     user: String,
     ready: Probe,
+    host: Option<String>,
+    /// Names of the WAR files, whose unpacked copies belong neither to a release nor to the server.
+    pub(super) archives: Vec<String>,
 }
 
 impl Service {
@@ -50,7 +50,7 @@ impl Service {
         let settings = systemd.settings(name).await.map_err(Failed::error)?;
         let directory = directory(request, &settings)?;
         let persist = match request.persist.as_slice() {
-            [] => kept_by_server(&directory, process),
+            [] => kept::propose(&directory, process, settings.started),
             named => named.to_vec(),
         };
         let unit = UnitConfig::adopted(name, &directory, &persist).map_err(Failed::refused)?;
@@ -58,13 +58,11 @@ impl Service {
             let text = format!("--persist {}: is not in {directory}", missing.display());
             return Err(Failed::refused(text));
         }
-        let port = match request.port {
-            Some(port) => port,
-            None => only_port(&ports_in(&settings.cgroup))?,
-        };
-        let ready = readiness(request.ready.as_deref(), port).await?;
+        let port = port_of(request, &ports_in(&settings.cgroup))?;
+        let archives = kept::web_archives(&unit.directory);
+        let ready = readiness(request, port, &archives).await?;
         let user = if settings.user.is_empty() { "root".to_owned() } else { settings.user };
-        Ok(Self { unit, workers, port, user, ready })
+        Ok(Self { unit, workers, port, user, ready, host: request.host.clone(), archives })
     }
 
     pub(super) fn in_words(&self) -> String {
@@ -74,8 +72,11 @@ impl Service {
             [] => "nothing in it belongs to the server".to_owned(),
             paths => format!("paths that stay on the server: {}", paths.join(", ")),
         };
+        let warning = shared_unit_advice(&self.unit.name)
+            .map(|it| format!("\nwarning: {it}"))
+            .unwrap_or_default();
         format!(
-            "{}: {}, user {}, port {}, {ready}; {kept}",
+            "{}: {}, user {}, port {}, {ready}; {kept}{warning}",
             self.unit.name,
             self.unit.directory.display(),
             self.user,
@@ -86,8 +87,43 @@ impl Service {
     /// Returns a `baton.toml` for the service.
     pub(super) fn definition(&self) -> String {
         let name = self.unit.name.split(['.', '@']).next().unwrap_or_default();
-        definition(name, &self.ready, self.port)
+        let mut text = definition(name, &self.ready, self.port);
+        if !self.archives.is_empty() {
+            let unpacked =
+                toml::Value::from(Vec::from_iter(self.archives.iter().map(|it| format!("/{it}/"))));
+            text = text.replacen("\n\n[ready]", &format!("\nexclude = {unpacked}\n\n[ready]"), 1);
+        }
+        let host = self.host.as_deref().filter(|_| matches!(self.ready, Probe::Http(_)));
+        text + &host.map(|it| format!("host = {}\n", toml::Value::from(it))).unwrap_or_default()
     }
+}
+
+/// Says what to do instead of adopting a web server or PHP-FPM.
+fn shared_unit_advice(unit: &str) -> Option<String> {
+    SHARED_UNITS.iter().any(|it| unit.contains(it)).then(|| {
+        format!(
+            "each deployment would restart {unit} for all its sites, and no other program would see the release. Leave the unit \
+             alone instead: give the group a directory in node.toml, and write [files] in baton.toml (baton new)"
+        )
+    })
+}
+
+/// Returns the port at which the service gets its users. `own` are those at which it listens itself.
+fn port_of(request: &Request, own: &BTreeSet<u16>) -> Result<u16, Failed> {
+    let (name, is_probe_named) =
+        (request.name(), request.ready.is_some() || request.host.is_some());
+    let port = match request.port {
+        Some(port) if own.contains(&port) || is_probe_named => Ok(port),
+        Some(port) => Err(Failed::refused(format!(
+            "{name} does not listen at port {port}, so a page there may be of another site, and stay well when a release is \
+             broken. Name a page that needs {name}: --ready PATH, and --host NAME if the web server has several sites"
+        ))),
+        None => only_port(own),
+    };
+    port.map_err(|failed| match shared_unit_advice(name) {
+        Some(advice) => Failed::refused(format!("{}\nBesides, {advice}", failed.message)),
+        None => failed,
+    })
 }
 
 async fn process_of(systemd: &mut Systemd, name: &str) -> Result<u32, Failed> {
@@ -134,59 +170,6 @@ fn directory(request: &Request, settings: &UnitSettings) -> Result<String, Faile
     })
 }
 
-/// Returns the entries of a directory that belong to the server and not to a release, as far as one can tell: those that
-/// git ignores, that the service has written, or that only the service's user owns.
-fn kept_by_server(directory: &str, process: u32) -> Vec<String> {
-    let (owner, process) = (fs::metadata(directory), fs::metadata(format!("/proc/{process}")));
-    let started = process.as_ref().ok().and_then(|it| it.modified().ok());
-    let started = started.unwrap_or(SystemTime::now());
-    let user = process.map(|process| process.uid()).ok();
-    let user = user.filter(|user| *user != 0 && owner.is_ok_and(|owner| owner.uid() != *user));
-    let ignored = ignored_by_git(directory);
-    let belongs = |entry: &DirEntry, name: &str| {
-        let is_own = entry.metadata().is_ok_and(|entry| Some(entry.uid()) == user);
-        let is_kept = name == ".git" || name.starts_with(".env") || ignored.contains(name);
-        is_kept || is_own || has_changed_since(&entry.path(), started)
-    };
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let named = entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry)));
-    let kept = named.filter(|(name, entry)| {
-        !["__pycache__", "baton.toml"].contains(&name.as_str()) && belongs(entry, name)
-    });
-    let mut kept: Vec<_> = kept.map(|(name, _)| name).collect();
-    kept.sort();
-    kept
-}
-
-/// Returns the names in a directory that its git repository ignores; none if it has no repository.
-fn ignored_by_git(directory: &str) -> BTreeSet<String> {
-    // The repository may belong to another user than root.
-    let mut git = Command::new("git");
-    git.args(["-c", "safe.directory=*", "-C", directory, "ls-files", "--others", "--ignored"]);
-    git.args(["--exclude-standard", "--directory", "-z"])
-        .stdin(Stdio::null())
-        .stderr(Stdio::null());
-    let found = git.output().map(|output| output.stdout).unwrap_or_default();
-    let found = String::from_utf8_lossy(&found).into_owned();
-    let names = found.split('\0').map(|path| path.trim_end_matches('/'));
-    names.filter(|name| !name.is_empty() && !name.contains('/')).map(str::to_owned).collect()
-}
-
-fn has_changed_since(path: &Path, time: SystemTime) -> bool {
-    let mut open: Vec<PathBuf> = vec![path.to_owned()];
-    while let Some(path) = open.pop() {
-        let Ok(metadata) = path.symlink_metadata() else { continue };
-        if metadata.modified().is_ok_and(|modified| modified > time) {
-            return true;
-        }
-        if metadata.is_dir() && path.file_name().is_none_or(|name| name != "__pycache__") {
-            let entries = fs::read_dir(&path).into_iter().flatten().flatten();
-            open.extend(entries.map(|entry| entry.path()));
-        }
-    }
-    false
-}
-
 /// Returns the ports at which the processes of a control group accept connections.
 pub(super) fn ports_in(cgroup: &str) -> BTreeSet<u16> {
     let processes = fs::read_to_string(format!("/sys/fs/cgroup{cgroup}/cgroup.procs"));
@@ -231,27 +214,42 @@ fn listening(table: &str, sockets: &BTreeSet<String>) -> Vec<u16> {
     table.lines().filter_map(port).collect()
 }
 
-pub(super) async fn readiness(path: Option<&str>, port: u16) -> Result<Probe, Failed> {
+/// Returns a probe that the service passes now. `archives` are the names of its WAR files.
+pub(super) async fn readiness(
+    request: &Request,
+    port: u16,
+    archives: &[String],
+) -> Result<Probe, Failed> {
+    // Tomcat's own first page says nothing about an application.
+    let application = archives.first().filter(|_| !archives.iter().any(|it| it == "ROOT"));
+    let path =
+        request.ready.clone().or(application.map(|name| format!("/{}/", name.replace('#', "/"))));
+    let path = path.as_deref();
     let paths = path.map_or_else(|| READY_PATHS.to_vec(), |path| vec![path]);
     let at = |path| Probe::Http(format!("http://127.0.0.1:{port}{path}"));
     // Only root on this server sees the answers.
     let secrets = Secrets::default();
+    let ask = async |what: &Probe| {
+        let mut ready = Readiness::by(what.clone());
+        ready.question.headers.extend(request.host.clone().map(|host| ("host".to_owned(), host)));
+        probe(&ready, Path::new("/"), None, &secrets).await
+    };
     // A service that answers at every path has no path of its own for this, and its next version may refuse a guessed one.
-    if path.is_none()
-        && probe(&at(UNKNOWN_PATH), Path::new("/"), None, ANSWERS_WITHIN, &secrets).await.is_ok()
-    {
+    if path.is_none() && ask(&at(UNKNOWN_PATH)).await.is_ok() {
         return Ok(at("/"));
     }
     let mut seen = String::new();
     for path in paths {
         let ready = at(path);
-        match probe(&ready, Path::new("/"), None, ANSWERS_WITHIN, &secrets).await {
+        match ask(&ready).await {
             Ok(()) => return Ok(ready),
             Err(error) => seen = error,
         }
     }
     match path {
-        Some(path) => Err(Failed::refused(format!("the service is not ready at {path}: {seen}"))),
+        Some(path) => Err(Failed::refused(format!(
+            "the service is not ready at {path}: {seen}\nName a page that answers with --ready"
+        ))),
         None => Ok(Probe::Tcp(format!("127.0.0.1:{port}"))),
     }
 }

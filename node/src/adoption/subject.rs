@@ -83,8 +83,9 @@ impl Subject {
                 .map(|how| format!("the container is not release {version}:\n{how}"))),
             Self::Unit(it) => {
                 let directory = &it.unit.directory;
-                let all =
-                    files::compare(directory, tree, &it.unit.persist).map_err(Failed::error)?;
+                let unpacked = it.archives.iter().map(PathBuf::from);
+                let except: Vec<_> = it.unit.persist.iter().cloned().chain(unpacked).collect();
+                let all = files::compare(directory, tree, &except).map_err(Failed::error)?;
                 Ok((!all.is_empty()).then(|| {
                     format!(
                         "the files in {} are not those of release {version}:\n{}",

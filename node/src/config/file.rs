@@ -196,6 +196,7 @@ impl Text<'_> {
                 "container" => group.container = Some(self.container(&key, value)?),
                 "directory" => group.directory = Some(self.parsed(&key, value, unit::directory)?),
                 "persist" => group.persist = self.parsed_list(&key, value, unit::persisted)?,
+                "reload" => group.reload = self.parsed_list(&key, value, unit::unit_name)?,
                 "user" => group.user = Some(self.parsed(&key, value, unit::user)?),
                 "env_file" => environment.file = Some(self.parsed(&key, value, unit::file)?),
                 "env_command" => {

@@ -25,6 +25,8 @@ pub struct GroupConfig {
     pub workers: Vec<String>,
     /// Rights of containers; `None` if this server runs no images for the group.
     pub container: Option<ContainerConfig>,
+    /// Units that are reloaded after a release of files has been switched.
+    pub reload: Vec<String>,
 }
 
 /// Settings of the second slot.
@@ -41,6 +43,7 @@ impl GroupConfig {
     pub fn needs_systemd(&self) -> bool {
         self.unit.needs_systemd()
             || self.container.is_some()
+            || !self.reload.is_empty()
             || self.side_by_side() == Some(SideBySide::Socket)
     }
 
@@ -94,15 +97,17 @@ pub(super) struct GroupSettings {
     pub(super) hooks: HooksConfig,
     pub(super) second_port: Option<u16>,
     pub(super) socket: bool,
+    pub(super) reload: Vec<String>,
 }
 
 /// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 13] = [
+pub(super) const KEYS: [&str; 14] = [
     "unit",
     "units",
     "container",
     "directory",
     "persist",
+    "reload",
     "user",
     "env_file",
     "env_command",
@@ -188,6 +193,7 @@ impl GroupSettings {
             second,
             workers: units.collect(),
             container: self.container,
+            reload: self.reload,
         }
     }
 }

@@ -65,7 +65,7 @@ impl UnitConfig {
 
     /// Whether the settings need a unit that baton writes. Without systemd, a service runs as the daemon's user.
     pub fn needs_systemd(&self) -> bool {
-        let has_settings = !self.persist.is_empty() || self.environment != Environment::default();
+        let has_settings = self.environment != Environment::default();
         !self.is_adopted() && (has_settings || self.origin != UnitOrigin::Generated { user: None })
     }
 

@@ -1,8 +1,10 @@
 //! Deployments, as the command of a person sees them: from a [source](crate::source) to the end of the rollout.
 //!
 //! * [`plan`]: what a deployment would do; [`seeding`]: makes the release on this server; [`wait`]: follows the rollout
+//! * `omissions`: files of the source that the service will not see
 //! * [`remote`]: the same from a machine outside the mesh, which has [`signed`] the release itself
 
+mod omissions;
 pub mod plan;
 pub mod remote;
 pub mod seeding;
@@ -39,18 +41,31 @@ pub struct Request {
     pub asset: AssetChoice,
     /// Image, instead of the files of the directory.
     pub image: ImageChoice,
+    /// Whether the `[build]` of a directory runs first, as that of a repository always does.
+    pub builds: bool,
 }
 
 impl Request {
     /// Returns the request for a deployment without options.
     pub fn of(what: String, group: GroupName) -> Self {
         let (service, version, asset, image) = Default::default();
-        Self { what, group, service, version, asset, image }
+        Self { what, group, service, version, asset, image, builds: false }
     }
 
     /// Returns whether a new release is to be made, rather than one deployed that the mesh has.
     pub(crate) fn has_files(&self) -> bool {
         self.asset.asset.is_some() || self.image.image.is_some() || is_path(&self.what)
+    }
+
+    /// Returns the files from which the release is made, or built.
+    fn with_build(&self, source: Source) -> Result<Source, Failed> {
+        match (self.builds, source.is_commit) {
+            (true, _) => source.for_build(),
+            (false, true) => Ok(source),
+            // The directory of an asset has any name, and its files are built.
+            (false, false) if self.asset.asset.is_some() => Ok(source),
+            (false, false) => definition::refuse_unbuilt(&source.path).map(|()| source),
+        }
     }
 }
 
@@ -75,6 +90,8 @@ pub async fn begin(
             };
             let source = source.with_image(caller, &request.image, Some(group)).await?;
             source.check(caller, request.version.as_ref())?;
+            let source = request.with_build(source)?;
+            definition::take_from_project(caller, &source.path)?;
             seed_complete(caller, request, source).await?
         }
         false => request.what.clone(),
@@ -111,6 +128,7 @@ async fn seed_complete(
         Built::Directory(path) => path,
         Built::Release(id) => return Ok(id),
     };
+    omissions::tell(caller, &request.group, &source.path);
     let (service, version) = (service.cloned(), version.cloned());
     let seeded = seeding::seed(caller, &source, service, version).await?;
     caller.tell(|| seeding::in_words(&seeded));

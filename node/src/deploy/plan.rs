@@ -2,7 +2,7 @@
 
 use baton_protocol::id::{GateName, GroupName, Version};
 
-use super::Request;
+use super::{Request, omissions};
 use crate::api::client::Client;
 use crate::api::request::PlanRequest;
 use crate::api::view::{Plan, ReleaseView};
@@ -31,6 +31,7 @@ pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed>
         ),
         false => None,
     };
+    let source = source.map(|it| request.with_build(it)).transpose()?;
     match &source {
         None => question.release = Some(what.clone()),
         Some(source) => {
@@ -38,6 +39,7 @@ pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed>
             if source.path.is_dir() && !source.is_commit {
                 contents = contents::check(&source.path);
             }
+            omissions::tell(caller, group, &source.path);
             question.directory =
                 is_complete(caller, request, source).await?.then(|| source.path.clone());
         }

@@ -257,8 +257,16 @@ async fn checked_source(caller: &Caller, request: &Request) -> Result<Source, Fa
     let source = Source::find(caller, &request.what, &request.asset)?
         .with_image(caller, &request.image, None)
         .await?;
+    if request.builds {
+        return Err(Failed::refused(
+            "--build works only on a server of the mesh. Build the files here, and deploy their directory",
+        ));
+    }
     build::refuse(&source)?;
     source.check(caller, request.version.as_ref())?;
+    let source = request.with_build(source)?;
+    crate::source::definition::take_from_project(caller, &source.path)?;
+    super::omissions::tell(caller, &request.group, &source.path);
     Ok(source)
 }
 

@@ -29,7 +29,7 @@ pub enum NodeError {
     NoTokenFile(String),
     /// A group has settings that only a unit of systemd can apply.
     #[error(
-        "[groups.{0}] has user, socket, container, persist, env_file, env_command or credentials. They need a daemon that systemd has \
+        "[groups.{0}] has user, socket, container, reload, env_file, env_command or credentials. They need a daemon that systemd has \
          started: systemctl start baton"
     )]
     NeedsSystemd(GroupName),

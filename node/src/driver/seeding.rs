@@ -105,7 +105,7 @@ impl Driver {
             credentials: self.node.fleet().credentials().clone(),
             known: self.known_releases(),
             engines: Engines::of(&self.config),
-            units: self.config.adopted().map(|(_, unit)| unit.clone()).collect(),
+            units: self.config.groups.values().map(|group| group.unit.clone()).collect(),
         };
         self.seeded.start(context, seed, answer, free_from);
     }
@@ -168,6 +168,10 @@ impl SeedContext {
         }
     }
 
+    fn has_adopted_unit(&self) -> bool {
+        self.units.iter().any(UnitConfig::is_adopted)
+    }
+
     /// Refuses a release that some servers may be unable to read.
     fn check_level(&self, signed: &SignedHeader) -> Result<(), SeedError> {
         let (needed, present) = (Level::of_frame(&signed.bytes), self.level);
@@ -181,11 +185,11 @@ impl SeedContext {
     /// Makes a signed release of a directory.
     fn pack(&self, seed: &Seed, note: &(dyn Fn(PackProgress) + Sync)) -> Result<Seeded, SeedError> {
         let publisher = self.publisher.as_ref().ok_or(SeedError::NotAPublisher)?;
-        let named = check_runnable(&seed.source, !self.units.is_empty())?;
+        let named = check_runnable(&seed.source, self.has_adopted_unit())?;
         if let Some(service) = seed.service.as_ref().or(named.as_ref()) {
             release::check(self.credentials.newest(publisher.credential()), service)?;
         }
-        // The directory of an adopted service also holds files that belong to the server, such as uploads.
+        // The directory of a service also holds files that belong to the server, such as uploads.
         let here = self.units.iter().filter(|unit| unit.directory == seed.source);
         let now = clock::wall();
         let headers = self.known.iter().filter_map(|signed| signed.header().ok());
@@ -226,7 +230,7 @@ impl SeedContext {
         self.check_level(&file.signed)?;
         release::verify(&file.signed, self.mesh, &self.credentials)
             .and_then(|trusted| trusted.check_time(clock::wall()))?;
-        let (header, known) = self.store.import(file, &self.known, !self.units.is_empty())?;
+        let (header, known) = self.store.import(file, &self.known, self.has_adopted_unit())?;
         Ok(Seeded { header, known })
     }
 }

@@ -1,9 +1,31 @@
-//! Replacement of a configuration file. After a crash, the file has either the old or the new text.
+//! Comparison of files, and the replacement of a configuration file. After a crash, the file has either the old or the new text.
 
 use std::ffi::OsString;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+
+/// Bytes that are compared at a time.
+const BLOCK_BYTES: usize = 64 * 1024;
+
+/// Returns whether two files have the same content.
+pub(crate) fn has_same_bytes(a: &Path, b: &Path) -> io::Result<bool> {
+    let (mut a, mut b) = (File::open(a)?, File::open(b)?);
+    let (mut of_a, mut of_b) = (Vec::new(), Vec::new());
+    loop {
+        of_a.clear();
+        of_b.clear();
+        a.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut of_a)?;
+        b.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut of_b)?;
+        if of_a != of_b {
+            return Ok(false);
+        }
+        if of_a.is_empty() {
+            return Ok(true);
+        }
+    }
+}
 
 /// Writes the new text of `file` beside it, durably and with the same owner and permissions. Returns the path of the new file, which
 /// the caller renames or removes.
@@ -17,7 +39,7 @@ pub fn prepare(file: &Path, text: &str) -> io::Result<PathBuf> {
         let _ = std::os::unix::fs::chown(&new, Some(old.uid()), Some(old.gid()));
         std::fs::set_permissions(&new, old.permissions())?;
     }
-    std::fs::File::open(&new)?.sync_all()?;
+    File::open(&new)?.sync_all()?;
     Ok(new)
 }
 

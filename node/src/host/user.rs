@@ -1,6 +1,7 @@
 //! Users that services and builds run as.
 
 use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::process::{Command, Stdio};
 use std::str::FromStr as _;
 
@@ -32,9 +33,48 @@ fn name(prefix: &str, group: &str) -> String {
 /// # Errors
 /// There is no such user.
 pub fn id(user: &str) -> io::Result<u32> {
-    let asked = Command::new("id").args(["--user", "--", user]).stdin(Stdio::null()).output()?;
-    let id = String::from_utf8_lossy(&asked.stdout).trim().parse();
-    id.map_err(|_| io::Error::other(String::from_utf8_lossy(&asked.stderr).trim().to_owned()))
+    ids(user, "--user")?.parse().map_err(io::Error::other)
+}
+
+/// Returns what `id` prints for a user with this option.
+fn ids(user: &str, option: &str) -> io::Result<String> {
+    let asked = Command::new("id").args([option, "--", user]).stdin(Stdio::null()).output()?;
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+    if asked.status.success() {
+        Ok(text(&asked.stdout))
+    } else {
+        Err(io::Error::other(text(&asked.stderr)))
+    }
+}
+
+/// Returns whether a user exists, and owns the home directory that the system names.
+pub fn owns_home(user: &str) -> bool {
+    let asked = Command::new("getent").args(["passwd", "--", user]).stdin(Stdio::null()).output();
+    let line = String::from_utf8_lossy(&asked.map(|it| it.stdout).unwrap_or_default()).into_owned();
+    let [_, _, id, _, _, home, ..] = Vec::from_iter(line.split(':'))[..] else { return false };
+    std::fs::metadata(home).is_ok_and(|home| id.parse() == Ok(home.uid()))
+}
+
+/// Owner of a file, by ids.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Owner {
+    /// Id of the user.
+    pub user: u32,
+    /// Id of the user's first group.
+    pub group: u32,
+}
+
+impl Owner {
+    /// Returns the ids of a user.
+    ///
+    /// # Errors
+    /// There is no such user.
+    pub fn named(user: &str) -> io::Result<Self> {
+        Ok(Self {
+            user: id(user)?,
+            group: ids(user, "--group")?.parse().map_err(io::Error::other)?,
+        })
+    }
 }
 
 /// User and groups of a process, by their ids.
@@ -64,6 +104,20 @@ impl ProcessUser {
         };
         let others = ids("Groups:").collect::<Vec<_>>().join(",");
         Ok(Self { user: effective("Uid:")?, group: effective("Gid:")?, others })
+    }
+
+    /// Returns the user and groups that a new process of `name` gets.
+    ///
+    /// # Errors
+    /// There is no such user.
+    pub fn named(name: &str) -> io::Result<Self> {
+        let Owner { user, group } = Owner::named(name)?;
+        Ok(Self { user, group, others: ids(name, "--groups")?.replace(' ', ",") })
+    }
+
+    /// Returns the id of the user.
+    pub fn id(&self) -> u32 {
+        self.user
     }
 
     /// Returns the words before a command that let it run as this user. The standard library cannot set all groups.

@@ -1,5 +1,7 @@
 //! Kinds of services, and how each kind starts, stops and is seen. Other files ask here, and test no setting themselves.
 //!
+//! A release of files only has no process. Every kind but an adopted unit takes one: see `supervisor::files`.
+//!
 //! To add a kind, add it to [`ServiceKind`], and answer each question below.
 
 use crate::config::{GroupConfig, UnitOrigin};

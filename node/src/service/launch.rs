@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use baton_protocol::artifact::container::ContainerSpec;
-use baton_protocol::artifact::service::{Probe, ServiceSpec, fill};
+use baton_protocol::artifact::service::{Probe, Readiness, ServiceSpec, fill};
 use baton_protocol::artifact::task::TaskSpec;
 use baton_protocol::fleet::task::TaskRun;
 use baton_protocol::id::{GroupName, PermitId, ReleaseId, Version};
@@ -13,6 +13,7 @@ use baton_protocol::slot::{InstanceName, Slot};
 
 use super::container::Container;
 use super::kind::ServiceKind;
+use super::preparation::Sharing;
 use super::secrets::Secrets;
 use crate::config::{GroupConfig, SecondSlot};
 use crate::store::Store;
@@ -27,6 +28,7 @@ pub(crate) struct Launcher {
     pub(crate) config: GroupConfig,
     pub(crate) store: Arc<Store>,
     pub(crate) secrets: Secrets,
+    pub(crate) sharing: Sharing,
 }
 
 /// Clients that may reach an instance.
@@ -49,6 +51,7 @@ pub(crate) fn slot_link(instance: &InstanceName) -> String {
 }
 
 /// Instructions for running one release.
+#[derive(Clone)]
 pub(crate) struct Launch {
     pub(crate) release: ReleaseId,
     pub(crate) version: Version,
@@ -119,17 +122,20 @@ impl Launcher {
     /// Refuses a release whose probe is the same for both slots. The old instance would answer it for the new one.
     pub(crate) fn check_probe(&self, release: ReleaseId) -> Result<(), String> {
         let first = Self { slot: Slot::First, ..self.clone() };
-        let probe =
-            |audience| first.load_for(release, audience).map(|launch| launch.spec.ready.probe);
+        let ready = |audience| first.load_for(release, audience).map(|launch| launch.spec.ready);
         // A release from before the second slot names the first port itself, and a rollback can still start it there.
         let own = format!(":{}", self.port(Audience::Users).unwrap_or_default());
-        let is_own = match probe(Audience::Users)? {
+        let is_own = match ready(Audience::Users)?.probe {
+            Probe::Http(_) if ready(Audience::Users)?.question.socket.is_some() => false,
             Probe::Http(address) | Probe::Tcp(address) => {
                 address.split('/').any(|part| part.ends_with(&own))
             }
             Probe::Command(_) => self.load(release)?.isolated().is_some(),
+            Probe::Nothing(()) => true,
         };
-        if probe(Audience::Users)? == probe(Audience::Probes)?
+        // A unix socket takes the place of the address.
+        let target = |it: Readiness| it.question.socket.ok_or(it.probe);
+        if target(ready(Audience::Users)?) == target(ready(Audience::Probes)?)
             && (!is_own || self.socket().is_some())
         {
             return Err("the server has a second_port, so [ready] in baton.toml must use ${port}"
@@ -157,6 +163,8 @@ impl Launcher {
         let mut spec = fill(spec, &vars).map_err(|it| it.to_string())?;
         let port = vars.get("port").and_then(|port| port.parse().ok());
         let listen = spec.drain.address().map_err(|it| it.to_string())?;
+        // The connections of a web server may be for other sites.
+        let port = port.filter(|_| !spec.is_files);
         let listen = listen.or(port.map(|port| (Ipv4Addr::UNSPECIFIED, port).into()));
         let tree = self.store.tree(release).map_err(|it| it.to_string())?;
         let header = self.store.header(release).map_err(|it| it.to_string())?;
@@ -165,6 +173,9 @@ impl Launcher {
         let container = spec.container.clone().map(|it| self.container(image, it)).transpose()?;
         if let (Some(container), Probe::Command(command)) = (&container, &mut spec.ready.probe) {
             *command = container.exec(command);
+        }
+        if let Some(socket) = &mut spec.ready.question.socket {
+            *socket = self.config.unit.directory.join(&socket).display().to_string();
         }
         Ok(Launch { release, version: header.version, spec, listen, tree, container })
     }

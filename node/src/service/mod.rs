@@ -3,6 +3,7 @@
 //! * [`kind`]: the kinds of services, and how each starts, stops and is seen; `services`: all services of this server
 //! * `instance`: the task that carries out the node's actions for one slot; `launch`: how a release is run
 //! * `supervisor`: owners of the processes, by [`systemd`] or by a [`shim`]
+//! * [`directory`]: the release as other programs of the server see it; `preparation`: what a release needs there
 //! * [`adopted`]: the own files of a service that ran before baton; [`container`]: releases that are images
 //! * [`probe`]: whether a service answers; [`drain`]: the connections that it still has; `shutdown`: its end with the machine
 //! * `hooks`, `tasks`, [`environment`]: commands beside the service; `command`: a short command whose end is waited for
@@ -12,6 +13,7 @@ pub mod adopted;
 pub(crate) mod attempts;
 pub(crate) mod command;
 pub mod container;
+pub mod directory;
 pub mod drain;
 pub mod environment;
 pub(crate) mod hooks;
@@ -20,6 +22,7 @@ pub mod kind;
 pub(crate) mod launch;
 pub mod logs;
 pub mod memory;
+mod preparation;
 pub mod probe;
 pub mod secrets;
 pub(crate) mod services;

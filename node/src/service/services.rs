@@ -16,10 +16,12 @@ use super::environment::{ServiceEnvironment, environment};
 use super::hooks::Hooks;
 use super::kind::{Init, ServiceKind, Start};
 use super::launch::{Launcher, slot_link, state_dir};
+use super::preparation::Sharing;
 use super::secrets::Secrets;
 use super::settings::SettingsKey;
 use super::shim::exec::ShimProgram;
 use super::shutdown::Shutdown;
+use super::supervisor::files::FilesSupervisor;
 use super::supervisor::shim::ShimSupervisor;
 use super::supervisor::unit::UnitSupervisor;
 use super::tasks::{self, TaskRunner};
@@ -111,10 +113,13 @@ impl Services {
         };
         match launcher.kind.start() {
             Start::Shim => {
-                instance::start(setup, ShimSupervisor::new(group, dir, self.shim.clone()))
+                let shim = ShimSupervisor::new(group, dir.clone(), self.shim.clone());
+                instance::start(setup, FilesSupervisor::new(shim, launcher, dir))
             }
             Start::WrittenUnit | Start::DropIn => {
-                instance::start(setup, UnitSupervisor::new(launcher, dir, self.data_dir.clone()))
+                let unit =
+                    UnitSupervisor::new(launcher.clone(), dir.clone(), self.data_dir.clone());
+                instance::start(setup, FilesSupervisor::new(unit, launcher, dir))
             }
         }
     }
@@ -186,7 +191,9 @@ impl Services {
         let InstanceName { name: group, slot } = instance.clone();
         let (kind, config) = self.groups.get(&group)?.clone();
         let (store, secrets) = (Arc::clone(&self.store), self.secrets.clone());
-        Some(Launcher { group, slot, kind, config, store, secrets })
+        let others = self.groups.iter().filter(|(name, _)| **name != group);
+        let sharing = Sharing::of(&config, others.map(|(name, (_, other))| (name, other)));
+        Some(Launcher { group, slot, kind, config, store, secrets, sharing })
     }
 }
 

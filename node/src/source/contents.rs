@@ -1,4 +1,5 @@
 //! Files that a working copy often has, and that do not belong into a release: pointers of Git LFS, and secrets in `.env`.
+//! Also the paths that `exclude` leaves out.
 
 use std::fs;
 use std::io::Read as _;
@@ -6,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::git;
 use crate::exit::Failed;
-use crate::store::HISTORY;
+use crate::store::{Exclusions, HISTORY};
 
 /// First words of a pointer, and the sizes that pointers have (git-lfs, `docs/spec.md`). Only files of such a size are opened.
 const POINTER: &[u8] = b"version https://git-lfs.github.com/spec/v1";
@@ -17,6 +18,7 @@ const ENTRIES_MAX: usize = 1_000_000;
 
 /// Paths that a message names.
 const NAMED_MAX: usize = 3;
+const EXCLUDED_NAMED_MAX: usize = 10;
 
 /// Endings of files that show which variables to set, and hold no values.
 const TEMPLATES: [&str; 5] = ["example", "sample", "template", "dist", "defaults"];
@@ -25,19 +27,23 @@ const TEMPLATES: [&str; 5] = ["example", "sample", "template", "dist", "defaults
 /// that its checkout could fetch.
 const PACKAGES: [&str; 3] = ["node_modules", "vendor", "site-packages"];
 
-/// Suspicious paths below a directory.
+/// Paths below a directory, by what they mean for its release.
 #[derive(Debug, Default)]
 pub struct Contents {
     /// Pointers of Git LFS.
     pub pointers: Vec<PathBuf>,
     settings: Vec<PathBuf>,
     histories: Vec<PathBuf>,
+    excluded: Vec<PathBuf>,
+    /// Files of the release.
+    pub files: Vec<PathBuf>,
 }
 
 impl Contents {
-    /// Looks through a directory. Packing names a path that cannot be read, so this skips it.
+    /// Looks through a directory. Packing names a path that cannot be read and a wrong pattern, so this skips them.
     pub fn of(directory: &Path) -> Self {
         let (mut found, mut open, mut room) = (Self::default(), vec![PathBuf::new()], ENTRIES_MAX);
+        let exclusions = Exclusions::of(directory).unwrap_or_default();
         while let Some(parent) = open.pop() {
             let entries = fs::read_dir(directory.join(&parent)).into_iter().flatten().flatten();
             for entry in entries.take(room) {
@@ -47,16 +53,25 @@ impl Contents {
                 };
                 if entry.file_name() == HISTORY {
                     found.histories.extend((path != Path::new(HISTORY)).then_some(path));
+                } else if exclusions.covers(&path, kind.is_dir()) {
+                    found.excluded.push(if kind.is_dir() { path.join("") } else { path });
                 } else if kind.is_dir() {
                     open.push(path);
-                } else if kind.is_file() && is_pointer(&entry) {
-                    found.pointers.push(path);
-                } else if kind.is_file() && holds_settings(&path) {
-                    found.settings.push(path);
+                } else if kind.is_file() {
+                    found.pointers.extend(is_pointer(&entry).then(|| path.clone()));
+                    found.settings.extend(holds_settings(&path).then(|| path.clone()));
+                    found.files.push(path);
                 }
             }
         }
         found
+    }
+
+    /// Names the paths that `exclude` leaves out, if there are any. Those at the top come first.
+    pub fn left_out(&self) -> Option<String> {
+        let mut paths = self.excluded.clone();
+        paths.sort_by_key(|path| (path.iter().count(), path.clone()));
+        (!paths.is_empty()).then(|| format!("left out: {}", first_of(&paths, EXCLUDED_NAMED_MAX)))
     }
 }
 
@@ -84,7 +99,7 @@ fn is_in_package(path: &Path) -> bool {
 /// # Errors
 /// The directory has pointers of Git LFS in place of files.
 pub fn check(directory: &Path) -> Result<Vec<String>, Failed> {
-    let Contents { pointers, mut settings, histories } = Contents::of(directory);
+    let Contents { pointers, mut settings, histories, .. } = Contents::of(directory);
     let (foreign, own): (Vec<_>, _) = pointers.into_iter().partition(|path| is_in_package(path));
     let (missing, plain) = git::split_by_lfs(directory, own);
     if !missing.is_empty() {
@@ -99,7 +114,7 @@ pub fn check(directory: &Path) -> Result<Vec<String>, Failed> {
     if !settings.is_empty() {
         warnings.push(format!(
             "the release contains {}, which git does not track. Every server of the mesh gets these files, and the service may \
-             serve them. If they hold secrets, move them out of the directory, and name them as env_file in node.toml",
+             serve them. If they hold secrets, add them to `exclude` in baton.toml, and name them as env_file in node.toml",
             named(&settings)
         ));
     }
@@ -121,9 +136,14 @@ pub fn pointer_warning(pointers: &[PathBuf]) -> Option<String> {
 
 /// Names the first paths, and counts the others.
 pub fn named(paths: &[PathBuf]) -> String {
-    let mut names: Vec<_> = paths.iter().map(|path| path.display().to_string()).collect();
-    names.sort();
-    match names.split_at_checked(NAMED_MAX) {
+    let mut paths = paths.to_vec();
+    paths.sort();
+    first_of(&paths, NAMED_MAX)
+}
+
+fn first_of(paths: &[PathBuf], most: usize) -> String {
+    let names: Vec<_> = paths.iter().map(|path| path.display().to_string()).collect();
+    match names.split_at_checked(most) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),
     }

@@ -1,17 +1,66 @@
 //! Service definition of a directory that is to be deployed.
 
+use std::fs::File;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use baton_protocol::artifact::service;
 use baton_protocol::id::GroupName;
 
 use crate::api::view::ReleaseView;
 use crate::caller::Caller;
 use crate::exit::Failed;
-use crate::store::SERVICE_FILE;
+use crate::store::{SERVICE_FILE, read_service_file};
 
 /// Returns the directory with the files of a release that is staged on this node.
 pub fn files_of(data_dir: &Path, release: &ReleaseView) -> PathBuf {
     data_dir.join("releases").join(&release.service).join(&release.id).join("tree")
+}
+
+/// Returns the `baton.toml` of a directory with the `output` of its build, and whether it is for files only.
+fn with_output(directory: &Path) -> Option<(String, PathBuf, bool)> {
+    let text = read_service_file(directory).ok()??;
+    let file = service::parse(&text).ok()?;
+    let (output, is_files) = (file.build?.output?, file.spec.is_some_and(|it| it.is_files));
+    Some((text, output.as_str().into(), is_files))
+}
+
+/// Refuses the sources of a site in the place of the result of its build. A web server would publish all of them.
+pub(crate) fn refuse_unbuilt(directory: &Path) -> Result<(), Failed> {
+    match with_output(directory) {
+        Some((_, output, true)) if !directory.ends_with(&output) => Err(Failed::refused(format!(
+            "the baton.toml of {} releases only {output}, and this command would publish the sources. Add --build, or build it \
+             yourself and deploy {output}. If these are the built files, remove [build] from their baton.toml",
+            directory.display(),
+            output = output.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Gives the result of a build the `baton.toml` of its project, which names it as `output`.
+pub(crate) fn take_from_project(caller: &Caller, directory: &Path) -> Result<(), Failed> {
+    let of_project = |project: &Path| {
+        let (text, output, _) = with_output(project)?;
+        (project.join(output) == directory).then(|| (project.join(SERVICE_FILE), text))
+    };
+    let Some((source, text)) = directory.ancestors().skip(1).find_map(of_project) else {
+        return Ok(());
+    };
+    let own = directory.join(SERVICE_FILE);
+    if own.symlink_metadata().is_err() {
+        caller.tell(|| format!("using {}", source.display()));
+        let written = File::create_new(&own).and_then(|mut file| file.write_all(text.as_bytes()));
+        return written
+            .map_err(|it| Failed::refused(format!("{} cannot be written: {it}", own.display())));
+    }
+    if read_service_file(directory).ok().flatten() != Some(text) {
+        let (own, source) = (own.display(), source.display());
+        caller.console.warn(&format!(
+            "warning: {own} counts, and differs from {source}. To use that one, delete the first"
+        ));
+    }
+    Ok(())
 }
 
 /// Copies `baton.toml` from the present release of the group into a directory that has none, as after an adoption.

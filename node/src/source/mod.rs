@@ -9,6 +9,7 @@ pub mod definition;
 pub mod git;
 pub mod github;
 pub mod image;
+mod working_copy;
 
 use std::path::{Path, PathBuf};
 
@@ -35,7 +36,7 @@ pub struct Source {
     pub origin: Option<Origin>,
     /// Version that the commit suggests.
     pub version: Option<Version>,
-    /// Whether these are the files of a commit, which may need a build.
+    /// Whether these are the files of a commit, or a copy like them, which may need a build.
     pub is_commit: bool,
     /// Directory that vanishes after the release is packed.
     _checkout: Option<TempDir>,
@@ -118,6 +119,28 @@ impl Source {
         }
         warnings.iter().for_each(|warning| caller.console.warn(&format!("warning: {warning}")));
         Ok(())
+    }
+
+    /// Returns a copy of a directory in which its `[build]` can run. The files of a commit are such a copy already.
+    pub fn for_build(self) -> Result<Self, Failed> {
+        let shown = self.path.display().to_string();
+        let was_commit = self.is_commit;
+        let mut source = Self { is_commit: true, ..self };
+        if !source.path.is_dir() || !build::is_needed(&source)? {
+            return Err(Failed::refused(format!(
+                "{shown} has no baton.toml with a [build]: remove --build"
+            )));
+        }
+        if was_commit {
+            return Ok(source);
+        }
+        let checkout = temporary_directory()?;
+        let path = checkout.path().join("files");
+        working_copy::copy(&source.path, &path)
+            .map_err(|it| Failed::refused(format!("{shown}: {it}")))?;
+        let commit = source.origin.as_ref().filter(|it| !it.is_modified).map(Origin::short_commit);
+        source.version = commit.and_then(|commit| commit.parse().ok());
+        Ok(Self { path, _checkout: Some(checkout), ..source })
     }
 
     /// Fetches a commit, or the asset of a release.

@@ -155,10 +155,16 @@ pub enum SourceError {
     /// The `baton.toml` is refused.
     #[error(transparent)]
     Spec(#[from] SpecError),
+    /// A pattern of `exclude` is not valid.
+    #[error("exclude: {0}")]
+    Pattern(String),
+    /// `exclude` covers the program that `baton.toml` names.
+    #[error("is started by baton.toml, and left out by its `exclude`")]
+    Excluded,
     /// No `baton.toml` says how the service is run.
     #[error(
         "has no baton.toml that says how to run the service. A minimal one:\n\n{LEAST_FILE}\n\
-         `baton config example baton.toml` explains every key. For an adopted service, copy the baton.toml from its directory instead. For an image, replace [run] by [container] with its port"
+         `baton new` writes one for your project, and `baton config example baton.toml` explains every key. For an adopted service, copy the baton.toml from its directory instead. For an image, replace [run] by [container] with its port"
     )]
     NotRunnable,
     /// The release is to run in a container, and has no image.
@@ -167,7 +173,9 @@ pub enum SourceError {
     )]
     NoImage,
     /// The program that `baton.toml` names does not exist.
-    #[error("is missing, but run.command in baton.toml starts it")]
+    #[error(
+        "is missing, but run.command in baton.toml starts it. If its [build] makes the program: baton deploy DIRECTORY --build"
+    )]
     NoProgram,
     /// The program that `baton.toml` names is not a file that can be run.
     #[error("is not executable, but run.command in baton.toml starts it: chmod +x")]

@@ -162,7 +162,7 @@ impl Store {
             manifest: pieces,
             size_bytes: manifest.size_bytes(),
             files: manifest.files(),
-            ready_path: manifest.service().and_then(|spec| spec.ready.probe.path()),
+            ready_path: manifest.service().and_then(|spec| spec.ready.path()),
             has_assets: manifest.service().is_some_and(|spec| !spec.assets.is_empty()),
             tasks: manifest.service().map(ServiceSpec::titles).unwrap_or_default(),
             origin: request.origin.clone(),

@@ -12,7 +12,7 @@ use baton_protocol::limits::SERVICE_FILE_BYTES_MAX;
 
 use super::error::At;
 use super::walk::walk;
-use super::{SourceError, StoreError, image};
+use super::{Exclusions, SourceError, StoreError, image};
 
 /// Name of the service definition at the root of a release.
 pub const SERVICE_FILE: &str = "baton.toml";
@@ -40,7 +40,8 @@ pub fn check_runnable(source: &Path, has_unit: bool) -> Result<Option<ServiceNam
     let tasks = spec.tasks.iter().map(|task| &task.command);
     let mut programs =
         spec.processes().map(|run| &run.command).chain(tasks).filter_map(|it| it.first());
-    programs.try_for_each(|program| check_program(source, program))?;
+    let exclusions = Exclusions::of(source)?;
+    programs.try_for_each(|program| check_program(source, program, &exclusions))?;
     Ok(file.service)
 }
 
@@ -55,12 +56,15 @@ pub(super) fn check_service<'a>(
 }
 
 /// Refuses a program of the directory that is missing or cannot be run.
-fn check_program(source: &Path, name: &str) -> Result<(), StoreError> {
+fn check_program(source: &Path, name: &str, exclusions: &Exclusions) -> Result<(), StoreError> {
     let program = source.join(name);
     // A bare name may be one of the system's programs, and each node fills in the variables.
     let own = !name.starts_with('/') && (name.contains('/') || program.is_file());
     if !own || name.contains('$') {
         return Ok(());
+    }
+    if exclusions.covers_file(Path::new(name.trim_start_matches("./"))) {
+        return Err(StoreError::source(program, SourceError::Excluded));
     }
     match program.metadata() {
         Ok(file) if file.is_file() && file.permissions().mode() & MAY_RUN != 0 => Ok(()),

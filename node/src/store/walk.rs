@@ -10,7 +10,7 @@ use baton_protocol::artifact::path::SafePath;
 
 use super::disk::RELEASE_MODE_BITS;
 use super::error::At;
-use super::{SourceError, StoreError, entries};
+use super::{Exclusions, SourceError, StoreError, entries};
 
 /// Largest number of entries in one release. A directory that has more is most likely a mistake.
 const ENTRIES_MAX: usize = 1_000_000;
@@ -28,17 +28,21 @@ pub(super) struct Found {
 /// Name of git's data in a repository, also in a clone or submodule further down. Nobody wants it on the servers.
 pub const HISTORY: &str = ".git";
 
-/// Lists `source` without the paths in `except`. If its content cannot be a release, it is refused at once, before anything is copied.
+/// Lists `source` without the paths in `except`, and those that its `baton.toml` excludes. If its content cannot be a release, it is refused at once, before anything is copied.
 pub(super) fn walk(source: &Path, except: &[PathBuf]) -> Result<Found, StoreError> {
     if !fs::metadata(source).at("look at", source)?.is_dir() {
         return Err(StoreError::source(source, SourceError::NotADirectory));
     }
-    let mut found = Found::default();
+    let (mut found, exclusions) = (Found::default(), Exclusions::of(source)?);
     let mut dirs = vec![source.to_owned()];
     while let Some(dir) = dirs.pop() {
         for path in entries(&dir)? {
-            let is_left_out =
-                |inside: &Path| inside.ends_with(HISTORY) || except.iter().any(|it| it == inside);
+            let is_left_out = |inside: &Path| {
+                inside.ends_with(HISTORY)
+                    || except.iter().any(|it| it == inside)
+                    || exclusions
+                        .covers(inside, path.symlink_metadata().is_ok_and(|it| it.is_dir()))
+            };
             if path.strip_prefix(source).is_ok_and(is_left_out) {
                 continue;
             }

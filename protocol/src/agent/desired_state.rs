@@ -137,5 +137,6 @@ fn held_permit(group: &Group, permit: &Permit, step: &RolloutStep) -> HeldPermit
         may_start,
         prepares: step.prepares && !mutant::active(Mutant::ShiftBeforeSwitch),
         restart: active.is_some_and(|active| active.restart),
+        goes_back: group.returns_to().is_some(),
     }
 }

@@ -167,7 +167,12 @@ mod tests {
 
     /// Returns a drain whose hook runs, with a timeout of 30 s.
     fn withdrawn(balancer_delay: Duration, has_agent_check: bool) -> ShutdownDrain {
-        let settings = Drain { listen: None, timeout: 30 * SECOND, balancer_delay };
+        let settings = Drain {
+            listen: None,
+            timeout: 30 * SECOND,
+            balancer_delay,
+            on_timeout: Default::default(),
+        };
         let mut drain = ShutdownDrain::new(&settings, has_agent_check);
         assert_eq!(drain.step(), Step::Withdraw);
         assert_eq!(drain.handle(at(0), Input::Withdrawn), None);

@@ -129,6 +129,7 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
         failed: false,
         may_start: true,
         restart: false,
+        goes_back: false,
         prepares: false,
     };
     let assignment = Assignment {

@@ -2,7 +2,7 @@
 //!
 //! * [`header`]: the small signed description of a release, which gossip carries; [`origin`]: the commit that it names
 //! * [`service`]: how the release's service is run, probed and drained (`baton.toml`); [`container`]: the same for an image
-//! * [`task`]: commands that run once for each release
+//! * [`question`]: details of a probe by HTTP; [`task`]: commands that run once for each release
 //! * [`manifest`]: the description of the whole tree, which itself travels as chunks
 //! * [`chunker`], [`path`], [`dedup`]: how files are cut, which paths are safe, which chunks need not travel
 //! * [`keys`], [`duration`]: rules for all configuration files
@@ -17,6 +17,7 @@ mod links;
 pub mod manifest;
 pub mod origin;
 pub mod path;
+pub mod question;
 pub mod service;
 mod service_file;
 pub mod task;

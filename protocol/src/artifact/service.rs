@@ -7,11 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use super::container::ContainerSpec;
 use super::path::SafePath;
+use super::question::HttpQuestion;
 pub use super::service_file::{
     BuildSpec, EXAMPLE, LEAST_FILE, ServiceFile, SpecError, fill, http_port, parse, variables,
 };
 use super::task::{TaskSpec, TaskTitle};
 pub use super::template::TemplateError;
+use crate::codec::{Field, Variant};
 use crate::id::WorkerName;
 
 /// Number of the signal that usually asks a process to stop.
@@ -38,12 +40,15 @@ pub struct ServiceSpec {
     pub workers: BTreeMap<WorkerName, Run>,
     /// Settings for all these processes, if the release is an image.
     pub container: Option<ContainerSpec>,
+    /// Whether the release has no process of its own: a web server or PHP-FPM reads its files.
+    #[serde(with = "Field::<3>")]
+    pub is_files: bool,
 }
 
 impl ServiceSpec {
-    /// Whether the release has neither a command nor an image, so that only a unit of the server can start it.
+    /// Whether the release needs a process, and has neither a command nor an image, so that only a unit of the server can start it.
     pub fn needs_own_unit(&self) -> bool {
-        self.run.command.is_empty() && self.container.is_none()
+        self.run.command.is_empty() && self.container.is_none() && !self.is_files
     }
 
     /// Returns the settings of the main process and of each worker.
@@ -94,17 +99,35 @@ pub struct Readiness {
     pub timeout: Duration,
     /// Time limit from the start of the service to the first successful probe.
     pub deadline: Duration,
+    /// Details of a probe by HTTP.
+    #[serde(with = "Field::<3>")]
+    pub question: HttpQuestion,
+}
+
+impl Readiness {
+    /// Returns the default settings for a probe.
+    pub fn by(probe: Probe) -> Self {
+        let [interval, timeout, deadline] = [1, 2, 60].map(Duration::from_secs);
+        Self { probe, interval, timeout, deadline, question: HttpQuestion::default() }
+    }
+
+    /// Returns the path at which a balancer gets the same answer with a plain request, if there is one.
+    pub fn path(&self) -> Option<String> {
+        self.probe.path().filter(|_| self.question == HttpQuestion::default())
+    }
 }
 
 /// Readiness probe.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Probe {
-    /// `GET` of an `http://` address, answered with status 200 to 299.
+    /// `GET` of an address.
     Http(String),
     /// TCP connection to `host:port`.
     Tcp(String),
     /// Command that must exit with 0, run in the release's directory.
     Command(Vec<String>),
+    /// No question: files are ready once they are in their place.
+    Nothing(#[serde(with = "Variant::<3>")] ()),
 }
 
 /// Bytes of a probe path that a header carries. Longer paths are unlikely to be health checks.
@@ -112,7 +135,7 @@ const PATH_BYTES_MAX: usize = 256;
 
 impl Probe {
     /// Returns the path of an HTTP probe, if it is the same on every node.
-    pub fn path(&self) -> Option<String> {
+    fn path(&self) -> Option<String> {
         let Self::Http(url) = self else { return None };
         let (_, path) = url.strip_prefix("http://")?.split_once('/')?;
         let fits = !path.contains("${") && path.len() < PATH_BYTES_MAX;
@@ -131,4 +154,18 @@ pub struct Drain {
     /// Time that the balancer may take to notice that the node drains or is back: its check interval times the number
     /// of checks it needs, plus a margin. Zero if there is no balancer.
     pub balancer_delay: Duration,
+    /// Reaction to connections that are still open after `timeout`.
+    #[serde(with = "Field::<3>")]
+    pub on_timeout: OnTimeout,
+}
+
+/// Reaction to connections that outlast `drain.timeout`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OnTimeout {
+    /// The service gets its stop signal.
+    #[default]
+    Stop,
+    /// The service goes on, and the rollout of a new release fails.
+    Fail,
 }

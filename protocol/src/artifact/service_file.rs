@@ -11,7 +11,8 @@ use super::container::{ContainerError, ContainerSpec, check_variable};
 use super::duration::{self, DurationError};
 use super::keys::{self, UnknownKey};
 use super::path::SafePath;
-use super::service::{DRAIN_TIMEOUT, Drain, Probe, Readiness, Run, ServiceSpec};
+use super::question::{HttpQuestion, QuestionError};
+use super::service::{DRAIN_TIMEOUT, Drain, OnTimeout, Probe, Readiness, Run, ServiceSpec};
 use super::task::{TaskSpec, TaskTime, TaskTitle};
 use super::template::{self, TemplateError};
 use crate::id::{IdError, ServiceName, WorkerName};
@@ -71,6 +72,12 @@ pub enum SpecError {
         "ready: give exactly one of http, tcp and command, by which the service proves that it is ready"
     )]
     OneProbe,
+    /// The details of a probe by HTTP are refused.
+    #[error(transparent)]
+    Question(#[from] QuestionError),
+    /// A release of files has a section that needs a process.
+    #[error("[files] is for releases without a process of their own: remove it, or {0}")]
+    NoProcess(&'static str),
     /// A probe or a drain cannot use the address.
     #[error("{key}: \"{value}\" is not {wanted}")]
     Address {
@@ -159,6 +166,8 @@ pub struct ServiceFile {
     pub spec: Option<ServiceSpec>,
     /// Build of the files. Only a command that fetches a repository uses it.
     pub build: Option<BuildSpec>,
+    /// Patterns, as in `.gitignore`, of the paths that stay out of the release.
+    pub exclude: Vec<String>,
 }
 
 /// Command that makes the files of a release from those of a repository.
@@ -177,7 +186,10 @@ struct RawFile {
     service: Option<String>,
     #[serde(default)]
     assets: Vec<String>,
+    #[serde(default)]
+    exclude: Vec<String>,
     run: Option<RawRun>,
+    files: Option<RawFiles>,
     ready: Option<RawReady>,
     drain: Option<RawDrain>,
     #[serde(default)]
@@ -186,6 +198,12 @@ struct RawFile {
     worker: Vec<RawWorker>,
     container: Option<ContainerSpec>,
     build: Option<RawBuild>,
+}
+
+#[derive(Deserialize)]
+struct RawFiles {
+    #[serde(default)]
+    env: BTreeMap<String, String>,
 }
 
 #[derive(Deserialize)]
@@ -213,8 +231,20 @@ enum RawSignal {
 }
 
 #[derive(Deserialize)]
+#[serde(untagged, expecting = "invalid type: write a number, or a list such as [200, 302]")]
+enum RawStatus {
+    One(u16),
+    Several(Vec<u16>),
+}
+
+#[derive(Deserialize)]
 struct RawReady {
     http: Option<String>,
+    host: Option<String>,
+    #[serde(default)]
+    headers: BTreeMap<String, String>,
+    status: Option<RawStatus>,
+    socket: Option<String>,
     tcp: Option<String>,
     command: Option<Vec<String>>,
     interval: Option<String>,
@@ -227,6 +257,8 @@ struct RawDrain {
     listen: Option<String>,
     timeout: Option<String>,
     balancer_delay: Option<String>,
+    #[serde(default)]
+    on_timeout: OnTimeout,
 }
 
 #[derive(Deserialize)]
@@ -250,15 +282,40 @@ const BUILD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Time that a task may take by default.
 const TASK_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
+/// Time that files may take to get ready by default. Nothing has to start, and without a balancer users get their errors meanwhile.
+const FILES_DEADLINE: Duration = Duration::from_secs(10);
+
 /// Variable that holds the service's port. Balancers are configured with it as well.
 const PORT: &str = "port";
 
 /// Sections of the file and their keys. The first one is the top level.
-const SECTIONS: [(&str, &[&str]); 8] = [
-    ("", &["service", "assets", "run", "ready", "drain", "task", "build", "worker", "container"]),
+const SECTIONS: [(&str, &[&str]); 9] = [
+    (
+        "",
+        &[
+            "service",
+            "assets",
+            "exclude",
+            "run",
+            "files",
+            "ready",
+            "drain",
+            "task",
+            "build",
+            "worker",
+            "container",
+        ],
+    ),
     ("run", &["command", "env", "stop_signal", "stop_timeout"]),
-    ("ready", &["http", "tcp", "command", "interval", "timeout", "deadline"]),
-    ("drain", &["listen", "timeout", "balancer_delay"]),
+    ("files", &["env"]),
+    (
+        "ready",
+        &[
+            "http", "tcp", "command", "host", "headers", "status", "socket", "interval", "timeout",
+            "deadline",
+        ],
+    ),
+    ("drain", &["listen", "timeout", "on_timeout", "balancer_delay"]),
     ("task", &["name", "command", "when", "timeout"]),
     ("build", &["command", "output", "timeout"]),
     ("worker", &["name", "command", "env", "stop_signal", "stop_timeout"]),
@@ -282,14 +339,16 @@ pub fn parse(text: &str) -> Result<ServiceFile, SpecError> {
     let service =
         raw.service.take().map(|name| name.parse().map_err(SpecError::Service)).transpose()?;
     let build = raw.build.take().map(build_of).transpose()?;
+    let exclude = core::mem::take(&mut raw.exclude);
     let spec = raw.has_service().then(|| spec_of(raw)).transpose()?;
-    Ok(ServiceFile { service, spec, build })
+    Ok(ServiceFile { service, spec, build, exclude })
 }
 
 impl RawFile {
     fn has_service(&self) -> bool {
         let sections = [
             self.run.is_some(),
+            self.files.is_some(),
             self.ready.is_some(),
             self.drain.is_some(),
             self.container.is_some(),
@@ -370,24 +429,35 @@ fn workers_of(raw: Vec<RawWorker>, main: &Run) -> Result<BTreeMap<WorkerName, Ru
 
 fn spec_of(raw: RawFile) -> Result<ServiceSpec, SpecError> {
     let tasks = tasks_of(raw.task)?;
-    let ready = raw.ready.ok_or(SpecError::NoSection("ready"))?;
+    let is_files = raw.files.is_some();
+    let mut defaults = Readiness::by(Probe::Nothing(()));
+    if is_files {
+        defaults.deadline = FILES_DEADLINE;
+    }
+    let ready = match raw.ready {
+        Some(ready) => ready_of(ready, &defaults)?,
+        None if is_files => defaults,
+        None => return Err(SpecError::NoSection("ready")),
+    };
     let lacks_command = |run: &RawRun| run.command.first().is_none_or(String::is_empty);
     if raw.container.is_none() && raw.run.as_ref().is_some_and(lacks_command) {
         return Err(SpecError::NoCommand);
     }
-    let run = raw.run.map_or(Ok(Run::by_unit()), run_of)?;
+    let mut run = raw.run.map_or(Ok(Run::by_unit()), run_of)?;
+    run.env.extend(raw.files.into_iter().flat_map(|files| files.env));
     let assets = raw.assets.into_iter().map(|text| directory(text).map_err(SpecError::Assets));
     let mut spec = ServiceSpec {
         workers: workers_of(raw.worker, &run)?,
         run,
-        ready: ready_of(ready)?,
+        ready,
         drain: drain_of(raw.drain.unwrap_or_default())?,
         tasks,
         assets: assets.collect::<Result<_, _>>()?,
         container: raw.container,
+        is_files,
     };
     // Nodes have the same default. It stays in the manifest, so that the same files give the same release as ever.
-    if spec.drain.listen.is_none() && variables(&spec).contains(PORT) {
+    if spec.drain.listen.is_none() && !is_files && variables(&spec).contains(PORT) {
         spec.drain.listen = Some(format!("0.0.0.0:${{{PORT}}}"));
     }
     // The values do not matter here: this only finds malformed variables, which no value could fill.
@@ -419,6 +489,8 @@ impl ServiceSpec {
             return Err(SpecError::TooManyWorkers(self.workers.len()));
         }
         self.check_container()?;
+        self.check_files()?;
+        self.ready.question.check()?;
         let workers = self.workers.values().map(|run| ("worker.stop_timeout", run.stop_timeout));
         if let Some((key, _)) =
             spans.into_iter().chain(tasks).chain(workers).find(|(_, span)| *span > SPAN_MAX)
@@ -426,9 +498,23 @@ impl ServiceSpec {
             return Err(SpecError::TooLong(key));
         }
         match &self.ready.probe {
-            Probe::Http(address) => check_http(address),
-            Probe::Tcp(_) | Probe::Command(_) => Ok(()),
+            Probe::Http(address) => check_http(address, self.ready.question.has_tls),
+            _ if self.ready.question != HttpQuestion::default() => {
+                Err(QuestionError::NotHttp.into())
+            }
+            Probe::Nothing(()) if !self.is_files => Err(SpecError::OneProbe),
+            Probe::Tcp(_) | Probe::Command(_) | Probe::Nothing(()) => Ok(()),
         }
+    }
+
+    fn check_files(&self) -> Result<(), SpecError> {
+        let sections = [
+            ("[run]", !self.run.command.is_empty()),
+            ("[[worker]]", !self.workers.is_empty()),
+            ("[container]", self.container.is_some()),
+        ];
+        let found = sections.into_iter().find(|(_, is_given)| self.is_files && *is_given);
+        found.map_or(Ok(()), |(section, _)| Err(SpecError::NoProcess(section)))
     }
 
     fn check_container(&self) -> Result<(), ContainerError> {
@@ -451,7 +537,20 @@ fn run_of(raw: RawRun) -> Result<Run, SpecError> {
     })
 }
 
-fn ready_of(raw: RawReady) -> Result<Readiness, SpecError> {
+fn ready_of(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecError> {
+    let mut question = HttpQuestion {
+        headers: BTreeMap::new(),
+        statuses: match raw.status {
+            Some(RawStatus::One(status)) => vec![status],
+            Some(RawStatus::Several(statuses)) => statuses,
+            None => Vec::new(),
+        },
+        socket: raw.socket,
+        has_tls: raw.http.as_ref().is_some_and(|url| url.starts_with("https://")),
+    };
+    for (name, value) in raw.host.map(|it| ("host".to_owned(), it)).into_iter().chain(raw.headers) {
+        question.add_header(&name, value)?;
+    }
     let probe = match (raw.http, raw.tcp, raw.command) {
         (Some(url), None, None) => {
             check_port("ready.http", &url, http_port(&url))?;
@@ -463,9 +562,10 @@ fn ready_of(raw: RawReady) -> Result<Readiness, SpecError> {
     };
     Ok(Readiness {
         probe,
-        interval: some_span("ready.interval", raw.interval, Duration::from_secs(1))?,
-        timeout: some_span("ready.timeout", raw.timeout, Duration::from_secs(2))?,
-        deadline: some_span("ready.deadline", raw.deadline, Duration::from_secs(60))?,
+        interval: some_span("ready.interval", raw.interval, defaults.interval)?,
+        timeout: some_span("ready.timeout", raw.timeout, defaults.timeout)?,
+        deadline: some_span("ready.deadline", raw.deadline, defaults.deadline)?,
+        question,
     })
 }
 
@@ -474,6 +574,7 @@ fn drain_of(raw: RawDrain) -> Result<Drain, SpecError> {
         listen: raw.listen.map(ip_port).transpose()?,
         timeout: span("drain.timeout", raw.timeout, DRAIN_TIMEOUT)?,
         balancer_delay: span("drain.balancer_delay", raw.balancer_delay, Duration::ZERO)?,
+        on_timeout: raw.on_timeout,
     })
 }
 
@@ -515,19 +616,22 @@ fn signal_of(raw: RawSignal) -> Result<i32, SpecError> {
 
 /// Checks the address of a probe. Its path also goes into the HAProxy configuration, where a line break, a space, a
 /// quote, a backslash or a # would end it.
-fn check_http(address: &str) -> Result<(), SpecError> {
-    let wanted = "a URI that starts with http://, without spaces, line breaks, quotes, \\ and #";
+fn check_http(address: &str, has_tls: bool) -> Result<(), SpecError> {
+    let wanted =
+        "a URI that starts with http:// or https://, without spaces, line breaks, quotes, \\ and #";
     let fits = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '\'' | '\\' | '#');
-    let starts = address.starts_with("http://") || address.starts_with("${");
+    let scheme = if has_tls { "https://" } else { "http://" };
+    let starts = address.starts_with(scheme) || address.starts_with("${");
     if starts && address.chars().all(fits) {
         return Ok(());
     }
     Err(SpecError::Address { key: "ready.http", value: address.to_owned(), wanted })
 }
 
-/// Returns the port in an `http://` address as it is written; `None` if the address names none.
+/// Returns the port in the address of a probe as it is written; `None` if the address names none.
 pub fn http_port(address: &str) -> Option<&str> {
-    let authority = address.strip_prefix("http://")?.split(['/', '?']).next()?;
+    let rest = address.strip_prefix("http://").or_else(|| address.strip_prefix("https://"))?;
+    let authority = rest.split(['/', '?']).next()?;
     port_after_host(authority.rsplit('@').next()?)
 }
 
@@ -626,7 +730,12 @@ fn map_texts(
         Probe::Http(url) => Probe::Http(map(url)?),
         Probe::Tcp(address) => Probe::Tcp(map(address)?),
         Probe::Command(command) => Probe::Command(all(command)?),
+        Probe::Nothing(()) => Probe::Nothing(()),
     };
+    let question = &mut spec.ready.question;
+    for text in question.headers.values_mut().chain(&mut question.socket) {
+        *text = map(text)?;
+    }
     spec.drain.listen = spec.drain.listen.as_deref().map(&map).transpose()?;
     for task in &mut spec.tasks {
         task.command = all(&task.command)?;
@@ -722,7 +831,7 @@ mod tests {
         assert_eq!(said, "ready.interval: must be at most 365d");
         let http = |url: &str| LEAST.replace("tcp = '127.0.0.1:80'", &format!("http = \"{url}\""));
         for bad in
-            ["https://a/", "http://a/\\n  server evil 10.0.0.9:80", "http://a/x y", "http://a/#x"]
+            ["ftp://a/", "http://a/\\n  server evil 10.0.0.9:80", "http://a/x y", "http://a/#x"]
         {
             assert!(refused(&http(bad)).contains("a URI that starts with http://"), "{bad}");
         }
@@ -755,7 +864,19 @@ mod tests {
         let (service, rest) = EXAMPLE.split_once("#[[task]]").unwrap();
         // With their comment signs removed, the keys must be valid and show the defaults.
         let is_key = |line: &str| line.starts_with('#') && !line.starts_with("# ");
-        let others = ["#assets", "#env", "#tcp", "#command", "#listen", "#stop_signal"];
+        let others = [
+            "#assets",
+            "#exclude",
+            "#env",
+            "#tcp",
+            "#command",
+            "#host",
+            "#headers",
+            "#status",
+            "#socket",
+            "#listen",
+            "#stop_signal",
+        ];
         let live = |line: &str| match is_key(line) && !others.iter().any(|it| line.starts_with(it))
         {
             true => format!("{}\n", &line[1..]),
@@ -767,6 +888,7 @@ mod tests {
         let shown = |rest: &str| parse(&format!("{all}\n[[task]]\n{rest}")).unwrap();
         let least = "name = 'migrate'\ncommand = ['./migrate', '--all']\n\
             [build]\ncommand = ['make', 'dist']\noutput = 'dist'\n";
+        let (rest, _) = rest.split_once("#[files]").unwrap();
         let rest: String =
             rest.lines().filter(|it| !it.starts_with("# ")).map(uncommented).collect();
         let (defaults, _) = rest.split_once("[[worker]]").unwrap();
@@ -825,12 +947,33 @@ mod tests {
     }
 
     #[test]
+    fn files_need_no_probe_and_have_no_process() {
+        let spec = parse("[files]").unwrap().spec.unwrap();
+        assert!(spec.is_files && !spec.needs_own_unit());
+        assert_eq!(spec.ready.probe, Probe::Nothing(()));
+        assert_eq!(parse(&format!("[files]\n{LEAST}")), Err(SpecError::NoProcess("[run]")));
+    }
+
+    /// A mesh of the lowest level must take every release that uses no newer key.
+    #[test]
+    fn only_newer_keys_raise_the_level_of_a_release() {
+        let level = |text: &str| {
+            crate::level::Level::of_frame(&crate::codec::encode(&parse(text).unwrap().spec)).0
+        };
+        assert_eq!(level(&format!("exclude = ['tests/']\n{LEAST}")), 2);
+        let fails = format!("{LEAST}[drain]\non_timeout = 'fail'");
+        for newer in ["[files]", "[ready]\nhttp = 'https://a/'", &fails] {
+            assert_eq!(level(newer), 3, "{newer}");
+        }
+    }
+
+    #[test]
     fn unknown_keys_are_named_with_the_nearest() {
         let said = refused(&LEAST.replace("tcp", "tpc"));
         assert_eq!(
             said,
             "unknown key \"ready.tpc\"; did you mean \"ready.tcp\"? [ready] may have http, tcp, command, \
-             interval, timeout, deadline"
+             host, headers, status, socket, interval, timeout, deadline"
         );
         assert!(refused(&format!("servcie = 'a'\n{LEAST}")).contains("\"service\""));
     }

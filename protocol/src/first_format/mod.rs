@@ -130,7 +130,16 @@ impl From<FirstManifest> for Unverified {
             service.map(|(FirstRun(command, env, signal, stop_timeout), ready, drain)| {
                 let run = Run { command, env, stop_signal: Some(signal), stop_timeout };
                 let (tasks, assets, workers, container) = Default::default();
-                ServiceSpec { run, ready, drain, tasks, assets, workers, container }
+                ServiceSpec {
+                    run,
+                    ready,
+                    drain,
+                    tasks,
+                    assets,
+                    workers,
+                    container,
+                    is_files: false,
+                }
             });
         Self { params, service, entries }
     }

@@ -11,6 +11,7 @@ mod contents;
 mod credentials;
 mod demo;
 mod errors;
+mod files;
 mod flood;
 mod follow;
 mod freeze;

@@ -54,6 +54,9 @@ pub struct Arguments {
     /// HTTP path that answers with status 200 while the service is ready [default: /ready, /health, /healthz or /].
     #[arg(long, value_name = "PATH")]
     ready: Option<String>,
+    /// Name of the site, if the service refuses a probe of 127.0.0.1, or a web server has several sites.
+    #[arg(long, value_name = "NAME", conflicts_with = "container")]
+    host: Option<String>,
     /// If the files differ from the group's release, replace them by a restart under a permit.
     #[arg(long)]
     replace: bool,
@@ -102,6 +105,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         persist,
         port,
         ready,
+        host,
         replace,
         dry_run,
         config,
@@ -116,6 +120,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         persist,
         port,
         ready,
+        host,
         replace,
         dry_run,
         config,

@@ -51,12 +51,23 @@ fn balancer_command(group: &GroupName, action: &str) -> String {
 /// Returns the command that adopts the service on another server, with the same options.
 fn command(request: &Request) -> String {
     let Request {
-        units, container, engine, group, directory, persist, port, ready, replace, ..
+        units,
+        container,
+        engine,
+        group,
+        directory,
+        persist,
+        port,
+        ready,
+        host,
+        replace,
+        ..
     } = request;
     let mut words = vec!["baton adopt".to_owned(), format!("-g {group}")];
     words.extend(units.iter().map(|unit| quoted(unit)));
     words.extend(engine.map(|engine| format!("--engine {engine}")));
-    let texts = [("container", container), ("directory", directory), ("ready", ready)];
+    let texts =
+        [("container", container), ("directory", directory), ("ready", ready), ("host", host)];
     let texts = texts.into_iter().filter_map(|(name, text)| Some((name, text.as_ref()?)));
     words.extend(texts.map(|(name, text)| format!("--{name} {}", quoted(text))));
     words.extend(persist.iter().map(|path| format!("--persist {}", quoted(path))));

@@ -22,7 +22,8 @@ pub fn describe(config: &Config, group: &GroupName, consequence: &str) -> Option
     })
 }
 
-fn config_here(data_dir: &Path) -> Option<Config> {
+/// Returns the configuration of this machine, if it is that of the node with this data directory.
+pub(crate) fn config_here(data_dir: &Path) -> Option<Config> {
     let config =
         Config::load(Some(Path::new(DEFAULT_CONFIG)), |key| std::env::var(key).ok(), |_| None);
     config.ok().filter(|it| it.data_dir == data_dir)

@@ -2,18 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use crate::host::file::has_same_bytes;
 use crate::store::{HISTORY, SERVICE_FILE};
 
 /// Directories that are the same for nobody: Python writes the time of its sources into them.
 const UNEQUAL: &str = "__pycache__";
-
-/// Bytes that are compared at a time.
-const BLOCK_BYTES: usize = 64 * 1024;
 
 /// Difference between a service's own directory and a release, at a path below both.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -138,23 +136,6 @@ fn is_same(a: &Path, b: &Path) -> io::Result<bool> {
     // Releases keep no other bits than who may run a file.
     let runs = |file: &Metadata| file.mode() & 0o100;
     Ok(runs(&of_a) == runs(&of_b) && of_a.len() == of_b.len() && has_same_bytes(a, b)?)
-}
-
-fn has_same_bytes(a: &Path, b: &Path) -> io::Result<bool> {
-    let (mut a, mut b) = (File::open(a)?, File::open(b)?);
-    let (mut of_a, mut of_b) = (Vec::new(), Vec::new());
-    loop {
-        of_a.clear();
-        of_b.clear();
-        a.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut of_a)?;
-        b.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut of_b)?;
-        if of_a != of_b {
-            return Ok(false);
-        }
-        if of_a.is_empty() {
-            return Ok(true);
-        }
-    }
 }
 
 /// Copies one entry of a release. It gets the owner of the service's own directory.

@@ -202,7 +202,7 @@ impl<S: Supervisor> Service<S> {
             }
             ServiceAction::Stop => self.stop().await,
             ServiceAction::Retire => self.retire().await,
-            ServiceAction::ShareAssets { old, new } => self.share_assets(old, new),
+            ServiceAction::ShareAssets { old, new } => self.share_assets(old, new).await,
             ServiceAction::Balance(balance) => {
                 // Maintenance may have restarted the service since its last probe.
                 if self.balance == Some(Balance::Out) {
@@ -231,8 +231,18 @@ impl<S: Supervisor> Service<S> {
         self.tell_later(async { ServiceEvent::HookEnded(run.await) });
     }
 
-    fn share_assets(&self, old: ReleaseId, new: ReleaseId) {
+    async fn share_assets(&self, old: ReleaseId, new: ReleaseId) {
         let shared = self.with_store(move |store| store.share_assets(old, new));
+        // A view is a copy, and gets the new files only when it is made again. No switch may come in between.
+        if let Some(running) =
+            self.running.as_ref().filter(|_| self.setup.launcher.directory().has_views())
+        {
+            let mut shared = shared.await;
+            if shared.is_ok() && self.is_active {
+                shared = self.show(running, true).await;
+            }
+            return self.tell(ServiceEvent::AssetsShared(new, shared)).await;
+        }
         self.tell_later(async move { ServiceEvent::AssetsShared(new, shared.await) });
     }
 
@@ -255,24 +265,28 @@ impl<S: Supervisor> Service<S> {
         self.is_active && self.balance == Some(Balance::Up)
     }
 
-    /// Points the group's link at the release of this slot, if the slot is in use and has a link of its own.
+    /// Makes the group's directory and its link lead to the release of this slot, if the slot is in use.
     async fn become_current(&self) {
-        let Some(running) = self
-            .setup
-            .launcher
-            .config
-            .second
-            .and(self.running.as_ref())
-            .filter(|_| self.is_in_use())
-        else {
+        let Some(running) = self.running.as_ref().filter(|_| self.is_in_use()) else { return };
+        if let Err(error) = self.show(running, false).await {
+            tracing::error!(group = %self.setup.group, error, "the group's directory does not show the release in service");
+        }
+        // The only slot has no link of its own.
+        if self.setup.launcher.config.second.is_none() {
             return;
-        };
+        }
         let (group, release) = (self.setup.group.clone(), running.release);
         if let Err(error) =
             self.with_store(move |store| store.set_current(group.as_str(), release)).await
         {
             tracing::error!(group = %self.setup.group, error, "the link to the current release cannot be changed");
         }
+    }
+
+    /// Shows a release to the other programs of the server. With `anew`, also if they see it already.
+    async fn show(&self, launch: &Launch, anew: bool) -> Result<(), String> {
+        let Some(work) = self.setup.launcher.showing(launch, anew) else { return Ok(()) };
+        tokio::task::spawn_blocking(work).await.map_err(|it| it.to_string())?
     }
 
     async fn tell_start(&self, release: ReleaseId, started: Result<(), String>) {
@@ -296,6 +310,7 @@ impl<S: Supervisor> Service<S> {
         failpoint::reach(Failpoint::StartRecorded);
         let launch = self.setup.launcher.load_for(release, audience)?;
         self.setup.launcher.check_listener(&launch)?;
+        self.setup.launcher.admit(&launch)?;
         self.setup.hooks.run(Hook::BeforeStart, Some(&launch)).await?;
         let link = self.setup.launcher.link();
         self.with_store(move |store| store.set_current(&link, release)).await?;
@@ -314,6 +329,10 @@ impl<S: Supervisor> Service<S> {
             Audience::Users => self.warm_up.started_for_users(self.awake_time()),
         }
         started?;
+        // With one slot, the server is drained now. Files have been shown by their start.
+        if self.setup.launcher.config.second.is_none() && !launch.spec.is_files {
+            self.show(&launch, true).await?;
+        }
         (self.running, self.crash, self.has_arrived) = (Some(launch), None, false);
         self.record_settings().await;
         self.become_current().await;
@@ -406,6 +425,7 @@ mod tests {
             second: None,
             workers: Vec::new(),
             container: None,
+            reload: Vec::new(),
         };
         let launcher = Launcher {
             kind: ServiceKind::Shim,
@@ -414,6 +434,7 @@ mod tests {
             config,
             store: Arc::new(Store::open(&dir.path().join("data")).unwrap()),
             secrets: Default::default(),
+            sharing: Default::default(),
         };
         let setup = Setup {
             group: group.clone(),

@@ -17,16 +17,14 @@ impl<S: Supervisor> Service<S> {
         let ready = &running.spec.ready;
         if !self.probing {
             self.probing = true;
-            let (what, tree): (Probe, _) = (ready.probe.clone(), running.tree.clone());
-            let (within, release) = (ready.timeout, running.release);
+            let (what, tree, release) = (ready.clone(), running.tree.clone(), running.release);
             let (answers, secrets) = (self.probed.clone(), self.setup.launcher.secrets.clone());
-            let user = match what {
-                Probe::Command(_) => self.supervisor.process_user(),
-                Probe::Http(_) | Probe::Tcp(_) => Ok(None),
-            };
+            let needs_user =
+                matches!(what.probe, Probe::Command(_)) || what.question.socket.is_some();
+            let user = if needs_user { self.supervisor.process_user() } else { Ok(None) };
             tokio::spawn(async move {
                 let answer = match user {
-                    Ok(user) => probe(&what, &tree, user, within, &secrets).await,
+                    Ok(user) => probe(&what, &tree, user, &secrets).await,
                     Err(reason) => Err(reason),
                 };
                 let _ = answers.send((release, answer)).await;

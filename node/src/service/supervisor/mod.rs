@@ -2,7 +2,9 @@
 //!
 //! * `shim`: a small process per service, started by the daemon
 //! * `unit`: systemd, with an adopted unit or one that baton writes
+//! * `files`: stands before either of them, and takes the releases that have no process
 
+pub(crate) mod files;
 pub(crate) mod shim;
 pub(crate) mod unit;
 

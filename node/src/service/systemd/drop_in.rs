@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::{UNITS, environment};
 use crate::config::UnitConfig;
+use crate::service::directory::persist;
 use crate::store::write_atomically;
 
 /// Returns the path of the drop-in file.
@@ -36,10 +37,7 @@ pub fn settings(unit: &UnitConfig, release: Option<&Path>) -> String {
     if let Some(release) = release {
         let (release, directory) = (release.display(), unit.directory.display());
         lines.push_str(&format!("BindReadOnlyPaths={release}:{directory}\n"));
-        for kept in &unit.persist {
-            let kept = unit.directory.join(kept);
-            lines.push_str(&format!("BindPaths={}\n", kept.display()));
-        }
+        lines.push_str(&persist::mounts(unit));
     }
     lines
 }

@@ -20,7 +20,7 @@ pub mod unit_file;
 
 use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -118,6 +118,8 @@ pub struct UnitSettings {
     pub user: String,
     /// Control group of the processes; empty if none runs.
     pub cgroup: String,
+    /// Start of the main process.
+    pub started: SystemTime,
 }
 
 /// Connection to systemd. A broken one is replaced at the next request.
@@ -167,6 +169,8 @@ impl Systemd {
             root: self.get(&path, SERVICE, "RootDirectory").await?,
             user: self.get(&path, SERVICE, "User").await?,
             cgroup: self.get(&path, SERVICE, "ControlGroup").await?,
+            started: UNIX_EPOCH
+                + Duration::from_micros(self.get(&path, SERVICE, "ExecMainStartTimestamp").await?),
         })
     }
 

@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 /// The process has ended, for example.
 pub fn mounted_at(process: u32, directory: &Path) -> io::Result<Option<PathBuf>> {
     let mounts = std::fs::read_to_string(format!("/proc/{process}/mountinfo"))?;
-    Ok(source_of(&mounts, directory))
+    // systemd mounts at the place to which a link leads, such as Capistrano's `current`.
+    Ok(source_of(&mounts, directory)
+        .or_else(|| source_of(&mounts, &directory.canonicalize().ok()?)))
 }
 
 /// Whether systemd is still preparing a process for a unit. Until the process runs the unit's program, it may see other

@@ -12,6 +12,7 @@ use super::stop::Stop;
 use super::{UNITS, environment};
 use crate::config::UnitConfig;
 use crate::host::systemctl::quoted;
+use crate::service::directory::persist;
 use crate::store::write_atomically;
 
 /// Target that systemd reaches at boot, and whose units it starts for this.
@@ -27,6 +28,8 @@ pub struct Program<'a> {
     pub run: &'a Run,
     /// User that it runs as.
     pub user: &'a str,
+    /// Home directory, instead of the one that the system has for that user.
+    pub home: Option<PathBuf>,
     /// Directory of the daemon, which the service cannot see.
     pub data_dir: &'a Path,
     /// File with the release's environment variables.
@@ -108,8 +111,9 @@ pub(super) fn frame(
 /// Returns the lines that give a program its user, files and environment.
 pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
     let Program { tree, user, data_dir, variables, .. } = program;
-    let persist = unit.persist.iter().map(|kept| unit.directory.join(kept));
-    let persist: String = persist.map(|kept| format!("BindPaths={}\n", kept.display())).collect();
+    let persist = persist::mounts(unit);
+    let home = program.home.as_ref().map(|home| format!("Environment=HOME={}\n", home.display()));
+    let home = home.unwrap_or_default();
     format!(
         "User={user}\n\
          NoNewPrivileges=yes\n\
@@ -117,6 +121,7 @@ pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
          TemporaryFileSystem={data_dir}:ro\n\
          BindReadOnlyPaths={tree}:{directory}\n\
          {persist}\
+         {home}\
          EnvironmentFile={variables}\n\
          {environment}\
          LimitNOFILE=65536:524288\n",
@@ -238,6 +243,7 @@ mod tests {
             tree: Path::new("/var/lib/baton/releases/shop/ab/tree"),
             run: &Run { stop_timeout: Duration::from_millis(1500), ..run },
             user: "baton-web",
+            home: None,
             data_dir: Path::new("/var/lib/baton"),
             variables: Path::new("/var/lib/baton/run/web/variables"),
         };

@@ -1,4 +1,4 @@
-//! Builds of releases. If the `baton.toml` of a repository has a `[build]`, its command runs before the files become a release.
+//! Builds of releases. If the `baton.toml` of a repository, or of a directory with `--build`, has a `[build]`, its command runs before the files become a release.
 //!
 //! The files are then those of a stranger. Root reads them next, and must not follow a link out of them.
 //!

@@ -63,4 +63,6 @@ pub struct HeldPermit {
     pub prepares: bool,
     /// Whether the service is restarted even if it already runs `release`.
     pub restart: bool,
+    /// Whether the group returns to an earlier release.
+    pub goes_back: bool,
 }

@@ -8,7 +8,7 @@ use core::time::Duration;
 use crate::agent::balancer::{AgentLink, Traffic};
 use crate::agent::report::WAITS_FOR_CONNECTIONS;
 use crate::agent::service::Connections;
-use crate::artifact::service::{DRAIN_TIMEOUT, ServiceSpec};
+use crate::artifact::service::{DRAIN_TIMEOUT, OnTimeout, ServiceSpec};
 use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 
@@ -170,6 +170,13 @@ impl ServiceController {
         self.enter(ServiceState::Draining(drain));
         match drain.progress {
             Progress::AwaitsBalancers | Progress::AwaitsConnections(_) => {}
+            Progress::Ended { left_open: open @ 1.. } if self.keeps_connections(at) => {
+                let timeout = self.drain_timeout(&self.active, at);
+                self.give_up(at, format!(
+                    "not drained within {timeout:?}: {open} of its connections are still open, and the running release has \
+                     on_timeout = \"fail\". To end them, deploy a release with timeout = \"0s\" under [drain]"
+                ));
+            }
             Progress::Ended { left_open } => {
                 self.left_open = left_open;
                 self.stop();
@@ -180,6 +187,16 @@ impl ServiceController {
                 self.give_up(at, format!("not drained within {timeout:?}: {why}"));
             }
         }
+    }
+
+    /// Whether the running release would rather fail the rollout than end a connection. This never holds up the way back, nor the
+    /// replacement of a service that is not ready.
+    fn keeps_connections(&self, at: Context<'_>) -> bool {
+        let asks =
+            self.active.spec(at.library).is_some_and(|it| it.drain.on_timeout == OnTimeout::Fail);
+        asks && self.moving_under().is_some_and(|held| !held.goes_back)
+            && !self.drain_timeout(&self.active, at).is_zero()
+            && !self.active.process.is_failing()
     }
 
     /// Returns the drain of `instance` with its present progress.
@@ -195,8 +212,9 @@ impl ServiceController {
         // The delay describes the balancer, so a release that corrects it must not wait for the deployment after its own.
         let blind_wait = self.blind_wait(spec).max(balancer_delay(self.spec(at.library)));
         let is_unread_over = at.now >= drain.since.max(instance.told_at).after(blind_wait);
-        let is_counted =
-            self.assignment.has_port || spec.is_some_and(|it| it.drain.listen.is_some());
+        // The port of files is that of a web server, whose connections may be for other sites.
+        let has_port = self.assignment.has_port && !spec.is_some_and(|it| it.is_files);
+        let is_counted = has_port || spec.is_some_and(|it| it.drain.listen.is_some());
         let deadline = drain.since.after(blind_wait + timeout);
         let mut obstructed = |obstacle| {
             // Connections that were counted before the balancers reacted prove nothing, and later ones get the whole timeout.

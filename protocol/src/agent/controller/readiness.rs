@@ -43,6 +43,8 @@ impl ServiceController {
         if ready.is_some() {
             // Tell the balancers before judging their traffic: their earlier state proves nothing.
             self.tell_balancer(at.now, at.round, Balance::Up);
+        } else if self.active.is_told(&Balance::Up) && spec.is_some_and(|it| it.is_files) {
+            self.follow_readiness(at); // no drain has taken these files out of use
         }
         // Only now, so that a worker never keeps a ready service out of use.
         if let Some(failure) = ready.and(self.active.workers.failure()) {

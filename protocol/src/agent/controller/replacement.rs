@@ -33,13 +33,19 @@ impl ServiceController {
             self.enter(ServiceState::Steady);
         } else if running.is_some() && mutant::active(Mutant::DrainLeftOut) {
             self.stop();
-        } else if running.is_some() {
+        } else if running.is_some() && !self.switches_files(at) {
             self.enter(ServiceState::Draining(Drain::new(at.now)));
             self.tell_balancer(at.now, at.round, Balance::Drain);
             self.service(ServiceAction::WatchConnections(true));
         } else {
             self.record_and_start();
         }
+    }
+
+    /// Whether files replace files, which ends no request. With hooks, the server asks for a drain nevertheless.
+    fn switches_files(&self, at: Context<'_>) -> bool {
+        let specs = [self.active.spec(at.library), self.spec(at.library)];
+        specs.iter().all(|spec| spec.is_some_and(|it| it.is_files)) && !self.assignment.has_hooks
     }
 
     /// Whether the permit demands a restart that has not happened yet.

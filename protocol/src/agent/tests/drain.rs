@@ -4,9 +4,11 @@ use super::holder::{Holder, PERMIT};
 use super::web;
 use crate::agent::Input;
 use crate::agent::balancer::{AgentLink, Traffic, TrafficUpdate};
-use crate::agent::controller::ServiceAction;
+use crate::agent::controller::{Balance, ServiceAction};
+use crate::agent::service::ServiceEvent;
 use crate::artifact::service::parse;
 use crate::id::{Round, Term};
+use crate::slot::Slot;
 
 const STREAMS: Traffic = Traffic::Nowhere { sessions: 6 };
 
@@ -123,4 +125,33 @@ fn the_open_probes_of_a_service_that_hangs_do_not_fail_its_drain() {
 #[test]
 fn a_timeout_of_zero_waits_for_no_connection() {
     assert!(stops(&draining(false, "timeout = '0s'")));
+}
+
+#[test]
+fn a_release_can_keep_its_connections_except_on_the_way_back() {
+    for goes_back in [false, true] {
+        let mut holder = draining(true, "on_timeout = 'fail'");
+        holder.assignment.held.as_mut().unwrap().goes_back = goes_back;
+        holder.told();
+        sees(&mut holder, STREAMS, 32);
+        assert_eq!((stops(&holder), holder.failed()), (goes_back, !goes_back));
+    }
+}
+
+#[test]
+fn files_are_switched_without_a_drain_and_leave_the_balancer_at_their_first_failed_probe() {
+    let mut holder = Holder::of(None, parse("[files]").unwrap().spec.as_ref());
+    holder.told();
+    holder.runs(Some(Holder::old()));
+    holder.granted();
+    holder.echoed();
+    holder.confirmed(0);
+    holder.confirmed(1);
+    let release = Holder::new_release();
+    assert!(holder.actions.contains(&ServiceAction::Start { release }));
+    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
+    assert!(!holder.drains() && !stops(&holder));
+    holder.probe_failed();
+    let is_down = |it: &ServiceAction| matches!(it, ServiceAction::Balance(Balance::Down { .. }));
+    assert!(holder.actions.iter().any(is_down), "{:?}", holder.actions);
 }

@@ -64,6 +64,7 @@ pub(super) fn leased(phase: PermitPhase) -> HeldPermit {
         failed: false,
         may_start: true,
         restart: false,
+        goes_back: false,
         prepares: false,
     }
 }

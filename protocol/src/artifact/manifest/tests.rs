@@ -40,16 +40,19 @@ fn sample() -> Manifest {
             interval: Duration::from_secs(1),
             timeout: Duration::from_secs(2),
             deadline: Duration::from_secs(60),
+            question: Default::default(),
         },
         drain: Drain {
             listen: Some("127.0.0.1:${port}".into()),
             timeout: Duration::from_secs(30),
             balancer_delay: Duration::from_millis(2500),
+            on_timeout: Default::default(),
         },
         tasks: Vec::new(),
         assets: Vec::new(),
         workers: [].into(),
         container: None,
+        is_files: false,
     };
     let entries = vec![
         dir("bin"),

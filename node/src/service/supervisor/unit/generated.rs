@@ -115,7 +115,8 @@ impl UnitSupervisor {
             title,
             tree: &launch.tree,
             run,
-            user: &self.user(),
+            user: &self.launcher.user().unwrap_or_default(),
+            home: self.launcher.home(),
             data_dir: &self.data_dir,
             variables,
         };

@@ -11,9 +11,7 @@ mod task;
 mod workers;
 
 use std::collections::BTreeSet;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use baton_protocol::agent::service::WorkerState;
@@ -28,6 +26,7 @@ use crate::config::{UnitConfig, UnitOrigin};
 use crate::host::user;
 use crate::service::adopted::OwnFiles;
 use crate::service::container::release_of_client;
+use crate::service::directory::persist;
 use crate::service::kind::{self, Sight};
 use crate::service::launch::{Audience, Launch, Launcher};
 use crate::service::settings::{SETTINGS_FILE, SettingsFiles};
@@ -240,30 +239,6 @@ impl UnitSupervisor {
         Ok(())
     }
 
-    /// Returns the user that a service of a generated unit runs as.
-    fn user(&self) -> String {
-        match &self.unit.origin {
-            UnitOrigin::Generated { user: Some(user) } => user.clone(),
-            _ => user::of_group(self.launcher.group.as_str()),
-        }
-    }
-
-    /// Makes sure that the service's user exists, and returns its name.
-    async fn prepare_user(&mut self) -> Result<String, String> {
-        match &self.unit.origin {
-            UnitOrigin::Adopted => {
-                let settings = self.systemd.settings(&self.unit.name).await;
-                settings.map(|settings| settings.user).map_err(|it| it.to_string())
-            }
-            UnitOrigin::Generated { user: Some(user) } => Ok(user.clone()),
-            UnitOrigin::Generated { user: None } => {
-                let user = self.user();
-                user::ensure(&user).map_err(|error| format!("the user {user}: {error}"))?;
-                Ok(user)
-            }
-        }
-    }
-
     /// Makes a release usable for the unit.
     async fn prepare(&mut self, start: &Start) -> Result<(), String> {
         let own = OwnFiles::load(&self.dir);
@@ -285,21 +260,21 @@ impl UnitSupervisor {
         if launch.container.is_some() {
             return launch.load_image().await;
         }
-        let (release, tree) = (launch.release, &launch.tree);
-        let user = self.prepare_user().await?;
-        for kept in &self.unit.persist {
-            let on_server = self.unit.directory.join(kept);
-            if !self.has_drop_in() {
-                make_directory(&on_server, &user)?;
+        let own_user = match self.has_drop_in() {
+            true => Some(
+                self.systemd.settings(&self.unit.name).await.map_err(|it| it.to_string())?.user,
+            ),
+            false => None,
+        };
+        let (launcher, launch) = (self.launcher.clone(), launch.clone());
+        let prepared = tokio::task::spawn_blocking(move || {
+            match own_user {
+                Some(user) => launcher.give_to(&launch, &user)?,
+                None => launcher.provide(&launch)?,
             }
-            make_place(&on_server, &tree.join(kept))?;
-        }
-        if !user.is_empty() && user != "root" {
-            let store = Arc::clone(&self.launcher.store);
-            let owned = tokio::task::spawn_blocking(move || store.give_to(release, &user)).await;
-            owned.map_err(|it| it.to_string())?.map_err(|it| it.to_string())?;
-        }
-        Ok(())
+            persist::make_places(&launcher.directory(), &launch.tree)
+        });
+        prepared.await.map_err(|it| it.to_string())?
     }
 }
 
@@ -406,44 +381,6 @@ impl Supervisor for UnitSupervisor {
                 Err(error) => {
                     tracing::warn!(group = %self.launcher.group, error, "what runs is not known")
                 }
-            }
-        }
-    }
-}
-
-/// Makes a directory of the server in which the service keeps data, unless the path exists. A name with a dot is that of a
-/// file, which only the administrator can write.
-fn make_directory(path: &Path, user: &str) -> Result<(), String> {
-    let is_file = path.file_name().is_some_and(|name| name.to_string_lossy().contains('.'));
-    if path.exists() || is_file {
-        return Ok(());
-    }
-    let fails = |error: io::Error| format!("{}: {error}", path.display());
-    std::fs::create_dir_all(path).map_err(fails)?;
-    let owner = user::id(user).map_err(fails)?;
-    std::os::unix::fs::chown(path, Some(owner), None).map_err(fails)
-}
-
-/// Makes the place in a release at which a file or directory of the server appears.
-fn make_place(kept: &Path, place: &Path) -> Result<(), String> {
-    let fails = |error: io::Error| format!("{}: {error}", place.display());
-    let is_directory = match kept.metadata() {
-        Ok(kept) => kept.is_dir(),
-        Err(error) => {
-            return Err(format!("{}, which `persist` in node.toml names: {error}", kept.display()));
-        }
-    };
-    match place.symlink_metadata() {
-        Ok(found) if found.is_dir() == is_directory && !found.is_symlink() => Ok(()),
-        Ok(_) => Err(format!(
-            "the release has another kind of file at {}, which `persist` in node.toml names",
-            place.display()
-        )),
-        Err(_) => {
-            std::fs::create_dir_all(place.parent().unwrap_or(place)).map_err(fails)?;
-            match is_directory {
-                true => std::fs::create_dir(place).map_err(fails),
-                false => std::fs::File::create(place).map(drop).map_err(fails),
             }
         }
     }

@@ -65,6 +65,7 @@ impl UnitSupervisor {
     async fn prepare_task(&mut self, task: &TaskLaunch, name: &str) -> Result<(), String> {
         let TaskLaunch { launch, spec, .. } = task;
         let run = Run { command: spec.command.clone(), ..launch.spec.run.clone() };
+        self.launcher.admit(launch)?;
         self.prepare_files(launch).await?;
         let (settings, command) = if let Some(service) = &launch.container {
             self.task_in_container(name, launch, service, &run)?
@@ -148,7 +149,8 @@ impl UnitSupervisor {
             title: String::new(),
             tree: &launch.tree,
             run: &launch.spec.run,
-            user: &self.user(),
+            user: &self.launcher.user().unwrap_or_default(),
+            home: self.launcher.home(),
             data_dir: &self.data_dir,
             variables: &variables,
         };

@@ -1,19 +1,17 @@
 //! Probe of a service: one request, and the reason if it fails.
+//!
+//! * `http`: the request; `tls`: its handshake; `page`: the words of an error page
+
+mod http;
+mod page;
+mod tls;
 
 use std::ffi::OsString;
-use std::num::NonZeroU16;
 use std::path::Path;
-use std::time::Duration;
 
-use baton_protocol::artifact::service::{Probe, http_port};
-use http_body_util::{BodyExt, Empty};
-use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1;
-use hyper::{Request, Response, Uri};
-use hyper_util::rt::TokioIo;
+use baton_protocol::artifact::service::{Probe, Readiness};
 use tokio::net::TcpStream;
 use tokio::process::Command;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::command;
@@ -21,86 +19,32 @@ use super::secrets::Secrets;
 use crate::host::program;
 use crate::host::user::ProcessUser;
 
-/// Bytes of a body in which its first line is looked for.
-const BODY_BYTES_MAX: usize = 4 * 1024;
-
-/// Probes a service once. `tree` is the release's directory. A command runs there as `user`, or else as the daemon's user.
-/// A failure quotes none of the `secrets`.
+/// Probes a service once. `tree` is the release's directory. A command runs there as `user`, or else as the daemon's user, and
+/// a unix socket must be one of that user. A failure quotes none of the `secrets`.
 ///
 /// # Errors
-/// Description of the failure, for people: `connection refused`, `status 503: <first line of the body>`, `exit
+/// Description of the failure, for people: `connection refused`, `status 503: <text of the page>`, `exit
 /// code 1: <last line of output>`, `no answer in 2s`.
 pub async fn probe(
-    probe: &Probe,
+    ready: &Readiness,
     tree: &Path,
     user: Option<ProcessUser>,
-    within: Duration,
     secrets: &Secrets,
 ) -> Result<(), String> {
     let asked = async {
-        match probe {
-            Probe::Http(address) => http(address, secrets).await,
+        match &ready.probe {
+            Probe::Http(address) => http::ask(address, &ready.question, user, secrets).await,
             Probe::Tcp(address) => connect(address).await.map(drop),
             Probe::Command(command) => run(command, tree, user, secrets).await,
+            Probe::Nothing(()) => Ok(()),
         }
     };
+    let within = ready.timeout;
     timeout(within, asked).await.unwrap_or_else(|_| Err(format!("no answer in {within:?}")))
 }
 
 async fn connect(address: &str) -> Result<TcpStream, String> {
     TcpStream::connect(address).await.map_err(|error| said(&error))
-}
-
-async fn http(address: &str, secrets: &Secrets) -> Result<(), String> {
-    let uri: Uri = address.parse().map_err(|error| format!("{address}: {error}"))?;
-    if uri.scheme_str() != Some("http") {
-        return Err(format!("{address}: only http:// is probed"));
-    }
-    let authority = uri.authority().ok_or_else(|| format!("{address}: no host"))?;
-    // Another program may answer at port 80, so only an address that names no port at all goes there.
-    let port = http_port(address).unwrap_or("80");
-    port.parse::<NonZeroU16>().map_err(|_| {
-        format!("{address}: the port \"{port}\" is not a number from 1 to 65535: check ready.http and the variable port")
-    })?;
-    let stream = connect(&format!("{}:{port}", authority.host())).await?;
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(|error| in_full(&error))?;
-    let driver = AbortOnDrop(tokio::spawn(connection));
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let request = Request::get(path)
-        .header("host", authority.as_str())
-        .header("user-agent", "baton")
-        .header("connection", "close")
-        .body(Empty::<Bytes>::new())
-        .map_err(|error| format!("{address}: {error}"))?;
-    let response = sender.send_request(request).await.map_err(|error| {
-        // An engine accepts connections to a published port, even if nothing in the container listens there.
-        format!("{address} closes the connection without an answer; does the service listen on another port? ({})", in_full(&error))
-    })?;
-    let verdict = judge(response, secrets).await;
-    drop(driver);
-    verdict
-}
-
-async fn judge(response: Response<Incoming>, secrets: &Secrets) -> Result<(), String> {
-    let status = response.status();
-    if status.is_success() {
-        return Ok(());
-    }
-    let body = secrets.hide(&beginning(response.into_body()).await);
-    match body.lines().map(str::trim).find(|line| !line.is_empty()) {
-        Some(line) => Err(format!("status {}: {}", status.as_u16(), command::shortened(line))),
-        None => Err(format!("status {}", status.as_u16())),
-    }
-}
-
-async fn beginning(mut body: Incoming) -> String {
-    let mut bytes = Vec::new();
-    while bytes.len() < BODY_BYTES_MAX {
-        let Some(Ok(frame)) = body.frame().await else { break };
-        bytes.extend(frame.data_ref().into_iter().flatten());
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 async fn run(
@@ -128,26 +72,10 @@ fn said(error: &std::io::Error) -> String {
     }
 }
 
-/// Returns hyper's error with its source, which gives the cause.
-fn in_full(error: &hyper::Error) -> String {
-    match std::error::Error::source(error) {
-        Some(source) => format!("{error}: {source}"),
-        None => error.to_string(),
-    }
-}
-
-struct AbortOnDrop<T>(JoinHandle<T>);
-
-impl<T> Drop for AbortOnDrop<T> {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::time::Instant;
+    use std::time::{Duration, Instant};
 
     use rustix::process::{Pid, Signal};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -157,8 +85,13 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
+    async fn probe(what: &Probe, tree: &Path, timeout: Duration) -> Result<(), String> {
+        let ready = Readiness { timeout, ..Readiness::by(what.clone()) };
+        super::probe(&ready, tree, None, &Secrets::default()).await
+    }
+
     async fn asked(question: Probe) -> Result<(), String> {
-        probe(&question, Path::new("/"), None, 5 * SECOND, &Secrets::default()).await
+        probe(&question, Path::new("/"), 5 * SECOND).await
     }
 
     /// Answers each connection with `answer`, whatever the request. Returns the address.
@@ -188,10 +121,36 @@ mod tests {
         let ill = "HTTP/1.1 503 Ill\r\ncontent-length: 20\r\n\r\n\nno database\ntry late";
         assert_eq!(asked_http(ill).await, Err("status 503: no database".into()));
         let moved = "HTTP/1.1 302 Found\r\ncontent-length: 0\r\nlocation: /\r\n\r\n";
-        assert_eq!(asked_http(moved).await, Err("status 302".into()));
+        assert!(asked_http(moved).await.unwrap_err().starts_with("status 302, to /. Ask for"));
         assert!(asked_http("hello\r\n").await.unwrap_err().contains("invalid HTTP"));
-        let https = Probe::Http("https://127.0.0.1/".into());
-        assert!(asked(https).await.unwrap_err().contains("only http://"));
+    }
+
+    #[tokio::test]
+    async fn a_unix_socket_is_asked_with_the_headers_if_its_listener_is_the_service() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("web.sock");
+        let listener = tokio::net::UnixListener::bind(&path).unwrap();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut question = [0; 1024];
+                let count = stream.read(&mut question).await.unwrap();
+                let question = String::from_utf8_lossy(&question[..count]);
+                let hosts = Vec::from_iter(question.lines().filter(|it| it.starts_with("host:")));
+                let status = if hosts == ["host: shop.example"] { 401 } else { 400 };
+                let _ = stream.write_all(format!("HTTP/1.1 {status} \r\n\r\n").as_bytes()).await;
+            }
+        });
+        let mut ready = Readiness::by(Probe::Http("http://localhost/".to_owned()));
+        ready.question.socket = Some(path.display().to_string());
+        ready.question.statuses = vec![401];
+        let ask = async |ready: &Readiness, user| {
+            super::probe(ready, Path::new("/"), user, &Secrets::default()).await
+        };
+        assert_eq!(ask(&ready, None).await, Err("status 400".to_owned()));
+        ready.question.headers.insert("host".to_owned(), "shop.example".to_owned());
+        assert_eq!(ask(&ready, None).await, Ok(()));
+        let refused = ask(&ready, Some(ProcessUser::named("nobody").unwrap())).await.unwrap_err();
+        assert!(refused.contains("another user than the service's"), "{refused}");
     }
 
     #[tokio::test]
@@ -218,8 +177,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}/", listener.local_addr().unwrap());
         let within = Duration::from_millis(100);
-        let answer =
-            probe(&Probe::Http(address), Path::new("/"), None, within, &Secrets::default()).await;
+        let answer = probe(&Probe::Http(address), Path::new("/"), within).await;
         assert_eq!(answer, Err("no answer in 100ms".into()));
     }
 
@@ -231,9 +189,7 @@ mod tests {
     async fn a_command_runs_in_the_tree_and_its_last_line_is_told() {
         let tree = tempfile::tempdir().unwrap();
         fs::write(tree.path().join("check"), "").unwrap();
-        let there =
-            probe(&shell("test -f check"), tree.path(), None, 5 * SECOND, &Secrets::default())
-                .await;
+        let there = probe(&shell("test -f check"), tree.path(), 5 * SECOND).await;
         assert_eq!(there, Ok(()));
         let failed = asked(shell("seq 1 100000; echo 'queue is full' >&2; exit 3")).await;
         assert_eq!(failed, Err("exit code 3: queue is full".into()));
@@ -246,7 +202,7 @@ mod tests {
         let tree = tempfile::tempdir().unwrap();
         let script = shell("sleep 60 & echo $! >pid; wait");
         let begun = Instant::now();
-        let answer = probe(&script, tree.path(), None, SECOND / 2, &Secrets::default()).await;
+        let answer = probe(&script, tree.path(), SECOND / 2).await;
         assert_eq!(answer, Err("no answer in 500ms".into()));
         assert!(begun.elapsed() < 5 * SECOND);
         let pid = fs::read_to_string(tree.path().join("pid")).unwrap();

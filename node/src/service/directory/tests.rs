@@ -1,0 +1,168 @@
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+
+use baton_protocol::artifact::chunker::Params;
+use baton_protocol::artifact::manifest::Manifest;
+use tempfile::TempDir;
+
+use super::*;
+
+struct Server {
+    root: TempDir,
+    directory: Directory,
+}
+
+impl Server {
+    /// Creates a server whose directory has an old site, with uploads.
+    fn new() -> Self {
+        let root = tempfile::tempdir().unwrap();
+        let directory = Directory::new(&root.path().join("shop"), &["public/uploads".into()]);
+        let server = Self { root, directory };
+        server.write("shop/index", "v0");
+        server.write("shop/public/uploads/cat", "cat");
+        server
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        let path = self.root.path().join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    fn read(&self, path: &str) -> Option<String> {
+        fs::read_to_string(self.root.path().join(path)).ok()
+    }
+
+    fn time(&self, path: &str) -> i64 {
+        self.root.path().join(path).metadata().unwrap().mtime()
+    }
+
+    fn show(&self, number: u8, linking: Linking) {
+        let (version, release) = (format!("v{number}"), ReleaseId([number; 32]));
+        let tree = self.root.path().join(&version);
+        if !tree.exists() {
+            for file in ["index", "public/app.css", &format!("only-{version}"), "baton.toml"] {
+                self.write(&format!("{version}/{file}"), &version);
+            }
+            self.write(&format!("{version}/logo"), "logo");
+        }
+        self.directory.show(release, &tree, linking).unwrap();
+        assert_eq!(self.directory.shown(), Some(release));
+        for file in ["shop/index", "shop/public/app.css"] {
+            assert_eq!(self.read(file).as_ref(), Some(&version), "{file} by {linking:?}");
+        }
+        assert_eq!(self.read("shop/public/uploads/cat").unwrap(), "cat");
+        assert_eq!(self.read("shop/baton.toml"), None);
+    }
+}
+
+#[test]
+fn a_changed_file_is_newer_on_every_way_and_others_keep_their_time() {
+    for linking in [Linking::Whole, Linking::Entries] {
+        let server = Server::new();
+        let own = server.time("shop/index");
+        server.show(1, linking);
+        let (logo, mut last) = (server.time("shop/logo"), server.time("shop/index"));
+        assert!(last > own);
+        for number in [2, 1, 3, 2, 1, 2] {
+            server.show(number, linking);
+            assert!(
+                server.time("shop/index") > std::mem::replace(&mut last, server.time("shop/index"))
+            );
+            assert_eq!(server.time("shop/logo"), logo);
+        }
+        assert!(server.root.path().join("shop/only-v1").symlink_metadata().is_err());
+        assert_eq!(
+            numbered(&Anchor::own(&server.directory.views).unwrap()).unwrap().len(),
+            VIEWS_KEPT
+        );
+    }
+}
+
+#[test]
+fn nothing_that_was_in_the_directory_is_lost_when_the_kind_of_release_changes() {
+    let server = Server::new();
+    server.show(1, Linking::Whole);
+    server.write("shop/public/uploads/dog", "dog");
+    server.directory.give_back().unwrap();
+    assert_eq!(server.read("shop/index").unwrap(), "v0");
+    server.show(2, Linking::Entries);
+    assert_eq!(server.read(".shop.baton/before-2/index").unwrap(), "v0");
+    server.show(3, Linking::Whole);
+    assert_eq!(server.read("shop/public/uploads/dog").unwrap(), "dog");
+}
+
+#[test]
+fn the_mode_of_the_directory_limits_who_reads_the_release() {
+    let server = Server::new();
+    let shop = server.root.path().join("shop");
+    fs::set_permissions(&shop, fs::Permissions::from_mode(0o770)).unwrap();
+    server.show(1, Linking::Whole);
+    server.show(2, Linking::Whole);
+    assert_eq!(shop.metadata().unwrap().mode() & 0o777, 0o750);
+}
+
+#[test]
+fn the_link_of_another_tool_is_taken_over_and_its_files_stay() {
+    let server = Server::new();
+    fs::rename(server.root.path().join("shop"), server.root.path().join("release-7")).unwrap();
+    symlink("release-7", server.root.path().join("shop")).unwrap();
+    server.show(1, Linking::Whole);
+    assert_eq!(server.read("release-7/index").unwrap(), "v0");
+}
+
+#[test]
+fn a_deleted_link_and_an_interrupted_switch_are_mended_and_a_replaced_link_is_refused() {
+    let server = Server::new();
+    let (shop, views) = (server.root.path().join("shop"), &server.directory.views);
+    server.write(".shop.baton/new/half", "");
+    fs::set_permissions(views, fs::Permissions::from_mode(0o755)).unwrap();
+    symlink(views.join(CURRENT), views.join(OWN)).unwrap();
+    server.show(1, Linking::Whole);
+    fs::remove_file(&shop).unwrap();
+    server.show(1, Linking::Whole);
+    fs::remove_file(&shop).unwrap();
+    server.write("shop/index", "by hand");
+    let tree = server.root.path().join("v1");
+    let refusal = server.directory.show(ReleaseId([1; 32]), &tree, Linking::Whole).unwrap_err();
+    assert!(refusal.to_string().contains("move one of the two away"), "{refusal}");
+}
+
+#[test]
+fn a_link_in_the_place_of_the_views_is_not_followed() {
+    let server = Server::new();
+    server.write("elsewhere/new/precious", "");
+    symlink("elsewhere", &server.directory.views).unwrap();
+    let tree = server.root.path().join("shop");
+    assert!(server.directory.show(ReleaseId([1; 32]), &tree, Linking::Whole).is_err());
+    assert!(server.read("elsewhere/new/precious").is_some());
+}
+
+#[test]
+fn a_path_that_has_left_persist_stays_while_its_release_is_in_service() {
+    let server = Server::new();
+    server.show(1, Linking::Entries);
+    for persist in [vec![], vec!["public/uploads/new".into()]] {
+        Directory::new(&server.directory.path, &persist).link(Linking::Entries).unwrap();
+        assert_eq!(server.read("shop/public/uploads/cat").unwrap(), "cat");
+    }
+}
+
+#[test]
+fn a_new_path_of_persist_takes_no_file_from_the_release_in_service() {
+    let mut server = Server::new();
+    server.write("v1/docs/manual", "manual");
+    server.write("v1/index", "v1");
+    let (release, tree) = (ReleaseId([1; 32]), server.root.path().join("v1"));
+    let empty = Manifest::new(Params::SMALL, None, Vec::new()).unwrap();
+    for linking in [Linking::Entries, Linking::Whole] {
+        server.directory.show(release, &tree, linking).unwrap();
+        server.directory.persist.push(format!("docs/{linking:?}").into());
+        persist::provide(&server.directory, &tree, &empty, None).unwrap();
+        assert_eq!(server.read("shop/docs/manual").unwrap(), "manual");
+    }
+    // Without the link, the server's own files are still found, and no second directory is made.
+    fs::remove_file(&server.directory.path).unwrap();
+    persist::provide(&server.directory, &tree, &empty, None).unwrap();
+    server.directory.show(release, &tree, Linking::Whole).unwrap();
+    assert_eq!(server.read("shop/public/uploads/cat").unwrap(), "cat");
+}

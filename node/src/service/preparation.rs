@@ -1,0 +1,205 @@
+//! Preparation of a server for a release: its user, the paths of `persist`, and the group's directory.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{PermissionsExt as _, lchown};
+use std::path::{Path, PathBuf};
+
+use baton_protocol::id::GroupName;
+use baton_protocol::slot::Slot;
+
+use super::directory::{Directory, Linking, persist};
+use super::kind::Start;
+use super::launch::{Launch, Launcher, slot_link};
+use crate::config::{GroupConfig, UnitOrigin};
+use crate::host::user::{self, Owner};
+
+/// Directory of the home directories that baton gives to users. npm, Bundler and many libraries write there.
+const HOMES: &str = "/var/lib/baton-home";
+
+/// Other groups of this server that use the same files.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sharing {
+    /// Group whose directory a release of this one would cover: it is the same, or below it.
+    covered: Option<GroupName>,
+    /// Groups whose releases would cover the directory of this one.
+    covering: Vec<(GroupName, Directory)>,
+    /// Groups whose `persist` has a path in common with this one, each with that path.
+    persist: Vec<(GroupName, PathBuf)>,
+}
+
+impl Sharing {
+    /// Compares the settings of a group with those of the `others`.
+    pub(crate) fn of<'a>(
+        own: &GroupConfig,
+        others: impl Iterator<Item = (&'a GroupName, &'a GroupConfig)>,
+    ) -> Self {
+        let paths = |it: &GroupConfig| {
+            Vec::from_iter(it.unit.persist.iter().map(|kept| it.unit.directory.join(kept)))
+        };
+        let mut sharing = Self::default();
+        for (name, other) in others {
+            if covers(own, other) {
+                sharing.covered = Some(name.clone());
+            }
+            if covers(other, own) {
+                let directory = Directory::new(&other.unit.directory, &other.unit.persist);
+                sharing.covering.push((name.clone(), directory));
+            }
+            let overlaps = |path: &Path| {
+                paths(other).iter().any(|it| it.starts_with(path) || path.starts_with(it))
+            };
+            let common = paths(own).into_iter().find(|path| overlaps(path));
+            sharing.persist.extend(common.map(|path| (name.clone(), path)));
+        }
+        sharing
+    }
+}
+
+/// Returns whether the directory of `inner` is among the files of the releases of `outer`.
+fn covers(outer: &GroupConfig, inner: &GroupConfig) -> bool {
+    let below = inner.unit.directory.strip_prefix(&outer.unit.directory);
+    below.is_ok_and(|below| !outer.unit.persist.iter().any(|kept| below.starts_with(kept)))
+}
+
+impl Launcher {
+    pub(crate) fn directory(&self) -> Directory {
+        Directory::new(&self.config.unit.directory, &self.config.unit.persist)
+    }
+
+    /// Returns the user of the units that baton writes; `None` if it writes none.
+    pub(crate) fn user(&self) -> Option<String> {
+        (self.kind.start() == Start::WrittenUnit).then(|| match &self.config.unit.origin {
+            UnitOrigin::Generated { user: Some(user) } => user.clone(),
+            _ => user::of_group(self.group.as_str()),
+        })
+    }
+
+    /// Returns the home directory that baton gives to that user. Its own users have none, and `www-data` does not own its one.
+    pub(crate) fn home(&self) -> Option<PathBuf> {
+        self.user().filter(|user| !user::owns_home(user)).map(|user| Path::new(HOMES).join(user))
+    }
+
+    fn has_directory(&self) -> bool {
+        self.config.unit.directory != self.store.current_link(self.group.as_str())
+    }
+
+    pub(crate) fn has_run(&self, group: &GroupName) -> bool {
+        let of_slots = Slot::BOTH.map(|slot| slot_link(&slot.of(group)));
+        of_slots
+            .iter()
+            .chain([&group.to_string()])
+            .any(|link| self.store.current_link(link).exists())
+    }
+
+    /// Refuses a release that does not fit the settings of this server. Must be called before the group's link points at it.
+    ///
+    /// A group that begins with this release gets a directory that shows its releases. One that has run here before keeps its
+    /// directory as it is, also if it shares that with another group.
+    pub(crate) fn admit(&self, launch: &Launch) -> Result<(), String> {
+        self.check_kind(launch)?;
+        if self.has_run(&self.group) || self.kind.start() == Start::DropIn {
+            return Ok(());
+        }
+        if let Some((other, path)) = self.sharing.persist.iter().find(|(it, _)| self.has_run(it)) {
+            return Err(format!(
+                "{} is in `persist` of the group {other}, too. Give each group a directory of its own in node.toml. To share the \
+                 path on purpose, make it a link in one of them",
+                path.display()
+            ));
+        }
+        let mut covering = self.sharing.covering.iter();
+        if let Some((other, _)) = covering.find(|(other, it)| self.has_run(other) && it.has_views())
+        {
+            return Err(format!(
+                "{} is among the files of the group {other}. Give each group a directory of its own in node.toml",
+                self.config.unit.directory.display()
+            ));
+        }
+        let can_show = self.kind.start() == Start::WrittenUnit && launch.container.is_none();
+        if can_show && self.has_directory() && self.sharing.covered.is_none() {
+            self.directory().claim().map_err(self.directory().failed())?;
+        }
+        Ok(())
+    }
+
+    fn check_kind(&self, launch: &Launch) -> Result<(), String> {
+        let (group, config) = (&self.group, &self.config);
+        if !launch.spec.is_files {
+            return match self.kind.start() {
+                Start::Shim if !config.unit.persist.is_empty() => {
+                    Err("`persist` for a process needs a daemon that systemd has started: systemctl start baton".to_owned())
+                }
+                _ => Ok(()),
+            };
+        }
+        let directory = self.directory();
+        let lacks_kept =
+            config.unit.persist.iter().any(|kept| !directory.own().join(kept).exists());
+        let remedy = match (&config.unit.origin, &self.sharing.covered) {
+            (UnitOrigin::Adopted, _) => format!("names a unit. End that first: baton unadopt -g {group}"),
+            _ if !self.has_directory() => "needs the directory that the web server reads, such as directory = \"/var/www/shop\"".to_owned(),
+            _ if config.second.is_some() => "has a second_port, which files do not need: remove it".to_owned(),
+            (_, Some(other)) if !directory.is_link() => format!("has a directory that holds that of {other}: choose another one"),
+            (UnitOrigin::Generated { user: None }, _) if lacks_kept && self.user().is_some() => {
+                "needs the user who writes the paths of `persist`, such as user = \"www-data\"".to_owned()
+            }
+            _ => return Ok(()),
+        };
+        Err(format!(
+            "the release has [files], and [groups.{group}] in this server's node.toml {remedy}"
+        ))
+    }
+
+    /// Makes the user with its home, and the paths of `persist` that the server lacks. An adopted unit has both already. Blocks.
+    pub(crate) fn provide(&self, launch: &Launch) -> Result<(), String> {
+        let user = self.user();
+        let failed = |error| format!("the user {}: {error}", user.as_deref().unwrap_or_default());
+        if let (Some(user), UnitOrigin::Generated { user: None }) =
+            (&user, &self.config.unit.origin)
+        {
+            user::ensure(user).map_err(failed)?;
+        }
+        let owner = user.as_deref().map(Owner::named).transpose().map_err(failed)?;
+        let manifest = self.store.manifest(launch.release).map_err(|it| it.to_string())?;
+        persist::provide(&self.directory(), &launch.tree, &manifest, owner)?;
+        if let Some((home, owner)) = self.home().zip(owner) {
+            make_home(&home, owner).map_err(|error| format!("{}: {error}", home.display()))?;
+        }
+        user.map_or(Ok(()), |user| self.give_to(launch, &user))
+    }
+
+    /// Gives the files of a release that not everybody may read to the service's user. Blocks.
+    pub(crate) fn give_to(&self, launch: &Launch, user: &str) -> Result<(), String> {
+        match user {
+            "" | "root" => Ok(()),
+            user => self.store.give_to(launch.release, user).map_err(|it| it.to_string()),
+        }
+    }
+
+    /// Returns the work that shows a release at the group's directory, if that shows releases. Without `anew`, a view of the same
+    /// release stays, and the work only completes what a crash may have interrupted.
+    pub(crate) fn showing(
+        &self,
+        launch: &Launch,
+        anew: bool,
+    ) -> Option<impl FnOnce() -> Result<(), String> + Send + use<>> {
+        let (directory, release, tree) = (self.directory(), launch.release, launch.tree.clone());
+        let linking = if launch.spec.is_files { Linking::Whole } else { Linking::Entries };
+        let is_ours = self.kind.start() != Start::DropIn && launch.container.is_none();
+        (is_ours && directory.has_views()).then_some(move || {
+            let shown = match anew || directory.shown() != Some(release) {
+                true => directory.show(release, &tree, linking),
+                false => directory.link(linking),
+            };
+            shown.map_err(directory.failed())
+        })
+    }
+}
+
+fn make_home(home: &Path, owner: Owner) -> io::Result<()> {
+    fs::create_dir_all(home)?;
+    fs::set_permissions(HOMES, Permissions::from_mode(0o755))?;
+    fs::set_permissions(home, Permissions::from_mode(0o700))?;
+    lchown(home, Some(owner.user), Some(owner.group))
+}

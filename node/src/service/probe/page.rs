@@ -1,0 +1,56 @@
+//! Words of an error page, for a message of one line.
+
+/// Elements whose content no reader sees.
+const UNSEEN: [&str; 2] = ["style", "script"];
+
+/// Escapes that error pages use. `&amp;` comes last, so that nothing is replaced twice.
+const ESCAPES: [(&str, &str); 8] = [
+    ("&lt;", "<"),
+    ("&gt;", ">"),
+    ("&quot;", "\""),
+    ("&#39;", "'"),
+    ("&#039;", "'"),
+    ("&#x27;", "'"),
+    ("&nbsp;", " "),
+    ("&amp;", "&"),
+];
+
+/// Returns the text of a page without its HTML, or the first line of any other answer. The page may be cut short.
+pub(super) fn text(page: &str) -> String {
+    if !page.trim_start().starts_with('<') {
+        return page
+            .lines()
+            .map(str::trim)
+            .find(|it| !it.is_empty())
+            .unwrap_or_default()
+            .to_owned();
+    }
+    let (mut parts, mut unseen): (Vec<String>, _) = (Vec::new(), None);
+    for (tag, after) in page.split('<').filter_map(|part| part.split_once('>')) {
+        let name = tag.split_whitespace().next().unwrap_or_default().to_ascii_lowercase();
+        unseen = match unseen {
+            Some(open) if name.strip_prefix('/') != Some(open) => Some(open),
+            _ => UNSEEN.into_iter().find(|it| *it == name),
+        };
+        let part = after.split_whitespace().collect::<Vec<_>>().join(" ");
+        // The heading usually repeats the title.
+        if unseen.is_none() && !part.is_empty() && parts.last() != Some(&part) {
+            parts.push(part);
+        }
+    }
+    ESCAPES.iter().fold(parts.join(" "), |text, (escape, sign)| text.replace(escape, sign))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_is_reduced_to_its_words() {
+        let page = "<!doctype html><html><head><title>HTTP Status 500</title><style type=\"text/css\">a > b {color: red}\
+            </style><SCRIPT>if (a<b && c>d) go()</SCRIPT></head><body><h1>HTTP Status 500</h1>\n<p><b>Message</b>  no\n \
+            &quot;shop&quot; &amp;lt;</p><a hre";
+        assert_eq!(text(page), "HTTP Status 500 Message no \"shop\" &lt;");
+        assert_eq!(text("\n1 < 2\nmore"), "1 < 2");
+    }
+}
