@@ -20,10 +20,22 @@ impl Client {
     /// Starts to request the page `/` of any web service. Half of the requests have a new connection, and every
     /// fifth is a POST. Each status from 500 on is a failure.
     pub fn browse(front: SocketAddr, per_second: u32) -> Self {
-        Self::send(front, per_second, of_a_browser)
+        Self::browse_at(front, "/", per_second)
     }
 
-    fn send(front: SocketAddr, per_second: u32, request: fn(SocketAddr, u64) -> Request) -> Self {
+    /// Like [`Client::browse`], for another page.
+    pub fn browse_at(front: SocketAddr, path: &'static str, per_second: u32) -> Self {
+        Self::send(front, per_second, move |to, number| Request {
+            path: path.to_owned(),
+            ..of_a_browser(to, number)
+        })
+    }
+
+    fn send(
+        front: SocketAddr,
+        per_second: u32,
+        request: impl Fn(SocketAddr, u64) -> Request + Send + Sync + 'static,
+    ) -> Self {
         crate::alone::assert_alone();
         Self(Load::start(per_second, move |number| Ok(request(front, number))))
     }

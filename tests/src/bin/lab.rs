@@ -5,7 +5,7 @@
 use std::io::IsTerminal as _;
 use std::os::unix::process::CommandExt as _;
 
-use baton_tests::lab::Lab;
+use baton_tests::lab::{Lab, System};
 use clap::Parser;
 
 /// Debian servers on this machine, to try baton on.
@@ -16,9 +16,16 @@ enum Command {
         /// Names of the servers
         #[arg(required = true)]
         names: Vec<String>,
+        /// Give a new lab the web servers and frameworks of the guide, instead of container engines.
+        #[arg(long)]
+        applications: bool,
     },
     /// Build the Debian system from which servers start
-    Prepare,
+    Prepare {
+        /// Also build the system for the applications of the guide.
+        #[arg(long)]
+        applications: bool,
+    },
     /// Open a shell on a server, or run a command there
     Shell {
         /// Name of the server
@@ -44,9 +51,13 @@ fn main() -> Result<(), String> {
     let kept = Lab::kept();
     let none = "no server runs: cargo run --bin lab -- up web1 web2 lb1";
     match Command::parse() {
-        Command::Up { names } => up(kept, &names),
+        Command::Up { names, applications: false } => up(kept, System::Usual, &names),
+        Command::Up { names, applications: true } => up(kept, System::Applications, &names),
         Command::Shell { name, command } => shell(&kept.ok_or(none)?, &name, &command),
-        Command::Prepare => Lab::prepare(),
+        Command::Prepare { applications: false } => Lab::prepare(System::Usual),
+        Command::Prepare { applications: true } => {
+            Lab::prepare(System::Usual).and_then(|()| Lab::prepare(System::Applications))
+        }
         Command::List => {
             list(&kept.ok_or(none)?);
             Ok(())
@@ -64,10 +75,10 @@ fn main() -> Result<(), String> {
     }
 }
 
-fn up(kept: Option<Lab>, names: &[String]) -> Result<(), String> {
+fn up(kept: Option<Lab>, system: System, names: &[String]) -> Result<(), String> {
     let names = names.iter().map(String::as_str);
     let lab = match kept {
-        None => Lab::try_start(names)?,
+        None => Lab::try_start(system, names)?,
         Some(mut lab) => {
             let (old, new): (Vec<_>, Vec<_>) = names.partition(|name| lab.get(name).is_some());
             old.into_iter().for_each(|name| lab[name].power_on());

@@ -15,6 +15,20 @@ const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables
                         docker.io,podman,runc,busybox-static,node-ws,python3-django,python3-celery,\
                         python3-redis,redis-server";
 
+/// Packages of the servers for the applications of the guide. Only `./check full` needs them.
+const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,git,haproxy,openssh-server,sudo,\
+                            nginx-light,php-fpm,dokuwiki,sqlite3-doc,python3-venv,redis-server,nodejs,puma,\
+                            ruby-sinatra,default-jdk-headless,tomcat10,libtomcat10-embed-java";
+
+/// Software on the servers of a lab.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum System {
+    /// Container engines, HAProxy, and small services.
+    Usual,
+    /// Web servers and frameworks, for the applications of the guide.
+    Applications,
+}
+
 /// Releases that `BATON_LAB_DEBIAN` can name: the number, the code name, and packages that only this one needs.
 const RELEASES: [(&str, &str, &str); 3] =
     [("11", "bullseye", ""), ("12", "bookworm", ""), ("13", "trixie", ",docker-cli")];
@@ -24,36 +38,41 @@ const DISABLED: &str = "haproxy ssh containerd docker docker.socket podman podma
                         podman-auto-update podman-auto-update.timer redis-server";
 
 /// Returns the root directory of the system, which must not be changed. Builds the system if it is missing.
-pub(super) fn root() -> Result<PathBuf, String> {
+pub(super) fn root(system: System) -> Result<PathBuf, String> {
     let failed = |error: std::io::Error| format!("{HOME}: {error}");
     std::fs::create_dir_all(HOME).map_err(failed)?;
     let owner_only = std::os::unix::fs::PermissionsExt::from_mode(0o700);
     std::fs::set_permissions(HOME, owner_only).map_err(failed)?;
-    let lock = File::create(Path::new(HOME).join("debian.lock")).map_err(failed)?;
+    let lock = File::create(Path::new(HOME).join(format!("{system:?}.lock"))).map_err(failed)?;
     lock.lock().map_err(failed)?;
 
     let codename = codename()?;
     let own = RELEASES.iter().find(|(_, name, _)| *name == codename).map(|(.., own)| *own);
-    let packages = format!("{PACKAGES}{}", own.unwrap_or_default());
+    let (packages, disabled) = match system {
+        System::Usual => (format!("{PACKAGES}{}", own.unwrap_or_default()), DISABLED),
+        System::Applications => {
+            (APPLICATIONS.to_owned(), "haproxy ssh redis-server nginx tomcat10")
+        }
+    };
     let mut hasher = DefaultHasher::new();
     packages.hash(&mut hasher);
     let root = Path::new(HOME).join(format!("{codename}-{:016x}", hasher.finish()));
     if !root.exists() {
         let unfinished = root.with_extension("unfinished");
         let _ = std::fs::remove_dir_all(&unfinished);
-        build(&codename, &packages, &unfinished)?;
+        build(&codename, &packages, disabled, &unfinished)?;
         std::fs::rename(&unfinished, &root).map_err(failed)?;
     }
     Ok(root)
 }
 
-fn build(codename: &str, packages: &str, root: &Path) -> Result<(), String> {
+fn build(codename: &str, packages: &str, disabled: &str, root: &Path) -> Result<(), String> {
     let sources = sources(codename)?;
     let mut build = Command::new("mmdebstrap")
         .args(["--quiet", "--variant=minbase", "--dpkgopt=force-unsafe-io"])
         .arg(format!("--include={packages}"))
         // Each test starts the services that it needs.
-        .arg(format!("--customize-hook=systemctl --root=\"$1\" disable {DISABLED}"))
+        .arg(format!("--customize-hook=systemctl --root=\"$1\" disable {disabled}"))
         .arg(codename)
         .arg(root)
         .arg("-")

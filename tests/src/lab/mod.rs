@@ -26,6 +26,7 @@ use std::process::{Child, Command, Stdio};
 use crate::mesh::wait;
 use crate::programs::{baton, run};
 use crate::skip::skip;
+pub use debian::System;
 pub use server::Server;
 use slot::Slot;
 
@@ -55,7 +56,15 @@ pub struct Lab {
 impl Lab {
     /// Starts servers with these names. Where that is not possible, the calling test is skipped.
     pub fn start<'a>(names: impl IntoIterator<Item = &'a str>) -> Option<Self> {
-        Self::try_start(names).map_err(|why| skip(&format!("no lab can run: {why}"))).ok()
+        Self::start_with(System::Usual, names)
+    }
+
+    /// Like [`Lab::start`], with this software on the servers.
+    pub fn start_with<'a>(
+        system: System,
+        names: impl IntoIterator<Item = &'a str>,
+    ) -> Option<Self> {
+        Self::try_start(system, names).map_err(|why| skip(&format!("no lab can run: {why}"))).ok()
     }
 
     /// Starts `web1` and `web2` for a service, and `lb1` for its balancer.
@@ -64,16 +73,19 @@ impl Lab {
     }
 
     /// Builds the system from which servers start, unless it is there. The first start does that, too.
-    pub fn prepare() -> Result<(), String> {
-        debian::root().map(drop)
+    pub fn prepare(system: System) -> Result<(), String> {
+        debian::root(system).map(drop)
     }
 
     /// Starts servers with these names, or says why that is not possible.
-    pub fn try_start<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
+    pub fn try_start<'a>(
+        system: System,
+        names: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Self, String> {
         if !rustix::process::geteuid().is_root() {
             return Err("only root can start one".to_owned());
         }
-        let debian = debian::root()?;
+        let debian = debian::root(system)?;
         let (slot, lock) = Slot::claim()?;
         let remover = slot.remover()?.stdin(Stdio::piped()).stdout(lock).spawn();
         let remover = remover.map_err(|error| format!("setsid: {error}"))?;
@@ -198,7 +210,12 @@ impl Lab {
         let hosts = std::fs::read_to_string(slot.directory().join("hosts")).ok()?;
         let names = hosts.lines().filter_map(|line| line.split(' ').nth(1)).enumerate();
         let servers = names.map(|(at, name)| Server::attach(slot, name, address(slot, at)));
-        Some(Self { servers: servers.collect(), slot, debian: debian::root().ok()?, remover: None })
+        Some(Self {
+            servers: servers.collect(),
+            slot,
+            debian: debian::root(System::Usual).ok()?,
+            remover: None,
+        })
     }
 
     /// Removes a lab that was kept.

@@ -7,6 +7,7 @@ mod ansible;
 mod applications;
 mod containers;
 mod first_steps;
+mod gallery;
 mod generated_units;
 mod maintenance;
 mod readme;

@@ -1,0 +1,127 @@
+//! The pages in `docs/guide/applications`, word for word and with default settings, each with software that others have written.
+
+mod files;
+mod java;
+mod scripts;
+
+use std::path::Path;
+use std::process::Command;
+
+use baton_tests::client::Client;
+use baton_tests::guide::{exact_steps, steps};
+use baton_tests::lab::{Lab, Server, System};
+use baton_tests::programs::run;
+
+/// Version whose pages fail with status 500, or are missing.
+const BAD: &str = "xx";
+
+/// Application, whose sources are in `/root/shop` on `web1`. All its versions have names of the same length, so that a cache cannot
+/// tell their files apart by size.
+struct Application {
+    guide: &'static str,
+    port: u16,
+    /// Makes the sources those of a version.
+    edit: fn(&Server, &str),
+    /// Page that says `shop VERSION`, and a static file that does.
+    page: &'static str,
+    file: &'static str,
+    /// Arguments of curl that store the word `cat` on a server, and the path that has it then.
+    upload: Option<(&'static str, &'static str)>,
+    /// Whether a server is drained, so that no user meets the bad version.
+    is_drained: bool,
+}
+
+/// Starts a mesh of two web servers and a balancer, without any group.
+fn start() -> Option<Lab> {
+    let lab = Lab::start_with(System::Applications, ["web1", "web2", "lb1"])?;
+    lab.install_baton();
+    lab.form_mesh();
+    Some(lab)
+}
+
+fn web_servers(lab: &Lab) -> &[Server] {
+    &lab.servers()[..2]
+}
+
+/// Runs a script in an empty directory of this machine, and copies the files that it has fetched to a server.
+fn fetch(server: &Server, script: &str, to: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    let script = format!("mkdir files && cd files && {script} && tar -cf ../files.tar .");
+    run(Command::new("sh").args(["-c", &script]).current_dir(&directory)).code(0);
+    server.copy_file(&Path::join(directory.path(), "files.tar"), "/root/files.tar");
+    server.output(&format!("mkdir -p {to} && tar -C {to} -xf files.tar && chmod -R a+rX {to}"));
+}
+
+impl Application {
+    /// Goes through a first deployment, a bad release, an update and a rollback, under load.
+    fn goes_through_its_page(&self, lab: &Lab) {
+        let web1 = &lab["web1"];
+        (self.edit)(web1, "v1");
+        steps(self.guide, "Set it up").iter().for_each(|step| step.follow(lab, 0));
+        web1.wait_for("baton group list -o json | grep '\"members\":2'");
+        let [deploy, roll_back] = exact_steps(self.guide, "Deploy");
+        deploy.follow(lab, 0);
+        lab.start_balancer();
+        self.assert_version(lab, "v1");
+        if let Some((store, _)) = self.upload {
+            web_servers(lab).iter().for_each(|server| _ = self.curl(server, store));
+        }
+
+        let load = || Client::browse_at((lab["lb1"].address, 80).into(), self.page, 20);
+        let client = load();
+        (self.edit)(web1, BAD);
+        let said = deploy.run(lab).code(3).stdout;
+        assert!(said.contains("status ") && !said.contains("<html"), "{said}");
+        self.assert_version(lab, "v1");
+        let bad = client.finish();
+
+        let client = load();
+        (self.edit)(web1, "v2");
+        deploy.follow(lab, 0);
+        self.assert_version(lab, "v2");
+        let update = client.finish();
+
+        let client = load();
+        roll_back.follow(lab, 0);
+        self.assert_version(lab, "v1");
+        let back = client.finish();
+
+        eprintln!("update: {update:?}\nbad release: {bad:?}\nrollback: {back:?}");
+        assert!(update.requests > 200 && back.requests > 200);
+        assert_eq!((update.failed, back.failed), (0, 0));
+        assert!(bad.failures.iter().all(|it| !self.is_drained && it.contains("status 500")));
+        assert!(bad.failed * 4 < bad.requests, "the balancer went on sending to the bad release");
+        if let Some((_, stored)) = self.upload {
+            for server in web_servers(lab) {
+                assert!(self.curl(server, &format!("$AT{stored}")).contains("cat"));
+            }
+        }
+    }
+
+    /// Runs curl on a server. `$AT` in its arguments is the application there.
+    fn curl(&self, server: &Server, arguments: &str) -> String {
+        let at = format!("http://127.0.0.1:{}", self.port);
+        server.output(&format!("AT={at}; curl -sSf -H 'Host: shop.example' {arguments}"))
+    }
+
+    /// Asks each server as a browser does that has the static file of the version before in its cache.
+    #[track_caller]
+    fn assert_version(&self, lab: &Lab, version: &str) {
+        let cached = format!(
+            "--etag-compare tag --etag-save new-tag -o cached $AT{} && {{ ! [ -s new-tag ] || mv new-tag tag; }} && cat cached",
+            self.file
+        );
+        for server in web_servers(lab) {
+            server.output("touch tag");
+            for answer in
+                [self.curl(server, &format!("$AT{}", self.page)), self.curl(server, &cached)]
+            {
+                assert!(
+                    answer.contains(&format!("shop {version}")),
+                    "{}: {answer:.300}",
+                    server.name
+                );
+            }
+        }
+    }
+}
