@@ -9,7 +9,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
     adopt, audit, config, daemon, deploy, doctor, drain, events, export, follow, gate, group,
-    guard, import, init, join, key, lb, level, logs, migrate, new, notify, permit, recover,
+    guard, import, init, job, join, key, lb, level, logs, migrate, new, notify, permit, recover,
     release, restart, rollout, run, server, status, task, token, top, upgrade, web,
 };
 use crate::context::Shared;
@@ -65,7 +65,7 @@ enum Command {
     /// List, make, fetch or repair releases.
     #[command(subcommand)]
     Release(release::Command),
-    /// Show or set the rollout policy of groups.
+    /// Show, set or remove groups.
     #[command(subcommand)]
     Group(group::Command),
     #[command(alias = "nodes")]
@@ -78,6 +78,9 @@ enum Command {
     /// Settle a task of a release, such as a migration, that has failed or was interrupted.
     #[command(subcommand)]
     Task(task::Command),
+    /// Show scheduled jobs, and what became of their runs.
+    #[command(subcommand)]
+    Job(job::Command),
     Gate(gate::Arguments),
     #[command(alias = "permits")]
     Permit(permit::Arguments),
@@ -215,6 +218,7 @@ async fn act(Cli { shared, command }: Cli) -> Result<ExitCode, Failed> {
         Command::Token(arguments) => token::run(shared, arguments).await,
         Command::Follow(arguments) => follow::run(shared, arguments).await,
         Command::Task(arguments) => task::run(shared, arguments).await,
+        Command::Job(arguments) => job::run(shared, arguments).await,
         Command::Gate(arguments) => gate::run(shared, arguments).await,
         Command::Permit(arguments) => permit::run(shared, arguments).await,
         Command::Lb(arguments) => lb::run(shared, arguments).await,

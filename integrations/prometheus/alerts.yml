@@ -34,6 +34,14 @@ groups:
           summary: "Servers of {{ $labels.group }} whose service is down: {{ $value }}"
           description: "No rollout or maintenance explains this. On any server: baton status"
 
+      - alert: BatonUsersAffected
+        expr: max by (mesh, group) (baton_group_alarms) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Requests to {{ $labels.group }} fail, or its service crashes again and again"
+          description: "For the cause and the way back, on any server: baton status"
+
       - alert: BatonRolloutWaits
         expr: max by (mesh, group) (baton_rollout_state{state=~"paused|blocked"}) == 1
         for: 15m

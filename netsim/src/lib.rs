@@ -20,6 +20,7 @@ pub use faults::plan::Item;
 pub use faults::shrink::shrink;
 pub use report::restarts::Restart;
 pub use report::tally::Tally;
+pub use run::guard_trial::{GuardTrial, TrialEnd};
 pub use run::seed::{Failure, Options, Summary, run};
 pub use run::story::{Story, StoryError};
 pub use scale::measurement::{Large, Measures, Watcher, scale, watch};
@@ -56,13 +57,33 @@ pub fn options_for(mutant: Mutant) -> Options {
         }
         Mutant::WarmUpIgnored => return scenario!("shared-socket.toml"),
         Mutant::RefusalFinal | Mutant::AfterIgnored => return scenario!("follower-waits.toml"),
+        Mutant::JobTwice
+        | Mutant::JobForgotten
+        | Mutant::JobBesideItself
+        | Mutant::JobMissedSilently => {
+            return scenario!("job-under-faults.toml");
+        }
+        Mutant::ConnectionsNotKept => return scenario!("connections-kept.toml"),
+        Mutant::ForeignPortBelieved => return scenario!("port-taken.toml"),
+        Mutant::WatchSkipped => return scenario!("release-crashes-under-watch.toml"),
+        Mutant::ErrorsIgnored => return scenario!("release-errs.toml"),
+        Mutant::SharedErrorsBlamed | Mutant::AlarmLeftOut => {
+            return scenario!("errors-everywhere.toml");
+        }
+        Mutant::SharedFailureTakesOut | Mutant::UnreadyKeptIn => {
+            return scenario!("database-down.toml");
+        }
+        Mutant::ReleaseFailureShared => return scenario!("release-hangs.toml"),
+        Mutant::RollbackWaitsForDead => return scenario!("rollback-past-the-dead.toml"),
+        Mutant::LastServerTaken => return scenario!("rollback-of-the-last.toml"),
+        Mutant::AnyRolloutReplaced => (5, false),
         _ => (20, false),
     };
     Options { hosts, two_slots, ..Options::default() }
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 57] = [
+pub const MUTANTS: [Mutant; 73] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -120,4 +141,20 @@ pub const MUTANTS: [Mutant; 57] = [
     Mutant::WarmUpIgnored,
     Mutant::RefusalFinal,
     Mutant::AfterIgnored,
+    Mutant::JobTwice,
+    Mutant::JobForgotten,
+    Mutant::JobBesideItself,
+    Mutant::JobMissedSilently,
+    Mutant::ConnectionsNotKept,
+    Mutant::ErrorsIgnored,
+    Mutant::SharedErrorsBlamed,
+    Mutant::SharedFailureTakesOut,
+    Mutant::ReleaseFailureShared,
+    Mutant::UnreadyKeptIn,
+    Mutant::RollbackWaitsForDead,
+    Mutant::LastServerTaken,
+    Mutant::AnyRolloutReplaced,
+    Mutant::AlarmLeftOut,
+    Mutant::ForeignPortBelieved,
+    Mutant::WatchSkipped,
 ];

@@ -1,5 +1,7 @@
 //! Command line of the simulator.
 
+mod guard;
+
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -34,6 +36,9 @@ struct Args {
     /// Begin at the lowest level, and upgrade and downgrade the daemons at any moment.
     #[arg(long, global = true)]
     upgrades: bool,
+    /// Give the releases a job that is due each minute.
+    #[arg(long, global = true, conflicts_with = "upgrades")]
+    jobs: bool,
     /// Seeds to run in parallel, or threads for a large mesh. Defaults to the number of processors.
     #[arg(long, global = true)]
     threads: Option<usize>,
@@ -66,6 +71,21 @@ enum Command {
     Mutants {
         /// Maximum number of seeds to try for each mistake.
         #[arg(long, default_value_t = 100)]
+        seeds: u64,
+    },
+    /// Roll out good releases under errors that have other causes, and count those that are stopped.
+    FalseAlarms {
+        /// Number of rollouts.
+        #[arg(long, default_value_t = 5_000)]
+        seeds: u64,
+        /// First seed to run.
+        #[arg(long, default_value_t = 1)]
+        from: u64,
+    },
+    /// Roll out releases that fail some requests, and count those that are stopped.
+    Sensitivity {
+        /// Number of rollouts for each rate and share.
+        #[arg(long, default_value_t = 20)]
         seeds: u64,
     },
     /// Run one seed and print what happens.
@@ -131,6 +151,7 @@ fn main() -> anyhow::Result<()> {
         faults: !args.calm,
         two_slots: args.two_slots,
         upgrades: args.upgrades,
+        jobs: args.jobs,
         ..Options::default()
     };
     let processors = || std::thread::available_parallelism().map_or(1, usize::from);
@@ -139,6 +160,8 @@ fn main() -> anyhow::Result<()> {
         Command::Explore { seeds, from, keep_going } => {
             explore(&options, from..from + seeds, threads, keep_going, args.output)
         }
+        Command::FalseAlarms { seeds, from } => guard::false_alarms(from..from + seeds, threads),
+        Command::Sensitivity { seeds } => guard::sensitivity(seeds, threads),
         Command::Mutants { seeds } => mutants(&options, args.hosts, seeds, threads),
         Command::Replay { seed, quiet, without, mutant, picture, shrink: smaller } => {
             let without = BTreeSet::from_iter(without);
@@ -287,7 +310,7 @@ fn explore(
 
 fn line(seed: u64, it: &Summary) -> String {
     format!(
-        "{seed}: ok, {:.0?} of virtual time, joined {:.1?}, first {:.1?}, later {:.1?}, {} faults, {} permits, {}",
+        "{seed}: ok, {:.0?} of virtual time, joined {:.1?}, first {:.1?}, later {:.1?}, {} faults, {} permits, {}{}",
         it.tally.time,
         it.joined,
         it.rollouts[0],
@@ -295,7 +318,18 @@ fn line(seed: u64, it: &Summary) -> String {
         it.tally.faults.values().sum::<u64>(),
         it.tally.permits,
         in_words(&it.tally.rollouts),
+        job_in_words(&it.tally),
     )
+}
+
+/// Counts the runs of the job, if there is one.
+fn job_in_words(tally: &Tally) -> String {
+    match (tally.runs_started, tally.runs_left_out) {
+        (0, 0) => String::new(),
+        (started, left_out) => {
+            format!(", {started} runs of the job started and {left_out} left out")
+        }
+    }
 }
 
 fn in_words<'a>(counts: impl IntoIterator<Item = (&'a &'static str, &'a u64)>) -> String {
@@ -305,11 +339,12 @@ fn in_words<'a>(counts: impl IntoIterator<Item = (&'a &'static str, &'a u64)>) -
 
 fn print_total(total: &Tally) {
     println!(
-        "{} seeds; {:.1} hours of virtual time, {} records in the traces, {} permits",
+        "{} seeds; {:.1} hours of virtual time, {} records in the traces, {} permits{}",
         total.seeds,
         total.time.as_secs_f64() / 3600.0,
         total.events,
         total.permits,
+        job_in_words(total),
     );
     println!("rollouts that the log remembers: {}", in_words(&total.rollouts));
     println!("answers: {}", in_words(&total.answers));

@@ -100,6 +100,8 @@ name!(/// Name of a failure domain: a rack, a data center or a region.
     ZoneName);
 name!(/// Name of a task of a release, such as a migration.
     TaskName);
+name!(/// Name of a scheduled job of a release.
+    JobName);
 name!(/// Name of a worker: a process of a release that gets no requests.
     WorkerName);
 name!(/// Name of a gate: a check that a release must pass.

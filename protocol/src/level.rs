@@ -14,8 +14,10 @@ impl Level {
     pub const LOWEST: Self = Self(2);
     /// Level from which maintenance has a kind, and a mesh can begin with an earlier state.
     pub const THIRD: Self = Self(3);
+    /// Level from which the leader judges what users get, and groups are independent.
+    pub const FOURTH: Self = Self(4);
     /// Highest level that this program understands.
-    pub const HIGHEST: Self = Self::THIRD;
+    pub const HIGHEST: Self = Self::FOURTH;
 
     /// Returns the level that can read a frame. A frame that no level can read counts as one of the lowest.
     pub fn of_frame(frame: &[u8]) -> Self {
@@ -49,11 +51,20 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 2] = [
+const FEATURES: [(Level, &str); 8] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
         "baton.toml can have [files], drain.on_timeout, and probes with host, headers, status, socket or https",
+    ),
+    (Level::FOURTH, "baton.toml can have scheduled jobs"),
+    (Level::FOURTH, "groups on the same servers do not wait for each other"),
+    (Level::FOURTH, "a group can be removed, or given another service"),
+    (Level::FOURTH, "failed requests and crashes are noticed, and stop a rollout"),
+    (Level::FOURTH, "a failure that most servers share takes none of them out of the balancer"),
+    (
+        Level::FOURTH,
+        "a rollback goes past dead servers, and a correction replaces a failed rollout",
     ),
 ];
 

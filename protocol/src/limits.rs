@@ -87,3 +87,15 @@ pub const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// Workers of one release. Each has a unit, whose state is read at every probe.
 pub const WORKERS_MAX: usize = 16;
+
+/// Maximum number of scheduled jobs that a release brings. Each is in the release's header.
+pub const JOBS_MAX: usize = 64;
+
+/// Maximum length of the schedule of a job, in bytes.
+pub const SCHEDULE_BYTES_MAX: usize = 256;
+
+/// Number of results that the log remembers for each job of a group.
+pub const JOB_HISTORY: usize = 10;
+
+/// Time that a job has to end after its timeout, before it is killed.
+pub const JOB_STOP_WITHIN: Duration = Duration::from_secs(10);

@@ -66,6 +66,14 @@ pub enum Mutant {
     GateWithoutResult,
     /// A result from before the end of the soak passes a gate.
     GateTooEarly,
+    /// A run of a job that its server has begun is given to another server, too.
+    JobTwice,
+    /// A restarted daemon starts the run of a job that an earlier one has begun.
+    JobForgotten,
+    /// The next run of a job begins as soon as the server of the previous one is silent.
+    JobBesideItself,
+    /// A run of a job that did not happen leaves no record.
+    JobMissedSilently,
     /// A canary gets its full weight.
     WeightIgnored,
     /// A canary gets its full weight while its daemon has just started.
@@ -78,6 +86,8 @@ pub enum Mutant {
     CookiesIgnored,
     /// A service stops as soon as its balancers send nothing, although its connections have not had their time.
     ConnectionsCutShort,
+    /// A service stops with open connections although its release asks to fail the rollout instead.
+    ConnectionsNotKept,
     /// A service stops before its hook has taken it out of use.
     StopBeforeHook,
     /// A permit closes before the hook has put the service into use.
@@ -122,6 +132,28 @@ pub enum Mutant {
     RefusalFinal,
     /// A follower deploys a push that the group of `--after` does not run yet.
     AfterIgnored,
+    /// A rollout goes on whatever becomes of the requests to its release.
+    ErrorsIgnored,
+    /// The error guard blames a release although the other servers fail alike.
+    SharedErrorsBlamed,
+    /// Servers leave the balancer although most of them fail alike.
+    SharedFailureTakesOut,
+    /// A failure counts as shared although only the servers with the new release have it.
+    ReleaseFailureShared,
+    /// A service that has never got ready gets users in a shared failure.
+    UnreadyKeptIn,
+    /// Servers that are down already hold up a rollback.
+    RollbackWaitsForDead,
+    /// A rollback takes the last serving server out.
+    LastServerTaken,
+    /// A deployment replaces any rollout that is under way.
+    AnyRolloutReplaced,
+    /// Failed requests outside of a rollout raise no alarm.
+    AlarmLeftOut,
+    /// A probe counts although another program answers it.
+    ForeignPortBelieved,
+    /// A rollout ends with its last server although the group has a watch.
+    WatchSkipped,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no
     /// bug to detect, but a lie that must do no harm.
     AuthorsUnchecked,

@@ -45,7 +45,7 @@ impl fmt::Debug for Instant {
     }
 }
 
-/// Wall-clock time, in seconds since 1970. Used only for expiry dates, freeze windows and the audit log; no
+/// Wall-clock time, in seconds since 1970. Used only for expiry dates, freeze windows, jobs and the audit log; no
 /// duration is ever measured with it.
 #[derive(
     Clone,

@@ -64,6 +64,8 @@ pub enum Message {
     Batches(Vec<SignedBatch>),
     /// To the leader: when the sender got the program that it runs.
     Upgraded(#[serde(with = "Variant::<3>")] UnixTime),
+    /// From the leader to a node whose service fails its probe: whether most servers of the group do, so that it stays in use.
+    SharedFailure(GroupName, #[serde(with = "Variant::<4>")] bool),
 }
 
 #[cfg(test)]

@@ -51,6 +51,7 @@ async function actions(page, errors, origin) {
   deploy("v2");
   await shows("the end of the soak");
   await shows(/Gate smoke on n1 passed.*12 of 12 orders placed/);
+  await page.locator("#group-web .versions li", { hasText: "v2" }).getByText("Restarts").waitFor();
   await inspect(page, "gate");
   assert.equal(await page.getByRole("button").count(), 0, "a guest can only look");
   const body = JSON.stringify({ order: "abort", state: await page.locator("#abort-web").getAttribute("data-state") });

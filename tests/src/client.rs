@@ -20,14 +20,16 @@ impl Client {
     /// Starts to request the page `/` of any web service. Half of the requests have a new connection, and every
     /// fifth is a POST. Each status from 500 on is a failure.
     pub fn browse(front: SocketAddr, per_second: u32) -> Self {
-        Self::browse_at(front, "/", per_second)
+        Self::send(front, per_second, of_a_browser)
     }
 
-    /// Like [`Client::browse`], for another page.
+    /// Like [`Client::browse`], for a page that exists, so that a status from 400 on fails a GET.
     pub fn browse_at(front: SocketAddr, path: &'static str, per_second: u32) -> Self {
-        Self::send(front, per_second, move |to, number| Request {
-            path: path.to_owned(),
-            ..of_a_browser(to, number)
+        Self::send(front, per_second, move |to, number| {
+            let request = of_a_browser(to, number);
+            // Many pages refuse a POST.
+            let expects = if request.body.is_some() { Expected::Page } else { Expected::Content };
+            Request { path: path.to_owned(), expects, ..request }
         })
     }
 

@@ -61,6 +61,12 @@ pub struct Arguments {
     /// Deploy also in a freeze window. The audit log records this. Not with --remote.
     #[arg(long)]
     ignore_freeze: bool,
+    /// Do not judge this release by its failed requests, for example because it is a maintenance page.
+    #[arg(long)]
+    no_error_guard: bool,
+    /// If another rollout is under way, wait for its end instead of ending with exit code 5. --timeout limits this wait, and then the rollout.
+    #[arg(long)]
+    queue: bool,
     /// Exit without waiting for the end of the rollout.
     #[arg(long)]
     no_wait: bool,
@@ -98,6 +104,8 @@ impl Arguments {
             asset: asset.into(),
             image: image.into(),
             builds: build,
+            no_error_guard: self.no_error_guard,
+            queue: self.queue.then_some(self.timeout),
         };
         Ok((request, caller, outside))
     }

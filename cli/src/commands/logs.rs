@@ -2,10 +2,13 @@
 
 use baton_node::api::request::Lines;
 use baton_node::exit::{Exit, Outcome};
+use baton_node::service::logs::read_only_hint;
+use baton_node::source::definition;
+use baton_protocol::id::GroupName;
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;
-use crate::output::{Format, show};
+use crate::output::{Format, show, tell_line};
 use crate::ssh::{Remote, destination};
 
 /// Show the last lines that a service has written.
@@ -36,5 +39,20 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         true => format!("the service of {group} has written nothing on this server"),
         false => lines.join("\n"),
     });
+    if shared.output == Format::Text {
+        advice(shared, &group, &lines.join("\n")).into_iter().for_each(tell_line);
+    }
     Ok(Exit::Done)
+}
+
+/// Says where else to look, or what to do about an error in the `output`.
+fn advice(shared: &Shared, group: &GroupName, output: &str) -> Option<&'static str> {
+    match definition::spec_in_service(&shared.data_dir, group) {
+        Some(spec) if spec.is_files => Some(
+            "The release has [files], so no process writes here. Its errors are in the log of the program that reads the files, such as \
+             /var/log/nginx/error.log or /var/log/apache2/error.log",
+        ),
+        Some(spec) if spec.container.is_some() => None,
+        _ => read_only_hint(output),
+    }
 }

@@ -15,6 +15,7 @@ pub mod group;
 pub mod guard;
 pub mod import;
 pub mod init;
+pub mod job;
 pub mod join;
 pub mod key;
 pub mod lb;

@@ -1,9 +1,15 @@
 //! `baton status`: whether all is well, what runs where, what is happening, and what to do.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
 
 use baton_node::api::view::{GroupView, Level, Overview, ServiceState, local_time, span};
-use baton_node::exit::{Exit, Outcome};
+use baton_node::config::Config;
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::host::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_node::wall_clock::since_1970;
 
 use crate::context::Shared;
@@ -14,11 +20,30 @@ use crate::views::groups::groups_table;
 const NAMED_MAX: usize = 6;
 
 pub async fn run(shared: &Shared) -> Outcome {
+    let explain = |failed| with_config_error(shared, failed);
     match shared.output {
-        Format::Json => show(Format::Json, &shared.client().status().await?, |_| String::new()),
-        Format::Text => print_line(&in_words(&shared.client().overview().await?)),
+        Format::Json => {
+            show(Format::Json, &shared.client().status().await.map_err(explain)?, |_| String::new())
+        }
+        Format::Text => print_line(&in_words(&shared.client().overview().await.map_err(explain)?)),
     }
     Ok(Exit::Done)
+}
+
+/// Replaces the advice to start the daemon, if the daemon would refuse this machine's `node.toml`.
+fn with_config_error(shared: &Shared, failed: Failed) -> Failed {
+    let (socket, file) = (shared.socket_path(), Path::new(DEFAULT_CONFIG));
+    // A user who cannot read the file or use the socket needs other advice.
+    let is_down =
+        UnixStream::connect(&socket).is_err_and(|it| it.kind() != ErrorKind::PermissionDenied);
+    if !is_down || socket.parent() != Some(Path::new(DATA_DIR)) || File::open(file).is_err() {
+        return failed;
+    }
+    let Err(why) = Config::load(Some(file), |_| None, |_| None) else { return failed };
+    let message = format!(
+        "no baton node answers, and none can start with this configuration:\n{why}\nCorrect the file, and run: systemctl restart baton"
+    );
+    Failed { message, ..failed }
 }
 
 fn in_words(overview: &Overview) -> String {
@@ -73,7 +98,19 @@ fn places(overview: &Overview, group: &GroupView) -> String {
         format!("the last rollout ended {ago} ago ({})", local_time(at))
     });
     let parts: Vec<_> = servers.into_iter().map(place).chain(ended).collect();
-    if parts.is_empty() { String::new() } else { format!("\n{}: {}", group.name, parts.join("; ")) }
+    let traffic = group
+        .traffic
+        .iter()
+        .filter(|it| it.requests.is_some() || it.restarts > 0)
+        .map(ToString::to_string);
+    let traffic = traffic
+        .reduce(|a, b| format!("{a}; {b}"))
+        .map(|it| format!("\n{}, last minute: {it}", group.name));
+    if parts.is_empty() {
+        String::new()
+    } else {
+        format!("\n{}: {}{}", group.name, parts.join("; "), traffic.unwrap_or_default())
+    }
 }
 
 #[cfg(test)]

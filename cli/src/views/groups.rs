@@ -1,5 +1,7 @@
 //! Table of the groups, with their policies.
 
+use std::time::Duration;
+
 use baton_node::api::view::GroupView;
 use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::id::GateName;
@@ -41,7 +43,7 @@ pub fn groups_table(groups: &[GroupView]) -> String {
     table(&head, &rows) + &groups.iter().map(policy_lines).collect::<String>()
 }
 
-/// Describes the stages and the freeze windows of a group, if it has any.
+/// Describes the rules of a group that differ from the default, such as stages and freeze windows.
 fn policy_lines(group: &GroupView) -> String {
     let (name, Some(policy)) = (&group.name, &group.policy) else { return String::new() };
     let mut lines = String::new();
@@ -66,8 +68,21 @@ fn policy_lines(group: &GroupView) -> String {
         let when = if is_blue_green { "before the switch" } else { "after each stage" };
         lines += &format!("\n{name}: gates {when}: {}", gates.join(", "));
     }
+    if !policy.error_guard {
+        lines += &format!("\n{name}: the error guard is off");
+    }
+    if policy.watch_ms > 0 {
+        let time = match (policy.watch_ms / 60_000, policy.watch_ms % 60_000) {
+            (minutes, 0) => format!("{minutes} min"),
+            _ => format!("{} s", Duration::from_millis(policy.watch_ms).as_secs_f64()),
+        };
+        lines += &format!("\n{name}: a rollout is watched for {time} after its last server");
+    }
     for window in &policy.freeze {
         lines += &format!("\n{name}: freeze window {window} ({})", policy.time_zone);
+    }
+    if !policy.jobs {
+        lines += &format!("\n{name}: scheduled jobs are off");
     }
     lines
 }
@@ -89,4 +104,26 @@ fn versions(group: &GroupView) -> String {
         versions.push_str(&format!(", {members} on {other}"));
     }
     versions
+}
+
+#[cfg(test)]
+mod tests {
+    use baton_node::api::view::PolicyView;
+    use baton_protocol::fleet::policy::Policy;
+
+    use super::*;
+    use crate::views::samples::two_servers;
+
+    #[test]
+    fn an_error_guard_that_is_off_and_a_watch_are_named() {
+        let mut group = two_servers().status.groups.remove(0);
+        let usual = PolicyView::from(&Policy::default());
+        group.policy = Some(usual.clone());
+        assert_eq!(policy_lines(&group), "");
+        group.policy = Some(PolicyView { error_guard: false, watch_ms: 600_000, ..usual });
+        assert_eq!(
+            policy_lines(&group),
+            "\nweb: the error guard is off\nweb: a rollout is watched for 10 min after its last server"
+        );
+    }
 }

@@ -1,7 +1,7 @@
 //! Progress of a rollout, told while a command waits for the end.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use baton_node::api::request::Accepted;
 use baton_node::api::view::{
@@ -20,6 +20,9 @@ use crate::output::{Format, done, in_one_line, or_dash, print_line};
 use crate::progress::bar;
 use crate::views::gate_in_words;
 
+/// Pause between two lines about the traffic.
+const TRAFFIC_EVERY: Duration = Duration::from_secs(15);
+
 /// Reports the progress of a rollout: as a bar on a terminal, and elsewhere as one line or JSON object per event.
 pub struct Report {
     format: Format,
@@ -31,6 +34,7 @@ pub struct Report {
     left_open: BTreeMap<String, u32>,
     /// Results of gates that were reported last, by gate and server.
     gates: BTreeMap<(String, String), GateState>,
+    traffic_told_at: Instant,
 }
 
 impl Report {
@@ -42,6 +46,7 @@ impl Report {
             staged: BTreeSet::new(),
             left_open: BTreeMap::new(),
             gates: BTreeMap::new(),
+            traffic_told_at: Instant::now(),
         }
     }
 
@@ -49,6 +54,14 @@ impl Report {
         let staged = view.nodes.iter().filter(|node| node.staged == Some(true) && !view.back);
         let new = staged.filter(|node| self.staged.insert(node.name.clone()));
         new.map(|node| format!("{} has the whole release {}", node.name, view.version)).collect()
+    }
+
+    fn due_traffic(&mut self, view: &RolloutView) -> Vec<String> {
+        if view.over || self.traffic_told_at.elapsed() < TRAFFIC_EVERY {
+            return Vec::new();
+        }
+        self.traffic_told_at = Instant::now();
+        Vec::from_iter(traffic(view))
     }
 
     fn newly_left_open(&mut self, view: &RolloutView) -> Vec<String> {
@@ -74,9 +87,9 @@ impl Report {
 
 impl RolloutReport for Report {
     fn update(&mut self, view: &RolloutView) {
-        let left_open = self.newly_left_open(view);
+        let remarks = [self.newly_left_open(view), self.due_traffic(view)].concat();
         if let Some(bar) = &self.bar {
-            left_open.iter().for_each(|line| bar.suspend(|| print_line(line)));
+            remarks.iter().for_each(|line| bar.suspend(|| print_line(line)));
             bar.set_length(view.nodes.len() as u64);
             bar.set_position(there(view));
             bar.set_message(in_one_line(&headline(view)).into_owned());
@@ -84,7 +97,7 @@ impl RolloutReport for Report {
             let before = self.last.as_ref().map(events);
             let before = before.unwrap_or_default();
             let news = events(view).into_iter().filter(|event| !before.contains(event));
-            let found = [self.newly_staged(view), left_open, self.new_results(view)].concat();
+            let found = [self.newly_staged(view), remarks, self.new_results(view)].concat();
             for event in found.into_iter().chain(news) {
                 match self.format {
                     Format::Text => print_line(&event),
@@ -130,7 +143,20 @@ fn headline(view: &RolloutView) -> String {
     let spread = view.spread.map(|spread| format!(", {spread}")).unwrap_or_default();
     let left =
         view.seconds_left.map(|left| format!(", about {} left", span(left))).unwrap_or_default();
-    format!("{}{stage}{left}{reason}{spread}{task}{gates} {}", view.phase, moving.join(", "))
+    let watch = view
+        .watch_left_seconds
+        .map(|left| format!(", watches for {}", span(left)))
+        .unwrap_or_default();
+    format!("{}{stage}{left}{watch}{reason}{spread}{task}{gates} {}", view.phase, moving.join(", "))
+}
+
+/// Describes the traffic of each version in one line, if there is anything to tell.
+pub fn traffic(view: &RolloutView) -> Option<String> {
+    let versions = &view.traffic.as_ref()?.versions;
+    let is_news = versions
+        .iter()
+        .any(|it| it.restarts > 0 || it.requests.is_some_and(|count| count.total() > 0));
+    is_news.then(|| versions.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
 }
 
 /// Names the current stage, if there are several, or the step of a blue-green rollout.
@@ -159,6 +185,12 @@ fn events(view: &RolloutView) -> Vec<String> {
     // The end and a pause are told by `last_word`, after the last server.
     if !view.over && view.phase != RolloutState::Paused {
         events.push(format!("rollout {} {phase}{stage}{}", view.id, reason.unwrap_or_default()));
+    }
+    if view.watch_left_seconds.is_some() {
+        events.push(format!(
+            "all servers run {}; baton watches it before the rollout ends",
+            view.version
+        ));
     }
     if view.leader.is_none() && !view.over {
         events.push("this node knows of no leader. If that lasts: baton doctor".to_owned());
@@ -193,7 +225,14 @@ fn events(view: &RolloutView) -> Vec<String> {
             && target.is_some()
             && view.switch != Some(SwitchStep::Overlapping)
         {
-            events.push(format!("{} in service on {}", node.name, or_dash(target)));
+            // The log only says that the server was ready once. Without a condition, the leader has not answered.
+            let is_ready = node.ready_in.is_some()
+                || node.condition.is_none()
+                || !node.instances.is_empty() && view.switch.is_some();
+            events.push(match is_ready {
+                true => format!("{} in service on {}", node.name, or_dash(target)),
+                false => format!("{} has {}, and is not ready now", node.name, or_dash(target)),
+            });
         }
         if let Some(failure) = &node.failure {
             events.push(format!("{} failed: {}", node.name, first_line(failure)));
@@ -203,6 +242,32 @@ fn events(view: &RolloutView) -> Vec<String> {
 }
 
 fn last_word(view: &RolloutView) -> String {
+    let errors = view
+        .error_guard
+        .as_ref()
+        .filter(|_| view.phase == RolloutState::Done)
+        .map(|it| it.text.clone());
+    let left = (!view.left_behind.is_empty()).then(|| {
+        format!("no answer from {}: each follows when it is back", view.left_behind.join(", "))
+    });
+    let correction = (view.awaits_correction && !view.awaits_dependency)
+        .then(|| "The next deployment replaces this rollout.".to_owned());
+    let port = view
+        .nodes
+        .iter()
+        .filter(|_| view.phase == RolloutState::Done)
+        .find_map(|it| Some(format!("warning: on {}, {}", it.name, it.foreign_port.as_ref()?)));
+    [port, errors, left, Some(result(view)), correction]
+        .into_iter()
+        .flatten()
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+fn result(view: &RolloutView) -> String {
+    if let Some(correction) = &view.replaced_by {
+        return format!("aborted: the rollout of {correction} has replaced this one");
+    }
     let reason = view.reason.clone().unwrap_or_default();
     match view.phase {
         RolloutState::Done if view.restart => {
@@ -268,6 +333,7 @@ mod tests {
             permit: None,
             failure: None,
             left_open: None,
+            foreign_port: None,
             ready_in: None,
             prepared: false,
             instances: Vec::new(),

@@ -68,6 +68,8 @@ pub enum Expected {
     Echo,
     /// Any status below 500. As a browser does, the client tries once more if the server has just closed a kept connection.
     Page,
+    /// Like `Page`, for a page that exists: each status from 400 on is a failure.
+    Content,
 }
 
 impl Request {
@@ -95,7 +97,7 @@ impl Request {
             (Expected::Echo, 200) if self.body.as_ref() != Some(&answer.body) => {
                 Err("another body came back".to_owned())
             }
-            (Expected::Page, ..500) | (_, 200) => Ok(()),
+            (Expected::Page, ..500) | (Expected::Content, ..400) | (_, 200) => Ok(()),
             (_, status) => Err(format!("status {status}")),
         }
     }
@@ -266,7 +268,8 @@ impl Shared {
         let mut answer = exchange(&mut connection, &request.bytes());
         // A server may close an idle connection at the moment at which a request is sent, and HAProxy does so at each reload
         // (configuration manual, "idle-close-on-response"). Browsers then use a new connection.
-        if is_kept && request.expects == Expected::Page && answer.as_ref().is_err_and(is_closed) {
+        let is_browser = matches!(request.expects, Expected::Page | Expected::Content);
+        if is_kept && is_browser && answer.as_ref().is_err_and(is_closed) {
             self.repeated.fetch_add(1, Relaxed);
             connection = self.connect(request.to)?;
             answer = exchange(&mut connection, &request.bytes());
@@ -327,5 +330,6 @@ mod tests {
         assert!(passes(Expected::Echo, 200, b"sent") && !passes(Expected::Echo, 200, b"other"));
         assert!(passes(Expected::Ok, 200, b"") && !passes(Expected::Ok, 404, b""));
         assert!(passes(Expected::Page, 404, b"") && !passes(Expected::Page, 503, b""));
+        assert!(passes(Expected::Content, 302, b"") && !passes(Expected::Content, 403, b""));
     }
 }

@@ -18,13 +18,16 @@ property :gates, Array
 property :on_failure, String, equal_to: %w[rollback pause]
 property :freeze_windows, Array
 property :time_zone, String
+property :watch, String, coerce: duration
+property :error_guard, [true, false]
+property :jobs, [true, false]
 property :allow_half, [true, false]
 property :allow_downtime, [true, false]
 property :allow_unproven, [true, false]
 
 settings = %i[
   max_unavailable min_healthy strategy stages soak keep gates on_failure freeze_windows time_zone
-  allow_half allow_downtime allow_unproven
+  watch error_guard jobs allow_half allow_downtime allow_unproven
 ]
 
 load_current_value do |desired|

@@ -2,6 +2,7 @@
 
 use baton_protocol::agent::controller::TrafficHook;
 use baton_protocol::agent::shutdown;
+use baton_protocol::fleet::job::RunId;
 use baton_protocol::id::PermitId;
 use baton_protocol::membership::Address;
 use baton_protocol::node::{Answer, Failure, Operation};
@@ -44,6 +45,10 @@ pub(crate) enum Event {
     TaskEnds { host: Host, permit: PermitId },
     /// The runtime has found out about a task for a daemon that has restarted.
     TaskFound { host: Host, permit: PermitId },
+    /// A run of the job ends, unless its machine went down.
+    JobEnds { host: Host, id: RunId },
+    /// The runtime has found out about a run for a daemon that has restarted.
+    JobFound { host: Host, id: RunId },
     /// A measurement of a gate ends.
     Measured(Box<MeasurementInProgress>),
     /// The runtime probes the service.

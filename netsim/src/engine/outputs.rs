@@ -43,6 +43,8 @@ impl World {
             }
             Output::Service(instance, action) => self.act(host, instance.slot, &action),
             Output::Task(action) => self.task_action(host, action),
+            Output::Job(action) => self.job_action(host, action),
+            Output::Clear(group) => self.judge.fail(&format!("nobody has removed {group}")),
             Output::Measure(measurement) => self.measure(host, measurement),
             Output::Answer(id, answer) => self.answered(host, id, answer),
             Output::Note(note) => self.take_note(host, &note),

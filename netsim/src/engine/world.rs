@@ -24,6 +24,7 @@ use crate::host::balancer::Balancer;
 use crate::host::follower::FollowerProcess;
 use crate::host::simulated_host::SimulatedHost;
 use crate::host::store::Catalog;
+use crate::host::users::Surroundings;
 use crate::invariants::Judge;
 use crate::network::bulk::Bulk;
 use crate::network::link::Net;
@@ -49,6 +50,7 @@ pub(crate) struct World {
     pub(crate) judge: Judge,
     pub(crate) triggered_actions: Vec<TriggeredAction>,
     pub(crate) balancer: Option<Balancer>,
+    pub(crate) around: Surroundings,
     pub(crate) source: Source,
     pub(crate) followers: BTreeMap<Host, FollowerProcess>,
     /// Time until which the mesh's gates find no data.
@@ -104,6 +106,7 @@ impl World {
             judge: Judge::default(),
             triggered_actions: Vec::new(),
             balancer: shape.balancer.clone().map(Balancer::new),
+            around: Surroundings::default(),
             source: Source::default(),
             followers: BTreeMap::new(),
             metrics_from: Instant::ZERO,
@@ -211,6 +214,8 @@ impl World {
             Event::Follower { host, run, answer } => self.wake_follower(host, run, *answer),
             Event::TaskEnds { host, permit } => self.task_ends(host, permit),
             Event::TaskFound { host, permit } => self.task_found(host, permit),
+            Event::JobEnds { host, id } => self.job_ends(host, id),
+            Event::JobFound { host, id } => self.job_found(host, id),
             Event::Measured(progress) => self.measured(*progress),
             Event::Probe { host, daemon_run } => self.probe(host, daemon_run),
             Event::Fault(fault) => self.inflict(*fault),

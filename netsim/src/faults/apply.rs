@@ -7,6 +7,7 @@ use baton_protocol::disk::Key;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::fleet::maintenance::MaintenanceKind;
 use baton_protocol::fleet::policy::Cap;
+use baton_protocol::fleet::way_back::RollbackLimits;
 use baton_protocol::id::NodeName;
 use baton_protocol::level::Level;
 use baton_protocol::node::Operation;
@@ -17,6 +18,7 @@ use crate::engine::world::World;
 use crate::faults::fault::{FLAP_EVERY, Fault, RESTORED};
 use crate::faults::timed_effects::TimedEffect;
 use crate::host::disk::Disk;
+use crate::host::service::Port;
 use crate::host::simulated_host::SYNC_MILLIS;
 use crate::network::bulk::LINK_BYTES_PER_MS;
 use crate::report::tally::count;
@@ -129,6 +131,23 @@ impl World {
             Fault::Rot { host, count } => self.rot(host, count).into(),
             Fault::ServiceDies { host } => self.service_dies(host).into(),
             Fault::ServiceIll { host, wait } => self.service_ill(host, wait).into(),
+            Fault::PortTaken { host } => {
+                self.hosts.get_mut(host).map(|it| it.service.port = Port::Coveted).is_some().into()
+            }
+            Fault::DatabaseDown { wait } => {
+                self.stop_database(wait);
+                true.into()
+            }
+            Fault::Burst { permille, wait } => {
+                self.around.burst = (permille, self.now.after(wait));
+                self.balancer.is_some().into()
+            }
+            Fault::Reload => self.balancer.as_mut().map(|it| it.reload()).is_some().into(),
+            Fault::Hurry { count } => {
+                let limits = RollbackLimits { max_unavailable: Some(count), allow_downtime: false };
+                self.order(Operation::LimitRollback { group: group(), limits, person: person() })
+                    .into()
+            }
             Fault::ServiceFlaps { host, times } => self.flap(host, times).into(),
             Fault::Lies { host, manner, wait } => self.lies(host, manner, wait).into(),
             Fault::Deploy { release } => {
@@ -138,6 +157,7 @@ impl World {
                     release,
                     direction: Direction::Forward,
                     person,
+                    skips_guard: false,
                 })
                 .into()
             }

@@ -179,6 +179,21 @@ pub(crate) enum Fault {
     /// Ends a service unexpectedly again and again.
     ServiceFlaps { host: Host, times: u32 },
 
+    /// Lets another program take the port before the next start of a service.
+    PortTaken { host: Host },
+    /// Stops the database, which all probes and half of the requests need.
+    DatabaseDown {
+        #[serde(with = "seconds")]
+        wait: Duration,
+    },
+    /// Fails this share of the requests on all servers, while their probes pass.
+    Burst {
+        permille: u64,
+        #[serde(with = "seconds")]
+        wait: Duration,
+    },
+    /// Reloads the balancer, which resets its counters.
+    Reload,
     /// Gives a host the daemon of the highest level.
     Upgrade { host: Host },
     /// Gives a host the daemon of the lowest level.
@@ -199,6 +214,8 @@ pub(crate) enum Fault {
     Restart,
     /// Operator order: steer the active rollout.
     Steer { order: Order },
+    /// Operator order: let this many servers go back at once.
+    Hurry { count: u32 },
     /// Operator order: set the cap.
     Cap { count: u32 },
     /// Operator order: remove a node from the mesh.
@@ -253,6 +270,11 @@ impl Fault {
             Self::ServiceDies { .. } => "service dies",
             Self::ServiceIll { .. } => "service ill",
             Self::ServiceFlaps { .. } => "service flaps",
+            Self::PortTaken { .. } => "port taken",
+            Self::DatabaseDown { .. } => "database down",
+            Self::Burst { .. } => "burst of errors",
+            Self::Reload => "balancer reloaded",
+            Self::Hurry { .. } => "order: limits of a rollback",
             Self::Lies { manner, .. } => manner.kind(),
             Self::Deploy { .. } => "order: deploy",
             Self::Restart => "order: restart",
@@ -299,6 +321,8 @@ impl Fault {
             | Self::SlowDisk { wait, .. }
             | Self::FullDisk { wait, .. }
             | Self::ServiceIll { wait, .. }
+            | Self::DatabaseDown { wait }
+            | Self::Burst { wait, .. }
             | Self::Lies { wait, .. } => *wait,
             Self::ShutDown { wait, .. } => SHUTDOWN_WITHIN + *wait,
             Self::ServiceFlaps { times, .. } => FLAP_EVERY * *times,
@@ -320,6 +344,9 @@ impl Fault {
             | Self::Downgrade { .. }
             | Self::AskForUpgrade { .. }
             | Self::RaiseLevel
+            | Self::Reload
+            | Self::PortTaken { .. }
+            | Self::Hurry { .. }
             | Self::Reboot { .. } => Duration::ZERO,
         }
     }
@@ -345,6 +372,7 @@ impl Fault {
             | Self::FullDisk { host, .. }
             | Self::Rot { host, .. }
             | Self::ServiceDies { host }
+            | Self::PortTaken { host }
             | Self::ServiceIll { host, .. }
             | Self::ServiceFlaps { host, .. }
             | Self::Lies { host, .. }
@@ -370,6 +398,10 @@ impl Fault {
             | Self::Restart
             | Self::Steer { .. }
             | Self::RaiseLevel
+            | Self::DatabaseDown { .. }
+            | Self::Burst { .. }
+            | Self::Reload
+            | Self::Hurry { .. }
             | Self::Cap { .. } => Vec::new(),
         }
     }

@@ -361,6 +361,17 @@ impl Plan {
         self.set(world, TriggeredAction { trigger: Trigger::TaskStarted, skip, action, until });
     }
 
+    /// Strikes at the steps of some runs of the job, which are too short for most other faults.
+    pub(crate) fn jobs(&mut self, world: &mut World) {
+        use Action::{CrashLeader, CrashNode, CutLeader, NodeAway, StopLeader, StopNode};
+        let actions = [CrashNode, NodeAway, StopNode, CrashLeader, StopLeader, CutLeader];
+        for trigger in [Trigger::JobAssigned, Trigger::JobStarted] {
+            let Some(action) = self.rng.pick(&actions).cloned() else { return };
+            let (skip, until) = (self.rng.below(2), self.last);
+            self.set(world, TriggeredAction { trigger, skip, action, until });
+        }
+    }
+
     /// Draws one or two orders of operators, at the same time.
     fn people(&mut self, world: &mut World, span: Duration) {
         let at = self.within(span);

@@ -11,7 +11,7 @@ const RUNS_MAX: u32 = 80;
 impl Failure {
     /// Returns the command that reproduces the failure in a checkout.
     pub fn replay(&self) -> String {
-        let Options { hosts, faults, two_slots, upgrades, mutant, without, story, .. } =
+        let Options { hosts, faults, two_slots, upgrades, jobs, mutant, without, story, .. } =
             &*self.options;
         let mut words = vec!["cargo run --profile dist -p baton-netsim --".to_owned()];
         match story {
@@ -26,6 +26,7 @@ impl Failure {
                 words.extend((!faults).then(|| "--calm".to_owned()));
                 words.extend(two_slots.then(|| "--two-slots".to_owned()));
                 words.extend(upgrades.then(|| "--upgrades".to_owned()));
+                words.extend(jobs.then(|| "--jobs".to_owned()));
             }
         }
         words.extend(mutant.map(|mutant| format!("--mutant {mutant:?}")));

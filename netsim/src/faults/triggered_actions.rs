@@ -21,6 +21,9 @@ const DELAY_MAX: Duration = Duration::from_millis(60);
 /// Minimum time in maintenance: longer than a permit takes to reach its proof.
 const MAINTAINED: Duration = Duration::from_secs(20);
 
+/// Minimum time for which a node is cut off: until the next run of a job is due.
+const ISOLATED: Duration = Duration::from_secs(70);
+
 /// Event that can trigger an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
@@ -36,6 +39,9 @@ pub(crate) enum Moment {
     LevelRaised,
     /// A host has started a task of a release. Unlike the others, this event is not in the log yet.
     TaskStarted(Host),
+    JobAssigned(NodeId),
+    /// A host has started a run of the job. This is not in the log either.
+    JobStarted(Host),
 }
 
 /// Kind of event that triggers an action.
@@ -52,6 +58,8 @@ pub(crate) enum Trigger {
     Switched,
     LevelRaised,
     TaskStarted,
+    JobAssigned,
+    JobStarted,
 }
 
 /// Action to carry out.
@@ -63,6 +71,12 @@ pub(crate) enum Action {
     CrashNode,
     /// Takes the node's machine down for a while.
     NodeAway,
+    /// Loses the node's machine forever.
+    LoseNode,
+    /// Isolates the node for more than a minute.
+    CutNode,
+    /// Loses the leader's machine forever.
+    LoseLeader,
     /// Reboots the node's machine in an orderly way.
     ShutDownNode,
     ServiceDies,
@@ -122,6 +136,8 @@ impl Trigger {
             Self::Switched => "at a switch",
             Self::LevelRaised => "at a rise of the level",
             Self::TaskStarted => "at a task's start",
+            Self::JobAssigned => "at a job's assignment",
+            Self::JobStarted => "at a job's start",
         }
     }
 }
@@ -165,6 +181,8 @@ impl TriggeredAction {
             Moment::Switched => Trigger::Switched,
             Moment::LevelRaised => Trigger::LevelRaised,
             Moment::TaskStarted(_) => Trigger::TaskStarted,
+            Moment::JobAssigned(_) => Trigger::JobAssigned,
+            Moment::JobStarted(_) => Trigger::JobStarted,
         };
         self.trigger == trigger
     }
@@ -199,12 +217,13 @@ impl World {
             Moment::Granted(node)
             | Moment::Begun(node)
             | Moment::Closed(node)
+            | Moment::JobAssigned(node)
             | Moment::Failed(node) => self.names.get(&node).copied(),
             Moment::Created | Moment::Voters => self.leader(),
             Moment::Switched | Moment::LevelRaised => {
                 Some(self.rng.below(self.hosts.len() as u64) as Host)
             }
-            Moment::TaskStarted(host) => Some(host),
+            Moment::TaskStarted(host) | Moment::JobStarted(host) => Some(host),
         };
         node.unwrap_or_default()
     }
@@ -219,6 +238,9 @@ impl World {
             Action::Downgrade => Fault::Downgrade { host },
             Action::CrashNode => Fault::Crash { host, wait },
             Action::NodeAway => Fault::Away { host, wait: wait * 2 },
+            Action::LoseNode => Fault::Lose { host },
+            Action::CutNode => Fault::CutOff { host, others: 0, wait: ISOLATED + wait },
+            Action::LoseLeader => Fault::Lose { host: leader },
             Action::ShutDownNode => Fault::ShutDown { host, wait: wait / 2 },
             Action::ServiceDies => Fault::ServiceDies { host },
             Action::StopNode => Fault::Pause { host, wait },
@@ -249,6 +271,7 @@ impl World {
             release,
             direction: Direction::Back,
             person: "ann".to_owned(),
+            skips_guard: false,
         };
         self.after(delay, Event::Operate { host, operation: Box::new(operation), tries: 0 });
     }

@@ -5,6 +5,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use baton_protocol::agent::balancer::{BalancerStatus, Server as Seen, Weighting};
+use baton_protocol::agent::requests::RequestCount;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::node::Input;
 use baton_protocol::rng::Rng;
@@ -15,6 +16,7 @@ use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::host::service::{AgentAnswer, Service};
 use crate::host::simulated_host::SimulatedHost;
+use crate::host::users::{Load, Served};
 use crate::run::mesh::group;
 use crate::run::shape::Shape;
 
@@ -36,12 +38,14 @@ pub(crate) struct Traits {
     pub(crate) sticky: bool,
     /// Time until which the balancer ignores weights. An operator then corrects its configuration.
     pub(crate) unweighted_until: Instant,
+    /// Requests of the users, if the balancer counts them. Its own check then only connects, as in a backend that baton writes.
+    pub(crate) load: Option<Load>,
     rng: Rng,
 }
 
 impl Traits {
     /// Returns a balancer with the defaults of HAProxy: it checks, and asks the agents, every 2 s.
-    pub(crate) fn haproxy(host: Host) -> Self {
+    pub(crate) fn haproxy(host: Host, load: Option<Load>, seed: u64) -> Self {
         Self {
             host,
             agent_ticks: 8,
@@ -50,7 +54,8 @@ impl Traits {
             fall: 3,
             sticky: false,
             unweighted_until: Instant::ZERO,
-            rng: Rng::new(0),
+            load,
+            rng: Rng::new(seed),
         }
     }
 
@@ -70,6 +75,7 @@ impl Traits {
             fall: 2 + u32::try_from(rng.below(2)).unwrap_or_default(),
             sticky: false,
             unweighted_until: Instant::ZERO,
+            load: None,
             rng,
         })
     }
@@ -90,6 +96,9 @@ struct Server {
     /// Consecutive checks that contradict `up`.
     against: u32,
     sessions: u32,
+    requests: RequestCount,
+    /// Claim to the next request, for a weighted round robin.
+    credit: i64,
     maintained_until: Option<Instant>,
 }
 
@@ -142,6 +151,7 @@ impl Server {
             fails_check: !self.up,
             weighting,
             sessions: self.sessions,
+            requests: traits.load.as_ref().map(|_| self.requests),
             state: state.to_owned(),
             ..Seen::up()
         }
@@ -181,7 +191,8 @@ impl Balancer {
             server.receive(instance);
         }
         if self.ticks.is_multiple_of(self.traits.check_ticks) {
-            server.check(instance.is_ready() || spare_answers, &self.traits);
+            let connects = self.traits.load.is_some() && instance.listens();
+            server.check(instance.is_ready() || spare_answers || connects, &self.traits);
         }
         if server.sends() {
             server.sessions = self.traits.rng.below(3) as u32;
@@ -201,6 +212,24 @@ impl Balancer {
         BalancerStatus::Seen(self.servers.iter().filter_map(named).collect())
     }
 
+    /// Chooses the server for the next request.
+    fn choose(&mut self) -> Option<(Host, Slot)> {
+        let mut all = 0;
+        for server in self.servers.values_mut().filter(|it| it.sends()) {
+            server.credit += i64::from(server.weight.0);
+            all += i64::from(server.weight.0);
+        }
+        let (chosen, server) =
+            self.servers.iter_mut().filter(|(_, it)| it.sends()).max_by_key(|(_, it)| it.credit)?;
+        server.credit -= all;
+        Some(*chosen)
+    }
+
+    /// Loads the configuration again, which resets the counters.
+    pub(crate) fn reload(&mut self) {
+        self.servers.values_mut().for_each(|it| it.requests = RequestCount::default());
+    }
+
     /// Returns whether the balancer sends any request to a server.
     pub(crate) fn reaches(&self, server: (Host, Slot)) -> bool {
         self.servers.get(&server).is_some_and(|it| it.is_reached(&self.traits))
@@ -217,6 +246,7 @@ impl Balancer {
 impl World {
     /// Advances the balancer by one tick, and passes a reading to the daemon if one is due.
     pub(crate) fn balance(&mut self) {
+        self.send_requests();
         let Some(balancer) = &mut self.balancer else { return };
         balancer.tick(self.now, &mut self.hosts);
         for ((host, slot), server) in &balancer.servers {
@@ -239,6 +269,38 @@ impl World {
         self.after(TICK, Event::Balancer);
         if let Some(status) = status {
             self.feed(host, Input::Balancer(group(), status));
+        }
+    }
+
+    /// Sends the requests of one tick.
+    fn send_requests(&mut self) {
+        let Some(balancer) = &mut self.balancer else { return };
+        let Some(load) = balancer.traits.load.clone() else { return };
+        for _ in 0..load.rate {
+            if !balancer.traits.rng.chance(TICK.as_millis() as u64, 1_000) {
+                continue;
+            }
+            let Some((host, slot)) = balancer.choose() else {
+                self.judge.users.note(self.now, Served::Failed);
+                continue;
+            };
+            let machine = &self.hosts[host];
+            // On a shared socket, whichever instance is ready takes the connection.
+            let both = [&machine.service, &machine.spare].into_iter();
+            let shared = both
+                .filter(|it| machine.shares_socket() && !it.is_hidden)
+                .min_by_key(|it| !it.is_ready());
+            let service = shared.unwrap_or(machine.instance(slot));
+            let served = load.serve(
+                self.now,
+                (host, service),
+                (self.around, &self.catalog),
+                &mut balancer.traits.rng,
+            );
+            self.judge.users.note(self.now, served);
+            let failed = u64::from(served != Served::Well);
+            balancer.servers.entry((host, slot)).or_default().requests +=
+                RequestCount { served: 1 - failed, failed };
         }
     }
 

@@ -162,7 +162,13 @@ impl World {
 
     fn order_rollout(&mut self, host: Host, deployment: Deployment, release: ReleaseId) {
         let (group, person) = (group(), FOLLOWER.to_owned());
-        let operation = Operation::Deploy { group, release, direction: Direction::Once, person };
+        let operation = Operation::Deploy {
+            group,
+            release,
+            direction: Direction::Once,
+            person,
+            skips_guard: false,
+        };
         self.ask_daemon(host, Deployment { stage: Stage::Ordering, ..deployment }, operation);
     }
 

@@ -147,6 +147,7 @@ impl World {
         let died = self.instances_die(host);
         self.hosts[host].config.boot.0 += 1;
         self.hosts[host].tasks.clear();
+        self.hosts[host].run = None;
         self.crash_follower(host, wait);
         self.crash_for(host, wait) || died
     }
@@ -188,6 +189,7 @@ impl World {
         let machine = &mut self.hosts[host];
         machine.lost = true;
         machine.tasks.clear();
+        machine.run = None;
         self.touched.extend(machine.store.sealed());
         self.gone.insert(machine.config.node, machine.config.name.clone());
     }

@@ -1,6 +1,7 @@
 //! Model of a service and its balancer: what really runs, whatever the nodes believe.
 
 use baton_protocol::agent::controller::{Balance, ServiceAction, TrafficHook};
+use baton_protocol::agent::port::{Listener, PortCheck, PortVerdict, Program};
 use baton_protocol::agent::service::{Connections, ServiceEvent};
 use baton_protocol::agent::warm_up::WarmUp;
 use baton_protocol::fleet::canary::Weight;
@@ -35,6 +36,16 @@ pub(crate) enum AgentAnswer {
     Idle,
 }
 
+/// Owner of the port of a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    Own,
+    /// Another program will have the port when the next process starts.
+    Coveted,
+    /// Another program answers there for as long as the present process lives, which never gets ready.
+    Taken,
+}
+
 /// Real state of the service in one slot.
 #[derive(Debug)]
 pub(crate) struct Service {
@@ -63,12 +74,17 @@ pub(crate) struct Service {
     pub(crate) has_stream: bool,
     /// Whether the present process has served.
     has_served: bool,
+    /// Whether the present process has been ready.
+    pub(crate) was_ready: bool,
     watched: bool,
     pub(crate) starts: u64,
     /// Belief of the daemon about the start on a shared socket.
     pub(crate) warm_up: WarmUp,
     /// Real progress of that start.
     pub(crate) socket_start: SocketStart,
+    pub(crate) port: Port,
+    /// Belief of the daemon about the port.
+    port_check: PortCheck,
 }
 
 /// Consequence of an action.
@@ -103,10 +119,13 @@ impl Service {
             last_hook: None,
             has_stream: false,
             has_served: false,
+            was_ready: false,
             watched: false,
             starts: 0,
             warm_up: WarmUp::default(),
             socket_start: SocketStart::default(),
+            port: Port::Own,
+            port_check: PortCheck::default(),
         }
     }
 
@@ -118,6 +137,11 @@ impl Service {
     /// Returns whether a health check succeeds.
     pub(crate) fn is_ready(&self) -> bool {
         matches!(self.process, Process::Running { ready: true, .. })
+    }
+
+    /// Returns whether the process has been ready, and still accepts connections.
+    pub(crate) fn listens(&self) -> bool {
+        self.was_ready && matches!(self.process, Process::Running { .. })
     }
 
     /// Records that a balancer sends to the service.
@@ -152,7 +176,9 @@ impl Service {
         let follow = match action {
             ServiceAction::Start { release } | ServiceAction::Prepare { release } => {
                 self.is_hidden = matches!(action, ServiceAction::Prepare { .. });
-                (self.retires, self.has_served) = (false, false);
+                (self.retires, self.has_served, self.was_ready) = (false, false, false);
+                self.port = if self.port == Port::Coveted { Port::Taken } else { Port::Own };
+                self.port_check = PortCheck::Required;
                 self.number += 1;
                 self.starts += 1;
                 self.unseen = true;
@@ -209,6 +235,7 @@ impl Service {
     }
 
     fn settle(&mut self) {
+        self.was_ready |= self.is_ready();
         if self.serves() {
             (self.taken, self.stopped) = (false, false);
             self.has_served |= !self.is_hidden;
@@ -222,7 +249,7 @@ impl Service {
                 self.process = Process::Running { release, ready: false };
                 Some(ServiceEvent::Started { release })
             }
-            (Step::Ready, Process::Running { release, .. }) => {
+            (Step::Ready, Process::Running { release, .. }) if self.port != Port::Taken => {
                 self.process = Process::Running { release, ready: true };
                 if self.socket_start == SocketStart::Warming {
                     self.socket_start = SocketStart::Answering;
@@ -256,9 +283,17 @@ impl Service {
     }
 
     /// Returns the result of a probe, or `None` if nothing runs.
-    pub(crate) fn probe(&self) -> Option<ServiceEvent> {
+    pub(crate) fn probe(&mut self) -> Option<ServiceEvent> {
+        let is_taken = self.port == Port::Taken;
         match self.process {
-            Process::Running { ready: true, .. } => Some(ServiceEvent::Probed(Ok(()))),
+            Process::Running { ready, .. } if ready || is_taken => {
+                let other = is_taken.then_some(Program::Hidden);
+                let listener = Listener { address: ([0, 0, 0, 0], 80).into(), other };
+                Some(ServiceEvent::Probed(match self.port_check.judge(&[listener], None) {
+                    PortVerdict::Passed | PortVerdict::Warned(_) => Ok(()),
+                    PortVerdict::Failed(why) => Err(why),
+                }))
+            }
             Process::Running { .. } => Some(ServiceEvent::Probed(Err("503".to_owned()))),
             _ => None,
         }

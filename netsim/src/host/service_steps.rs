@@ -24,6 +24,8 @@ const SLOW_START: Duration = Duration::from_secs(10);
 /// Maximum time for which a wavering service is ready at first, and then is not.
 const WAVER_WITHIN: Duration = Duration::from_secs(4);
 
+/// Time for which a release that crashes runs.
+const CRASHES_AFTER: Duration = Duration::from_secs(30);
 /// Longest time in which a host copies the static files of a release.
 const ASSETS_WITHIN: Duration = Duration::from_secs(5);
 
@@ -107,6 +109,9 @@ impl World {
         else {
             return;
         };
+        if step == Step::Ready && self.now < self.around.database_from {
+            return self.at(self.around.database_from, Event::Service { host, process, step });
+        }
         if step != Step::Drained {
             self.note(&format!("host {} process {step:?}", slot.of(&host)));
         }
@@ -116,7 +121,7 @@ impl World {
             let delay = self.pace(Duration::from_millis(200), Duration::from_secs(4));
             let delay = self.hosts[host].started_on_socket(self.now, slot, delay);
             match self.behavior(host, slot) {
-                Some(ReleaseBehavior::Good | ReleaseBehavior::Errs) => {
+                Some(ReleaseBehavior::Good | ReleaseBehavior::Errs | ReleaseBehavior::Hangs) => {
                     self.step_after(delay, host, slot, Step::Ready)
                 }
                 Some(ReleaseBehavior::Slow) => {
@@ -127,6 +132,10 @@ impl World {
                     let pause = self.within(WAVER_WITHIN);
                     self.step_after(delay + pause, host, slot, Step::Unready);
                     self.step_after(delay + pause * 2, host, slot, Step::Ready);
+                }
+                Some(ReleaseBehavior::Crashes) => {
+                    self.step_after(delay, host, slot, Step::Ready);
+                    self.step_after(CRASHES_AFTER, host, slot, Step::Dies);
                 }
                 Some(ReleaseBehavior::Dies) => self.step_after(delay, host, slot, Step::Dies),
                 Some(ReleaseBehavior::NeverReady) | None => {}

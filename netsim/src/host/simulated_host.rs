@@ -10,6 +10,7 @@ use baton_protocol::time::Instant;
 use crate::faults::liar::Liar;
 use crate::faults::timed_effects::TimedEffects;
 use crate::host::disk::Disk;
+use crate::host::jobs::HostRun;
 use crate::host::service::Service;
 use crate::host::shutdown::Shutdown;
 use crate::host::store::Store;
@@ -72,6 +73,8 @@ pub(crate) struct SimulatedHost {
     pub(crate) assets: BTreeSet<ReleaseId>,
     /// Tasks that were started since the machine's last boot.
     pub(crate) tasks: BTreeMap<PermitId, HostTask>,
+    /// Last run of the job since the boot.
+    pub(crate) run: Option<HostRun>,
     /// Steady clock of the host at the start of the run, in microseconds.
     pub(crate) offset: u64,
     /// Millionths by which the steady clock runs faster than virtual time.
@@ -112,6 +115,7 @@ impl SimulatedHost {
             spare: Service::new(Slot::Second, 0),
             assets: BTreeSet::new(),
             tasks: BTreeMap::new(),
+            run: None,
             offset,
             drift_ppm: 0,
             wall_ahead: 0,

@@ -32,8 +32,12 @@ pub(crate) enum ReleaseBehavior {
     Slow,
     /// Gets ready, fails its probe for a moment, and recovers.
     Wavers,
-    /// Gets ready, and answers requests with errors. Only a gate notices that.
+    /// Gets ready, and answers requests with errors. Only a gate or the error guard notices that.
     Errs,
+    /// Gets ready, and stops answering on all servers once most of them run it.
+    Hangs,
+    /// Gets ready, and ends half a minute after each start.
+    Crashes,
 }
 
 pub(crate) type Catalog = BTreeMap<ReleaseId, Made>;

@@ -42,6 +42,9 @@ pub(super) fn check(
     if out.len() <= limit as usize {
         return Ok(());
     }
+    if let Some(result) = judge.check_way_back(permit, &out) {
+        return result;
+    }
     Err(format!(
         "rule Admission (services): host {host} goes down while {out:?} are, and {limit} may be"
     ))

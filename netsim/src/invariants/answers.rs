@@ -142,6 +142,9 @@ fn is_of(fleet: &Fleet, command: &Command, operation: &Operation) -> bool {
         (C::ReportWork { node, state, .. }, O::ReportWork { node: name, state: to, .. }) => {
             state == to && name.as_ref().is_none_or(|name| is_called(fleet, node, name))
         }
+        (C::LimitRollback(order), O::LimitRollback { group, limits, .. }) => {
+            order.group == *group && order.limits == *limits
+        }
         (C::RaiseLevel(_), O::RaiseLevel { .. }) => true,
         _ => false,
     }
@@ -168,7 +171,9 @@ fn is_unknown(replica: &Fleet, operation: &Operation) -> bool {
         Operation::Deploy { group, .. } | Operation::Restart { group, .. } => {
             !replica.groups().contains_key(group)
         }
-        Operation::Steer { group, .. } | Operation::SettleTask { group, .. } => {
+        Operation::Steer { group, .. }
+        | Operation::SettleTask { group, .. }
+        | Operation::LimitRollback { group, .. } => {
             replica.groups().get(group).and_then(Group::active).is_none()
         }
         Operation::Maintain { node: Some(node), .. } => {

@@ -52,6 +52,10 @@ pub(super) fn voters_stay(before: &Fleet, after: &Fleet) -> Result<(), String> {
 /// Returns k of the group, from the text of the policy and the members that count, without the code of `fleet`, which
 /// may be wrong. The policy counts even where `fleet` refuses to let any node go.
 pub(super) fn limit(fleet: &Fleet) -> u32 {
+    by_policy(fleet).max(super::way_back::limit(fleet))
+}
+
+fn by_policy(fleet: &Fleet) -> u32 {
     let Some(group) = fleet.groups().get(&group()) else { return 0 };
     let counted = group.members.values().filter(|it| it.standing == Standing::Counted).count();
     if counted == 1 && group.members.values().all(|it| it.ports.side_by_side.is_some()) {

@@ -1,11 +1,12 @@
 //! Rule Drain: a service stops only after its balancer has stopped sending to it, also for clients with a cookie. Only a
 //! holder that has heard nothing of the balancer for long may stop without that. A connection that stays open first gets the
-//! whole `drain.timeout`.
+//! whole `drain.timeout`, and with `on_timeout = "fail"` only a rollback ends it.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
 use baton_protocol::agent::controller::{Balance, ServiceAction};
+use baton_protocol::artifact::service::OnTimeout;
 use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 
@@ -71,6 +72,20 @@ impl Drains {
         if *action == ServiceAction::Stop && is_cut_short && machine.instance(slot).streams() > 0 {
             return Err(format!(
                 "rule Drain: host {host} stops with an open connection before drain.timeout is over"
+            ));
+        }
+        let instance = machine.instance(slot);
+        let library = machine.daemon.as_ref().map(|daemon| daemon.agent().library());
+        let spec = library.zip(instance.release()).and_then(|(library, it)| library.service(it));
+        let is_kept = spec.is_some_and(|spec| spec.drain.on_timeout == OnTimeout::Fail)
+            && known.is_some_and(|group| group.returns_to().is_none());
+        if *action == ServiceAction::Stop
+            && is_kept
+            && instance.is_ready()
+            && instance.streams() > 0
+        {
+            return Err(format!(
+                "rule Drain: host {host} ends a connection that its release asks to keep"
             ));
         }
         Ok(())

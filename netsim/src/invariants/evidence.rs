@@ -92,6 +92,9 @@ fn moved(
     if out.len() <= limit as usize {
         return Ok(());
     }
+    if let Some(result) = judge.check_way_back(permit, &out) {
+        return result;
+    }
     Err(format!(
         "rule Admission (evidence): permit {} is {what} while {out:?} are out or not proven \
          available, and {limit} may be",

@@ -30,11 +30,11 @@ pub(super) struct InstanceHistory {
 impl Judge {
     /// Updates the history of the instances of `host`.
     pub(super) fn note_instances(&mut self, now: Instant, machine: &SimulatedHost, host: Host) {
-        let Some(group) = machine.side_by_side().and_then(|_| self.newest.groups().values().next())
-        else {
+        if machine.side_by_side().is_none() || self.newest.groups().is_empty() {
             return;
-        };
+        }
         for slot in Slot::BOTH {
+            let min_healthy = self.min_healthy(machine.instance(slot).release());
             let (instance, history) =
                 (machine.instance(slot), self.instances.entry((host, slot)).or_default());
             if history.process != instance.number {
@@ -42,9 +42,8 @@ impl Judge {
             }
             let ready =
                 self.standing.get(&(host, slot)).and_then(|it| it.ready_for(machine.local(now)));
-            if let Some(release) = instance
-                .release()
-                .filter(|_| ready.is_some_and(|it| it + SLACK >= group.policy.min_healthy))
+            if let Some(release) =
+                instance.release().filter(|_| ready.is_some_and(|it| it + SLACK >= min_healthy))
             {
                 (history.proven, history.last_proof) = (Some(release), Some((release, now)));
             }
@@ -71,8 +70,7 @@ impl Judge {
         release: ReleaseId,
     ) -> Result<(), String> {
         let slot = machine.spare.slot;
-        let is_long =
-            |ready| self.newest.groups().values().all(|it| ready + SLACK >= it.policy.min_healthy);
+        let is_long = |ready| ready + SLACK >= self.min_healthy(Some(release));
         let ready =
             self.standing.get(&(host, slot)).and_then(|it| it.ready_for(machine.local(self.now)));
         let last = self.instances.get(&(host, slot)).and_then(|it| it.last_proof);

@@ -6,13 +6,16 @@ use baton_protocol::codec;
 use baton_protocol::consensus::{CommittedEntry, LogEntry};
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::command::Command;
+use baton_protocol::fleet::job::RunId;
 use baton_protocol::fleet::permit::{Permit, PermitPhase};
 use baton_protocol::fleet::signed_command::VerifiedCommand;
 use baton_protocol::id::{LogIndex, NodeId};
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 
-use super::{Judge, assets, cap, closing, evidence, first, freeze, maintenance, operators};
+use super::{
+    Judge, assets, cap, closing, evidence, first, freeze, maintenance, operators, way_back,
+};
 use crate::engine::event::Host;
 use crate::faults::triggered_actions::Moment;
 use crate::host::simulated_host::SimulatedHost;
@@ -169,11 +172,18 @@ impl Judge {
         self.restarts.follow(now, &self.newest);
         self.moments.extend(news(before, &self.newest));
         self.remember(now);
+        self.rollbacks.note(now, before);
+        self.rollbacks.note(now, &self.newest);
+        self.check(way_back::check_correction(before, &self.newest));
+        let watched = self.watch.follow(now, before, &self.newest);
+        self.check(watched);
         self.collect_begun(&self.newest.clone());
         if let Some(entry) = entry {
             let result = self.tasks.follow(before, &self.newest, &entry.verified.command);
             self.check(result);
         }
+        let accounted = self.runs.follow(before, &self.newest);
+        self.check(accounted);
         let gated = self.gates.follow(now, before, &self.newest);
         self.check(gated);
         let followed = self.pushes.check(now, before, &self.newest);
@@ -244,6 +254,9 @@ fn news(before: &Fleet, after: &Fleet) -> Vec<Moment> {
     if after.level() > before.level() && before.mesh().is_some() {
         news.push(Moment::LevelRaised);
     }
+    let is_new = |id: &RunId| before.open_runs().all(|(earlier, _)| earlier != *id);
+    let assigned = after.open_runs().filter(|(id, _)| is_new(id));
+    news.extend(assigned.map(|(_, run)| Moment::JobAssigned(run.node)));
     if after.voters() != before.voters() {
         news.push(Moment::Voters);
     }

@@ -21,10 +21,12 @@ mod gates;
 mod handover;
 mod history;
 mod hooks;
+mod jobs;
 mod levels;
 mod log;
 mod maintenance;
 mod operators;
+mod port;
 mod proofs;
 mod publishers;
 mod seats;
@@ -32,7 +34,10 @@ pub(crate) mod shutdown;
 mod steps;
 mod switch;
 mod tasks;
+pub(crate) mod users;
 mod warm_up;
+mod watch;
+mod way_back;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,9 +110,13 @@ pub(crate) struct Judge {
     /// Permits under which people have begun to work on servers.
     works: BTreeSet<PermitId>,
     tasks: tasks::Tasks,
+    runs: jobs::Runs,
     gates: gates::Gates,
     weights: canary::Weights,
     drains: drain::Drains,
+    pub(crate) users: users::Users,
+    rollbacks: way_back::Rollbacks,
+    watch: watch::Watch,
     pub(crate) pushes: follow::Pushes,
     /// Release that no publisher has signed, once a liar has made it.
     pub(crate) forged: Option<ReleaseId>,
@@ -337,6 +346,10 @@ impl Judge {
             let result = self.tasks.service_starts(&self.newest, host, *release);
             self.check(result);
         }
+        if !machine.shares_socket() {
+            self.check(users::check_action(host, machine.instance(slot), action));
+        }
+        self.check(port::check(host, machine.instance(slot), action));
         let worked_on = maintenance::check(self, machine, host, action);
         self.check(worked_on);
         let group = self.newest.groups().get(&group());

@@ -150,7 +150,7 @@ pub(super) fn check(
     };
     let runs = release.is_some() && machine.service.release() == release;
     let seen = !watched || !machine.service.unseen;
-    if runs && seen && long(ready, group.policy.min_healthy) && long(up, delay) {
+    if runs && seen && long(ready, judge.min_healthy(release)) && long(up, delay) {
         return Ok(());
     }
     Err(format!(

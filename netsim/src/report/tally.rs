@@ -17,6 +17,10 @@ pub struct Tally {
     pub time: Duration,
     /// Permits that were granted.
     pub permits: u64,
+    /// Runs of the job that were started.
+    pub runs_started: u64,
+    /// Runs of the job that were skipped or missed, or that the loss of their server came before.
+    pub runs_left_out: u64,
     /// Rollouts that the log still has at the end, by how they ended.
     pub rollouts: BTreeMap<&'static str, u64>,
     /// Faults and orders that had an effect, by kind.
@@ -53,6 +57,8 @@ impl Tally {
         self.events += other.events;
         self.time += other.time;
         self.permits += other.permits;
+        self.runs_started += other.runs_started;
+        self.runs_left_out += other.runs_left_out;
         let both = [
             (&mut self.rollouts, &other.rollouts),
             (&mut self.faults, &other.faults),

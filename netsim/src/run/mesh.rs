@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use baton_protocol::agent::releases::Contents;
 use baton_protocol::artifact::header::{ChunkRef, Header};
+use baton_protocol::artifact::job::JobTitle;
 use baton_protocol::artifact::origin::Origin;
-use baton_protocol::artifact::service::{Drain, Probe, Readiness, Run, ServiceSpec};
+use baton_protocol::artifact::service::{Drain, OnTimeout, Probe, Readiness, Run, ServiceSpec};
 use baton_protocol::artifact::task::TaskTitle;
 use baton_protocol::fleet::group::Ports;
 use baton_protocol::id::{
@@ -68,6 +69,10 @@ pub(crate) struct Mesh {
     signer: Signer,
     /// Whether releases have static files.
     pub(crate) assets: bool,
+    /// Reaction of the releases to connections that outlast a drain.
+    pub(crate) on_timeout: OnTimeout,
+    /// Timeout of the job that releases have, which is due each minute; `None` if they have none.
+    pub(crate) job_timeout: Option<Duration>,
 }
 
 /// Parses a name that is known to be valid.
@@ -94,7 +99,7 @@ impl Mesh {
         let root = SecretKey::from_seed(secret(rng));
         let signer = SecretKey::from_seed(secret(rng));
         let signer = Signer::appoint(&root, signer, name("ann"), Rights::all(), None);
-        Self { root, signer, assets: false }
+        Self { root, signer, assets: false, job_timeout: None, on_timeout: OnTimeout::Stop }
     }
 
     /// Returns a new token, as the removal of a node withdraws that of the node. It names no voters: `config` adds them.
@@ -233,11 +238,19 @@ impl Mesh {
             has_assets: self.assets,
             tasks,
             origin,
+            jobs: self.job_timeout.map(job).into_iter().collect(),
         };
         let signed = self.signer.sign(&header);
-        let contents = Contents { chunks: chunks.into(), service: Some(spec(balancer_delay)) };
+        let contents = Contents {
+            chunks: chunks.into(),
+            service: Some(spec(balancer_delay, self.on_timeout)),
+        };
         Made { signed, manifest: manifest.into(), contents, behavior }
     }
+}
+
+fn job(timeout: Duration) -> JobTitle {
+    JobTitle { name: name("mail"), schedule: name("* * * * *"), timeout }
 }
 
 fn chunk(text: String, len: u32) -> ChunkRef {
@@ -258,7 +271,7 @@ pub(crate) fn gate() -> GateName {
     name("errors")
 }
 
-fn spec(balancer_delay: Duration) -> ServiceSpec {
+fn spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
     ServiceSpec {
         run: Run {
             command: vec!["./web".to_owned()],
@@ -277,12 +290,13 @@ fn spec(balancer_delay: Duration) -> ServiceSpec {
             listen: Some("127.0.0.1:80".to_owned()),
             timeout: DRAIN_TIMEOUT,
             balancer_delay,
-            on_timeout: Default::default(),
+            on_timeout,
         },
         tasks: Vec::new(),
         assets: Vec::new(),
         workers: [].into(),
         container: None,
         is_files: false,
+        jobs: Vec::new(),
     }
 }

@@ -5,6 +5,7 @@
 //! * `operators`: actions of people; `requests`: what they ask a daemon for; `maintenance`: their work on servers
 //! * `source`: pushes that followers deploy; `settled`: the required end
 
+pub mod guard_trial;
 mod maintenance;
 pub mod mesh;
 pub mod operators;

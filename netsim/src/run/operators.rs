@@ -9,6 +9,7 @@ use baton_protocol::fleet::group::Standing;
 use baton_protocol::fleet::permit::{Permit, RolloutStep};
 use baton_protocol::fleet::policy::{Cap, PolicyChange, Strategy};
 use baton_protocol::fleet::rollout::RolloutPhase;
+use baton_protocol::fleet::way_back::RollbackLimits;
 use baton_protocol::id::{NodeId, NodeName, ReleaseId, RolloutId};
 use baton_protocol::node::Operation;
 
@@ -72,6 +73,16 @@ impl Director {
                 };
                 let (group, person) = (group(), "ann".to_owned());
                 ask(world, host, Operation::Steer { group, order, person });
+            }
+            Some((_, RolloutPhase::Blocked { reason, .. }))
+                if reason.ends_with("--allow-downtime") =>
+            {
+                let limits = RollbackLimits { max_unavailable: None, allow_downtime: true };
+                ask(
+                    world,
+                    host,
+                    Operation::LimitRollback { group: group(), limits, person: "ann".to_owned() },
+                );
             }
             Some(_) => {}
         }
@@ -166,7 +177,13 @@ impl Director {
         ask(
             world,
             host,
-            Operation::Deploy { group: group(), release, direction: Direction::Back, person },
+            Operation::Deploy {
+                group: group(),
+                release,
+                direction: Direction::Back,
+                person,
+                skips_guard: false,
+            },
         );
     }
 
@@ -304,5 +321,6 @@ pub(crate) fn deploy_of(release: ReleaseId) -> Operation {
         release,
         direction: Direction::Forward,
         person: "ann".to_owned(),
+        skips_guard: false,
     }
 }

@@ -24,6 +24,9 @@ use crate::run::story::Story;
 /// Number of events after which a run is considered endless.
 const EVENTS_MAX: u64 = 30_000_000;
 
+/// Timeout of the job: so long that the next run is due meanwhile.
+const JOB_TIMEOUT: Duration = Duration::from_secs(70);
+
 /// Options of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -35,6 +38,8 @@ pub struct Options {
     pub two_slots: bool,
     /// Whether the mesh begins at the lowest level, and its daemons are upgraded and downgraded.
     pub upgrades: bool,
+    /// Whether releases have a job that is due each minute.
+    pub jobs: bool,
     /// Deliberate mistake to make.
     pub mutant: Option<Mutant>,
     /// Items of the fault plan to leave out.
@@ -54,6 +59,7 @@ impl Default for Options {
             faults: true,
             two_slots: false,
             upgrades: false,
+            jobs: false,
             mutant: None,
             without: BTreeSet::new(),
             story: None,
@@ -128,7 +134,7 @@ fn run_to_end(seed: u64, options: &Options) -> Result<Summary, Failure> {
     let mut rng = Rng::new(seed);
     let plan = Plan::new(rng.fork(), options.hosts, options.without.clone());
     let mut shape = match &options.story {
-        Some(story) => story.shape(),
+        Some(story) => story.shape(seed),
         None if options.faults => Shape::drawn(options.hosts, &mut rng),
         None => Shape::calm(options.hosts),
     };
@@ -142,8 +148,13 @@ fn run_to_end(seed: u64, options: &Options) -> Result<Summary, Failure> {
     if options.upgrades {
         (shape.level, shape.has_short_week) = (Level::LOWEST, seed.is_multiple_of(2));
     }
+    if options.jobs {
+        shape.job_timeout = Some(JOB_TIMEOUT);
+    }
     let mut world = World::new(rng, &shape, options.loud);
     world.mesh.assets = shape.assets;
+    world.mesh.job_timeout = shape.job_timeout;
+    world.mesh.on_timeout = options.story.as_ref().map(|it| it.on_timeout).unwrap_or_default();
     world.timeline = options.picture.then(Timeline::default);
     world.note(&format!("seed {seed}: {shape:?}"));
     let mut director = Director::new(options.clone(), shape, plan);

@@ -6,6 +6,7 @@ use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::fleet::group::Standing;
 use baton_protocol::fleet::rollout::RolloutPhase;
+use baton_protocol::fleet::way_back::CATCH_UP;
 
 use crate::engine::event::Host;
 use crate::engine::world::World;
@@ -30,6 +31,10 @@ impl Director {
         if let Some(request) = fleet.waiting().values().next() {
             return Some(format!("a server waits for maintenance: {request:?}"));
         }
+        let leader = world.leader().filter(|_| self.shape.job_timeout.is_some());
+        if let Some(backlog) = leader.and_then(|it| world.judge.job_backlog(world.wall_clock(it))) {
+            return Some(backlog);
+        }
         (0..).zip(&world.hosts).filter(|(_, machine)| !machine.lost).find_map(|(host, machine)| {
             let applied = machine.daemon.as_ref().map(|daemon| daemon.fleet().applied());
             if applied != Some(fleet.applied()) {
@@ -43,10 +48,22 @@ impl Director {
     /// Checks that a scenario ended as its file says.
     pub(crate) fn compare(&self, world: &mut World) {
         let group = world.judge.newest().groups().get(&group());
-        let last = group.and_then(|it| it.rollouts.last()).map(|it| End::of(&it.phase));
+        let last = group
+            .and_then(|it| it.rollouts.iter().rfind(|it| it.person != CATCH_UP))
+            .map(|it| End::of(&it.phase));
         let Some(story) = &self.options.story else { return };
-        if last != Some(story.ends) {
-            let text = format!("scenario: must end {:?}, and ends {last:?}", story.ends);
+        let reached = world.judge.users.reached.len();
+        if story.reaches.is_some_and(|most| reached > most) {
+            world.judge.fail(&format!("scenario: the release has reached {reached} servers"));
+        }
+        if let Some(end) = story.ends.filter(|end| last != Some(*end)) {
+            let text = format!("scenario: must end {end:?}, and ends {last:?}");
+            world.judge.fail(&text);
+        }
+        let (started, left_out) = world.judge.job_runs();
+        if story.every_run && !left_out.is_empty() {
+            let text =
+                format!("scenario: {started} runs of the job have happened, and not {left_out:?}");
             world.judge.fail(&text);
         }
         // A scenario whose faults have no effect does not show what it says.

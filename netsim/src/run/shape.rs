@@ -12,6 +12,7 @@ use baton_protocol::time::Instant;
 
 use crate::engine::event::Host;
 use crate::host::balancer::Traits;
+use crate::host::users::Load;
 use crate::invariants::freeze;
 use crate::network::link::{Latency, ZONES};
 use crate::run::mesh::{gate, name};
@@ -55,6 +56,8 @@ pub(crate) struct Shape {
     pub(crate) side_by_side: Vec<Option<SideBySide>>,
     /// Whether releases have static files.
     pub(crate) assets: bool,
+    /// Timeout of the job that releases have, if they have one.
+    pub(crate) job_timeout: Option<Duration>,
     /// Level of the daemons that the hosts begin with.
     pub(crate) level: Level,
     /// Whether the level rises by itself a minute after the last upgrade.
@@ -82,6 +85,7 @@ impl Shape {
             streams: Vec::new(),
             side_by_side: Vec::new(),
             assets: false,
+            job_timeout: None,
             level: Level::HIGHEST,
             has_short_week: false,
         }
@@ -123,6 +127,7 @@ impl Shape {
             streams: Vec::new(),
             side_by_side: Vec::new(),
             assets: false,
+            job_timeout: None,
             level: Level::HIGHEST,
             has_short_week: false,
         }
@@ -136,6 +141,8 @@ impl Shape {
         self.policy.freeze = rng.chance(1, 4).then(|| vec![name(freeze::WINDOW)]);
         let Some(balancer) = &mut self.balancer else { return };
         balancer.sticky = rng.chance(1, 3);
+        balancer.load =
+            (!seed.is_multiple_of(3)).then(|| Load { errors: seed % 40, ..Load::default() });
         if rng.chance(1, 2) {
             self.policy.strategy = Some(Strategy::Canary);
             self.policy.stages = Some(vec![2, 4, 25, 100]);

@@ -19,6 +19,7 @@ use crate::faults::fault::Fault;
 use crate::faults::plan::Plan;
 use crate::faults::triggered_actions::TriggeredAction;
 use crate::host::store::ReleaseBehavior;
+use crate::invariants::users;
 use crate::report::tally::Tally;
 use crate::run::mesh::{DRAIN_TIMEOUT, group, name};
 use crate::run::operators::{ask, deploy_of, set_group};
@@ -30,6 +31,8 @@ use crate::run::story::{Story, Trap};
 /// Time in which the traps of a scenario must spring.
 const TRAPS_WITHIN: Duration = Duration::from_secs(300);
 
+/// Time after the last fault from which the mesh must notice what its users get.
+const CALM_AFTER: Duration = Duration::from_secs(60);
 /// Interval at which the scenario checks its world.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
@@ -127,6 +130,8 @@ impl Director {
             events: world.trace.events(),
             time: world.now.since(Instant::ZERO),
             permits: world.judge.restarts.granted(),
+            runs_started: world.judge.job_runs().0 as u64,
+            runs_left_out: world.judge.job_runs().1.len() as u64,
             rollouts: ends(world.judge.newest()),
             ..world.tally
         };
@@ -154,6 +159,10 @@ impl Director {
             timeline.look(world);
             world.timeline = Some(timeline);
         }
+        world.hang();
+        // Under any fault, baton may be unable to see or to act. The faults of a scenario are chosen so that it can.
+        let is_calm = !self.is_drawn() || world.now.since(self.plan.last) > CALM_AFTER;
+        users::check(world, is_calm && self.stage != Stage::Joining);
         self.work(world);
         if world.now > self.plan.last {
             self.mend(world);
@@ -201,6 +210,7 @@ impl Director {
         let twice = |times: usize| 2 * u32::try_from(times).unwrap_or(u32::MAX);
         MEND_WITHIN
             + RESTART_WITHIN * twice(rounds)
+            + Duration::from_millis(self.shape.policy.watch_ms.unwrap_or(0))
             + DRAIN_TIMEOUT * twice(self.shape.streams.len() * count)
     }
 
@@ -273,7 +283,11 @@ impl Director {
         if !done {
             return self.press(world);
         }
-        if group.counted().count() < self.shape.servers() {
+        let before =
+            self.options.story.as_ref().and_then(|it| it.users.as_ref()).map(|it| it.before);
+        if group.counted().count() < self.shape.servers()
+            || Some(world.now.since(self.since)) < before
+        {
             return;
         }
         self.rollouts[0] = world.now.since(self.since);
@@ -302,8 +316,29 @@ impl Director {
             if self.shape.policy.strategy == Some(Strategy::BlueGreen) {
                 self.plan.switches(world);
             }
+            self.trouble_users(world);
+            if self.options.jobs {
+                self.plan.jobs(world);
+            }
             if self.options.upgrades {
                 self.plan.packages(world);
+            }
+        }
+    }
+
+    /// Adds each fault that concerns the users or a rollback to one round in four.
+    fn trouble_users(&mut self, world: &mut World) {
+        let wait = world.within(Duration::from_secs(40));
+        let (permille, count) = (world.rng.below(1_000), 1 + world.rng.below(4) as u32);
+        for fault in [
+            Fault::DatabaseDown { wait },
+            Fault::Burst { permille, wait },
+            Fault::Reload,
+            Fault::Hurry { count },
+        ] {
+            if world.rng.chance(1, 4) {
+                let at = world.within(Duration::from_secs(90));
+                self.plan.add(world, at, fault);
             }
         }
     }
@@ -373,8 +408,10 @@ impl Director {
             self.stage = Stage::Over;
             return self.compare(world);
         };
-        if world.now.since(self.since) > SETTLE_WITHIN {
-            let text = format!("progress: not settled after {SETTLE_WITHIN:?}: {reason}");
+        // A run of the job may have just begun.
+        let within = SETTLE_WITHIN + self.shape.job_timeout.unwrap_or_default();
+        if world.now.since(self.since) > within {
+            let text = format!("progress: not settled after {within:?}: {reason}");
             world.judge.fail(&text);
         }
     }

@@ -6,7 +6,8 @@ use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::fleet::policy::Cap;
+use baton_protocol::artifact::service::OnTimeout;
+use baton_protocol::fleet::policy::{Cap, PolicyChange};
 use baton_protocol::fleet::rollout::RolloutPhase;
 use baton_protocol::level::Level;
 use baton_protocol::slot::SideBySide;
@@ -17,6 +18,7 @@ use crate::faults::fault::{Fault, seconds};
 use crate::faults::triggered_actions::{Action, Trigger};
 use crate::host::balancer::Traits;
 use crate::host::store::ReleaseBehavior;
+use crate::host::users::Load;
 use crate::run::shape::{Shape, capped};
 use crate::run::source::Push;
 
@@ -38,12 +40,31 @@ pub struct Story {
     upgrades: bool,
     /// Host beside which a balancer with the defaults of HAProxy runs.
     balancer: Option<Host>,
+    /// Requests that reach this balancer.
+    pub(crate) users: Option<Load>,
+    /// Time for which a rollout is watched after its last server.
+    #[serde(default, with = "seconds")]
+    watch: Duration,
+    /// Highest number of servers that may get a permit for any release but the first.
+    pub(crate) reaches: Option<usize>,
     /// Whether hooks take the services out of use and put them back.
     #[serde(default)]
     hooks: bool,
     /// Whether each host has two slots on a shared socket.
     #[serde(default)]
     shared_socket: bool,
+    /// Hosts on which a client keeps a connection for as long as the process lives.
+    #[serde(default)]
+    streams: Vec<Host>,
+    /// Value of `drain.on_timeout` in the releases.
+    #[serde(default)]
+    pub(crate) on_timeout: OnTimeout,
+    /// Timeout of a job that is due each minute. Without it, the releases have no job.
+    #[serde(default, with = "seconds")]
+    job_timeout: Duration,
+    /// Whether each run of that job must happen.
+    #[serde(default)]
+    pub(crate) every_run: bool,
     /// Number of nodes that may be out of service at once.
     cap: u32,
     /// Host on which the releases are seeded; any one by default.
@@ -60,8 +81,8 @@ pub struct Story {
     /// Time after each push from which another group runs it. With such a time, the followers wait for that group.
     #[serde(default, with = "seconds")]
     pub(crate) after: Duration,
-    /// Required end of the last rollout.
-    pub(crate) ends: End,
+    /// Required end of the last rollout, if there is one.
+    pub(crate) ends: Option<End>,
     #[serde(default, rename = "fault")]
     pub(crate) faults: Vec<Planned>,
     #[serde(default, rename = "trap")]
@@ -204,7 +225,10 @@ impl Story {
             return Err(StoryError::Pushes);
         }
         let followers = self.followers.iter().map(|host| ("followers", Some(*host)));
-        for (key, host) in followers.chain([("origin", self.origin), ("balancer", self.balancer)]) {
+        let streams = self.streams.iter().map(|host| ("streams", Some(*host)));
+        for (key, host) in
+            followers.chain(streams).chain([("origin", self.origin), ("balancer", self.balancer)])
+        {
             if let Some(host) = host.filter(|host| *host >= self.hosts) {
                 return Err(StoryError::NoHost(key, host, self.hosts));
             }
@@ -217,16 +241,19 @@ impl Story {
         Ok(())
     }
 
-    pub(crate) fn shape(&self) -> Shape {
+    pub(crate) fn shape(&self, seed: u64) -> Shape {
         let cap = Cap { count: Some(self.cap), ..Cap::default() };
-        let (witness, policy) = (self.witness, capped(cap));
+        let watch_ms = Some(self.watch.as_millis() as u64).filter(|it| *it > 0);
+        let (witness, policy) = (self.witness, PolicyChange { watch_ms, ..capped(cap) });
         let level = if self.upgrades { Level::LOWEST } else { Level::HIGHEST };
-        let (balancer, hooks) = (self.balancer.map(Traits::haproxy), self.hooks);
+        let (balancer, hooks) =
+            (self.balancer.map(|host| Traits::haproxy(host, self.users.clone(), seed)), self.hooks);
         let side_by_side = match self.shared_socket {
             true => vec![Some(SideBySide::Socket); self.hosts],
             false => Vec::new(),
         };
-        let calm = Shape::calm(self.hosts);
+        let job_timeout = Some(self.job_timeout).filter(|it| !it.is_zero());
+        let calm = Shape { job_timeout, streams: self.streams.clone(), ..Shape::calm(self.hosts) };
         Shape { witness, policy, level, balancer, hooks, side_by_side, even: false, ..calm }
     }
 }
@@ -245,7 +272,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_run_is_refused_with_what_is_wrong() {
-        assert_eq!(Story::read(GOOD).unwrap().ends, End::RolledBack);
+        assert_eq!(Story::read(GOOD).unwrap().ends, Some(End::RolledBack));
         let text = refused("[0, 2]", "[0, 3]");
         assert_eq!(text, "partition: no host 3; they are 0 to 2");
         assert!(refused("[\"good\"]", "[]").starts_with("releases = []"));

@@ -65,8 +65,14 @@ pub(crate) fn found(
     scribe.say(founder, Command::SetGroup { group: group(), change, person: person.clone() })?;
     scribe.say(founder, Command::Register { header: first.signed.clone() })?;
     let (release, expected) = (first.signed.id(), scribe.generation());
-    let new =
-        NewRollout { group: group(), release, expected, direction: Direction::Forward, person };
+    let new = NewRollout {
+        group: group(),
+        release,
+        expected,
+        direction: Direction::Forward,
+        person,
+        skips_guard: false,
+    };
     let rollout = RolloutId(scribe.say(founder, Command::CreateRollout(new))?);
     for config in configs {
         let (group, incarnation) = (group(), config.first_incarnation());
@@ -82,6 +88,7 @@ pub(crate) fn found(
         found_on_target: BTreeSet::new(),
         grants: BTreeMap::new(),
         task: None,
+        findings: Default::default(),
     };
     scribe.say(founder, Command::Decide(decision))?;
     let journal = Journal { installed: Some(release), ..Journal::default() };

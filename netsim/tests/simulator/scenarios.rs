@@ -42,6 +42,22 @@ fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
         (Mutant::WarmUpIgnored, "rule Warm-up"),
         (Mutant::RefusalFinal, "gets no rollout"),
         (Mutant::AfterIgnored, "before the first group runs it"),
+        (Mutant::ConnectionsNotKept, "its release asks to keep"),
+        (Mutant::ForeignPortBelieved, "rule Port"),
+        (Mutant::WatchSkipped, "rule Watch"),
+        (Mutant::ErrorsIgnored, "its release fails many requests"),
+        (Mutant::SharedErrorsBlamed, "a good release is taken back"),
+        (Mutant::AlarmLeftOut, "rule All is well"),
+        (Mutant::SharedFailureTakesOut, "because the database is down"),
+        (Mutant::UnreadyKeptIn, "has never been ready"),
+        (Mutant::ReleaseFailureShared, "hangs on a new release"),
+        (Mutant::RollbackWaitsForDead, "no server goes back"),
+        (Mutant::LastServerTaken, "the last serving server"),
+        (Mutant::AnyRolloutReplaced, "rule Correction"),
+        (Mutant::JobTwice, "twice"),
+        (Mutant::JobForgotten, "twice"),
+        (Mutant::JobBesideItself, "beside that of host"),
+        (Mutant::JobMissedSilently, "nobody hears what became of the run"),
     ] {
         let options = Options { mutant: Some(mutant), ..options_for(mutant) };
         let failure = (1..=10).find_map(|seed| run(seed, &options).err());

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use baton_netsim::{MUTANTS, Options, Restart, Summary, options_for, run};
+use baton_netsim::{GuardTrial, MUTANTS, Options, Restart, Summary, TrialEnd, options_for, run};
 use baton_protocol::mutant::Mutant;
 
 /// Number of seeds with faults that must hold: a minute on two cores. `netsim explore` runs more of them. A debug build
@@ -53,6 +53,23 @@ fn every_property_holds_under_faults_with_two_slots() {
 fn every_property_holds_under_faults_with_daemons_of_two_levels() {
     for hosts in [3, 5, 8] {
         hold_with(&Options { hosts, upgrades: true, ..Options::default() }, 1..=SEEDS / 3);
+    }
+}
+
+#[test]
+fn every_property_holds_under_faults_with_a_job_each_minute() {
+    for hosts in [3, 20] {
+        hold_with(&Options { hosts, jobs: true, ..Options::default() }, 1..=SEEDS / 3);
+    }
+}
+
+/// `netsim false-alarms` runs 5,000 of them.
+#[test]
+fn errors_with_other_causes_take_no_good_release_back() {
+    for seed in 1..=4 * SEEDS {
+        let end =
+            GuardTrial::Good.run(seed).unwrap_or_else(|it| panic!("seed {seed}: {}", it.reason));
+        assert_ne!(end, TrialEnd::RolledBack, "seed {seed}");
     }
 }
 
@@ -113,6 +130,22 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::NewRulesForOldEntry
         | Mutant::ShutdownUnseen
         | Mutant::ShutdownCutsRequests
+        | Mutant::JobTwice
+        | Mutant::JobForgotten
+        | Mutant::JobBesideItself
+        | Mutant::JobMissedSilently
+        | Mutant::ConnectionsNotKept
+        | Mutant::ErrorsIgnored
+        | Mutant::SharedErrorsBlamed
+        | Mutant::SharedFailureTakesOut
+        | Mutant::ReleaseFailureShared
+        | Mutant::UnreadyKeptIn
+        | Mutant::RollbackWaitsForDead
+        | Mutant::LastServerTaken
+        | Mutant::AnyRolloutReplaced
+        | Mutant::AlarmLeftOut
+        | Mutant::WatchSkipped
+        | Mutant::ForeignPortBelieved
         | Mutant::VoterIdReused => 10,
         // A third of all seeds catch the first one, and by chance none of the first thirteen.
         Mutant::PermitExpires

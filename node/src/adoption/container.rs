@@ -42,7 +42,15 @@ impl RunningContainer {
     /// Asks the engine for everything that the request leaves open.
     pub(super) async fn inspect(request: &Request, name: &str) -> Result<Self, Failed> {
         let (engine, container) = image::inspect(request.engine, "container", name).await?;
-        let (_, image) = image::inspect(Some(engine), "image", &text(&container, "/Image")).await?;
+        let image = image::inspect(Some(engine), "image", &text(&container, "/Image")).await;
+        // Docker's containerd store drops the image of a running container when another one gets its tag.
+        let (_, image) = image.map_err(|failed| Failed {
+            message: format!(
+                "{}\nThe image of {name} becomes release 0. If {engine} no longer has it, create the container again from a present image",
+                failed.message
+            ),
+            ..failed
+        })?;
         let inspected = Inspected { engine, container, image };
         check(&inspected, name)?;
         let port = request.port.map_or_else(|| only_port(&ports(&inspected)), Ok)?;
@@ -78,6 +86,15 @@ impl RunningContainer {
             ),
             format!("its variables stay on this server, in {}", self.env_file.display()),
         ];
+        let left_out = self.inspected.left_out();
+        if !left_out.is_empty() {
+            lines.push(format!(
+                "warning: later containers will not have: {}. See: {} inspect {name}. If the service needs one, add its option to \
+                 `arguments` in node.toml",
+                left_out.join(", "),
+                config.engine
+            ));
+        }
         if let Some(named) = self.written.chunks(NAMED_MAX).next() {
             lines.push(format!(
                 "warning: the first deployment deletes files that are in no volume, such as {}. See: {} diff {name}",

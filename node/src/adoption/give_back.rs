@@ -11,9 +11,10 @@ use crate::caller::{Caller, person};
 use crate::config::{GroupConfig, UnitConfig, edit};
 use crate::exit::{Exit, Failed, Outcome};
 use crate::service::adopted::{OwnFiles, WORKERS_LINK, changes, files};
+use crate::service::directory::Directory;
 use crate::service::kind::ServiceKind;
 use crate::service::systemd::{Systemd, drop_in, unit_file};
-use crate::store::{current_link, release_of_tree};
+use crate::store::{SERVICE_FILE, current_link, release_of_tree};
 
 /// Ends the adoption on this server. With `last`, its service restarts although no other server of the group is left.
 pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &Path) -> Outcome {
@@ -46,7 +47,15 @@ pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &P
         ) {
             caller.console.print(&format!("warning: {warning}"));
         }
-        let exit = give_back(caller, group, unit, &current, &state).await?;
+        // Views at a directory that two groups have in common may be those of the other group.
+        let is_shared = config
+            .groups
+            .iter()
+            .any(|(name, it)| name != group && it.unit.directory == unit.directory);
+        let directory = Directory::new(&unit.directory, &unit.persist);
+        let has_views = directory.has_views()
+            && (!is_shared || (settings.show_release && directory.is_taken_over()));
+        let exit = give_back(caller, group, unit, has_views, &current, &state).await?;
         if exit != Exit::Done {
             return Ok(exit);
         }
@@ -96,6 +105,7 @@ async fn give_back(
     caller: &Caller,
     group: &GroupName,
     unit: &UnitConfig,
+    has_views: bool,
     current: &Path,
     state: &Path,
 ) -> Outcome {
@@ -104,13 +114,20 @@ async fn give_back(
     let release =
         release.ok_or_else(|| Failed::error(format!("{} is not a release", tree.display())))?;
     let replaced = unused(&unit.directory);
-    let moved = files::renew(&unit.directory, current, &unit.persist, &replaced);
-    let moved =
-        moved.map_err(|error| Failed::error(format!("{}: {error}", unit.directory.display())))?;
+    let failed = |error: std::io::Error| {
+        let directory = unit.directory.display();
+        Failed::error(format!(
+            "{directory}: {error}. No file is lost. To go on: baton unadopt -g {group}"
+        ))
+    };
+    if has_views {
+        dissolve_views(unit, current, &replaced).map_err(failed)?;
+    }
+    files::renew(&unit.directory, current, &unit.persist, &replaced).map_err(failed)?;
     caller
         .console
         .print(&format!("{} has the files of the present release", unit.directory.display()));
-    if moved > 0 {
+    if replaced.exists() {
         caller
             .console
             .print(&format!("the files that were there before are in {}", replaced.display()));
@@ -125,10 +142,21 @@ async fn give_back(
     restarted
 }
 
+/// Replaces the links to the views by the files of the release in `tree`. The files that these replace move to `replaced`.
+fn dissolve_views(unit: &UnitConfig, tree: &Path, replaced: &Path) -> std::io::Result<()> {
+    // No view has a `baton.toml`, so the one in the directory has never moved.
+    let except = [unit.persist.as_slice(), &[SERVICE_FILE.into()]].concat();
+    Directory::new(&unit.directory, &unit.persist).dissolve(
+        |plain, owner| files::renew_as(plain, tree, &except, replaced, owner).map(drop),
+        || files::make_like(replaced, &unit.directory.metadata()?).map(|()| replaced.to_owned()),
+    )
+}
+
 /// Removes what baton has written for the service.
 pub async fn clean_up(settings: &GroupConfig, current: &Path, state: &Path) -> Result<(), Failed> {
     let (unit, mut systemd) = (&settings.unit, Systemd::default());
     if ServiceKind::under_systemd(settings) == ServiceKind::Adopted {
+        drop_in::remove_others(current, &[]).map_err(Failed::error)?;
         let mut units = settings.worker_units().chain([unit.clone()]);
         units.try_for_each(|unit| drop_in::put(&unit, None).map(drop)).map_err(Failed::error)?;
         let _ = std::fs::remove_file(current);

@@ -1,17 +1,24 @@
 //! Settings of a container, from the output of `docker inspect` or `podman inspect`.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use crate::config::{ContainerConfig, PORT_VARIABLE};
 use crate::host::engine::Engine;
 
 /// Fields of `HostConfig` that become options, each with the values that engines set by themselves.
-const OPTIONS: [(&str, &str, &[&str]); 26] = [
+const OPTIONS: [(&str, &str, &[&str]); 35] = [
+    ("BlkioWeight", "blkio-weight", &[]),
     ("CapAdd", "cap-add", &[]),
     ("CapDrop", "cap-drop", &[]),
     ("CgroupParent", "cgroup-parent", &[]),
+    ("CgroupnsMode", "cgroupns", &["private"]),
+    ("CpuRealtimePeriod", "cpu-rt-period", &[]),
+    ("CpuRealtimeRuntime", "cpu-rt-runtime", &[]),
     ("CpuShares", "cpu-shares", &[]),
     ("CpusetCpus", "cpuset-cpus", &[]),
+    ("CpusetMems", "cpuset-mems", &[]),
     ("DeviceCgroupRules", "device-cgroup-rule", &[]),
     ("Dns", "dns", &[]),
     ("DnsOptions", "dns-option", &[]),
@@ -23,6 +30,9 @@ const OPTIONS: [(&str, &str, &[&str]); 26] = [
     ("LogConfig/Config", "log-opt", &[]),
     ("LogConfig/Type", "log-driver", &[]),
     ("MemoryReservation", "memory-reservation", &[]),
+    ("MemorySwappiness", "memory-swappiness", &["-1"]),
+    ("OomKillDisable", "oom-kill-disable", &[]),
+    ("OomScoreAdj", "oom-score-adj", &[]),
     ("PidMode", "pid", &["private"]),
     ("PidsLimit", "pids-limit", &[]),
     ("Privileged", "privileged", &[]),
@@ -30,10 +40,63 @@ const OPTIONS: [(&str, &str, &[&str]); 26] = [
     ("Runtime", "runtime", &["oci", "runc"]),
     ("SecurityOpt", "security-opt", &[]),
     ("ShmSize", "shm-size", &["65536000", "67108864"]),
+    ("StorageOpt", "storage-opt", &[]),
     ("Sysctls", "sysctl", &[]),
     ("UTSMode", "uts", &["private"]),
     ("UsernsMode", "userns", &[]),
 ];
+
+/// Further fields of `HostConfig` that need no warning: they are carried over in another way, or engines fill them by themselves.
+const KNOWN: [&str; 24] = [
+    "AutoRemove",
+    "Binds",
+    "CgroupManager",
+    "CgroupMode",
+    "Cgroups",
+    "ConsoleSize",
+    "CpuPeriod",
+    "CpuQuota",
+    "Devices",
+    "Isolation",
+    "LogConfig",
+    "MaskedPaths",
+    "Memory",
+    "MemorySwap",
+    "Mounts",
+    "NanoCpus",
+    "NetworkMode",
+    "PortBindings",
+    "ReadonlyPaths",
+    "RestartPolicy",
+    "Tmpfs",
+    "Ulimits",
+    "VolumesFrom",
+    "Annotations",
+];
+
+/// Options that the next container will lack, by the fields that show them. A unit has no terminal and no input.
+const LEFT_OUT: [(&str, &str); 4] = [
+    ("/Config/Tty", "--tty"),
+    ("/Config/OpenStdin", "--interactive"),
+    ("/Config/Healthcheck/Test", "--health-cmd"),
+    ("/Config/MacAddress", "--mac-address"),
+];
+
+/// Options that only podman's record of the command shows, and that the next container will lack.
+const LEFT_OUT_OF_COMMAND: [&str; 9] = [
+    "--annotation",
+    "--cgroupns",
+    "--cgroups",
+    "--expose",
+    "--ip6",
+    "--mac-address",
+    "--systemd",
+    "--tz",
+    "--umask",
+];
+
+/// Length of the period for `--cpu-quota`, in microseconds, unless `--cpu-period` names one.
+const CPU_PERIOD: f64 = 100_000.0;
 
 /// Fields with settings that the next container could not have, and their names for people.
 const UNSUPPORTED: [(&str, &str); 7] = [
@@ -166,9 +229,13 @@ impl Inspected {
         let (network, settings) = self.entries("/NetworkSettings/Networks").next().unzip();
         let (settings, id) = (settings.unwrap_or(&Value::Null), text(&self.container, "/Id"));
         let network = network.cloned().or_else(|| self.get("/HostConfig/NetworkMode"));
+        // Docker 29.0 and 29.1 print an empty address for a container without a fixed one.
         let is_fixed =
-            self.was_given("--ip") || settings.pointer("/IPAMConfig/IPv4Address").is_some();
-        let cpus = self.get("/HostConfig/NanoCpus").and_then(|it| it.parse::<f64>().ok());
+            self.was_given("--ip") || !text(settings, "/IPAMConfig/IPv4Address").is_empty();
+        // Engines refuse --cpu-quota beside --cpus, which a release may set. Both mean the same.
+        let quota =
+            self.number("CpuQuota").map(|it| it / self.number("CpuPeriod").unwrap_or(CPU_PERIOD));
+        let cpus = self.number("NanoCpus").map(|nanos| nanos / 1e9).or(quota);
         ContainerConfig {
             engine: self.engine,
             name: self.get("/Name").map(|name| name.trim_start_matches('/').to_owned()),
@@ -182,9 +249,51 @@ impl Inspected {
             volumes: self.items("/Mounts").filter_map(volume).collect(),
             user: self.own("/Config/User").pop(),
             memory: self.get("/HostConfig/Memory"),
-            cpus: cpus.map(|nanos| (nanos / 1e9).to_string()),
+            cpus: cpus.map(|cpus| cpus.to_string()),
             arguments: self.arguments(),
         }
+    }
+
+    /// Returns a field of `HostConfig`, if it is a limit.
+    fn number(&self, field: &str) -> Option<f64> {
+        self.get(&format!("/HostConfig/{field}"))?.parse().ok().filter(|it: &f64| *it > 0.0)
+    }
+
+    /// Returns the settings that the next container will lack. A field that baton does not know is named as the engine shows it.
+    pub(super) fn left_out(&self) -> Vec<String> {
+        let has = |value: &Value, pointer: &str| !texts(value, pointer).is_empty();
+        let fields = LEFT_OUT.iter().filter(|(pointer, _)| !self.own(pointer).is_empty());
+        let given = LEFT_OUT_OF_COMMAND.into_iter().filter(|it| self.was_given(it));
+        let mut names = BTreeSet::from_iter(fields.map(|(_, name)| *name).chain(given));
+        let networks = || self.entries("/NetworkSettings/Networks").map(|(_, it)| it);
+        let is_published = |port: &str| {
+            self.entries("/HostConfig/PortBindings").any(|(it, _)| port.starts_with(it))
+        };
+        let others = [
+            (networks().any(|it| has(it, "/IPAMConfig/IPv6Address")), "--ip6"),
+            (networks().any(|it| has(it, "/IPAMConfig/LinkLocalIPs")), "--link-local-ip"),
+            (networks().any(|it| has(it, "/DriverOpts")), "the driver options of --network"),
+            (self.own("/Config/ExposedPorts").iter().any(|it| !is_published(it)), "--expose"),
+            (
+                self.engine == Engine::Docker && self.get("/HostConfig/Annotations").is_some(),
+                "--annotation",
+            ),
+            (
+                self.items("/HostConfig/Mounts").any(|it| {
+                    ["/TmpfsOptions", "/BindOptions/Propagation", "/VolumeOptions/DriverConfig"]
+                        .iter()
+                        .any(|option| has(it, option))
+                }),
+                "the options of --mount",
+            ),
+        ];
+        names.extend(others.into_iter().filter_map(|(is_used, name)| is_used.then_some(name)));
+        let is_known =
+            |field: &str| KNOWN.contains(&field) || OPTIONS.iter().any(|(it, ..)| *it == field);
+        let unknown =
+            self.entries("/HostConfig").filter(|(field, value)| !is_known(field) && has(value, ""));
+        let unknown = unknown.map(|(field, _)| format!("HostConfig.{field}"));
+        names.into_iter().map(str::to_owned).chain(unknown).collect()
     }
 
     /// Whether podman has recorded an option in the command that created the container.
@@ -213,6 +322,18 @@ impl Inspected {
             self.own("/Config/Hostname"),
             &[id.get(..12).unwrap_or_default(), &server.nodename().to_string_lossy()],
         );
+        // By default, engines allow as much swap as memory.
+        let usual =
+            self.number("Memory").map(|bytes| (bytes * 2.0).to_string()).unwrap_or_default();
+        if !usual.is_empty() {
+            add("memory-swap", texts(&self.container, "/HostConfig/MemorySwap"), &[&usual]);
+        }
+        // 0 turns swapping off under Docker, and is podman's word for no setting.
+        let swappiness = self.container.pointer("/HostConfig/MemorySwappiness");
+        if self.engine == Engine::Docker && swappiness.is_some_and(|it| *it == 0) {
+            add("memory-swappiness", vec!["0".to_owned()], &[]);
+        }
+        add("domainname", self.own("/Config/Domainname"), &[]);
         add("workdir", self.own("/Config/WorkingDir"), &["/"]);
         // With these labels, Compose would take the next container for its own.
         add(
@@ -225,7 +346,11 @@ impl Inspected {
         );
         add("tmpfs", self.temporary_mounts(), &[]);
         add("ulimit", self.items("/HostConfig/Ulimits").map(limit).collect(), &[]);
-        let device = |it| format!("{}:{}", text(it, "/PathOnHost"), text(it, "/PathInContainer"));
+        let device = |it| {
+            let parts = ["/PathOnHost", "/PathInContainer", "/CgroupPermissions"]
+                .map(|part| text(it, part));
+            parts.join(":").trim_end_matches(':').to_owned()
+        };
         add("device", self.items("/HostConfig/Devices").map(device).collect(), &[]);
         if !self.own("/Config/User").is_empty()
             && !words.iter().any(|it| it.contains("no-new-privileges"))
@@ -317,6 +442,26 @@ mod tests {
         assert_eq!(
             [config.memory.unwrap(), config.cpus.unwrap(), config.arguments.concat()],
             ["1024", "1.5", "--cap-add=NET_ADMIN"]
+        );
+    }
+
+    #[test]
+    fn each_option_is_carried_over_or_named() {
+        let container = json!({
+            "Config": { "Tty": true, "OpenStdin": true },
+            "HostConfig": {
+                "CpuQuota": 50_000, "Memory": 1024, "MemorySwap": -1, "OomScoreAdj": 500,
+                "BlkioDeviceReadBps": [{ "Path": "/dev/sda", "Rate": 1 }], "OfALaterEngine": 0,
+            },
+            "NetworkSettings": { "Networks": { "back": { "IPAMConfig": { "IPv4Address": "" }, "IPAddress": "172.18.0.3" } } },
+        });
+        let inspected = Inspected { engine: Engine::Docker, container, image: Value::Null };
+        let config = inspected.config(80);
+        assert_eq!((config.cpus.as_deref(), config.ip), (Some("0.5"), None));
+        assert_eq!(config.arguments, ["--oom-score-adj=500", "--memory-swap=-1"]);
+        assert_eq!(
+            inspected.left_out(),
+            ["--interactive", "--tty", "HostConfig.BlkioDeviceReadBps"]
         );
     }
 

@@ -56,6 +56,8 @@ const COUNTED_WITHIN: Duration = Duration::from_secs(120);
 pub struct Request {
     /// Unit of the service, and then the units of workers that use the same files.
     pub units: Vec<String>,
+    /// Further units that get requests, and so restart together with the service.
+    pub together: Vec<String>,
     /// Container to adopt instead of a unit.
     pub container: Option<String>,
     /// Engine that runs the container, if both have one of this name: docker or podman.
@@ -113,7 +115,8 @@ pub async fn run(caller: &Caller, request: &Request) -> Outcome {
 /// Whether an earlier adoption of this service was completed. Refuses a group whose service baton runs already.
 fn is_adopted(request: &Request) -> Result<bool, Failed> {
     let (group, config) = (&request.group, load(&request.config)?);
-    let Some(GroupConfig { unit, container, workers, .. }) = config.groups.get(group) else {
+    let Some(GroupConfig { unit, container, workers, together, .. }) = config.groups.get(group)
+    else {
         return Ok(false);
     };
     let name = container.as_ref().and_then(|it| it.name.as_ref()).unwrap_or(&unit.name);
@@ -123,6 +126,13 @@ fn is_adopted(request: &Request) -> Result<bool, Failed> {
     if !is_done && !unit.is_adopted() && has_release && unit_file::path(unit).exists() {
         let text = format!("{group} is the group of {}, which runs here already", unit.name);
         return Err(Failed::refused(text));
+    }
+    if let Some(other) = request.together.iter().find(|it| is_done && !together.contains(it)) {
+        return Err(Failed::refused(format!(
+            "{name} was adopted without {other}. In {}, write together = {:?}, and run: systemctl restart baton",
+            request.config.display(),
+            request.together
+        )));
     }
     match request.units.iter().skip(1).find(|worker| is_done && !workers.contains(worker)) {
         Some(worker) => Err(Failed::refused(format!(

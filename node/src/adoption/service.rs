@@ -4,14 +4,17 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use baton_protocol::agent::port::foreign;
 use baton_protocol::artifact::service::{Probe, Readiness};
 
 use super::{Request, kept};
 use crate::config::UnitConfig;
 use crate::exit::Failed;
+use crate::service::directory::Directory;
+use crate::service::listener::{self, Family};
 use crate::service::probe::probe;
 use crate::service::secrets::Secrets;
-use crate::service::systemd::{Systemd, UnitSettings, UnitState};
+use crate::service::systemd::{Systemd, UnitSettings, UnitState, mounts};
 
 /// Paths at which services usually say whether they are ready.
 const READY_PATHS: [&str; 4] = ["/ready", "/health", "/healthz", "/"];
@@ -29,7 +32,12 @@ const LISTENS: &str = "0A";
 pub(super) struct Service {
     pub(super) unit: UnitConfig,
     pub(super) workers: Vec<String>,
+    pub(super) together: Vec<String>,
+    /// Reason why only the service's own units can see its releases.
+    pub(super) private_because: Option<String>,
     pub(super) port: u16,
+    /// Other program that has the port.
+    pub(super) port_owner: Option<String>,
     user: String,
     ready: Probe,
     host: Option<String>,
@@ -44,25 +52,51 @@ impl Service {
             (request.name(), request.units.iter().skip(1).cloned().collect::<Vec<_>>());
         let mut systemd = Systemd::default();
         let process = process_of(&mut systemd, name).await?;
-        for worker in &workers {
-            process_of(&mut systemd, worker).await?;
+        for other in workers.iter().chain(&request.together) {
+            process_of(&mut systemd, other).await?;
         }
         let settings = systemd.settings(name).await.map_err(Failed::error)?;
         let directory = directory(request, &settings)?;
-        let persist = match request.persist.as_slice() {
+        let mut persist = match request.persist.as_slice() {
             [] => kept::propose(&directory, process, settings.started),
             named => named.to_vec(),
         };
+        // systemd reads these files at the server's own path, before the unit has its release. A release may lack them.
+        for unit in request.units.iter().chain(&request.together) {
+            for file in systemd.environment_files(unit).await.map_err(Failed::error)? {
+                let Ok(below) = file.strip_prefix(&directory) else { continue };
+                if file.exists() && !persist.iter().any(|kept| below.starts_with(kept)) {
+                    persist.push(below.display().to_string());
+                }
+            }
+        }
         let unit = UnitConfig::adopted(name, &directory, &persist).map_err(Failed::refused)?;
         if let Some(missing) = unit.persist.iter().find(|it| !unit.directory.join(it).exists()) {
             let text = format!("--persist {}: is not in {directory}", missing.display());
             return Err(Failed::refused(text));
         }
         let port = port_of(request, &ports_in(&settings.cgroup))?;
+        let others = [workers.as_slice(), &request.together].concat();
+        let listeners = listener::on_port(port, &Family::Units { main: process, others })
+            .map_err(Failed::refused)?;
+        let port_owner = foreign(&listeners, None).map(|(_, it)| it.declaration().to_owned());
         let archives = kept::web_archives(&unit.directory);
         let ready = readiness(request, port, &archives).await?;
         let user = if settings.user.is_empty() { "root".to_owned() } else { settings.user };
-        Ok(Self { unit, workers, port, user, ready, host: request.host.clone(), archives })
+        let (together, private_because) =
+            (request.together.clone(), private_because(request, &unit)?);
+        Ok(Self {
+            unit,
+            workers,
+            together,
+            private_because,
+            port,
+            port_owner,
+            user,
+            ready,
+            host: request.host.clone(),
+            archives,
+        })
     }
 
     pub(super) fn in_words(&self) -> String {
@@ -75,8 +109,17 @@ impl Service {
         let warning = shared_unit_advice(&self.unit.name)
             .map(|it| format!("\nwarning: {it}"))
             .unwrap_or_default();
+        let together = match self.together.as_slice() {
+            [] => String::new(),
+            units => format!("\nrestarted together with it: {}", units.join(", ")),
+        };
+        let sight = match &self.private_because {
+            None => "\nfrom the first deployment on, nginx, cron and a shell see the release in that directory, too".to_owned(),
+            Some(why) => format!("\nwarning: nginx, cron and a shell will go on seeing the present files, and no release, because {why}"),
+        };
+        let owner = self.port_owner.as_ref().map(|it| format!(" of {it}")).unwrap_or_default();
         format!(
-            "{}: {}, user {}, port {}, {ready}; {kept}{warning}",
+            "{}: {}, user {}, port {}{owner}, {ready}; {kept}{together}{sight}{warning}",
             self.unit.name,
             self.unit.directory.display(),
             self.user,
@@ -98,11 +141,45 @@ impl Service {
     }
 }
 
+/// Returns why the directory cannot show releases to other programs. Refuses units and files that belong to another group.
+fn private_because(request: &Request, unit: &UnitConfig) -> Result<Option<String>, Failed> {
+    let config = super::load(&request.config)?;
+    let mut reason = None;
+    for (name, other) in &config.groups {
+        if *name == request.group {
+            continue;
+        }
+        // A unit has one drop-in file of baton, so the groups would take it from each other.
+        let (theirs, mut ours) =
+            (other.unit_names(), request.units.iter().chain(&request.together));
+        if let Some(taken) = ours.find(|it| theirs.contains(it)) {
+            return Err(Failed::refused(format!(
+                "{taken} belongs to the group {name} already. To end that: baton unadopt -g {name}"
+            )));
+        }
+        let shows = Directory::new(&other.unit.directory, &other.unit.persist).has_views();
+        if shows && other.unit.covers(unit) {
+            return Err(Failed::refused(format!(
+                "{} is among the files of the group {name}. If {} runs from the same files, add it to units or together in [groups.{name}]",
+                unit.directory.display(),
+                unit.name
+            )));
+        }
+        if unit.covers(&other.unit) || other.unit.covers(unit) {
+            reason = Some(format!("the group {name} uses the same files"));
+        }
+    }
+    let is_mounted =
+        mounts::mounted_at(std::process::id(), &unit.directory).is_ok_and(|it| it.is_some());
+    let is_apart = is_mounted || !Directory::new(&unit.directory, &unit.persist).can_have_views();
+    Ok(reason.or(is_apart.then(|| "the directory is on another mount than its parent".to_owned())))
+}
+
 /// Says what to do instead of adopting a web server or PHP-FPM.
 fn shared_unit_advice(unit: &str) -> Option<String> {
     SHARED_UNITS.iter().any(|it| unit.contains(it)).then(|| {
         format!(
-            "each deployment would restart {unit} for all its sites, and no other program would see the release. Leave the unit \
+            "each deployment would restart {unit} for all its sites. Leave the unit \
              alone instead: give the group a directory in node.toml, and write [files] in baton.toml (baton new)"
         )
     })

@@ -41,7 +41,16 @@ impl Subject {
     /// Returns the text of the config file with this service.
     pub(super) fn config(&self, before: &str, group: &GroupName) -> Result<String, String> {
         let after = match self {
-            Self::Unit(it) => edit::with_unit(before, group, &it.unit, &it.workers, it.port),
+            Self::Unit(it) => edit::with_unit(before, group, &it.unit, &it.workers, it.port)
+                .and_then(|text| {
+                    edit::with_companions(
+                        &text,
+                        group,
+                        &it.together,
+                        it.private_because.is_none(),
+                        it.port_owner.as_deref(),
+                    )
+                }),
             Self::Container(it) => {
                 edit::with_container(before, group, &it.config, &it.env_file, it.port)
             }

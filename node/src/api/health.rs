@@ -37,6 +37,9 @@ pub struct NodeHealth {
     /// Destinations to which this node fails to send notifications, each with the error.
     #[serde(default)]
     pub undelivered: Vec<String>,
+    /// Groups whose service on this node is an adopted unit.
+    #[serde(default)]
+    pub adopted: Vec<GroupName>,
 }
 
 /// Service that is not ready.

@@ -26,6 +26,9 @@ pub struct DraftRequest {
     pub group: GroupName,
     /// Version or id of the release.
     pub release: String,
+    /// Whether the error guard leaves this rollout alone.
+    #[serde(default)]
+    pub no_error_guard: bool,
     /// Person who acts.
     pub person: String,
 }

@@ -50,6 +50,9 @@ pub struct DeployRequest {
     /// Condition under which the group takes the release: `forward`, `once` or `back`.
     #[serde(default, alias = "back", deserialize_with = "first_forms::direction")]
     pub direction: Direction,
+    /// Whether the error guard leaves this rollout alone.
+    #[serde(default)]
+    pub no_error_guard: bool,
     /// Person who acts.
     #[serde(default)]
     pub person: String,
@@ -132,6 +135,18 @@ pub struct TakeoverRequest {
 pub struct OrderRequest {
     /// Order to carry out.
     pub order: Order,
+    /// Person who acts.
+    pub person: String,
+}
+
+/// Request to set the limits of the rollback under way.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct LimitsRequest {
+    /// Number of servers that may go back at once, instead of the group's cap.
+    pub max_unavailable: Option<u32>,
+    /// Whether the last serving server may go back.
+    #[serde(default)]
+    pub allow_downtime: bool,
     /// Person who acts.
     pub person: String,
 }

@@ -18,14 +18,14 @@ use super::monitoring::{Link, NumberedEvent, Trial};
 use super::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
 use super::request::{
     Accepted, ActionRequest, After, ByPerson, CredentialRequest, DeployRequest, FetchRequest,
-    GroupRequest, Lines, MaintenanceRequest, OrderRequest, OverrideRequest, PlanRequest,
-    QuarantineRequest, RestartRequest, RightsRequest, SeedRequest, TakeoverRequest, TaskRequest,
-    TokenRequest, Which, WorkReport,
+    GroupRequest, LimitsRequest, Lines, MaintenanceRequest, OrderRequest, OverrideRequest,
+    PlanRequest, QuarantineRequest, RestartRequest, RightsRequest, SeedRequest, TakeoverRequest,
+    TaskRequest, TokenRequest, Which, WorkReport,
 };
 use super::view::{
-    AuditView, BalancerView, CredentialView, Fetch, GateView, GroupView, MaintenanceView, NodeView,
-    Overview, PastRollout, PermitView, Plan, ReleaseView, RolloutView, SeedView, SeededView,
-    Status, TokenView, Transfer,
+    AuditView, BalancerView, CredentialView, Fetch, GateView, GroupView, JobView, MaintenanceView,
+    NodeView, Overview, PastRollout, PermitView, Plan, ReleaseView, RolloutView, SeedView,
+    SeededView, Status, TokenView, Transfer,
 };
 use crate::exit::Failed;
 
@@ -82,6 +82,8 @@ routes! {
     GET "/v1/groups" groups() -> Vec<GroupView>;
     "List the releases"
     GET "/v1/releases" releases() -> Vec<ReleaseView>;
+    "List the scheduled jobs"
+    GET "/v1/jobs" jobs() -> Vec<JobView>;
     "List the open permits"
     GET "/v1/permits" permits() -> Vec<PermitView>;
     "Show how much of each release is here"
@@ -102,6 +104,8 @@ routes! {
     GET "/v1/rollouts/{group}" rollout(group) with Which -> RolloutView;
     "Steer the rollout under way"
     POST "/v1/rollouts/{group}/orders" steer(group) with OrderRequest -> Accepted;
+    "Set the limits of the rollback under way"
+    POST "/v1/rollouts/{group}/limits" limit_rollback(group) with LimitsRequest -> Accepted;
     "Give an order that a rollout offers"
     POST "/v1/rollouts/{group}/actions" act(group) with ActionRequest -> Accepted;
     "Settle a task"
@@ -116,6 +120,8 @@ routes! {
     GET "/v1/seeds" seeds() -> Vec<SeedView>;
     "Change a policy"
     POST "/v1/groups/{group}" set_group(group) with GroupRequest -> Accepted;
+    "Remove a group, and stop its service"
+    DELETE "/v1/groups/{group}" remove_group(group) with ByPerson -> Accepted;
     "List past rollouts"
     GET "/v1/groups/{group}/rollouts" past_rollouts(group) -> Vec<PastRollout>;
     "Restart the services"

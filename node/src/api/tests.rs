@@ -111,7 +111,13 @@ fn a_node_without_the_release_knows_the_path_of_its_health_check() {
 
     let mut founder = Founder::new(Vec::new());
     let (group, release, person) = (web(), header.id(), String::new());
-    let deploy = Operation::Deploy { group, release, direction: Direction::Forward, person };
+    let deploy = Operation::Deploy {
+        group,
+        release,
+        direction: Direction::Forward,
+        person,
+        skips_guard: false,
+    };
     for (number, operation) in [(1, Operation::Register { header }), (2, deploy)] {
         founder.handle(Input::Operate(RequestId(number), operation));
         founder.passes(1);

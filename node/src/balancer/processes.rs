@@ -4,36 +4,18 @@
 //! processes are counted by their connections, or a drain would not wait for them.
 
 use std::collections::{BTreeMap, HashSet};
-use std::fs;
 use std::net::SocketAddr;
 
+use crate::host::processes::{self, sockets, status};
 use crate::host::tcp_table;
 
 /// Returns the ids of all processes of HAProxy, also of those in containers.
 pub fn all() -> Vec<u32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    ids.filter(|id| is_haproxy(*id)).collect()
+    processes::all().into_iter().filter(|id| is_haproxy(*id)).collect()
 }
 
 fn is_haproxy(process: u32) -> bool {
-    fs::read_to_string(format!("/proc/{process}/comm")).is_ok_and(|it| it.starts_with("haproxy"))
-}
-
-/// Returns the numbers in a line of `/proc/PID/status`, such as `Uid`.
-pub fn status(process: u32, key: &str) -> Vec<u32> {
-    let text = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
-    line.unwrap_or_default().split_whitespace().filter_map(|it| it.parse().ok()).collect()
-}
-
-/// Returns the inodes of the sockets of a process; `None` if the daemon may not look at them.
-fn sockets(process: u32) -> Option<HashSet<u64>> {
-    let descriptors = fs::read_dir(format!("/proc/{process}/fd")).ok()?.flatten();
-    let inode = |link: std::path::PathBuf| {
-        link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
-    };
-    Some(descriptors.filter_map(|it| inode(fs::read_link(it.path()).ok()?)).collect())
+    processes::name(process).is_some_and(|it| it.starts_with("haproxy"))
 }
 
 /// Processes of HAProxy beside the one that answers at the stats socket.

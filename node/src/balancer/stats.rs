@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use baton_protocol::agent::balancer::{AgentLink, Server, Weighting};
+use baton_protocol::agent::requests::RequestCount;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::limits::{BALANCER_SERVERS_MAX, BALANCER_STATE_BYTES_MAX};
 use baton_protocol::slot::ServerName;
@@ -28,6 +29,8 @@ struct Columns {
     check_text: Option<usize>,
     cookie: usize,
     algorithm: usize,
+    served: [Option<usize>; 4],
+    failed: [Option<usize>; 3],
 }
 
 /// Splits a line into its fields. Text from other sources, such as the last answer to a check, is quoted and
@@ -56,6 +59,9 @@ impl Columns {
             check_text: place("check_desc"),
             cookie: place("cookie")?,
             algorithm: place("algo")?,
+            served: ["hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx"].map(place),
+            // HAProxy's own answers 502, 503 and 504 are not among a server's 5xx, but among its errors.
+            failed: ["hrsp_5xx", "econ", "eresp"].map(place),
         })
     }
 
@@ -88,7 +94,30 @@ impl Columns {
         let sticky = (up || drains) && field(self.cookie).is_some_and(|it| !it.is_empty());
         let weighting = weighting(algorithm, configured.get(&name).copied(), weight);
         let (sends, state) = (up && weight > 0, cut(state));
-        Some((name, Server { sends, sticky, fails_check, weighting, sessions, state, agent }))
+        let has_http_check = self.check_code.and_then(count).is_some_and(|status| status >= 100);
+        // A TCP backend leaves the fields for HTTP empty.
+        let sum = |places: &[Option<usize>]| {
+            places
+                .iter()
+                .try_fold(0, |sum: u64, place| sum.checked_add(field((*place)?)?.parse().ok()?))
+        };
+        let requests = sum(&self.served)
+            .zip(sum(&self.failed))
+            .map(|(served, failed)| RequestCount { served, failed });
+        Some((
+            name,
+            Server {
+                sends,
+                sticky,
+                fails_check,
+                weighting,
+                sessions,
+                state,
+                agent,
+                requests,
+                has_http_check,
+            },
+        ))
     }
 }
 

@@ -37,6 +37,33 @@ pub fn with_unit(
     })
 }
 
+/// Returns the text of a config file with the units that restart together with an adopted service, `show_release` and `port_owner`.
+///
+/// # Errors
+/// The text is not TOML.
+pub fn with_companions(
+    text: &str,
+    group: &GroupName,
+    together: &[String],
+    show_release: bool,
+    port_owner: Option<&str>,
+) -> Result<String, TomlError> {
+    changed(text, |document| {
+        let table = document.get_mut("groups").and_then(|it| it.get_mut(group.as_str()));
+        let Some(table) = table.and_then(Item::as_table_like_mut) else { return };
+        if !together.is_empty() {
+            table.insert("together", Item::Value(together.iter().collect()));
+        }
+        if let Some(owner) = port_owner {
+            table.insert("port_owner", Item::Value(owner.into()));
+        }
+        // The administrator may have turned it off beforehand.
+        if show_release && !table.contains_key("show_release") {
+            table.insert("show_release", Item::Value(true.into()));
+        }
+    })
+}
+
 /// Returns the text of a config file with the container and the port of a group's service.
 ///
 /// # Errors

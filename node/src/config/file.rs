@@ -193,6 +193,11 @@ impl Text<'_> {
                 "vars" => group.vars = self.texts(&key, value)?,
                 "unit" => group.units.insert(0, self.parsed(&key, value, unit::unit_name)?),
                 "units" => group.units.extend(self.parsed_list(&key, value, unit::unit_name)?),
+                "together" => group.together = self.parsed_list(&key, value, unit::unit_name)?,
+                "show_release" => {
+                    let switch = self.value(&key, Shape::Switch, value)?;
+                    group.show_release = Some(matches!(switch, Value::Switch(true)));
+                }
                 "container" => group.container = Some(self.container(&key, value)?),
                 "directory" => group.directory = Some(self.parsed(&key, value, unit::directory)?),
                 "persist" => group.persist = self.parsed_list(&key, value, unit::persisted)?,
@@ -204,6 +209,9 @@ impl Text<'_> {
                 }
                 "credentials" => environment.credentials = self.credentials(&key, value)?,
                 "hooks" => group.hooks = self.hooks(&key, value)?,
+                "port_owner" => {
+                    group.port_owner = Some(self.parsed(&key, value, group::port_owner)?)
+                }
                 "second_port" => group.second_port = Some(self.port(&key, value)?),
                 "socket" => {
                     group.socket =

@@ -23,6 +23,12 @@ pub struct GroupConfig {
     pub second: Option<SecondSlot>,
     /// Names of adopted units that run workers from the same files.
     pub workers: Vec<String>,
+    /// Names of adopted units that restart together with the service, while the server is drained.
+    pub together: Vec<String>,
+    /// Whether the directory of an adopted service shows its release to the other programs of the server.
+    pub show_release: bool,
+    /// Program or unit that has the group's port, and passes the requests on to the service.
+    pub port_owner: Option<String>,
     /// Rights of containers; `None` if this server runs no images for the group.
     pub container: Option<ContainerConfig>,
     /// Units that are reloaded after a release of files has been switched.
@@ -52,10 +58,20 @@ impl GroupConfig {
         self.workers.iter().map(|name| self.unit.named(name))
     }
 
+    /// Returns the adopted units that restart together with the service.
+    pub fn together_units(&self) -> impl Iterator<Item = UnitConfig> {
+        self.together.iter().map(|name| self.unit.named(name))
+    }
+
+    /// Returns the names of the units of all slots, and of the further units that the server names.
+    pub fn unit_names(&self) -> Vec<String> {
+        let slots = self.slots().map(|slot| self.unit_of(slot).name);
+        slots.chain(self.workers.clone()).chain(self.together.clone()).collect()
+    }
+
     /// Returns patterns for the names of all units of the service.
     pub fn unit_patterns(&self) -> Vec<String> {
-        let slots = self.slots().map(|slot| self.unit_of(slot).name);
-        slots.chain(self.workers.clone()).chain([self.unit.worker_prefix() + "*"]).collect()
+        self.unit_names().into_iter().chain([self.unit.worker_prefix() + "*"]).collect()
     }
 
     /// Returns the slots of the service.
@@ -89,6 +105,9 @@ pub(super) struct GroupSettings {
     pub(super) vars: BTreeMap<String, String>,
     /// Unit of the service, and then those of its workers.
     pub(super) units: Vec<String>,
+    pub(super) together: Vec<String>,
+    pub(super) show_release: Option<bool>,
+    pub(super) port_owner: Option<String>,
     pub(super) container: Option<ContainerConfig>,
     pub(super) directory: Option<PathBuf>,
     pub(super) persist: Vec<PathBuf>,
@@ -101,9 +120,11 @@ pub(super) struct GroupSettings {
 }
 
 /// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 14] = [
+pub(super) const KEYS: [&str; 17] = [
     "unit",
     "units",
+    "together",
+    "show_release",
     "container",
     "directory",
     "persist",
@@ -114,14 +135,26 @@ pub(super) const KEYS: [&str; 14] = [
     "credentials",
     "vars",
     "hooks",
+    "port_owner",
     "second_port",
     "socket",
 ];
+
+/// Parses the name of the program that has a group's port.
+pub(super) fn port_owner(text: &str) -> Result<String, String> {
+    match text.trim() {
+        name if name.is_empty() || name.starts_with('/') => {
+            Err("must be the name of a program or of its unit, such as \"nginx\"".to_owned())
+        }
+        name => Ok(name.to_owned()),
+    }
+}
 
 impl GroupSettings {
     /// Refuses keys that contradict each other, with the reason.
     pub(super) fn check(&self) -> Result<(), &'static str> {
         self.check_container()?;
+        self.check_adoption()?;
         match (self.units.first(), &self.directory, &self.user) {
             (Some(first), ..) if self.units.iter().skip(1).any(|it| it == first) => {
                 Err("a unit is named twice: write either unit or units")
@@ -132,6 +165,25 @@ impl GroupSettings {
                 Err("persist needs the directory in which these files are, such as \"/srv/shop\"")
             }
             _ => self.second().map(drop),
+        }
+    }
+
+    fn check_adoption(&self) -> Result<(), &'static str> {
+        if self.units.is_empty() && self.show_release.is_some() {
+            return Err("show_release is only for a service with a unit of its own: remove it");
+        }
+        match self.together.as_slice() {
+            [] => Ok(()),
+            _ if self.units.is_empty() => Err(
+                "together needs the unit of an adopted service. For a release with [files], write reload",
+            ),
+            _ if self.second_port.is_some() => Err(
+                "with second_port the server is never drained, so no unit can restart with the service: remove together, or second_port",
+            ),
+            named if named.iter().any(|it| self.units.contains(it)) => {
+                Err("a unit is named twice: remove it from units, or from together")
+            }
+            _ => Ok(()),
         }
     }
 
@@ -192,6 +244,9 @@ impl GroupSettings {
             hooks: self.hooks,
             second,
             workers: units.collect(),
+            together: self.together,
+            show_release: self.show_release.unwrap_or_default(),
+            port_owner: self.port_owner,
             container: self.container,
             reload: self.reload,
         }

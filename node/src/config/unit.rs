@@ -90,6 +90,12 @@ impl UnitConfig {
         self.stem().replace(':', "__")
     }
 
+    /// Returns whether the directory of `inner` is among the files of this unit's releases.
+    pub fn covers(&self, inner: &Self) -> bool {
+        let below = inner.directory.strip_prefix(&self.directory);
+        below.is_ok_and(|below| !self.persist.iter().any(|kept| below.starts_with(kept)))
+    }
+
     /// Whether the administrator wrote the unit.
     pub fn is_adopted(&self) -> bool {
         self.origin == UnitOrigin::Adopted
@@ -97,7 +103,7 @@ impl UnitConfig {
 }
 
 /// Returns the name of the unit that baton writes for a group.
-pub(super) fn generated_name(group: &GroupName) -> String {
+pub(crate) fn generated_name(group: &GroupName) -> String {
     format!("baton-{group}.service")
 }
 

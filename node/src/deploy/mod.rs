@@ -1,17 +1,19 @@
 //! Deployments, as the command of a person sees them: from a [source](crate::source) to the end of the rollout.
 //!
 //! * [`plan`]: what a deployment would do; [`seeding`]: makes the release on this server; [`wait`]: follows the rollout
-//! * `omissions`: files of the source that the service will not see
+//! * `omissions`: files of the source that the service will not see; `queue`: waits for other rollouts
 //! * [`remote`]: the same from a machine outside the mesh, which has [`signed`] the release itself
 
 mod omissions;
 pub mod plan;
+mod queue;
 pub mod remote;
 pub mod seeding;
 pub mod signed;
 pub mod wait;
 
 use std::path::Path;
+use std::time::Duration;
 
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::{GroupName, NodeName, ServiceName, Version};
@@ -43,13 +45,27 @@ pub struct Request {
     pub image: ImageChoice,
     /// Whether the `[build]` of a directory runs first, as that of a repository always does.
     pub builds: bool,
+    /// Whether the error guard leaves this rollout alone.
+    pub no_error_guard: bool,
+    /// Longest wait for other rollouts of the group; `None` refuses the deployment if one is under way.
+    pub queue: Option<Duration>,
 }
 
 impl Request {
     /// Returns the request for a deployment without options.
     pub fn of(what: String, group: GroupName) -> Self {
         let (service, version, asset, image) = Default::default();
-        Self { what, group, service, version, asset, image, builds: false }
+        Self {
+            what,
+            group,
+            service,
+            version,
+            asset,
+            image,
+            builds: false,
+            no_error_guard: false,
+            queue: None,
+        }
     }
 
     /// Returns whether a new release is to be made, rather than one deployed that the mesh has.
@@ -79,7 +95,7 @@ pub async fn begin(
     let client = &caller.client;
     let group = &request.group;
     // Packing can take long, so first refuse what would be refused for any release.
-    plan::check_plan(&plan::planned(client, group, None).await?)?;
+    plan::check_plan(&plan::planned(client, group, None).await?, request)?;
     changes::obstacle(&caller.data_dir, group, &request.what)
         .map_or(Ok(()), |why| Err(Failed::refused(why)))?;
     let release = match request.has_files() {
@@ -96,13 +112,33 @@ pub async fn begin(
         }
         false => request.what.clone(),
     };
+    queue::in_turn(caller, request, || order(caller, request, release.clone(), direction)).await
+}
+
+/// Prints the plan for a release of the mesh, and starts its rollout.
+async fn order(
+    caller: &Caller,
+    request: &Request,
+    release: String,
+    direction: Direction,
+) -> Result<Accepted, Failed> {
+    let (client, group) = (&caller.client, &request.group);
     let mut plan = plan::planned(client, group, Some(&release)).await?;
     plan.frozen.take_if(|_| direction == Direction::Urgent);
     plan::announce(caller, &plan)?;
     changes::describe_hidden(&caller.data_dir, Some(group))
         .into_iter()
         .for_each(|warning| caller.tell(|| warning));
-    start(caller, group.clone(), release, direction).await
+    let no_error_guard = request.no_error_guard;
+    client
+        .deploy(&DeployRequest {
+            group: group.clone(),
+            release,
+            direction,
+            no_error_guard,
+            person: person(),
+        })
+        .await
 }
 
 /// Makes a release of a source, with the `baton.toml` of the last release if it has none. Builds it first if necessary. Returns
@@ -156,7 +192,8 @@ pub async fn start(
     release: String,
     direction: Direction,
 ) -> Result<Accepted, Failed> {
-    let request = DeployRequest { group, release, direction, person: person() };
+    let request =
+        DeployRequest { group, release, direction, no_error_guard: false, person: person() };
     caller.client.deploy(&request).await
 }
 

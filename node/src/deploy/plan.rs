@@ -9,7 +9,7 @@ use crate::api::view::{Plan, ReleaseView};
 use crate::caller::Caller;
 use crate::exit::{Exit, Failed};
 use crate::service::adopted::changes;
-use crate::source::{Source, build, contents};
+use crate::source::{Source, build, contents, definition};
 use crate::store::SERVICE_FILE;
 
 /// Returns what a deployment would do. This fetches a repository, an asset or an image as the deployment would, and builds nothing.
@@ -45,6 +45,8 @@ pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed>
         }
     }
     let mut plan = caller.client.plan(&question).await?;
+    plan.is_files |=
+        source.as_ref().and_then(|it| definition::spec_of(&it.path)).is_some_and(|it| it.is_files);
     plan.blocked = plan.blocked.or_else(|| changes::obstacle(&caller.data_dir, group, what));
     match contents {
         Ok(warnings) => plan.warnings.extend(warnings),
@@ -65,6 +67,9 @@ async fn is_complete(
 ) -> Result<bool, Failed> {
     if build::is_needed(source)? {
         caller.tell(|| format!("{what} has a [build], which baton deploy runs first; this plan does not know its result"));
+        return Ok(false);
+    }
+    if definition::would_take_from_project(caller, &source.path) {
         return Ok(false);
     }
     if source.path.is_dir()
@@ -102,9 +107,9 @@ pub async fn planned(
 }
 
 /// Refuses a rollout that no release could have.
-pub fn check_plan(plan: &Plan) -> Result<(), Failed> {
-    if let Some(message) = plan.conflict.clone() {
-        return Err(Failed { message, exit: Exit::Conflict });
+pub fn check_plan(plan: &Plan, request: &Request) -> Result<(), Failed> {
+    if request.queue.is_none() {
+        check_conflict(plan)?;
     }
     match (plan.limit, &plan.blocked) {
         (None, Some(why)) => Err(Failed::refused(why)),
@@ -114,12 +119,17 @@ pub fn check_plan(plan: &Plan) -> Result<(), Failed> {
 
 /// Prints the plan for a release that is about to be rolled out, or refuses the release.
 pub fn announce(caller: &Caller, plan: &Plan) -> Result<(), Failed> {
+    check_conflict(plan)?;
     check_freeze(plan)?;
     if let Some(obstacle) = plan.deleted.as_ref().or(plan.share_obstacle.as_ref()) {
         return Err(Failed::refused(obstacle));
     }
     caller.tell(|| in_words(plan));
     Ok(())
+}
+
+fn check_conflict(plan: &Plan) -> Result<(), Failed> {
+    plan.conflict.clone().map_or(Ok(()), |message| Err(Failed { message, exit: Exit::Conflict }))
 }
 
 /// Refuses a release that a freeze window holds back.
@@ -138,7 +148,8 @@ pub fn in_words(plan: &Plan) -> String {
     let in_place: Vec<_> =
         plan.restarts.iter().filter(|it| !plan.side_by_side.contains(it)).cloned().collect();
     if !in_place.is_empty() {
-        lines.push(format!("restarts {}", in_place.join(", ")));
+        let action = if plan.is_files { "switches the files on" } else { "restarts" };
+        lines.push(format!("{action} {}", in_place.join(", ")));
     }
     if !plan.side_by_side.is_empty() {
         lines.push(format!("runs beside the present release on {}", plan.side_by_side.join(", ")));
@@ -167,8 +178,13 @@ pub fn in_words(plan: &Plan) -> String {
         lines.push(format!("the release must pass before {step}: {}", gates.join(", ")));
     }
     if let Some(limit) = plan.limit {
-        let state =
-            if in_place.is_empty() && !plan.restarts.is_empty() { "start at once" } else { "down" };
+        let state = if plan.is_files {
+            "switch at once"
+        } else if in_place.is_empty() && !plan.restarts.is_empty() {
+            "start at once"
+        } else {
+            "down"
+        };
         lines.push(format!(
             "at most {limit} of {total} {state} (max_unavailable {})",
             plan.max_unavailable
@@ -182,7 +198,10 @@ pub fn in_words(plan: &Plan) -> String {
         lines.push(format!("the last rollouts took {range}"));
     }
     if let Some(out) = plan.unavailable.as_ref().filter(|out| !out.is_empty()) {
-        lines.push(format!("down already, and counted: {}", out.join(", ")));
+        lines.push(format!(
+            "not proven to serve at the moment, and counted as down: {}",
+            out.join(", ")
+        ));
     }
     lines.extend(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.extend(plan.blocked.iter().chain(&plan.frozen).map(|why| format!("blocked: {why}")));

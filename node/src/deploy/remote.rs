@@ -21,9 +21,9 @@ use crate::api::routes;
 use crate::api::view::{Plan, SeededView, bytes};
 use crate::caller::{Caller, person};
 use crate::deploy::signed::{self, NewRelease, SignedRelease};
-use crate::deploy::{Request, plan};
+use crate::deploy::{Request, omissions, plan, queue};
 use crate::exit::{Exit, Failed};
-use crate::source::{Source, build};
+use crate::source::{Source, build, definition};
 use crate::store::{ReleaseFile, check_runnable};
 use crate::wall_clock::since_1970;
 
@@ -59,34 +59,53 @@ impl Outside {
             return planned(caller, &request.group, Some(&request.what)).await;
         }
         let source = checked_source(caller, request).await?;
+        omissions::tell(caller, &request.group, &source.path);
         if source.path.is_file() {
             ReleaseFile::open(&source.path).map_err(Failed::refused)?;
-        } else {
+        } else if !definition::would_take_from_project(caller, &source.path) {
             let named = check_runnable(&source.path, true).map_err(Failed::refused)?;
             if let Some(service) = request.service.as_ref().or(named.as_ref()) {
                 release::check(self.signer.credential(), service).map_err(Failed::refused)?;
             }
         }
-        planned(caller, &request.group, None).await
+        let mut plan = planned(caller, &request.group, None).await?;
+        plan.is_files = definition::spec_of(&source.path).is_some_and(|spec| spec.is_files);
+        Ok(plan)
     }
 
     /// Uploads a release, and signs the order to deploy it.
     pub async fn begin(&self, caller: &Caller, request: &Request) -> Result<Accepted, Failed> {
         let (Self { signer, server }, group) = (self, &request.group);
         // Packing can take long, so first refuse what would be refused for any release.
-        plan::check_plan(&planned(caller, group, None).await?)?;
+        plan::check_plan(&planned(caller, group, None).await?, request)?;
         let release = match request.has_files() {
             true => upload(caller, server, signer, request).await?,
             false => {
                 Chosen { id: request.what.clone(), version: request.what.clone(), service: None }
             }
         };
+        queue::in_turn(caller, request, || self.order(caller, request, &release)).await
+    }
+
+    async fn order(
+        &self,
+        caller: &Caller,
+        request: &Request,
+        release: &Chosen,
+    ) -> Result<Accepted, Failed> {
+        let (signer, group, no_error_guard) =
+            (&self.signer, &request.group, request.no_error_guard);
         let plan = planned(caller, group, Some(&release.id)).await?;
         plan::announce(caller, &plan)?;
-        let (wanted, release) = (release.clone(), release.id);
-        let wish = DraftRequest { group: group.clone(), release, person: person() };
+
+        let wish = DraftRequest {
+            group: group.clone(),
+            release: release.id.clone(),
+            no_error_guard,
+            person: person(),
+        };
         let draft: Draft = caller.client.draft(&wish).await?;
-        check_draft(&draft, signer.credential().mesh, group, &wanted)?;
+        check_draft(&draft, signer.credential().mesh, (group, no_error_guard), release)?;
         let order = OutsideOrder::sign(signer, draft.statement);
         caller.client.order_from_outside(&order).await
     }
@@ -139,7 +158,7 @@ impl Chosen {
 fn check_draft(
     draft: &Draft,
     mesh: MeshId,
-    group: &GroupName,
+    (group, skips_guard): (&GroupName, bool),
     wanted: &Chosen,
 ) -> Result<(), Failed> {
     let trusted = release::verify(&draft.release, mesh, &KnownCredentials::default());
@@ -152,7 +171,12 @@ fn check_draft(
     });
     let statement: Statement = codec::decode(&draft.statement).map_err(Failed::error)?;
     match statement.command {
-        Command::CreateRollout(new) if is_wanted && new.group == *group && new.release == id => {
+        Command::CreateRollout(new)
+            if is_wanted
+                && new.group == *group
+                && new.release == id
+                && new.skips_guard == skips_guard =>
+        {
             Ok(())
         }
         _ => Err(Failed::error(
@@ -169,6 +193,8 @@ async fn upload(
     request: &Request,
 ) -> Result<Chosen, Failed> {
     let source = checked_source(caller, request).await?;
+    definition::take_from_project(caller, &source.path)?;
+    omissions::tell(caller, &request.group, &source.path);
     if source.path.is_file() {
         let file = ReleaseFile::open(&source.path).map_err(Failed::refused)?;
         let header = file.signed.header().map_err(Failed::refused)?;
@@ -265,8 +291,6 @@ async fn checked_source(caller: &Caller, request: &Request) -> Result<Source, Fa
     build::refuse(&source)?;
     source.check(caller, request.version.as_ref())?;
     let source = request.with_build(source)?;
-    crate::source::definition::take_from_project(caller, &source.path)?;
-    super::omissions::tell(caller, &request.group, &source.path);
     Ok(source)
 }
 
@@ -313,17 +337,19 @@ mod tests {
             expected: Generation(1),
             direction: Direction::Forward,
             person: String::new(),
+            skips_guard: false,
         };
         let deploy = draft(Command::CreateRollout(new));
         let v1 = Chosen::of(&packed.header, String::new());
-        assert!(check_draft(&deploy, mesh, &web, &v1).is_ok());
-        assert!(check_draft(&deploy, mesh, &db, &v1).is_err());
-        assert!(check_draft(&deploy, MeshId([3; 32]), &web, &v1).is_err());
+        assert!(check_draft(&deploy, mesh, (&web, false), &v1).is_ok());
+        assert!(check_draft(&deploy, mesh, (&db, false), &v1).is_err());
+        assert!(check_draft(&deploy, mesh, (&web, true), &v1).is_err());
+        assert!(check_draft(&deploy, MeshId([3; 32]), (&web, false), &v1).is_err());
         let v2 = Chosen { version: "v2".to_owned(), ..v1.clone() };
-        assert!(check_draft(&deploy, mesh, &web, &v2).is_err());
+        assert!(check_draft(&deploy, mesh, (&web, false), &v2).is_err());
         let other = Chosen { service: Some("other".parse().unwrap()), ..v1.clone() };
-        assert!(check_draft(&deploy, mesh, &web, &other).is_err());
+        assert!(check_draft(&deploy, mesh, (&web, false), &other).is_err());
         let remove = Command::Remove { node: NodeId([2; 32]), person: String::new() };
-        assert!(check_draft(&draft(remove), mesh, &web, &v1).is_err());
+        assert!(check_draft(&draft(remove), mesh, (&web, false), &v1).is_err());
     }
 }

@@ -15,6 +15,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// How long a rollout may be blocked before the wait ends. Some obstacles pass by themselves.
 const BLOCKED_FOR: Duration = Duration::from_secs(60);
 
+/// The same for a failure that most servers share, such as the restart of a database.
+const DEPENDENCY_FOR: Duration = Duration::from_secs(600);
 /// How long the node may be unreachable during the wait, as while its daemon is updated.
 const AWAY_FOR: Duration = Duration::from_secs(30);
 
@@ -49,7 +51,8 @@ pub async fn wait(
                 if lasts(&mut leaderless_since, view.leader.is_none(), LEADERLESS_FOR) {
                     return Err(Failed { message: no_quorum(group), exit: Exit::NoQuorum });
                 }
-                if lasts(&mut blocked_since, view.phase == RolloutState::Blocked, BLOCKED_FOR) {
+                let patience = if view.awaits_dependency { DEPENDENCY_FOR } else { BLOCKED_FOR };
+                if lasts(&mut blocked_since, view.phase == RolloutState::Blocked, patience) {
                     report.finish(&view);
                     return Ok(Exit::Paused);
                 }

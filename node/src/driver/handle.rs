@@ -8,7 +8,7 @@ use std::time::Duration;
 use baton_protocol::agent::gates::GateResult;
 use baton_protocol::artifact::header::SignedHeader;
 use baton_protocol::artifact::origin::Origin;
-use baton_protocol::id::{GateName, GroupName, NodeId, ServiceName, Version};
+use baton_protocol::id::{GateName, GroupName, NodeId, ReleaseId, ServiceName, Version};
 use baton_protocol::node::{Answer, Failure, Input, Node, Operation};
 use baton_protocol::time::Instant;
 use serde::Serialize;
@@ -238,6 +238,12 @@ impl NodeHandle {
     /// Returns the last lines of a service's output on this node. Blocks.
     pub fn tail(&self, group: &GroupName, lines: u32) -> Vec<String> {
         self.services.tail(group, lines as usize)
+    }
+
+    /// Returns whether this node has a release, and the release has no process. Blocks.
+    pub(crate) fn is_files(&self, release: ReleaseId) -> bool {
+        let manifest = self.store.manifest(release);
+        manifest.is_ok_and(|it| it.service().is_some_and(|spec| spec.is_files))
     }
 
     /// Returns the unit that runs a group's service on this node; `None` if systemd runs no such service here.

@@ -3,6 +3,7 @@
 //! * `identity`, `beginning`, `own_addresses`: keys, first state and addresses of a node that starts
 //! * `network`, `uploads`, `storage`, `seeding`: events of the network, outgoing chunks, releases on the disk, and new ones
 //! * `requests`, `queries`: requests from the rest of the daemon, and questions between nodes
+//! * `work`: tasks, jobs, and the end of a removed group
 //! * [`NodeHandle`]: interface for the rest of the daemon
 
 mod beginning;
@@ -24,6 +25,7 @@ mod storage;
 mod tests;
 mod upgraded;
 mod uploads;
+mod work;
 
 pub use contact::Contact;
 pub use error::NodeError;
@@ -36,14 +38,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_protocol::agent::balancer::BalancerStatus;
-use baton_protocol::agent::controller::ServiceAction;
 use baton_protocol::agent::gates::{GateResult, Measurement};
 use baton_protocol::agent::releases::{StoreCommand, StoreEvent};
 use baton_protocol::agent::service::ServiceEvent;
-use baton_protocol::agent::task::TaskAction;
 use baton_protocol::disk::{Batch, Token};
-use baton_protocol::fleet::task::TaskOutcome;
-use baton_protocol::id::{GroupName, PermitId};
+use baton_protocol::id::GroupName;
 use baton_protocol::machine::Machine as _;
 use baton_protocol::membership::{Address, ConnectionCommand, Roster};
 use baton_protocol::node::{Input, Node, Output};
@@ -60,6 +59,7 @@ use crate::config::{BalancerConfig, Config};
 use crate::disk::STATE_FILE;
 use crate::net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
 use crate::service::container::Engines;
+use crate::service::instance::Instance;
 use crate::service::kind::Init;
 use crate::service::services::{Services, groups_of, link_slots};
 use crate::service::shim::exec::ShimProgram;
@@ -86,8 +86,8 @@ const READINGS_MAX: usize = 4;
 /// Results of gates that may wait.
 const GATES_MAX: usize = 16;
 
-/// Results of tasks that may wait. A node runs one task at a time.
-const TASKS_MAX: usize = 16;
+/// Results of tasks and other work that may wait.
+const RESULTS_MAX: usize = 16;
 
 /// Starts a node. Without systemd, `shim` runs its services. Returns its handle, and a future that must be polled. When
 /// that is dropped the node ends, and its services go on.
@@ -144,7 +144,7 @@ pub async fn start(
     let Net { handle: net, events, bulk } = net;
     let (store_commands, stored) = storage::start(Arc::clone(&store), Engines::of(&config), bulk)?;
     let (tell_service, instances) = mpsc::channel(SERVICE_EVENTS_MAX);
-    let (tell_task, tasks) = mpsc::channel(TASKS_MAX);
+    let (tell_result, results) = mpsc::channel(RESULTS_MAX);
     let (tell_gate, gates) = mpsc::channel(GATES_MAX);
     let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone());
     let readings = read_balancer(&config.balancer, init);
@@ -156,7 +156,7 @@ pub async fn start(
         batches: disk.batches,
         store_commands,
         tell_service,
-        tell_task,
+        tell_result,
         tell_gate,
         seeded: seeding::Inbox::new(packing),
         operations: Operations::default(),
@@ -171,7 +171,7 @@ pub async fn start(
         events,
         stored,
         services: instances,
-        tasks,
+        results,
         gates,
         readings,
         failed_uploads,
@@ -212,7 +212,7 @@ struct Sources {
     events: mpsc::Receiver<NetEvent>,
     stored: mpsc::Receiver<Stored>,
     services: mpsc::Receiver<(InstanceName, ServiceEvent)>,
-    tasks: mpsc::Receiver<(PermitId, TaskOutcome)>,
+    results: mpsc::Receiver<Input>,
     gates: mpsc::Receiver<(Measurement, GateResult)>,
     readings: mpsc::Receiver<(GroupName, BalancerStatus)>,
     failed_uploads: mpsc::UnboundedReceiver<u64>,
@@ -238,9 +238,9 @@ struct Driver {
     store_commands: mpsc::UnboundedSender<StoreCommand>,
     /// Queues of actions. A group that the config no longer has is missing: the node is about to leave it, and nothing may
     /// happen to its service.
-    instances: BTreeMap<InstanceName, mpsc::UnboundedSender<ServiceAction>>,
+    instances: BTreeMap<InstanceName, Instance>,
     tell_service: mpsc::Sender<(InstanceName, ServiceEvent)>,
-    tell_task: mpsc::Sender<(PermitId, TaskOutcome)>,
+    tell_result: mpsc::Sender<Input>,
     tell_gate: mpsc::Sender<(Measurement, GateResult)>,
     seeded: seeding::Inbox,
     operations: Operations,
@@ -282,9 +282,7 @@ impl Driver {
                 Some((instance, event)) = from.services.recv() => {
                     self.feed(Input::Service(instance, event));
                 }
-                Some((permit, outcome)) = from.tasks.recv() => {
-                    self.feed(Input::TaskEnded(permit, outcome));
-                }
+                Some(result) = from.results.recv() => self.take_result(result),
                 Some((measurement, result)) = from.gates.recv() => {
                     self.feed(Input::Measured(measurement, result));
                 }
@@ -377,9 +375,11 @@ impl Driver {
             Output::Persist(batch) => drop(self.batches.send(batch)),
             Output::Store(command) => drop(self.store_commands.send(command)),
             Output::Service(instance, action) => {
-                self.instances.get(&instance).map(|service| service.send(action));
+                self.instances.get(&instance).map(|service| service.actions.send(action));
             }
             Output::Task(action) => self.run_task(action),
+            Output::Job(action) => self.run_job(action),
+            Output::Clear(group) => self.clear(group),
             Output::Measure(measurement) => self.measure(measurement),
             Output::Answer(request, answer) => self.operations.answered(request, answer),
             Output::Query { from, number, question } => self.answer_query(from, number, &question),
@@ -400,14 +400,6 @@ impl Driver {
                 self.feed(Input::Transfer(TransferEvent::Verified { from, object, index }));
             }
         }
-    }
-
-    /// Runs a task of a release in the background, or finds out how it has ended.
-    fn run_task(&self, action: TaskAction) {
-        let (TaskAction::Start(_, run) | TaskAction::Find(_, run)) = &action;
-        let slot = active_slot(&self.node, clock::now(), &run.group);
-        let (services, tell) = (Arc::clone(&self.means.services), self.tell_task.clone());
-        tokio::spawn(async move { tell.send(services.run_task(action, slot).await).await });
     }
 }
 

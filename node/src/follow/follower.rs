@@ -288,6 +288,7 @@ impl<'a> Follower<'a> {
 
 fn fact_of(view: view::PastRollout) -> PastRollout {
     let phase = match (view.over, view.phase) {
+        _ if view.awaits_correction => Phase::Failed,
         (false, Some(RolloutState::Paused)) => Phase::Paused { back: view.back },
         (false, _) => Phase::UnderWay,
         (true, Some(RolloutState::Done)) => Phase::Done,

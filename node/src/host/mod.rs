@@ -5,6 +5,7 @@ pub mod file;
 pub(crate) mod http_client;
 pub mod paths;
 pub(crate) mod private;
+pub(crate) mod processes;
 pub(crate) mod program;
 pub mod systemctl;
 pub(crate) mod tcp_table;

@@ -1,13 +1,16 @@
-//! Established TCP connections, as `/proc/net/tcp` and `tcp6` list them (proc(5)).
+//! TCP sockets, as `/proc/net/tcp` and `tcp6` list them (proc(5)).
 
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
 
 /// `TCP_ESTABLISHED` in the column `st`.
 const ESTABLISHED: &str = "01";
 
-/// Established connection.
+/// `TCP_LISTEN` in that column.
+const LISTENS: &str = "0A";
+
+/// Established connection, or a socket that listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Connection {
     pub(crate) local: SocketAddr,
@@ -21,13 +24,24 @@ pub(crate) fn connections(process: u32) -> io::Result<Vec<Connection>> {
     let v4 = fs::read_to_string(format!("/proc/{process}/net/tcp"))?;
     // A host without IPv6 has no such file, and no such connections.
     let v6 = fs::read_to_string(format!("/proc/{process}/net/tcp6")).unwrap_or_default();
-    Ok(v4.lines().chain(v6.lines()).filter_map(connection).collect())
+    Ok(v4.lines().chain(v6.lines()).filter_map(|line| socket(line, ESTABLISHED)).collect())
 }
 
-fn connection(line: &str) -> Option<Connection> {
+/// Returns the sockets that listen in the network of this process.
+pub(crate) fn listening() -> io::Result<Vec<Connection>> {
+    // The kernel lists these sockets first, and a busy server has a hundred thousand others.
+    let read = |file| {
+        let lines = BufReader::new(file).lines().skip(1);
+        lines.map_while(|line| socket(&line.ok()?, LISTENS))
+    };
+    let (v4, v6) = (File::open("/proc/self/net/tcp")?, File::open("/proc/self/net/tcp6"));
+    Ok(read(v4).chain(v6.into_iter().flat_map(read)).collect())
+}
+
+fn socket(line: &str, state: &str) -> Option<Connection> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (local, peer) = (fields.next()?, fields.next()?);
-    (fields.next()? == ESTABLISHED).then_some(())?;
+    (fields.next()? == state).then_some(())?;
     let inode = fields.nth(5)?.parse().ok()?;
     Some(Connection { local: address(local)?, peer: address(peer)?, inode })
 }

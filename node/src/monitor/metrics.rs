@@ -7,6 +7,8 @@ use std::path::Path;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use baton_protocol::agent::report::ServiceReport;
+use baton_protocol::id::GroupName;
 use baton_protocol::monitor::event::EventKind;
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
@@ -65,8 +67,7 @@ pub fn describe() -> prometheus::Result<Vec<Description>> {
 struct Own {
     leads: bool,
     votes: bool,
-    /// Groups, each with whether its service is available here.
-    services: Vec<(String, bool)>,
+    services: BTreeMap<GroupName, ServiceReport>,
     bytes_to_fetch: u64,
     problems: Option<usize>,
     free_bytes: Option<f64>,
@@ -75,14 +76,12 @@ struct Own {
 }
 
 fn own(this: &Node, now: Instant) -> Own {
-    let services = this.agent().report(now).services.into_iter();
+    let services = this.agent().report(now).services;
     let transfers = view::transfers(this).into_iter().filter(|it| !it.staged);
     Own {
         leads: this.leads(),
         votes: this.fleet().votes(this.id()),
-        services: services
-            .map(|(group, it)| (group.to_string(), it.condition.is_available()))
-            .collect(),
+        services,
         bytes_to_fetch: transfers.map(|it| it.bytes_total.saturating_sub(it.bytes_have)).sum(),
         ..Own::default()
     }
@@ -171,7 +170,14 @@ impl Metrics {
             "Bytes that this server still has to fetch.",
             missing,
         )?;
-        let services = own.services.iter().map(|(group, is_up)| ([group.clone()], number(*is_up)));
+        let crashes = own.services.iter().map(|(group, it)| {
+            ([group.to_string()], it.crashes.as_ref().map_or(0, |it| it.count.into()))
+        });
+        self.counters(("service_restarts_total", "Crashes of the service on this server since the daemon has started. 0 below level 4."), ["group"], crashes)?;
+        let services = own
+            .services
+            .iter()
+            .map(|(group, it)| ([group.to_string()], number(it.condition.is_available())));
         self.gauges(
             ("service_available", "Whether the service on this server is ready."),
             ["group"],
@@ -235,6 +241,11 @@ impl Metrics {
         each("group_cap_members", "Servers that may be out of service at once.", |it| {
             Some(it.limit? as usize)
         })?;
+        each(
+            "group_alarms",
+            "Alarms about failed requests, a crash loop or a shared failure.",
+            |it| Some(it.alarms.len()),
+        )?;
         each("group_permits", "Open permits in the group.", |it| Some(it.permits))?;
         each(
             "group_serving_members",

@@ -30,6 +30,9 @@ pub(super) fn all() -> Api {
         .add(routes::releases(), async |State(node): Node| {
             look(&node, |it, _| view::releases(it)).await
         })
+        .add(routes::jobs(), async |State(node): Node| {
+            look(&node, |it, _| view::jobs(it.fleet(), crate::clock::wall())).await
+        })
         .add(routes::permits(), async |State(node): Node| {
             look(&node, |it, _| view::permits(it)).await
         })
@@ -44,6 +47,7 @@ pub(super) fn all() -> Api {
         .add(routes::balancer(), groups::balancer)
         .add(routes::rollout(), rollouts::rollout)
         .add(routes::steer(), rollouts::order)
+        .add(routes::limit_rollback(), rollouts::limit_rollback)
         .add(routes::act(), rollouts::act)
         .add(routes::settle_task(), rollouts::settle_task)
         .add(routes::deploy(), rollouts::deploy)
@@ -51,6 +55,7 @@ pub(super) fn all() -> Api {
         .add(routes::seed(), releases::seed)
         .add(routes::seeds(), releases::seeds)
         .add(routes::set_group(), groups::set_group)
+        .add(routes::remove_group(), groups::remove)
         .add(routes::past_rollouts(), rollouts::past_rollouts)
         .add(routes::restart(), rollouts::restart)
         .add(routes::leave_group(), groups::leave)

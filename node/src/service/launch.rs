@@ -1,14 +1,15 @@
 //! Instructions for running a release of a group on this node.
 
+use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use baton_protocol::artifact::container::ContainerSpec;
 use baton_protocol::artifact::service::{Probe, Readiness, ServiceSpec, fill};
-use baton_protocol::artifact::task::TaskSpec;
-use baton_protocol::fleet::task::TaskRun;
-use baton_protocol::id::{GroupName, PermitId, ReleaseId, Version};
+use baton_protocol::fleet::job::RunId;
+use baton_protocol::id::{GroupName, PermitId, ReleaseId, TaskName, Version};
 use baton_protocol::slot::{InstanceName, Slot};
 
 use super::container::Container;
@@ -76,11 +77,30 @@ impl Launch {
     }
 }
 
-/// Instructions for running one task of a release.
+/// Reason why a command of a release runs beside the service.
+#[derive(Clone, Debug)]
+pub(crate) enum Occasion {
+    /// Task, under its permit.
+    Task(PermitId, TaskName),
+    /// Run of a scheduled job.
+    Job(RunId),
+}
+
+impl fmt::Display for Occasion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Task(_, name) => write!(f, "task {name}"),
+            Self::Job(run) => write!(f, "job {}", run.job),
+        }
+    }
+}
+
+/// Instructions for running a task, or a job once.
 pub(crate) struct TaskLaunch {
-    pub(crate) permit: PermitId,
+    pub(crate) occasion: Occasion,
     pub(crate) launch: Launch,
-    pub(crate) spec: TaskSpec,
+    pub(crate) command: Vec<String>,
+    pub(crate) timeout: Duration,
 }
 
 impl Launcher {
@@ -112,11 +132,26 @@ impl Launcher {
     }
 
     /// Returns how a task is run on this node.
-    pub(crate) fn load_task(&self, permit: PermitId, run: &TaskRun) -> Result<TaskLaunch, String> {
-        let launch = self.load(run.release)?;
-        let spec = launch.spec.tasks.iter().find(|task| task.title.name == run.name).cloned();
-        let spec = spec.ok_or_else(|| format!("its baton.toml has no task {}", run.name))?;
-        Ok(TaskLaunch { permit, launch, spec })
+    pub(crate) fn load_task(
+        &self,
+        occasion: Occasion,
+        release: ReleaseId,
+    ) -> Result<TaskLaunch, String> {
+        let launch = self.load(release)?;
+        let ServiceSpec { tasks, jobs, .. } = &launch.spec;
+        let found = match &occasion {
+            Occasion::Task(_, name) => tasks
+                .iter()
+                .find(|it| it.title.name == *name)
+                .map(|it| (it.command.clone(), it.timeout)),
+            Occasion::Job(run) => {
+                let job = jobs.iter().find(|it| it.title.name == run.job);
+                job.map(|it| (it.command.clone(), it.title.timeout))
+            }
+        };
+        let (command, timeout) =
+            found.ok_or_else(|| format!("its baton.toml has no {occasion}"))?;
+        Ok(TaskLaunch { occasion, launch, command, timeout })
     }
 
     /// Refuses a release whose probe is the same for both slots. The old instance would answer it for the new one.

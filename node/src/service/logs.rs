@@ -14,6 +14,15 @@ pub const LOG_FILE_OLD: &str = "output.log.1";
 /// instead of a frame that is too large.
 const TAIL_BYTES_MAX: u64 = 256 * 1024;
 
+/// Advice for a service that has tried to write into its release.
+const READ_ONLY_HINT: &str = "hint: a release is read-only. If the service must write below its directory, add that path to `persist` in \
+    node.toml, and run: systemctl restart baton";
+
+/// Returns advice if the output of a service says that it could not write a file. Node.js and Go print the error in lower case.
+pub fn read_only_hint(output: &str) -> Option<&'static str> {
+    output.to_lowercase().contains("read-only file system").then_some(READ_ONLY_HINT)
+}
+
 /// Returns the last `lines` lines of the log in `dir`, the oldest first.
 ///
 /// # Errors

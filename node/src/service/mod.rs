@@ -5,7 +5,8 @@
 //! * `supervisor`: owners of the processes, by [`systemd`] or by a [`shim`]
 //! * [`directory`]: the release as other programs of the server see it; `preparation`: what a release needs there
 //! * [`adopted`]: the own files of a service that ran before baton; [`container`]: releases that are images
-//! * [`probe`]: whether a service answers; [`drain`]: the connections that it still has; `shutdown`: its end with the machine
+//! * [`probe`]: whether a service answers; [`drain`]: the connections that it still has; `shutdown`: its end with the machine;
+//!   `removal`: its end with its group
 //! * `hooks`, `tasks`, [`environment`]: commands beside the service; `command`: a short command whose end is waited for
 //! * `settings`: changes of its configuration; [`secrets`]: values that no report may quote; [`logs`]: its output
 
@@ -20,10 +21,12 @@ pub(crate) mod hooks;
 pub(crate) mod instance;
 pub mod kind;
 pub(crate) mod launch;
+pub(crate) mod listener;
 pub mod logs;
 pub mod memory;
 mod preparation;
 pub mod probe;
+mod removal;
 pub mod secrets;
 pub(crate) mod services;
 pub(crate) mod settings;

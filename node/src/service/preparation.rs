@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::GroupName;
+use baton_protocol::id::{GroupName, ReleaseId};
 use baton_protocol::slot::Slot;
 
 use super::directory::{Directory, Linking, persist};
@@ -39,10 +39,10 @@ impl Sharing {
         };
         let mut sharing = Self::default();
         for (name, other) in others {
-            if covers(own, other) {
+            if own.unit.covers(&other.unit) {
                 sharing.covered = Some(name.clone());
             }
-            if covers(other, own) {
+            if other.unit.covers(&own.unit) {
                 let directory = Directory::new(&other.unit.directory, &other.unit.persist);
                 sharing.covering.push((name.clone(), directory));
             }
@@ -54,12 +54,6 @@ impl Sharing {
         }
         sharing
     }
-}
-
-/// Returns whether the directory of `inner` is among the files of the releases of `outer`.
-fn covers(outer: &GroupConfig, inner: &GroupConfig) -> bool {
-    let below = inner.unit.directory.strip_prefix(&outer.unit.directory);
-    below.is_ok_and(|below| !outer.unit.persist.iter().any(|kept| below.starts_with(kept)))
 }
 
 impl Launcher {
@@ -173,8 +167,35 @@ impl Launcher {
     pub(crate) fn give_to(&self, launch: &Launch, user: &str) -> Result<(), String> {
         match user {
             "" | "root" => Ok(()),
-            user => self.store.give_to(launch.release, user).map_err(|it| it.to_string()),
+            user => {
+                self.store.give_to(launch.release, &self.group, user).map_err(|it| it.to_string())
+            }
         }
+    }
+
+    /// Lets the directory of an adopted service show `release` and all later ones, if the server asks for that. `own` is the
+    /// release that the directory holds. Blocks.
+    pub(crate) fn take_over(
+        &self,
+        release: ReleaseId,
+        own: Option<ReleaseId>,
+    ) -> Result<(), String> {
+        let directory = self.directory();
+        if !self.config.show_release || self.sharing.covered.is_some() || directory.is_taken_over()
+        {
+            return Ok(());
+        }
+        if !directory.can_have_views() {
+            let place = self.config.unit.directory.display();
+            return Err(format!(
+                "{place} is on another file system than its parent, and cannot show a release: remove show_release from node.toml"
+            ));
+        }
+        // With two slots, the process from before the adoption still needs its files.
+        let own = own.filter(|_| self.config.second.is_none()).and_then(|it| self.load(it).ok());
+        let new = self.load(release)?;
+        let change = own.as_ref().map(|own| (own.tree.as_path(), new.tree.as_path()));
+        directory.take_over(change).map_err(directory.failed())
     }
 
     /// Returns the work that shows a release at the group's directory, if that shows releases. Without `anew`, a view of the same
@@ -186,7 +207,16 @@ impl Launcher {
     ) -> Option<impl FnOnce() -> Result<(), String> + Send + use<>> {
         let (directory, release, tree) = (self.directory(), launch.release, launch.tree.clone());
         let linking = if launch.spec.is_files { Linking::Whole } else { Linking::Entries };
-        let is_ours = self.kind.start() != Start::DropIn && launch.container.is_none();
+        let is_ours = match self.kind.start() {
+            // A slot without a link runs from the directory itself, which must stay as it is until another slot gets the users.
+            Start::DropIn => {
+                self.config.show_release
+                    && directory.is_taken_over()
+                    && (self.store.current_link(&self.link()).exists()
+                        || directory.shown().is_some())
+            }
+            Start::Shim | Start::WrittenUnit => launch.container.is_none(),
+        };
         (is_ours && directory.has_views()).then_some(move || {
             let shown = match anew || directory.shown() != Some(release) {
                 true => directory.show(release, &tree, linking),

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use baton_protocol::agent::controller::ServiceAction;
+use baton_protocol::agent::jobs::JobAction;
+use baton_protocol::agent::removed_groups::Remains;
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::agent::task::TaskAction;
 use baton_protocol::fleet::task::TaskOutcome;
@@ -12,11 +13,14 @@ use baton_protocol::id::{GroupName, NodeName, PermitId};
 use baton_protocol::slot::{InstanceName, Slot};
 use tokio::sync::mpsc;
 
+use super::attempts::Attempts;
 use super::environment::{ServiceEnvironment, environment};
 use super::hooks::Hooks;
+use super::instance::Instance;
 use super::kind::{Init, ServiceKind, Start};
 use super::launch::{Launcher, slot_link, state_dir};
 use super::preparation::Sharing;
+use super::removal::Removal;
 use super::secrets::Secrets;
 use super::settings::SettingsKey;
 use super::shim::exec::ShimProgram;
@@ -87,9 +91,18 @@ impl Services {
     pub(crate) fn start(
         &self,
         tell: &mpsc::Sender<(InstanceName, ServiceEvent)>,
-    ) -> BTreeMap<InstanceName, mpsc::UnboundedSender<ServiceAction>> {
-        let all =
-            self.groups.iter().flat_map(|(name, (_, it))| it.slots().map(|slot| slot.of(name)));
+    ) -> BTreeMap<InstanceName, Instance> {
+        self.groups.keys().flat_map(|name| self.start_group(name, tell)).collect()
+    }
+
+    /// Like [`Self::start`], for one group.
+    pub(crate) fn start_group(
+        &self,
+        name: &GroupName,
+        tell: &mpsc::Sender<(InstanceName, ServiceEvent)>,
+    ) -> BTreeMap<InstanceName, Instance> {
+        let slots = self.groups.get(name).into_iter().flat_map(|(_, it)| it.slots());
+        let all = slots.map(|slot| slot.of(name));
         let start =
             |launcher: Launcher| (launcher.instance(), self.start_one(launcher, tell.clone()));
         all.filter_map(|instance| self.launcher(&instance)).map(start).collect()
@@ -99,7 +112,7 @@ impl Services {
         &self,
         launcher: Launcher,
         tell: mpsc::Sender<(InstanceName, ServiceEvent)>,
-    ) -> mpsc::UnboundedSender<ServiceAction> {
+    ) -> Instance {
         let (group, dir) = (launcher.group.clone(), state_dir(&self.run_dir, &launcher.instance()));
         let setup = instance::Setup {
             group: group.clone(),
@@ -126,12 +139,44 @@ impl Services {
 
     /// Runs a task of a release beside the instance in `slot`, or finds out how it has ended.
     pub(crate) async fn run_task(&self, action: TaskAction, slot: Slot) -> (PermitId, TaskOutcome) {
-        let (TaskAction::Start(permit, run) | TaskAction::Find(permit, run)) = &action;
-        let Some((launcher, runner)) = self.task_runner(&slot.of(&run.group)) else {
-            let reason = format!("the server's configuration has no [groups.{}]", run.group);
-            return (*permit, TaskOutcome::Unknown { reason });
+        let (TaskAction::Start(permit, _) | TaskAction::Find(permit, _)) = action;
+        (permit, self.run_beside(action.into(), slot).await)
+    }
+
+    /// Like [`Self::run_task`], for a run of a job.
+    pub(crate) async fn run_job(&self, action: JobAction, slot: Slot) -> TaskOutcome {
+        self.run_beside(action.into(), slot).await
+    }
+
+    async fn run_beside(&self, order: tasks::Order, slot: Slot) -> TaskOutcome {
+        let Some((launcher, runner)) = self.task_runner(&slot.of(&order.group)) else {
+            let reason = format!("the server's configuration has no [groups.{}]", order.group);
+            return TaskOutcome::Unknown { reason };
         };
-        tasks::carry_out(action, launcher, runner).await
+        tasks::carry_out(order, launcher, runner).await
+    }
+
+    /// Stops the service of a removed group for good, unless the unit is the administrator's own. No instance may watch it.
+    pub(crate) async fn clear(&self, group: &GroupName) -> Remains {
+        let launcher = self.launcher(&Slot::First.of(group));
+        // A unit that was deleted from `node.toml` still has its drop-in file, and cannot start without the release.
+        let link = self.store.current_link(group.as_str());
+        let is_mounted = systemd::drop_in::mounted_links().contains(&link);
+        if is_mounted || launcher.as_ref().is_some_and(|it| it.kind.start() == Start::DropIn) {
+            tracing::warn!(%group, "the group was removed, and its adopted unit runs on. To give it back, with the unit in node.toml: baton group set {group}, then baton unadopt -g {group}");
+            return Remains::AdoptedUnit;
+        }
+        // If the group has never run here, the views at its directory are those of another one.
+        let directory = launcher.filter(|it| it.has_run(group)).map(|it| it.directory());
+        let (run_dir, store, shim) = (&self.run_dir, &self.store, &self.shim);
+        let removal = Removal { group, directory, run_dir, store, shim };
+        let mut attempts = Attempts::new(group, "stopping the service of a removed group");
+        while let Err(error) = removal.carry_out().await {
+            attempts.failed(&error).await;
+        }
+        attempts.succeeded();
+        tracing::info!(%group, "the group was removed, and its service has stopped");
+        Remains::Nothing
     }
 
     /// Finds out the environment of an instance.

@@ -1,14 +1,17 @@
-//! Tasks of releases on this host. A task survives the daemon, and the next daemon finds out how it has ended.
+//! Tasks and jobs of releases on this host. Such a command survives the daemon, and the next daemon finds out how it has ended.
 
 use std::path::{Path, PathBuf};
 
+use baton_protocol::agent::jobs::JobAction;
 use baton_protocol::agent::task::TaskAction;
 use baton_protocol::failpoint::{self, Failpoint};
-use baton_protocol::fleet::task::TaskOutcome;
-use baton_protocol::id::PermitId;
+use baton_protocol::fleet::job::RunId;
+use baton_protocol::fleet::task::{TaskOutcome, TaskRun};
+use baton_protocol::id::{GroupName, ReleaseId};
+use baton_protocol::limits::JOB_STOP_WITHIN;
 use tokio::time::{Instant, sleep_until};
 
-use super::launch::{Launcher, TaskLaunch};
+use super::launch::{Launcher, Occasion, TaskLaunch};
 use super::shim::exec::{ExecError, News, ServiceHandle, ShimProgram};
 use super::shim::message::{Ended, Exited, Start, State};
 use super::supervisor::unit::UnitSupervisor;
@@ -16,8 +19,11 @@ use super::supervisor::unit::UnitSupervisor;
 /// Directory of the shims that run tasks, beside those of the services. No group can have this name.
 const TASKS: &str = ".tasks";
 
+/// Directory of the runs of jobs, likewise.
+pub(super) const JOBS: &str = ".jobs";
+
 /// Number of the signal that asks a task to end after its timeout, and the time that it then has.
-const STOP: (i32, std::time::Duration) = (15, std::time::Duration::from_secs(10));
+const STOP: (i32, std::time::Duration) = (15, JOB_STOP_WITHIN);
 
 /// Program that runs tasks of a group.
 pub(crate) enum TaskRunner {
@@ -27,34 +33,66 @@ pub(crate) enum TaskRunner {
     Unit(Box<UnitSupervisor>),
 }
 
-/// Carries out an action, and returns how the task has ended.
+/// Order to run a command of a release, or to find out how it has ended.
+pub(crate) struct Order {
+    pub(crate) group: GroupName,
+    occasion: Occasion,
+    release: ReleaseId,
+    /// Whether no daemon has started the command yet.
+    is_new: bool,
+}
+
+impl From<TaskAction> for Order {
+    fn from(action: TaskAction) -> Self {
+        let is_new = matches!(action, TaskAction::Start(..));
+        let (TaskAction::Start(permit, run) | TaskAction::Find(permit, run)) = action;
+        let TaskRun { group, release, name, .. } = run;
+        Self { group, occasion: Occasion::Task(permit, name), release, is_new }
+    }
+}
+
+impl From<JobAction> for Order {
+    fn from(action: JobAction) -> Self {
+        let is_new = matches!(action, JobAction::Start(..));
+        let (JobAction::Start(run, release) | JobAction::Find(run, release)) = action;
+        Self { group: run.group.clone(), occasion: Occasion::Job(run), release, is_new }
+    }
+}
+
+/// Carries out an order, and returns how the command has ended.
 pub(crate) async fn carry_out(
-    action: TaskAction,
+    order: Order,
     launcher: Launcher,
     mut runner: TaskRunner,
-) -> (PermitId, TaskOutcome) {
-    let (permit, run, is_new) = match action {
-        TaskAction::Start(permit, run) => (permit, run, true),
-        TaskAction::Find(permit, run) => (permit, run, false),
-    };
+) -> TaskOutcome {
+    let Order { group, occasion, release, is_new } = order;
     if is_new {
         failpoint::reach(Failpoint::TaskRecorded);
     }
-    tracing::info!(group = %run.group, task = %run.name, %permit, is_new, "running a task");
-    let outcome = match (launcher.load_task(permit, &run), &mut runner) {
+    tracing::info!(%group, is_new, "running the {occasion}");
+    let outcome = match (launcher.load_task(occasion.clone(), release), &mut runner) {
         (Err(reason), _) if is_new => TaskOutcome::Failed { reason },
         (Err(reason), _) => TaskOutcome::Unknown { reason },
         (Ok(task), TaskRunner::Unit(unit)) if is_new => unit.run_task(&task).await,
         (Ok(task), TaskRunner::Unit(unit)) => unit.find_task(&task).await,
         (Ok(task), TaskRunner::Shim(program, run_dir)) => {
-            let dir = run_dir.join(TASKS).join(permit.to_string());
-            let handle = ServiceHandle::new(dir, program.clone());
+            let handle = ServiceHandle::new(directory(run_dir, &occasion), program.clone());
             run_in_shim(&handle, &launcher, &task, is_new).await
         }
     };
-    tracing::info!(group = %run.group, task = %run.name, %outcome, "a task has ended");
+    tracing::info!(%group, %outcome, "the {occasion} has ended");
     failpoint::reach(Failpoint::TaskEnded);
-    (permit, outcome)
+    outcome
+}
+
+/// Returns the directory of one start. Beside it are those of earlier starts, which have ended.
+pub(crate) fn directory(run_dir: &Path, occasion: &Occasion) -> PathBuf {
+    match occasion {
+        Occasion::Task(permit, _) => run_dir.join(TASKS).join(permit.to_string()),
+        Occasion::Job(RunId { group, job, due }) => {
+            run_dir.join(JOBS).join(group.as_str()).join(job.as_str()).join(due.0.to_string())
+        }
+    }
 }
 
 async fn run_in_shim(
@@ -78,7 +116,7 @@ async fn run_in_shim(
         return TaskOutcome::Unknown { reason: lost() };
     }
     let mut news = handle.events();
-    let until = Instant::now() + task.spec.timeout;
+    let until = Instant::now() + task.timeout;
     loop {
         let exited = tokio::select! {
             news = news.recv() => match news {
@@ -94,7 +132,7 @@ async fn run_in_shim(
             () = sleep_until(until) => {
                 let (signal, grace) = STOP;
                 let _ = handle.stop(signal, grace).await;
-                let reason = format!("killed after {:?}", task.spec.timeout);
+                let reason = format!("killed after {:?}", task.timeout);
                 return TaskOutcome::Unknown { reason };
             }
         };
@@ -103,19 +141,19 @@ async fn run_in_shim(
 }
 
 fn start_of(launcher: &Launcher, task: &TaskLaunch) -> Start {
-    let TaskLaunch { launch, spec, .. } = task;
+    let TaskLaunch { launch, command, .. } = task;
     Start {
         release: launch.release,
         version: launch.version.clone(),
         group: launcher.group.clone(),
         tree: launch.tree.clone(),
-        command: spec.command.clone(),
+        command: command.clone(),
         env: launch.spec.run.env.clone(),
     }
 }
 
-/// Deletes the directories of earlier tasks. A node runs one task at a time.
-fn clear_earlier(dir: &Path) {
+/// Deletes the directories beside `dir`. A node runs one task at a time, and one run of each job.
+pub(crate) fn clear_earlier(dir: &Path) {
     let Some(entries) = dir.parent().and_then(|all| std::fs::read_dir(all).ok()) else { return };
     for entry in entries.flatten() {
         let _ = std::fs::remove_dir_all(entry.path());

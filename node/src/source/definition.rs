@@ -4,13 +4,13 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::service;
+use baton_protocol::artifact::service::{self, ServiceSpec};
 use baton_protocol::id::GroupName;
 
 use crate::api::view::ReleaseView;
 use crate::caller::Caller;
 use crate::exit::Failed;
-use crate::store::{SERVICE_FILE, read_service_file};
+use crate::store::{SERVICE_FILE, current_link, read_service_file};
 
 /// Returns the directory with the files of a release that is staged on this node.
 pub fn files_of(data_dir: &Path, release: &ReleaseView) -> PathBuf {
@@ -38,15 +38,42 @@ pub(crate) fn refuse_unbuilt(directory: &Path) -> Result<(), Failed> {
     }
 }
 
-/// Gives the result of a build the `baton.toml` of its project, which names it as `output`.
-pub(crate) fn take_from_project(caller: &Caller, directory: &Path) -> Result<(), Failed> {
-    let of_project = |project: &Path| {
+/// Returns the path and the text of the `baton.toml` that names a directory as the `output` of its build.
+fn of_project(directory: &Path) -> Option<(PathBuf, String)> {
+    directory.ancestors().skip(1).find_map(|project| {
         let (text, output, _) = with_output(project)?;
         (project.join(output) == directory).then(|| (project.join(SERVICE_FILE), text))
-    };
-    let Some((source, text)) = directory.ancestors().skip(1).find_map(of_project) else {
-        return Ok(());
-    };
+    })
+}
+
+/// Returns whether a deployment would copy the `baton.toml` of its project into a directory, and says so. A plan writes nothing.
+pub(crate) fn would_take_from_project(caller: &Caller, directory: &Path) -> bool {
+    let lacks = directory.join(SERVICE_FILE).symlink_metadata().is_err();
+    let Some((source, _)) = of_project(directory).filter(|_| lacks) else { return false };
+    caller.tell(|| {
+        format!(
+            "{} has no baton.toml; baton deploy copies {}",
+            directory.display(),
+            source.display()
+        )
+    });
+    true
+}
+
+/// Returns the service that a release of a directory would have. Packing names the errors of its `baton.toml`.
+pub(crate) fn spec_of(directory: &Path) -> Option<ServiceSpec> {
+    let own = read_service_file(directory).ok()?;
+    service::parse(&own.or_else(|| of_project(directory).map(|(_, text)| text))?).ok()?.spec
+}
+
+/// Returns the service of the release that a group has on this server.
+pub fn spec_in_service(data_dir: &Path, group: &GroupName) -> Option<ServiceSpec> {
+    spec_of(&current_link(data_dir, group).canonicalize().ok()?)
+}
+
+/// Gives the result of a build the `baton.toml` of its project, which names it as `output`.
+pub(crate) fn take_from_project(caller: &Caller, directory: &Path) -> Result<(), Failed> {
+    let Some((source, text)) = of_project(directory) else { return Ok(()) };
     let own = directory.join(SERVICE_FILE);
     if own.symlink_metadata().is_err() {
         caller.tell(|| format!("using {}", source.display()));

@@ -16,7 +16,7 @@ use baton_protocol::id::ReleaseId;
 use super::disk::RELEASE_MODE_BITS;
 use super::error::{At, in_tree};
 use super::layout::{DAMAGED, HEADER, MANIFEST, TREE};
-use super::{Store, StoreError, disk, parallel, read_manifest};
+use super::{Store, StoreError, disk, parallel, read_manifest, readers};
 
 /// Mode of a directory while its entries are replaced.
 const OPEN_MODE: u32 = 0o755;
@@ -88,8 +88,11 @@ pub(super) fn is_intact(path: &Path, entry: &ManifestEntry) -> bool {
         EntryKind::File { mode, size, chunks } => {
             let has_all =
                 |file| good_offsets(&file, path, chunks).is_ok_and(|it| it.len() == chunks.len());
+            let (mode, shown) = (mode & RELEASE_MODE_BITS, found.mode() & 0o7777);
+            let is_shared = || shown == readers::shown_mode(mode) && !readers::of(path).is_empty();
             found.is_file()
-                && (found.len(), found.mode() & 0o7777) == (*size, mode & RELEASE_MODE_BITS)
+                && found.len() == *size
+                && (shown == mode || is_shared())
                 && File::open(path).is_ok_and(has_all)
         }
     }

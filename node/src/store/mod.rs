@@ -28,6 +28,7 @@ mod pack;
 mod parallel;
 mod partial;
 mod prepare;
+mod readers;
 mod release_file;
 mod remove;
 mod runnable;

@@ -1,12 +1,14 @@
 //! Owner of files that only some users may read.
 
-use std::os::unix::fs::lchown;
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, lchown};
 
 use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
-use baton_protocol::id::ReleaseId;
+use baton_protocol::id::{GroupName, ReleaseId};
 
+use super::disk::RELEASE_MODE_BITS;
 use super::error::{At, in_tree};
-use super::{Store, StoreError};
+use super::{Store, StoreError, readers};
 use crate::host::user;
 
 /// Mode bits with which every user can read a file, or use a directory.
@@ -15,11 +17,17 @@ const USABLE: u32 = 0o005;
 
 impl Store {
     /// Gives the files of a release that not everybody may read to `user`. A release does not name the owners of its
-    /// files, because users differ between servers.
+    /// files, because users differ between servers. An earlier owner can still read them, because it may run the release for
+    /// another group than `group`.
     ///
     /// # Errors
-    /// There is no such user or release, or an owner cannot be changed.
-    pub fn give_to(&self, release: ReleaseId, user: &str) -> Result<(), StoreError> {
+    /// There is no such user or release, an owner cannot be changed, or the user of another group would lose the files.
+    pub fn give_to(
+        &self,
+        release: ReleaseId,
+        group: &GroupName,
+        user: &str,
+    ) -> Result<(), StoreError> {
         let (tree, manifest) = (self.tree(release)?, self.manifest(release)?);
         let restricted = manifest.entries().iter().filter(|entry| is_restricted(entry));
         let mut restricted = restricted.peekable();
@@ -29,9 +37,34 @@ impl Store {
         let user = user::id(user).at("find the owner for", &tree)?;
         for entry in restricted {
             let path = in_tree(&tree, &entry.path);
+            let (EntryKind::File { mode, .. } | EntryKind::Dir { mode }) = entry.kind else {
+                continue;
+            };
+            let earlier = path.symlink_metadata().at("look at", &path)?.uid();
+            if ![0, user].contains(&earlier)
+                && let Err(error) = readers::add(&path, mode & RELEASE_MODE_BITS, earlier)
+                && let Some(other) = self.other_group_on(release, group)
+            {
+                let cause = io::Error::other(format!(
+                    "the group {other} runs this release as another user, and the file takes no ACL: {error}. Give both groups one \
+                     `user` in node.toml, or let everybody read the file"
+                ));
+                return Err(StoreError::Io { action: "share", path, cause });
+            }
             lchown(&path, Some(user), None).at("change the owner of", &path)?;
         }
         Ok(())
+    }
+
+    /// Returns another group than `group` that has a link to `release`.
+    fn other_group_on(&self, release: ReleaseId, group: &GroupName) -> Option<String> {
+        std::fs::read_dir(self.layout.currents()).ok()?.flatten().find_map(|link| {
+            let name = link.file_name().into_string().ok()?;
+            // The links of slots and workers have the group's name before a `+`.
+            let other = name.split('+').next()?;
+            let is_other = other != group.as_str() && !other.starts_with('.');
+            (is_other && self.current(&name).ok()? == Some(release)).then(|| other.to_owned())
+        })
     }
 }
 

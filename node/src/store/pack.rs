@@ -166,6 +166,7 @@ impl Store {
             has_assets: manifest.service().is_some_and(|spec| !spec.assets.is_empty()),
             tasks: manifest.service().map(ServiceSpec::titles).unwrap_or_default(),
             origin: request.origin.clone(),
+            jobs: manifest.service().map(ServiceSpec::job_titles).unwrap_or_default(),
         };
         let signed = match known_as(&header, &request.known, source)? {
             Some(known) => known.clone(),

@@ -37,7 +37,8 @@ pub fn check_runnable(source: &Path, has_unit: bool) -> Result<Option<ServiceNam
             .then_some(file.service)
             .ok_or_else(|| StoreError::source(source, SourceError::NoImage));
     }
-    let tasks = spec.tasks.iter().map(|task| &task.command);
+    let jobs = spec.jobs.iter().map(|job| &job.command);
+    let tasks = spec.tasks.iter().map(|task| &task.command).chain(jobs);
     let mut programs =
         spec.processes().map(|run| &run.command).chain(tasks).filter_map(|it| it.first());
     let exclusions = Exclusions::of(source)?;

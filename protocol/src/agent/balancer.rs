@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::agent::requests::RequestCount;
+use crate::codec::Field;
 use crate::fleet::canary::Weight;
 use crate::id::Round;
 use crate::mutant::{self, Mutant};
@@ -47,6 +49,12 @@ pub struct Server {
     pub state: String,
     /// Connection from the balancer to the node's agent-check.
     pub agent: AgentLink,
+    /// Requests since the balancer has loaded its configuration; `None` if it forwards only TCP, and sees no answers.
+    #[serde(with = "Field::<4>")]
+    pub requests: Option<RequestCount>,
+    /// Whether the balancer's own health check reads an answer of the service, instead of only connecting.
+    #[serde(with = "Field::<4>")]
+    pub has_http_check: bool,
 }
 
 impl Server {
@@ -60,6 +68,8 @@ impl Server {
             sessions: 0,
             state: "UP".to_owned(),
             agent: AgentLink::Works,
+            requests: None,
+            has_http_check: false,
         }
     }
 }

@@ -10,10 +10,12 @@ use crate::agent::task::HeldTask;
 use crate::artifact::header::SignedHeader;
 use crate::fleet::Fleet;
 use crate::fleet::group::{Group, GroupMember, Standing};
+use crate::fleet::job::{OpenRun, RunId};
 use crate::fleet::maintenance::Maintenance;
 use crate::fleet::permit::{Permit, RolloutStep};
 use crate::fleet::rollout::Rollout;
 use crate::id::{GroupName, Incarnation, NodeId, PermitId, ReleaseId};
+use crate::level::Level;
 use crate::mutant::{self, Mutant};
 
 /// Part of the replicated state that concerns one node.
@@ -21,12 +23,18 @@ use crate::mutant::{self, Mutant};
 pub struct DesiredState {
     /// Last confirmed incarnation of the node; `None` while it is not a member.
     pub incarnation: Option<Incarnation>,
+    /// Level of the mesh.
+    pub level: Level,
     /// Assignment of the node in each of its groups.
     pub assignments: BTreeMap<GroupName, Assignment>,
     /// Open permit for maintenance of the node.
     pub maintenance: Option<HeldMaintenance>,
     /// Open permit for a task that the node runs.
     pub task: Option<HeldTask>,
+    /// Runs of jobs that the leader has given to the node.
+    pub runs: BTreeMap<RunId, OpenRun>,
+    /// Removed groups whose services the node must stop.
+    pub removed: BTreeSet<GroupName>,
     /// Releases that each of these groups has had. The newest of the same services are fetched in advance.
     pub histories: BTreeMap<GroupName, History>,
     /// Releases that these groups run, roll out or may go back to.
@@ -52,21 +60,23 @@ impl DesiredState {
                 is_upgrade,
             })
         });
-        let task = fleet.permit_of(node).and_then(|permit| {
+        let task = fleet.permits_of(node).find_map(|permit| {
             Some(HeldTask { permit: permit.id, phase: permit.phase, run: permit.task()?.clone() })
         });
-        let mut desired = Self { incarnation, maintenance, ..Self::default() };
-        if let Some((id, release)) = task.as_ref().and_then(|task| {
-            let id = task.run.release;
-            Some((id, fleet.releases().get(&id)?))
-        }) {
-            desired.wanted.insert(id, release.signed.clone());
-        }
+        let mut desired =
+            Self { incarnation, level: fleet.level(), maintenance, ..Self::default() };
+        desired.runs = fleet.open_runs().filter(|(_, run)| run.node == node).collect();
+        let of_runs = desired.runs.values().map(|run| run.release);
+        let in_use = of_runs.chain(task.as_ref().map(|task| task.run.release));
+        let signed = |id| Some((id, fleet.releases().get(&id)?.signed.clone()));
+        desired.wanted = in_use.filter_map(signed).collect();
+        let removed = fleet.uncleared_groups().filter(|(_, left)| left.contains(&node));
+        desired.removed = removed.map(|(name, _)| name.clone()).collect();
         desired.task = task;
         desired.inherited = fleet.inherited().map(|(id, it)| (id, it.signed.clone())).collect();
         for (name, group) in fleet.groups() {
             if let Some(member) = group.members.get(&node) {
-                desired.add(fleet, name, group, member, fleet.permit_of(node));
+                desired.add(fleet, name, group, member, fleet.permit_in(name, node));
             }
         }
         desired
@@ -96,7 +106,9 @@ impl DesiredState {
             standing: member.standing,
             installable: group.installable(),
             last_rollout: group.last_rollout(),
-            min_healthy: group.policy.min_healthy,
+            min_healthy: fleet.min_healthy(group),
+            goes_back: fleet.is_on_way_back(group),
+            shares_failures: fleet.level() >= Level::FOURTH && group.members.len() > 1,
             attempt: group.active().map(|active| (active.id, active.resumed)),
             held: held.map(|(permit, step)| held_permit(group, permit, step)),
             watched: !group.watchers.is_empty(),

@@ -5,19 +5,24 @@
 //!   [`journal`]: its state that survives a crash
 //! * [`desired_state`]: the part of the log for this node; [`report`]: this node's evidence for the leader
 //! * [`maintenance`]: work of people on this server; [`task`]: commands of a release; `begin`: the first step of both
-//! * [`balancer`]: traffic that load balancers send to a service; [`gates`]: checks that a release must pass
-//! * [`shutdown`]: the drain when the machine shuts down; [`warm_up`]: when probes on a shared socket count. The runtime of each
-//!   instance drives these two itself
+//! * [`jobs`]: runs of scheduled jobs; [`removed_groups`]: the end of a service
+//! * [`balancer`]: traffic that load balancers send to a service, and their [`requests`]; [`gates`]: checks that a release must pass
+//! * [`shutdown`]: the drain when the machine shuts down; [`warm_up`]: when probes on a shared socket count; [`port`]: whether
+//!   another program answers them. The runtime of each instance drives these three itself
 
 pub mod balancer;
 mod begin;
 pub mod controller;
 pub mod desired_state;
 pub mod gates;
+pub mod jobs;
 pub mod journal;
 pub mod maintenance;
+pub mod port;
 pub mod releases;
+pub mod removed_groups;
 pub mod report;
+pub mod requests;
 pub mod retention;
 pub mod service;
 pub mod shutdown;
@@ -33,9 +38,12 @@ use crate::assertion;
 use crate::codec;
 use crate::disk::{Batch, Key, Token};
 use crate::fleet::command::Command;
+use crate::fleet::job::RunId;
 use crate::fleet::permit::PermitPhase;
+use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::task::TaskOutcome;
 use crate::id::{GateName, GroupName, Incarnation, MeshId, Nonce, PermitId, ReleaseId, Round};
+use crate::level::Level;
 use crate::machine::Machine;
 use crate::rng::Rng;
 use crate::slot::InstanceName;
@@ -48,9 +56,11 @@ use controller::withdrawal::Usage;
 use controller::{Context, ControllerOutput, ServiceAction, ServiceController};
 use desired_state::DesiredState;
 use gates::{GateMonitor, GateResult, Measurement};
+use jobs::{JobAction, JobHolder, JobOutput};
 use journal::Journal;
 use maintenance::MaintenanceHolder;
 use releases::{ReleaseManager, ReleaseOutput, StoreCommand, StoreEvent};
+use removed_groups::{Remains, RemovedGroups};
 use report::Report;
 use service::{Process, ServiceEvent};
 use task::{TaskAction, TaskHolder};
@@ -90,12 +100,18 @@ pub enum Input {
     Asked(Round),
     /// Result of the task under this permit.
     TaskEnded(PermitId, TaskOutcome),
+    /// Result of a run of a job.
+    JobEnded(RunId, TaskOutcome),
+    /// The runtime has done what it can about the service of a removed group.
+    Cleared(GroupName, Remains),
     /// Status of the local balancer for a group.
     BalancerStatus(GroupName, BalancerStatus),
     /// Result of a measurement.
     Measured(Measurement, GateResult),
     /// Traffic from the balancers of a group, as reported by the leader while this node held this permit, or none.
     TrafficUpdate(Option<PermitId>, GroupName, TrafficUpdate),
+    /// Word of the leader on whether the servers of a group share a failure.
+    SharedFailure(GroupName, bool),
     /// The leader rejected a proposal.
     NotTaken,
     /// A batch is on disk.
@@ -111,6 +127,10 @@ pub enum Output {
     Service(InstanceName, ServiceAction),
     /// Action for a task. Answered by `TaskEnded`.
     Task(TaskAction),
+    /// Action for a run of a job. Answered by `JobEnded`.
+    Job(JobAction),
+    /// Removed group whose service is to be stopped for good. Answered by `Cleared`.
+    Clear(GroupName),
     /// Measurement of a gate to make. Answered by `Measured`.
     Measure(Measurement),
     /// Command for the store.
@@ -144,6 +164,8 @@ pub struct Agent {
     desired: DesiredState,
     maintenance: MaintenanceHolder,
     task: TaskHolder,
+    jobs: JobHolder,
+    removed: RemovedGroups,
     library: ReleaseManager,
     /// Release that was seeded here last. It is kept even if it is old, as its rollout may follow.
     last_seeded: Option<ReleaseId>,
@@ -168,6 +190,7 @@ pub struct Agent {
 enum JournalOwner {
     Service(GroupName),
     Maintenance,
+    RemovedGroup(GroupName),
 }
 
 /// Returns the first nonce of a holder, which leaves room for higher numbers.
@@ -196,6 +219,8 @@ impl Agent {
             desired: DesiredState::default(),
             maintenance: MaintenanceHolder::new(incarnation, maintenance, nonce),
             task: TaskHolder::new(nonce),
+            jobs: JobHolder::new(nonce),
+            removed: RemovedGroups::default(),
             library: ReleaseManager::new(mesh),
             last_seeded: None,
             requested: BTreeMap::new(),
@@ -226,7 +251,7 @@ impl Agent {
             .iter()
             .map(|(name, controller)| (name.clone(), controller.report(now)));
         let readings = self.readings.iter().filter(|(_, it)| now.since(it.at) <= READING_AGE_MAX);
-        Report {
+        let mut report = Report {
             round: self.round,
             incarnation: self.incarnation,
             staged: self.library.staged().collect(),
@@ -236,7 +261,11 @@ impl Agent {
             out_under: self.out_under(),
             balancers: readings.map(|(name, it)| (name.clone(), it.reading.clone())).collect(),
             gates: self.gates.readings(),
+        };
+        if self.desired.level < Level::FOURTH {
+            report.lower();
         }
+        report
     }
 
     /// Returns the permit for maintenance under which nobody uses the services of this node any more.
@@ -281,6 +310,19 @@ impl Agent {
         self.outputs.extend(self.task.poll_action().map(Output::Task));
     }
 
+    /// Takes the due steps of the runs of jobs.
+    fn advance_jobs(&mut self, now: Instant) {
+        if self.confirmed_incarnation().is_some() {
+            self.jobs.advance(now, |release| self.library.is_startable(release));
+        }
+        while let Some(output) = self.jobs.poll_output() {
+            self.outputs.push_back(match output {
+                JobOutput::Act(action) => Output::Job(action),
+                JobOutput::Propose(command) => Output::Propose(Command::Job(command)),
+            });
+        }
+    }
+
     /// Returns the confirmed incarnation, unless the task must wait for the check or the repair of its release.
     fn incarnation_for_task(&self) -> Option<Incarnation> {
         let unstarted =
@@ -308,6 +350,9 @@ impl Agent {
         self.desired = desired;
         self.maintenance.follow(self.desired.maintenance.clone());
         self.task.follow(self.desired.task.clone());
+        self.jobs.follow(now, &self.desired.runs);
+        self.outputs
+            .extend(self.removed.follow(&self.desired.removed).into_iter().map(Output::Clear));
         self.gates.follow(now, &self.desired.gated);
         for header in self.desired.wanted.values() {
             self.library.fetch(header);
@@ -334,6 +379,18 @@ impl Agent {
             }
         }
         self.tidy();
+    }
+
+    /// Forgets the service of a removed group. A group of the same name must not begin with its release.
+    fn forget_service(&mut self, now: Instant, name: GroupName, remains: Remains) {
+        self.unassigned.remove(&name);
+        if remains == Remains::AdoptedUnit {
+            return self.removed.cleared(now, name);
+        }
+        self.journals.remove(&name);
+        let writes = vec![(Key::Journal(name.clone()), None)];
+        let token = self.token(JournalOwner::RemovedGroup(name));
+        self.outputs.push_back(Output::Persist(Batch { token, writes }));
     }
 
     fn add_controller(
@@ -569,6 +626,8 @@ impl Machine for Agent {
                 self.with_all_controllers(now, ServiceController::advance); // drops readiness without a recent probe
             }
             Input::TaskEnded(permit, outcome) => self.task.ended(now, permit, outcome),
+            Input::JobEnded(run, outcome) => self.jobs.ended(now, &run, &outcome),
+            Input::Cleared(name, remains) => self.forget_service(now, name, remains),
             Input::BalancerStatus(name, status) => self.take_reading(now, name, status),
             Input::Measured(measurement, result) => self.gates.measured(now, measurement, result),
             Input::TrafficUpdate(permit, name, update) => {
@@ -577,6 +636,11 @@ impl Machine for Agent {
                         controller.receive_traffic(at, update)
                     });
                 }
+            }
+            Input::SharedFailure(name, is_shared) => {
+                self.with_controller(now, &name, |controller, at| {
+                    controller.receive_word(at, is_shared)
+                });
             }
             Input::NotTaken => {
                 self.maintenance.not_taken(now);
@@ -588,6 +652,7 @@ impl Machine for Agent {
                     self.with_controller(now, &name, ServiceController::persisted);
                 }
                 Some(JournalOwner::Maintenance) => self.maintenance.persisted(now),
+                Some(JournalOwner::RemovedGroup(name)) => self.removed.cleared(now, name),
                 None => {}
             },
         }
@@ -596,6 +661,9 @@ impl Machine for Agent {
         }
         self.advance_maintenance(now);
         self.advance_task(now);
+        self.advance_jobs(now);
+        let cleared = self.removed.due(now).into_iter().map(GroupRemoval::Cleared);
+        self.outputs.extend(cleared.map(Command::RemoveGroup).map(Output::Propose));
         while let Some(measurement) = self.gates.poll_measurement(now, self.round) {
             self.outputs.push_back(Output::Measure(measurement));
         }
@@ -612,7 +680,10 @@ impl Machine for Agent {
         let maintenance = confirmed.and_then(|_| self.maintenance.poll_timeout());
         let task = self.incarnation_for_task().and_then(|_| self.task.poll_timeout());
         let gates = self.gates.poll_timeout();
-        controllers.chain([maintenance, task, gates]).fold(self.library.poll_timeout(), earliest)
+        let jobs = confirmed.and_then(|_| self.jobs.poll_timeout());
+        controllers
+            .chain([maintenance, task, jobs, self.removed.poll_timeout(), gates])
+            .fold(self.library.poll_timeout(), earliest)
     }
 
     fn check(&self) {

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::balancer::BalancerReading;
+use crate::agent::balancer::{BalancerReading, BalancerStatus};
 use crate::agent::gates::GateReadings;
+use crate::codec::Field;
 use crate::id::{GroupName, Incarnation, PermitId, ReleaseId, Round};
 use crate::slot::Slot;
 
@@ -33,6 +34,20 @@ pub struct Report {
 }
 
 impl Report {
+    /// Removes what a mesh below the fourth level cannot carry.
+    pub(super) fn lower(&mut self) {
+        for service in self.services.values_mut() {
+            (service.failing, service.crashes, service.foreign_port) = (None, None, None);
+        }
+        for reading in self.balancers.values_mut() {
+            if let BalancerStatus::Seen(servers) = &mut reading.status {
+                servers
+                    .values_mut()
+                    .for_each(|server| (server.requests, server.has_http_check) = (None, false));
+            }
+        }
+    }
+
     /// Whether `other` has the same evidence for granting and beginning permits. Any change is reported at once.
     pub fn says_the_same(&self, other: &Self) -> bool {
         self.services == other.services
@@ -61,6 +76,35 @@ pub struct ServiceReport {
     pub worker_failure: Option<String>,
     /// Release whose static files the service has got, too, or the error at that.
     pub assets: Option<(ReleaseId, Result<(), String>)>,
+    /// Kind of the failure, if the service is meant to run and does not pass its probe.
+    #[serde(with = "Field::<4>")]
+    pub failing: Option<Failing>,
+    /// Crashes since the daemon has started.
+    #[serde(with = "Field::<4>")]
+    pub crashes: Option<CrashReport>,
+    /// Warning that another program has the port of the service.
+    #[serde(with = "Field::<4>")]
+    pub foreign_port: Option<String>,
+}
+
+/// Way in which a service fails its probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Failing {
+    /// The process was ready and still accepts connections, so it may serve some pages.
+    Partly,
+    /// The process has never got ready, refuses connections, or is gone.
+    Wholly,
+}
+
+/// Ends of a service's processes that nobody has asked for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CrashReport {
+    /// Number of the crashes.
+    pub count: u32,
+    /// Release of the last one.
+    pub release: ReleaseId,
+    /// Cause of the last one, with the last lines of output.
+    pub reason: String,
 }
 
 impl ServiceReport {
@@ -74,6 +118,9 @@ impl ServiceReport {
             shortage: None,
             worker_failure: None,
             assets: None,
+            failing: None,
+            crashes: None,
+            foreign_port: None,
         }
     }
 

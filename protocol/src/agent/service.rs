@@ -16,6 +16,9 @@ const RESTARTS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_se
 /// takes half a minute, longer than a passing fault.
 const RESTARTS_MAX: u32 = 5;
 
+/// Result of a probe that finds nothing at the service's port.
+pub const REFUSED: &str = "connection refused";
+
 /// Events of a service, reported by the runtime.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServiceEvent {
@@ -67,6 +70,18 @@ pub enum ServiceEvent {
     AssetsShared(ReleaseId, Result<(), String>),
     /// State of the service's workers. This comes before each successful probe.
     Workers(WorkerState),
+    /// The process is stopping or has ended, and its supervisor may start it again. A person may have ordered that.
+    Ending {
+        /// Cause, with the last lines of output.
+        reason: String,
+    },
+    /// The supervisor has restarted a process that had ended by itself.
+    Crashed {
+        /// Cause, with the last lines of output.
+        reason: String,
+    },
+    /// Another program has the port of the running process, whose probes count nevertheless. The text names that program.
+    ForeignPort(String),
 }
 
 /// Count of the established connections to a service.
@@ -147,9 +162,12 @@ impl Process {
                 *self = Self::SwitchedOff { reason: reason.clone() };
             }
             ServiceEvent::Probed(result) => self.probed(now, result),
+            ServiceEvent::Ending { reason } => self.probed(now, &Err(reason.clone())),
             ServiceEvent::Connections(_)
             | ServiceEvent::Outdated(_)
             | ServiceEvent::Memory(_)
+            | ServiceEvent::Crashed { .. }
+            | ServiceEvent::ForeignPort(_)
             | ServiceEvent::Workers(_)
             | ServiceEvent::AssetsShared(..)
             | ServiceEvent::HookEnded(_) => {}

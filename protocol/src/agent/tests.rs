@@ -60,6 +60,8 @@ fn desired(groups: &[GroupName]) -> Input {
         running: None,
         standby: None,
         assets_of: None,
+        goes_back: false,
+        shares_failures: false,
     };
     let assignments = groups.iter().map(|name| (name.clone(), assignment.clone())).collect();
     Input::DesiredState(Box::new(DesiredState {
@@ -79,6 +81,7 @@ fn upgrade() -> SignedHeader {
         size_bytes: 1,
         files: 1,
         ready_path: None,
+        jobs: Vec::new(),
         has_assets: false,
         tasks: Vec::new(),
         origin: None,
@@ -148,6 +151,8 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
         running: None,
         standby: None,
         assets_of: None,
+        goes_back: false,
+        shares_failures: false,
     };
     let assignments = [(web(), assignment)].into();
     Input::DesiredState(Box::new(DesiredState {

@@ -3,12 +3,16 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::job::JobTitle;
 use super::origin::Origin;
 use super::task::TaskTitle;
-use crate::codec::{self, DecodeError};
+use crate::codec::{self, DecodeError, Field};
 use crate::first_format::{FirstHeader, or_first};
 use crate::id::{ChunkHash, ReleaseId, Sequence, ServiceName, Version};
-use crate::limits::{MANIFEST_BYTES_MAX, MANIFEST_PIECE_BYTES_MAX, MANIFEST_PIECES_MAX, TASKS_MAX};
+use crate::limits::{
+    JOBS_MAX, MANIFEST_BYTES_MAX, MANIFEST_PIECE_BYTES_MAX, MANIFEST_PIECES_MAX,
+    SCHEDULE_BYTES_MAX, TASKS_MAX,
+};
 use crate::time::UnixTime;
 use crate::trust::credential::SignedCredential;
 
@@ -38,6 +42,9 @@ pub struct Header {
     pub tasks: Vec<TaskTitle>,
     /// Commit from which the release was made, if known.
     pub origin: Option<Origin>,
+    /// Scheduled jobs of the release. The leader needs them, too.
+    #[serde(with = "Field::<4>")]
+    pub jobs: Vec<JobTitle>,
 }
 
 /// Reference to a chunk, as manifests use it.
@@ -80,6 +87,11 @@ pub enum HeaderError {
     /// The release has too many tasks.
     #[error("the header names {0} tasks: at most {TASKS_MAX} are allowed")]
     Tasks(usize),
+    /// The release has too many jobs, or a schedule is too long.
+    #[error(
+        "a release has at most {JOBS_MAX} jobs, with schedules of up to {SCHEDULE_BYTES_MAX} bytes"
+    )]
+    Jobs,
 }
 
 /// Largest lead of a clock that signs releases, in seconds. Machines outside of the mesh number releases by their clocks.
@@ -106,6 +118,9 @@ impl Header {
         }
         if self.tasks.len() > TASKS_MAX {
             return Err(HeaderError::Tasks(self.tasks.len()));
+        }
+        if self.jobs.len() > JOBS_MAX || self.jobs.iter().any(|job| job.schedule.is_too_long()) {
+            return Err(HeaderError::Jobs);
         }
         let allowed = 1..=MANIFEST_PIECE_BYTES_MAX;
         match self.manifest.iter().find(|piece| !allowed.contains(&(piece.len as usize))) {

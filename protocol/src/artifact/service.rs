@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::container::ContainerSpec;
+use super::job::{JobSpec, JobTitle};
 use super::path::SafePath;
 use super::question::HttpQuestion;
 pub use super::service_file::{
@@ -43,6 +44,9 @@ pub struct ServiceSpec {
     /// Whether the release has no process of its own: a web server or PHP-FPM reads its files.
     #[serde(with = "Field::<3>")]
     pub is_files: bool,
+    /// Commands that run at set times, each time on one server of the group.
+    #[serde(with = "Field::<4>")]
+    pub jobs: Vec<JobSpec>,
 }
 
 impl ServiceSpec {
@@ -59,6 +63,11 @@ impl ServiceSpec {
     /// Returns the names and times of the tasks.
     pub fn titles(&self) -> Vec<TaskTitle> {
         self.tasks.iter().map(|task| task.title.clone()).collect()
+    }
+
+    /// Returns the names and times of the jobs.
+    pub fn job_titles(&self) -> Vec<JobTitle> {
+        self.jobs.iter().map(|job| job.title.clone()).collect()
     }
 }
 

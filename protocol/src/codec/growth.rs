@@ -130,6 +130,23 @@ impl<const LEVEL: u8> Variant<LEVEL> {
     }
 }
 
+/// Level of a mesh, which frames have from the third level on. A frame that names a level has that level, so that no daemon below
+/// it can apply the rise, or start from a snapshot after it.
+pub(crate) mod mesh_level {
+    use super::{Deserializer, Field, Level, Serializer, note_mark, require};
+
+    pub(crate) fn serialize<S: Serializer>(level: &Level, to: S) -> Result<S::Ok, S::Error> {
+        if *level <= Level::HIGHEST {
+            require(*level)?;
+        }
+        Field::<3>::serialize(level, to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Level, D::Error> {
+        Field::<3>::deserialize(from).inspect(|level| note_mark(*level))
+    }
+}
+
 /// Bytes that are a frame themselves, such as a command in a message. The outer frame gets at least their level.
 pub struct InnerFrame;
 

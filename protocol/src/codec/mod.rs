@@ -13,8 +13,8 @@ use serde::de::DeserializeOwned;
 use crate::level::Level;
 use crate::limits::DECODE_BYTES_MAX;
 
-pub(crate) use growth::entry_frame;
 pub use growth::{Field, InnerFrame, Variant, as_of, readable};
+pub(crate) use growth::{entry_frame, mesh_level};
 
 /// Initial capacity of a frame buffer, in bytes. Most frames need no more.
 const TYPICAL_FRAME_BYTES: usize = 128;

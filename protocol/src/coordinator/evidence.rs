@@ -4,6 +4,8 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::agent::report::{Condition, Report, ServiceReport};
+use crate::coordinator::errors::history::RequestHistory;
+use crate::coordinator::outage::Outage;
 use crate::fleet::Fleet;
 use crate::fleet::group::Group;
 use crate::fleet::roster::Member;
@@ -32,6 +34,8 @@ pub struct Evidence {
     incarnations: BTreeMap<NodeId, (Incarnation, Instant)>,
     /// Members whose older incarnation was heard beside the current one, and when last.
     doubles: BTreeMap<NodeId, Instant>,
+    pub(super) requests: BTreeMap<GroupName, RequestHistory>,
+    pub(super) outages: BTreeMap<GroupName, Outage>,
 }
 
 impl Evidence {
@@ -43,6 +47,8 @@ impl Evidence {
             reports: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             doubles: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            outages: BTreeMap::new(),
         }
     }
 

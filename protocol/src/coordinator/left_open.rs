@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::agent::report::Report;
 use crate::fleet::Fleet;
+use crate::fleet::permit::{Permit, RolloutStep};
 use crate::id::{GroupName, NodeId, RolloutId};
 
 /// Number of connections that each server's last drain has left open.
@@ -16,7 +17,12 @@ pub struct LeftOpen(BTreeMap<GroupName, (RolloutId, BTreeMap<NodeId, u32>)>);
 impl LeftOpen {
     /// Records the number in the report of a node that holds a permit for a rollout.
     pub(super) fn take(&mut self, fleet: &Fleet, node: NodeId, report: &Report) {
-        let Some(step) = fleet.permit_of(node).and_then(|permit| permit.step()) else { return };
+        for step in fleet.permits_of(node).filter_map(Permit::step) {
+            self.take_step(fleet, node, step, report);
+        }
+    }
+
+    fn take_step(&mut self, fleet: &Fleet, node: NodeId, step: &RolloutStep, report: &Report) {
         let count = report.services.get(&step.group).and_then(|it| it.condition.left_open());
         let rollout = fleet.groups().get(&step.group).and_then(|group| group.last_rollout());
         let (Some(count), Some(rollout)) = (count, rollout) else { return };

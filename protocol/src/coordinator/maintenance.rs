@@ -118,10 +118,10 @@ fn absence(
     node: NodeId,
 ) -> String {
     let (name, complaint) = (fleet.called(node), evidence.complaint(now, fleet, group, node));
-    if let Some(task) = fleet.permit_of(node).and_then(Permit::task) {
+    if let Some(task) = fleet.permit_in(group, node).and_then(Permit::task) {
         return format!("{name} runs the task {} of {}", task.name, task.group);
     }
-    match fleet.permit_of(node).filter(|permit| permit.step().is_some()) {
+    match fleet.permit_in(group, node).filter(|permit| permit.step().is_some()) {
         Some(permit) => format!("{name} holds permit {} ({complaint})", permit.id),
         None => format!("{name} is {complaint}"),
     }

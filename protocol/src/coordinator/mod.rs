@@ -1,19 +1,25 @@
 //! Decisions of the leader: which permits, promotions and rollbacks to propose next.
 //!
 //! The coordinator runs on the leader alone. It asks every member for evidence, judges each group's rollout by it
-//! ([`judge`]), grants permits for [`maintenance`], and manages the voters ([`voters`]). Every decision is proposed to the log, where `fleet` checks it
+//! ([`judge`]), grants permits for [`maintenance`], schedules `jobs`, looks after the `services`, and manages the voters ([`voters`]). Every decision is proposed to the log, where `fleet` checks it
 //! again. A new leader has no evidence, and grants nothing.
 //!
 //! [`Coordinator::handle`] takes the current fleet as an argument. Otherwise the interface is that of a
 //! [`Machine`](crate::machine::Machine).
 
+mod alarms;
+pub mod errors;
 pub mod evidence;
 pub mod gates;
+mod jobs;
 pub mod judge;
 pub mod left_open;
 pub mod maintenance;
+pub mod outage;
 mod returns;
+mod services;
 pub mod traffic;
+mod users;
 pub mod voters;
 mod weights;
 
@@ -29,9 +35,10 @@ use crate::fleet::group::Group;
 use crate::fleet::permit::{Permit, Purpose};
 use crate::fleet::rollout::Rollout;
 use crate::id::{GroupName, NodeId, PermitId, Round, Term, VoterId};
-use crate::time::{Instant, earliest};
+use crate::time::{Instant, UnixTime, earliest};
 
 use evidence::Evidence;
+use jobs::Scheduler;
 use judge::{RolloutEvaluation, RolloutProgress};
 use left_open::LeftOpen;
 use voters::{VoterManager, VoterStep};
@@ -72,6 +79,8 @@ pub enum Input {
     Report(NodeId, Report),
     /// A proposal of this coordinator was applied or refused, so the next decisions may follow.
     Decided,
+    /// Time of the wall clock, once a second.
+    WallClock(UnixTime),
     /// Replication progress of the voters.
     Voters(BTreeMap<VoterId, ReplicationProgress>),
 }
@@ -87,6 +96,8 @@ pub enum Output {
     Voters(VoterStep),
     /// Traffic update for the holder of a permit, or for a node with two instances.
     Tell(NodeId, Option<PermitId>, GroupName, TrafficUpdate),
+    /// Word for a node whose service fails its probe: whether the failure is shared.
+    SharedFailure(NodeId, GroupName, bool),
 }
 
 /// Coordinator of the current leader.
@@ -102,7 +113,11 @@ pub struct Coordinator {
     is_maintenance_next: bool,
     /// Last traffic update for each node that gets them, and each of its groups.
     told: BTreeMap<(NodeId, GroupName), (Option<PermitId>, TrafficUpdate)>,
+    /// Last word on a shared failure for each failing service, and its round.
+    words: BTreeMap<(NodeId, GroupName), (bool, Round)>,
+    checkup_at: Instant,
     voters: VoterManager,
+    jobs: Scheduler,
     asked_at: Option<Instant>,
     ask_at: Instant,
     voters_at: Instant,
@@ -126,7 +141,10 @@ impl Coordinator {
             granting: None,
             is_maintenance_next: true,
             told: BTreeMap::new(),
+            words: BTreeMap::new(),
+            checkup_at: now,
             voters: VoterManager::new(now),
+            jobs: Scheduler::default(),
             asked_at: None,
             ask_at: now,
             voters_at: now,
@@ -155,10 +173,18 @@ impl Coordinator {
                 traffic = !report.balancers.is_empty();
                 self.left_open.take(fleet, node, &report);
                 news = self.evidence.take(now, node, report);
+                if traffic {
+                    self.evidence.count_requests(now, fleet, node);
+                }
             }
             Input::Decided => {
                 self.in_flight.clear();
                 self.granting = None;
+            }
+            Input::WallClock(wall) => {
+                self.check_services((now, wall), fleet);
+                let commands = self.jobs.look((now, wall), fleet, &self.evidence).into_iter();
+                return self.outputs.extend(commands.map(Command::Job).map(Output::Propose));
             }
             Input::Voters(progress) => {
                 self.voters.progress(now, progress);
@@ -326,6 +352,7 @@ impl Coordinator {
         self.in_flight.retain(|_, since| now.since(*since) < DECISION_LOST_AFTER);
         self.granting = self.granting.filter(|since| now.since(*since) < DECISION_LOST_AFTER);
         self.look_at = None;
+        self.tell_failing(now, fleet);
         // Broken servers go first: a rollback does not wait for maintenance.
         let goes_back = |group: &Group| group.active().is_some_and(Rollout::is_back);
         let first = self.is_maintenance_next && !fleet.groups().values().any(goes_back);

@@ -97,7 +97,7 @@ pub(crate) struct FirstHeader(
 impl From<FirstHeader> for Header {
     fn from(first: FirstHeader) -> Self {
         let FirstHeader(service, version, sequence, expires, manifest, size_bytes, files) = first;
-        let (ready_path, has_assets, tasks, origin) = Default::default();
+        let (ready_path, has_assets, tasks, origin, jobs) = Default::default();
         Self {
             service,
             version,
@@ -110,6 +110,7 @@ impl From<FirstHeader> for Header {
             has_assets,
             tasks,
             origin,
+            jobs,
         }
     }
 }
@@ -139,6 +140,7 @@ impl From<FirstManifest> for Unverified {
                     workers,
                     container,
                     is_files: false,
+                    jobs: Vec::new(),
                 }
             });
         Self { params, service, entries }

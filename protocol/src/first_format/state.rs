@@ -13,6 +13,7 @@ use crate::fleet::Fleet;
 use crate::fleet::audit::{Audit, AuditEntry};
 use crate::fleet::group::{Group, GroupMember, Ports, Standing};
 use crate::fleet::inheritance::Inheritance;
+use crate::fleet::job::Timetable;
 use crate::fleet::permit::{Permit, PermitKind, PermitPhase, Purpose, RolloutStep};
 use crate::fleet::policy::{Cap, OnFailure, Policy};
 use crate::fleet::release::Release;
@@ -190,7 +191,9 @@ impl FirstGroup {
             sequence,
             rollouts,
             followed: None,
+            timetable: Timetable::default(),
             watchers,
+            health: Default::default(),
         }
     }
 }
@@ -236,6 +239,11 @@ impl From<FirstRollout> for Rollout {
             restart,
             urgent,
             tasks,
+            skips_guard: false,
+            resumed_at: Default::default(),
+            findings: Default::default(),
+            limits: Default::default(),
+            replaced_by: None,
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::fleet::Fleet;
 use crate::fleet::command::{CloseProof, Command, Direction, Verdict};
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::maintenance::WorkState;
+use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::signed_command::VerifiedCommand;
 use crate::id::{KeyName, LogIndex, NodeId, ReleaseId};
 use crate::limits::{AUDIT_ENTRIES, REASON_BYTES_MAX};
@@ -123,6 +124,25 @@ pub(super) fn describe(
         Command::SetGroup { group, person, .. } => {
             (Some(person), format!("change the policy of group {group}"))
         }
+        Command::RemoveGroup(GroupRemoval::Order { group, person }) => {
+            (Some(person), format!("remove group {group}"))
+        }
+        Command::CatchUp(group) => {
+            (None, format!("bring back the servers of {group} that have missed its rollback"))
+        }
+        Command::LimitRollback(order) => {
+            let count = order
+                .limits
+                .max_unavailable
+                .map(|it| format!(", {it} at once"))
+                .unwrap_or_default();
+            let downtime =
+                if order.limits.allow_downtime { ", also the last serving one" } else { "" };
+            (
+                Some(&order.person),
+                format!("let the servers of {} go back{count}{downtime}", order.group),
+            )
+        }
         Command::JoinGroup { group, .. } => (None, format!("join group {group}")),
         Command::Register { header } => (None, format!("publish {}", release(&header.id()))),
         Command::CreateRollout(new) => {
@@ -131,7 +151,8 @@ pub(super) fn describe(
                 Direction::Back => "go back to",
                 Direction::Urgent => "ignore freeze windows, and roll out",
             };
-            (Some(&new.person), format!("{verb} {} on {}", release(&new.release), new.group))
+            let guard = if new.skips_guard { ", without the error guard" } else { "" };
+            (Some(&new.person), format!("{verb} {} on {}{guard}", release(&new.release), new.group))
         }
         Command::Decide(decision) => {
             let verdict = decision.verdict.as_ref()?;
@@ -236,6 +257,9 @@ pub(super) fn describe(
         | Command::Fail { .. }
         | Command::Outdated { .. }
         | Command::Enroll { .. }
+        | Command::RemoveGroup(GroupRemoval::Cleared(_))
+        | Command::Job(_)
+        | Command::RecordHealth(_)
         | Command::GrantMaintenance(_) => return None,
     };
     Some((person.cloned(), what))

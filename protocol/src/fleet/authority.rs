@@ -4,7 +4,9 @@
 use crate::fleet::Fleet;
 use crate::fleet::command::{Command, Direction, NewRollout};
 use crate::fleet::event::Refusal;
+use crate::fleet::job::JobCommand;
 use crate::fleet::level::Rise;
+use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::roster::Member;
 use crate::id::{GroupName, NodeId};
 use crate::mutant::{self, Mutant};
@@ -48,6 +50,8 @@ impl Command {
             | Self::Outdated { .. }
             | Self::SetCredential { .. }
             | Self::AnnounceToken { .. }
+            | Self::RemoveGroup(GroupRemoval::Cleared(_))
+            | Self::Job(JobCommand::Report(..))
             | Self::TakeOver { .. } => Authority::Member,
             // A server may take itself out of service, within the cap.
             Self::Restart { only: Some(node), .. }
@@ -57,12 +61,17 @@ impl Command {
             {
                 Authority::Member
             }
-            Self::AllotVoter { .. } | Self::Decide(_) | Self::GrantMaintenance(_) => {
-                Authority::Voter
-            }
+            Self::AllotVoter { .. }
+            | Self::Decide(_)
+            | Self::GrantMaintenance(_)
+            | Self::RecordHealth(_)
+            | Self::CatchUp(_)
+            | Self::Job(_) => Authority::Voter,
+            Self::LimitRollback(order) => Authority::Operator(Some(&order.group)),
             Self::RaiseLevel(Rise { person: None, .. }) => Authority::Voter,
             Self::SetGroup { group, .. }
             | Self::Restart { group, .. }
+            | Self::RemoveGroup(GroupRemoval::Order { group, .. })
             | Self::Steer { group, .. }
             | Self::Quarantine { group, .. }
             | Self::SettleTask { group, .. } => Authority::Operator(Some(group)),
@@ -299,6 +308,7 @@ mod tests {
             expected,
             direction: Direction::Back,
             person: String::new(),
+            skips_guard: false,
         };
         let deploy = || Command::CreateRollout(new.clone());
         for other in [ci("other", "web"), ci(&service, "db")] {
@@ -384,6 +394,7 @@ mod tests {
             expected,
             direction: Direction::Back,
             person: String::new(),
+            skips_guard: false,
         };
         let all = operator(Scope::All);
         let signed = mesh.sign(2, Some(&all), Command::CreateRollout(new));

@@ -3,8 +3,8 @@
 //! [`has_room`] is the comparison behind the rules Cap and Admission of `docs/safety.md`. The coordinator calls it
 //! before it proposes a permit, and before it lets a holder begin. Every node calls it again when it applies a grant.
 //!
-//! The cap k(S) applies to a protected set S: a group, or the voters. D(S) are the members of S with an open permit,
-//! whatever it is for, and the removed holders that were not fenced. Only maintenance takes a voter away, so D of the
+//! The cap k(S) applies to a protected set S: a group, or the voters. D(S) are the members of S with an open permit
+//! that [counts](Fleet::counts_in) in S, and the removed holders that were not fenced. Only maintenance takes a voter away, so D of the
 //! voters has no holders of other permits. U(S), the unavailable members, comes from the coordinator's evidence.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,9 @@ use crate::fleet::event::Refusal;
 use crate::fleet::group::Group;
 use crate::fleet::permit::{Permit, PermitKind};
 use crate::fleet::policy::{Cap, CapError};
+use crate::fleet::way_back::WayBack;
 use crate::id::{GroupName, NodeId};
+use crate::level::Level;
 use crate::mutant::{self, Mutant};
 
 /// Returns whether the cap has room for `node` beside the members in `out`: |out ∪ {node}| <= limit.
@@ -23,6 +25,38 @@ use crate::mutant::{self, Mutant};
 pub fn has_room(limit: u32, out: &BTreeSet<NodeId>, node: NodeId) -> bool {
     let with_node = out.len() + usize::from(!out.contains(&node));
     with_node <= limit as usize || mutant::active(Mutant::CapIgnored)
+}
+
+/// Rule by which a group lets one more member go.
+#[derive(Clone, Copy, Debug)]
+pub enum Allowance<'a> {
+    /// At most this many members are out of service.
+    Cap(u32),
+    /// Members that are down already do not use up the cap.
+    WayBack(WayBack<'a>),
+}
+
+impl Allowance<'_> {
+    /// Returns the number of permits that may be open at once.
+    pub fn limit(self) -> u32 {
+        match self {
+            Self::Cap(limit) | Self::WayBack(WayBack { limit, .. }) => limit,
+        }
+    }
+
+    /// Returns whether `node` may get a permit of `kind`, given D and U ∪ D.
+    pub fn admits(
+        self,
+        kind: PermitKind,
+        (disrupted, out): (&BTreeSet<NodeId>, &BTreeSet<NodeId>),
+        node: NodeId,
+    ) -> bool {
+        match (kind, self) {
+            (PermitKind::Repair, _) => has_room(self.limit(), disrupted, node),
+            (PermitKind::Restart, Self::Cap(limit)) => has_room(limit, out, node),
+            (PermitKind::Restart, Self::WayBack(way)) => way.admits(disrupted, out, node),
+        }
+    }
 }
 
 impl Group {
@@ -65,13 +99,54 @@ impl Group {
 }
 
 impl Fleet {
+    /// Returns the rule for a permit in `group`, of its rollout or for maintenance.
+    ///
+    /// # Errors
+    /// With the present members, the cap allows nobody to go.
+    pub fn allowance<'a>(
+        &self,
+        group: &'a Group,
+        is_for_rollout: bool,
+    ) -> Result<Allowance<'a>, CapError> {
+        match self.way_back(group).filter(|_| is_for_rollout) {
+            Some(way) => Ok(Allowance::WayBack(way)),
+            None => group.limit().map(Allowance::Cap),
+        }
+    }
+
+    /// Returns whether a permit for `purpose` counts in the group `name`. `None` stands for maintenance, which takes every service
+    /// of the server away. A permit for another group takes nothing from this one, and counts only below the fourth level.
+    pub fn counts_in(&self, purpose: Option<&GroupName>, name: &GroupName) -> bool {
+        purpose.is_none_or(|group| group == name) || self.level < Level::FOURTH
+    }
+
+    /// Returns the groups whose caps a permit of `node` for `purpose` must fit.
+    pub fn groups_of_permit<'a>(
+        &'a self,
+        node: NodeId,
+        purpose: Option<&'a GroupName>,
+    ) -> impl Iterator<Item = (&'a GroupName, &'a Group)> {
+        let groups = self.groups.iter();
+        groups.filter(move |(name, group)| group.counts(node) && self.counts_in(purpose, name))
+    }
+
+    /// Returns the open permits that count in the group `name`, if their holders are members of it.
+    pub fn permits_in<'a>(&'a self, name: &GroupName) -> impl Iterator<Item = &'a Permit> {
+        self.permits.values().filter(move |permit| self.counts_in(permit.group(), name))
+    }
+
+    /// Returns the open permit of `node` that counts in the group `name`. A node has at most one.
+    pub fn permit_in(&self, name: &GroupName, node: NodeId) -> Option<&Permit> {
+        self.permits_in(name).find(|permit| permit.node == node)
+    }
+
     /// Returns D(S): the holders of open permits that are in `group`, or were in it when they were removed.
     pub fn disrupted(&self, name: &GroupName, group: &Group) -> BTreeSet<NodeId> {
         let here =
             |it: &&Permit| group.counts(it.node) || it.is_for(name) || it.also_in.contains(name);
         let maintenance_counts = !mutant::active(Mutant::MaintenanceUncounted);
         let counts = |it: &&Permit| it.maintenance().is_none() || maintenance_counts;
-        let permits = self.permits.values().filter(here).filter(counts);
+        let permits = self.permits_in(name).filter(here).filter(counts);
         permits.map(|permit| permit.node).collect()
     }
 
@@ -129,24 +204,23 @@ impl Fleet {
         spared.then_some(()).ok_or(Refusal::VotersAway(self.voter_limit()))
     }
 
-    /// Checks whether `node` may get a permit of `kind`, given the other unavailable members. The node must fit the cap
-    /// of every group that counts it.
+    /// Checks whether `node` may get a permit of `kind` for `purpose`, given the other unavailable members.
     pub(super) fn admit_to_cap(
         &self,
         node: NodeId,
-        kind: PermitKind,
+        (purpose, kind): (Option<&GroupName>, PermitKind),
         unavailable: &BTreeMap<GroupName, BTreeSet<NodeId>>,
     ) -> Result<(), Refusal> {
-        let holding = self.groups.iter().filter(|(_, group)| group.counts(node));
-        for (name, group) in holding {
-            let limit = group.limit()?;
-            let mut out = self.disrupted(name, group);
+        for (name, group) in self.groups_of_permit(node, purpose) {
+            let allowance = self.allowance(group, purpose.is_some())?;
+            let disrupted = self.disrupted(name, group);
+            let mut out = disrupted.clone();
             if kind == PermitKind::Restart {
                 let unavailable = unavailable.get(name).ok_or(Refusal::NoEvidence)?;
                 out.extend(unavailable.iter().filter(|node| group.counts(**node)));
             }
-            if !has_room(limit, &out, node) {
-                return Err(Refusal::CapUsedUp { group: name.clone(), limit });
+            if !allowance.admits(kind, (&disrupted, &out), node) {
+                return Err(Refusal::CapUsedUp { group: name.clone(), limit: allowance.limit() });
             }
         }
         Ok(())

@@ -7,13 +7,18 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::artifact::header::SignedHeader;
-use crate::codec::{Field, Variant};
+use crate::codec::{self, Field, Variant};
+use crate::fleet::findings::Findings;
 use crate::fleet::group::Ports;
+use crate::fleet::health::HealthRecord;
+use crate::fleet::job::JobCommand;
 use crate::fleet::level::Rise;
 use crate::fleet::maintenance::{MaintenanceKind, WorkState};
 use crate::fleet::permit::{PermitKind, PermitPhase};
 use crate::fleet::policy::PolicyChange;
+use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::task::TaskOutcome;
+use crate::fleet::way_back::LimitsOrder;
 use crate::id::{
     BootId, Generation, GroupName, Incarnation, KeyId, LogIndex, MaintenanceId, MeshId, MeshName,
     NodeId, NodeName, Nonce, PermitId, ReleaseId, RolloutId, TaskName, ZoneName,
@@ -37,7 +42,7 @@ pub enum Command {
         /// Founding node.
         founder: Candidate,
         /// Level at which the mesh begins.
-        #[serde(with = "Field::<3>")]
+        #[serde(with = "codec::mesh_level")]
         level: Level,
     },
     /// Admits a node as a member. Refused if the token is used up, or expired at the time in the log.
@@ -290,6 +295,16 @@ pub enum Command {
     },
     /// Raises the level of the mesh. From then on, older daemons are refused.
     RaiseLevel(#[serde(with = "Variant::<3>")] Rise),
+    /// Plans the scheduled jobs of a group, or records a step of one run.
+    Job(#[serde(with = "Variant::<4>")] JobCommand),
+    /// Removes a group, or records that a server has stopped its service.
+    RemoveGroup(#[serde(with = "Variant::<4>")] GroupRemoval),
+    /// Records the crashes of a group's service, and which alarms are on.
+    RecordHealth(#[serde(with = "Variant::<4>")] HealthRecord),
+    /// Sets the limits of one rollback.
+    LimitRollback(#[serde(with = "Variant::<4>")] LimitsOrder),
+    /// Starts a rollout for the servers of a group that have missed its rollback.
+    CatchUp(#[serde(with = "Variant::<4>")] GroupName),
 }
 
 impl Command {
@@ -307,6 +322,8 @@ impl Command {
             | Self::WithdrawToken { person, .. }
             | Self::ExtendRights { person, .. }
             | Self::TakeOver { person, .. }
+            | Self::RemoveGroup(GroupRemoval::Order { person, .. })
+            | Self::LimitRollback(LimitsOrder { person, .. })
             | Self::Remove { person, .. }
             | Self::Quarantine { person, .. } => (Some(person), None),
             Self::CreateRollout(new) => (Some(&new.person), None),
@@ -362,6 +379,9 @@ pub struct NewRollout {
     pub expected: Generation,
     /// Condition under which the group takes the release.
     pub direction: Direction,
+    /// Whether the error guard leaves this rollout alone.
+    #[serde(with = "Field::<4>")]
+    pub skips_guard: bool,
     /// Person who gave the order.
     pub person: String,
 }
@@ -387,6 +407,9 @@ pub struct Decision {
     pub grants: BTreeMap<NodeId, PermitKind>,
     /// Member that gets the permit for the next task of the rollout.
     pub task: Option<NodeId>,
+    /// Findings that stay with the rollout.
+    #[serde(with = "Field::<4>")]
+    pub findings: Findings,
 }
 
 /// Permit for maintenance, as the coordinator has judged it.
@@ -437,6 +460,8 @@ pub enum Verdict {
     },
     /// Takes the previous instances out of use, because the balancers are seen to send to their successors.
     CompleteSwitch,
+    /// Continues after a shared failure. Servers that have failed meanwhile try again.
+    Retry(#[serde(with = "Variant::<4>")] ()),
 }
 
 impl fmt::Display for Verdict {
@@ -448,6 +473,7 @@ impl fmt::Display for Verdict {
             Self::Unblock => f.write_str("goes on"),
             Self::Pause { reason } => write!(f, "paused: {reason}"),
             Self::Rollback { reason } => write!(f, "rolls back: {reason}"),
+            Self::Retry(()) => f.write_str("goes on after a shared failure"),
             Self::RolledBack => f.write_str("rolled back"),
             Self::Switch { servers } => {
                 write!(f, "switch to green on {} of the servers", servers.len())
@@ -469,6 +495,7 @@ impl Verdict {
             | Self::Unblock
             | Self::RolledBack
             | Self::Switch { .. }
+            | Self::Retry(())
             | Self::CompleteSwitch => None,
         }
     }

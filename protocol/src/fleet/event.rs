@@ -25,6 +25,8 @@ pub enum Event {
     PermitChanged(PermitId, NodeId),
     /// Maintenance of a server was requested, or the state of its work has changed.
     MaintenanceChanged(MaintenanceId, NodeId),
+    /// Run of a job on this server was assigned, begun, moved or ended.
+    RunChanged(NodeId),
 }
 
 /// Reason why a command is refused. A refused command changes nothing.
@@ -103,6 +105,12 @@ pub enum Refusal {
         /// Option that gives the missing right.
         option: String,
     },
+    /// Group that a server's configuration still names.
+    #[error(
+        "the group {0} was removed: delete [groups.{0}] from this server's node.toml, and restart baton. To create the group anew: \
+         baton group set {0}"
+    )]
+    GroupRemoved(GroupName),
     /// Order signed by a key without the right for it.
     #[error(
         "the key {key} of this server may sign {rights}, and not this order; where the mesh was founded, make a key with \

@@ -3,8 +3,8 @@
 use core::fmt;
 use core::str::FromStr;
 
-use jiff::Timestamp;
 use jiff::civil::{DateTime, Time};
+use jiff::{Timestamp, Zoned};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -127,7 +127,7 @@ impl From<FreezeWindow> for String {
     }
 }
 
-/// Time zone of the freeze windows. The log holds its rule, because servers may have different databases of time zones, and
+/// Time zone of the freeze windows and the jobs. The log holds its rule, because servers may have different databases of time zones, and
 /// all of them must come to the same result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TimeZone {
@@ -149,9 +149,19 @@ impl TimeZone {
         self.name.len().max(self.rule.len()) <= NAME_BYTES_MAX && self.local(UnixTime(0)).is_some()
     }
 
+    /// Formats a time as the clocks of this zone show it: `2030-12-24 03:30 CET`.
+    pub fn describe(&self, time: UnixTime) -> String {
+        let shown = self.zoned(time).map(|it| it.strftime("%Y-%m-%d %H:%M %Z").to_string());
+        shown.unwrap_or_else(|| format!("{} s after 1970", time.0))
+    }
+
+    pub(crate) fn zoned(&self, time: UnixTime) -> Option<Zoned> {
+        let time = Timestamp::from_second(time.0.try_into().ok()?).ok()?;
+        Some(time.to_zoned(jiff::tz::TimeZone::posix(&self.rule).ok()?))
+    }
+
     fn local(&self, now: UnixTime) -> Option<DateTime> {
-        let now = Timestamp::from_second(now.0.try_into().ok()?).ok()?;
-        Some(jiff::tz::TimeZone::posix(&self.rule).ok()?.to_datetime(now))
+        self.zoned(now).map(|it| it.datetime())
     }
 }
 

@@ -8,10 +8,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::artifact::task::TaskTime;
+use crate::codec::Field;
 use crate::fleet::Fleet;
 use crate::fleet::command::Direction;
 use crate::fleet::event::{Event, Refusal};
+use crate::fleet::health::Health;
+use crate::fleet::job::Timetable;
 use crate::fleet::policy::{Policy, PolicyChange, Strategy};
+use crate::fleet::release::Release;
 use crate::fleet::rollout::{Rollout, RolloutPhase};
 use crate::id::{Generation, GroupName, NodeId, ReleaseId, RolloutId, Sequence, ServiceName};
 use crate::limits::{GROUPS_MAX, REASON_BYTES_MAX, WATCHERS_MAX};
@@ -42,7 +46,7 @@ pub struct Group {
     pub generation: Generation,
     /// Nodes that run the service.
     pub members: Arc<BTreeMap<NodeId, GroupMember>>,
-    /// Service of the group, set by its first rollout.
+    /// Service of the group, set by its first rollout or by a person.
     pub service: Option<ServiceName>,
     /// Last release that a rollout completed.
     pub stable: Option<ReleaseId>,
@@ -56,6 +60,12 @@ pub struct Group {
     pub followed: Option<ReleaseId>,
     /// Members that read the balancers in front of the group.
     pub watchers: BTreeSet<NodeId>,
+    /// Scheduled jobs.
+    #[serde(with = "Field::<4>")]
+    pub timetable: Timetable,
+    /// Crashes and alarms.
+    #[serde(with = "Field::<4>")]
+    pub health: Health,
 }
 
 /// State of a node as a member of a group.
@@ -137,6 +147,8 @@ impl Group {
             rollouts: Vec::new(),
             followed: None,
             watchers: BTreeSet::new(),
+            timetable: Timetable::default(),
+            health: Health::default(),
         }
     }
 
@@ -240,6 +252,19 @@ impl Group {
         }
     }
 
+    /// Lets the group take releases of `service` from now on. Each service numbers its releases by itself.
+    pub(super) fn take_service(
+        &mut self,
+        service: &ServiceName,
+        releases: &BTreeMap<ReleaseId, Release>,
+    ) {
+        if self.service.replace(service.clone()).is_some_and(|earlier| earlier != *service) {
+            let completed = self.completed.iter().filter_map(|it| Some(&releases.get(it)?.header));
+            self.sequence =
+                completed.filter(|it| it.service == *service).map(|it| it.sequence).max();
+        }
+    }
+
     /// Returns the latest rollout, whether it is over or not.
     pub fn last_rollout(&self) -> Option<RolloutId> {
         self.rollouts.last().map(|rollout| rollout.id)
@@ -247,6 +272,19 @@ impl Group {
 }
 
 impl Fleet {
+    /// Returns the release of this version that a group has had, for an order to go back. Two services may both have the version:
+    /// the release that served before the last rollout comes first, and then one of the present service.
+    pub fn earlier_release(&self, name: &GroupName, version: &str) -> Option<ReleaseId> {
+        let group = self.groups.get(name)?;
+        let header = |release: &ReleaseId| self.releases.get(release).map(|it| &it.header);
+        let completed = || group.completed.iter().rev().copied();
+        let of_service =
+            completed().filter(|it| header(it).map(|it| &it.service) == group.service.as_ref());
+        let mut candidates =
+            group.rollback_target().into_iter().chain(of_service).chain(completed());
+        candidates.find(|it| header(it).is_some_and(|it| it.version.as_str() == version))
+    }
+
     pub(super) fn set_group(
         &mut self,
         name: &GroupName,
@@ -256,7 +294,13 @@ impl Fleet {
         let policy = change.applied_to(&before);
         check_policy(&policy)?;
         let group = self.groups.get(name).cloned().unwrap_or_else(Group::new);
-        let group = Group { policy, generation: group.generation.next(), ..group };
+        let mut group = Group { policy, generation: group.generation.next(), ..group };
+        if let Some(service) =
+            change.service.as_ref().filter(|it| group.service.as_ref() != Some(it))
+        {
+            group.active().map_or(Ok(()), |active| Err(active.conflict()))?;
+            group.take_service(service, &self.releases);
+        }
         group.planned_limit()?;
         self.groups.get(name).map_or(Ok(()), |before| before.check_share_kept(&group))?;
         *self.group_or_new(name)? = group;
@@ -272,6 +316,7 @@ impl Fleet {
         if self.member_mut(node)?.role == MemberRole::Witness {
             return Err(Refusal::Order("a witness runs no service".to_owned()));
         }
+        self.check_joinable(name, node)?;
         let group = self.group_or_new(name)?;
         if let Some(member) = group.members_mut().get_mut(&node) {
             member.ports = ports;
@@ -296,7 +341,7 @@ impl Fleet {
         name: &GroupName,
         node: NodeId,
     ) -> Result<Vec<Event>, Refusal> {
-        if let Some(permit) = self.permit_of(node) {
+        if let Some(permit) = self.permit_in(name, node) {
             let text = format!("the node leaves {name} once its permit {} is closed", permit.id);
             return Err(Refusal::Order(text));
         }
@@ -385,10 +430,10 @@ impl Fleet {
         Ok(vec![Event::GroupChanged(name.clone())])
     }
 
-    /// Refuses a holder of a permit for maintenance or for another group. If it came to count in this group, D would
-    /// grow without a check of the cap.
+    /// Refuses a holder of a permit that is not for the service of this group, such as one for maintenance. If it came to count in
+    /// this group, D would grow without a check of the cap.
     fn check_uncounted(&self, name: &GroupName, node: NodeId) -> Result<(), Refusal> {
-        match self.permit_of(node) {
+        match self.permit_in(name, node) {
             Some(permit) if !permit.is_for(name) => Err(Refusal::Order(format!(
                 "the node has permit {}; it counts in {name} once that is closed",
                 permit.id

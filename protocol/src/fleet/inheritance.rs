@@ -6,6 +6,8 @@ use std::sync::Arc;
 use crate::fleet::Fleet;
 use crate::fleet::audit::Audit;
 use crate::fleet::group::Group;
+use crate::fleet::health::Health;
+use crate::fleet::job::Timetable;
 use crate::fleet::join_token::KnownToken;
 use crate::fleet::permit::Permit;
 use crate::fleet::release::Release;
@@ -127,10 +129,17 @@ impl Group {
 
     /// Returns the group without its servers, and without the releases that are not confirmed.
     fn for_new_mesh(&self, confirmed: &BTreeSet<ReleaseId>, now: UnixTime) -> Self {
-        let mut group = Self { members: Arc::default(), watchers: BTreeSet::new(), ..self.clone() };
+        let mut group = Self {
+            members: Arc::default(),
+            watchers: BTreeSet::new(),
+            health: Health::default(),
+            ..self.clone()
+        };
         if let Some(rollout) = group.active_mut() {
             (rollout.phase, rollout.ended_at) = (RolloutPhase::Aborted, Some(now));
         }
+        // The new servers begin without a past: the runs of the old ones would never end.
+        group.timetable = Timetable::default();
         group.completed.retain(|release| confirmed.contains(release));
         group.stable = self.stable_among(confirmed);
         group

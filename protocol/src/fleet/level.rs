@@ -11,6 +11,7 @@ use crate::level::Level;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rise {
     /// New level.
+    #[serde(with = "crate::codec::mesh_level")]
     pub level: Level,
     /// Person who gave the order; `None` if the leader raises the level by itself.
     pub person: Option<String>,

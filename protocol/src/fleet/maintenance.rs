@@ -218,7 +218,7 @@ impl Fleet {
         if let Some(open) = self.permit_of(node) {
             return Err(Refusal::Permit(open.id));
         }
-        self.admit_to_cap(node, PermitKind::Restart, &grant.unavailable)?;
+        self.admit_to_cap(node, (None, PermitKind::Restart), &grant.unavailable)?;
         self.admit_among_voters(node, &grant.silent_voters)?;
         self.admit_among_watchers(node)?;
         self.waiting.remove(&node);

@@ -7,11 +7,13 @@
 //! * [`command`]: commands in the log; [`signed_command`]: their signatures; [`authority`]: who may give which; [`event`]: their
 //!   results
 //! * [`roster`]: members and voters; [`join_token`]: tokens with which servers join
-//! * [`group`] and [`policy`]: groups; [`freeze`]: times without new releases; [`release`]: releases
+//! * [`group`], [`policy`] and [`removed_group`]: groups; [`freeze`]: times without new releases; [`release`]: releases
 //! * [`rollout`] with [`rollout_lifecycle`]: rollouts; [`permit`] with [`permit_lifecycle`]: permits
 //! * [`canary`]: weights that give a release a share of the users; [`gate`]: checks between two stages
+//! * [`findings`]: what the leader has seen in a rollout; [`health`]: crashes and alarms; [`way_back`]: rules of a rollback
 //! * [`switch`]: the step of blue-green rollouts that moves all servers at once
-//! * [`maintenance`]: work of people on whole servers; [`task`]: commands that run once for each release
+//! * [`maintenance`]: work of people on whole servers; [`task`]: commands that run once for each release; [`job`]: those
+//!   that run at set times
 //! * [`level`]: formats and rules that the mesh uses; `inheritance`: the state that a new log begins with
 //! * [`cap`]: members out of service in each protected set; `takeover`: return after the majority of the voters was lost
 
@@ -21,10 +23,13 @@ pub mod canary;
 pub mod cap;
 pub mod command;
 pub mod event;
+pub mod findings;
 pub mod freeze;
 pub mod gate;
 pub mod group;
+pub mod health;
 pub(crate) mod inheritance;
+pub mod job;
 pub mod join_token;
 pub mod level;
 pub mod maintenance;
@@ -33,6 +38,7 @@ pub mod permit;
 pub mod permit_lifecycle;
 pub mod policy;
 pub mod release;
+pub mod removed_group;
 pub mod rollout;
 pub mod rollout_lifecycle;
 pub mod roster;
@@ -42,6 +48,7 @@ mod takeover;
 pub mod task;
 #[cfg(test)]
 pub(crate) mod tests;
+pub mod way_back;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -73,7 +80,7 @@ use signed_command::{SignedCommand, VerifiedCommand};
 /// State that all nodes of the mesh agree on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fleet {
-    #[serde(with = "Field::<3>")]
+    #[serde(with = "codec::mesh_level")]
     level: Level,
     applied: LogIndex,
     mesh: Option<(MeshId, MeshName)>,
@@ -83,6 +90,9 @@ pub struct Fleet {
     removed: BTreeMap<NodeId, Member>,
     voters: VoterSet,
     groups: BTreeMap<GroupName, Group>,
+    /// Groups that a person has removed, with the servers that have not stopped their services yet.
+    #[serde(with = "Field::<4>")]
+    removed_groups: BTreeMap<GroupName, BTreeSet<NodeId>>,
     releases: BTreeMap<ReleaseId, Release>,
     credentials: KnownCredentials,
     permits: BTreeMap<PermitId, Permit>,
@@ -207,6 +217,11 @@ impl Fleet {
                 self.found(*mesh, name, founder, *level)
             }
             Command::RaiseLevel(rise) => self.raise_level(rise.level),
+            Command::RemoveGroup(removal) => self.apply_removal(by, removal),
+            Command::Job(command) => self.apply_job((index, verified.at), by, command),
+            Command::RecordHealth(record) => self.record_health((index, verified.at), record),
+            Command::LimitRollback(order) => self.set_rollback_limits(order),
+            Command::CatchUp(group) => self.catch_up(index, verified, group),
             Command::Admit(candidate) => self.admit(candidate, verified.at),
             Command::Describe { addresses, incarnation } => {
                 self.check_incarnation(by, *incarnation)?;
@@ -294,10 +309,20 @@ impl Fleet {
 
     /// Panics if the state contradicts itself: see [`assertion`].
     fn check(&self) {
-        let permits = self.permits.values();
-        let holders: BTreeSet<_> = permits.map(|permit| permit.node).collect();
-        assertion::holds(holders.len() == self.permits.len(), || {
-            format!("a node has two permits at entry {}: {:?}", self.applied, self.permits)
+        let place = |permit: &Permit| {
+            (permit.node, permit.group().filter(|_| self.level >= Level::FOURTH).cloned())
+        };
+        let places: BTreeSet<_> = self.permits.values().map(place).collect();
+        let is_beside_maintenance = |(node, group): &(NodeId, Option<_>)| {
+            group.is_some() && places.contains(&(*node, None))
+        };
+        let is_sound =
+            places.len() == self.permits.len() && !places.iter().any(is_beside_maintenance);
+        assertion::holds(is_sound, || {
+            format!(
+                "a node has two permits in one group at entry {}: {:?}",
+                self.applied, self.permits
+            )
         });
     }
 

@@ -120,6 +120,15 @@ impl Permit {
         }
     }
 
+    /// Returns the group of the permit's step or task; `None` for maintenance, which concerns the whole server.
+    pub fn group(&self) -> Option<&GroupName> {
+        match &self.purpose {
+            Purpose::Rollout(step) => Some(&step.group),
+            Purpose::Task(task) => Some(&task.group),
+            Purpose::Maintenance(_) => None,
+        }
+    }
+
     /// Returns whether the permit belongs to `rollout`.
     pub fn is_of(&self, rollout: RolloutId) -> bool {
         self.step().is_some_and(|step| step.rollout == rollout)

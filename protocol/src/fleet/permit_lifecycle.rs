@@ -67,7 +67,7 @@ impl Fleet {
         if !self.groups.get(name).is_some_and(|group| group.counts(node)) {
             return Err(Refusal::Unknown(format!("node {node:?} that counts in {name}")));
         }
-        if let Some(open) = self.permit_of(node) {
+        if let Some(open) = self.permit_in(name, node) {
             return Err(Refusal::Permit(open.id));
         }
         let active = self.groups.get(name).and_then(|group| group.active());
@@ -79,7 +79,7 @@ impl Fleet {
         if self.first_is_on_its_way(name, decision.rollout) {
             return Err(Refusal::FirstGoesAlone(name.clone()));
         }
-        self.admit_to_cap(node, kind, &decision.unavailable)
+        self.admit_to_cap(node, (Some(name), kind), &decision.unavailable)
     }
 
     /// Returns whether the first server of this rollout still holds its permit, so that no other server may follow
@@ -92,9 +92,14 @@ impl Fleet {
         })
     }
 
-    /// Returns the open permit of `node`. A node has at most one, for all its groups together.
+    /// Returns the open permits of `node`: one for maintenance, or at most one for each of its groups.
+    pub fn permits_of(&self, node: NodeId) -> impl Iterator<Item = &Permit> {
+        self.permits.values().filter(move |permit| permit.node == node)
+    }
+
+    /// Returns the oldest open permit of `node`. If that is for maintenance, it is the only one.
     pub fn permit_of(&self, node: NodeId) -> Option<&Permit> {
-        self.permits.values().find(|permit| permit.node == node)
+        self.permits_of(node).next()
     }
 
     pub(super) fn begin(

@@ -7,8 +7,9 @@ use core::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::codec::Field;
 use crate::fleet::freeze::{FreezeWindow, TimeZone};
-use crate::id::GateName;
+use crate::id::{GateName, ServiceName};
 use crate::readable;
 
 /// Rules for activating releases on a group. The policy is in the log.
@@ -35,8 +36,17 @@ pub struct Policy {
     pub on_failure: OnFailure,
     /// Times at which no rollout of a new release begins, and no next stage.
     pub freeze: Vec<FreezeWindow>,
-    /// Time zone of these times.
+    /// Time zone of these times, and of the schedules of jobs.
     pub time_zone: TimeZone,
+    /// Whether the group leaves out the scheduled jobs of its releases.
+    #[serde(with = "Field::<4>")]
+    pub jobs_off: bool,
+    /// Whether failed requests neither stop a rollout nor raise an alarm.
+    #[serde(with = "Field::<4>")]
+    pub error_guard_off: bool,
+    /// Time for which a rollout stays open after its last server, and goes back by itself if the release fails.
+    #[serde(with = "Field::<4>")]
+    pub watch: Duration,
 }
 
 /// Way in which a new release reaches the users.
@@ -76,6 +86,9 @@ impl Default for Policy {
             on_failure: OnFailure::Rollback,
             freeze: Vec::new(),
             time_zone: TimeZone::default(),
+            jobs_off: false,
+            error_guard_off: false,
+            watch: Duration::ZERO,
         }
     }
 }
@@ -118,6 +131,22 @@ pub struct PolicyChange {
     pub freeze: Option<Vec<FreezeWindow>>,
     /// See [`Policy`].
     pub time_zone: Option<TimeZone>,
+    /// Whether the group runs the scheduled jobs of its releases.
+    #[serde(with = "Field::<4>")]
+    #[schemars(with = "Option<bool>")]
+    pub jobs: Option<bool>,
+    /// Service whose releases the group takes from now on.
+    #[serde(with = "Field::<4>")]
+    #[schemars(with = "Option<ServiceName>")]
+    pub service: Option<ServiceName>,
+    /// Whether failed requests stop a rollout and raise an alarm.
+    #[serde(with = "Field::<4>")]
+    #[schemars(with = "Option<bool>")]
+    pub error_guard: Option<bool>,
+    /// Milliseconds for which a rollout is watched after its last server.
+    #[serde(with = "Field::<4>")]
+    #[schemars(with = "Option<u64>")]
+    pub watch_ms: Option<u64>,
 }
 
 impl PolicyChange {
@@ -140,6 +169,9 @@ impl PolicyChange {
             on_failure: self.on_failure.unwrap_or(before.on_failure),
             freeze: self.freeze.clone().unwrap_or_else(|| before.freeze.clone()),
             time_zone: self.time_zone.clone().unwrap_or_else(|| before.time_zone.clone()),
+            jobs_off: self.jobs.map_or(before.jobs_off, |on| !on),
+            error_guard_off: self.error_guard.map_or(before.error_guard_off, |on| !on),
+            watch: self.watch_ms.map_or(before.watch, Duration::from_millis),
         }
     }
 }

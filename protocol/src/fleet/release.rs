@@ -111,6 +111,8 @@ impl Fleet {
             let step = permit.step().map(|step| step.release);
             step.or_else(|| permit.task().map(|task| task.release))
         };
-        by_group || self.permits.values().any(|permit| of_permit(permit) == Some(release))
+        by_group
+            || self.open_runs().any(|(_, run)| run.release == release)
+            || self.permits.values().any(|permit| of_permit(permit) == Some(release))
     }
 }

@@ -4,11 +4,22 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::Field;
 use crate::fleet::event::Refusal;
+use crate::fleet::findings::Findings;
 use crate::fleet::switch::SwitchStep;
 use crate::fleet::task::Task;
-use crate::id::{GroupName, NodeId, ReleaseId, RolloutId};
+use crate::fleet::way_back::RollbackLimits;
+use crate::id::{GroupName, LogIndex, NodeId, ReleaseId, RolloutId};
 use crate::time::UnixTime;
+
+/// Words that follow "green" or "stage 2" in the reason of a pause for an approval. The lowest level has only this text.
+pub const AWAITS_APPROVAL: &str = " awaits your approval.";
+
+/// Returns whether this is the reason of a pause for an approval. Other reasons have a colon before anything that they quote.
+pub fn is_approval(reason: &str) -> bool {
+    reason.split_once(AWAITS_APPROVAL).is_some_and(|(subject, _)| !subject.contains(':'))
+}
 
 /// Rollout that is under way or has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +58,21 @@ pub struct Rollout {
     pub urgent: bool,
     /// Tasks of the release, in order.
     pub tasks: Vec<Task>,
+    /// Whether the error guard leaves this rollout alone.
+    #[serde(with = "Field::<4>")]
+    pub skips_guard: bool,
+    /// Entry at which the rollout was last resumed.
+    #[serde(with = "Field::<4>")]
+    pub resumed_at: LogIndex,
+    /// Findings of the leader.
+    #[serde(with = "Field::<4>")]
+    pub findings: Findings,
+    /// Limits that a person has set for the way back.
+    #[serde(with = "Field::<4>")]
+    pub limits: RollbackLimits,
+    /// Correction that has ended this rollout.
+    #[serde(with = "Field::<4>")]
+    pub replaced_by: Option<ReleaseId>,
 }
 
 /// State of a rollout.
@@ -82,7 +108,7 @@ pub enum RolloutPhase {
         /// Reason of the rollback.
         reason: String,
     },
-    /// A person stopped the rollout where it was.
+    /// A person stopped the rollout where it was, or a correction replaced it.
     Aborted,
 }
 

@@ -1,14 +1,18 @@
 //! Life cycle of rollouts: creation, verdicts, orders of people and end.
 
 use crate::fleet::Fleet;
-use crate::fleet::command::{Decision, Direction, NewRollout, Order, Verdict};
+use crate::fleet::command::{Command, Decision, Direction, NewRollout, Order, Verdict};
 use crate::fleet::event::{Event, Refusal};
+use crate::fleet::findings::{Findings, GuardResult};
 use crate::fleet::group::{Group, GroupMember, Standing};
 use crate::fleet::permit::Permit;
+use crate::fleet::release::Release;
 use crate::fleet::rollout::{Rollout, RolloutPhase};
 use crate::fleet::signed_command::VerifiedCommand;
 use crate::fleet::task::TaskOutcome;
-use crate::id::{Generation, GroupName, LogIndex, NodeId, ReleaseId, RolloutId};
+use crate::fleet::way_back::RollbackLimits;
+use crate::id::{Generation, GroupName, LogIndex, NodeId, ReleaseId, RolloutId, ServiceName};
+use crate::level::Level;
 use crate::limits::ROLLOUT_HISTORY;
 use crate::mutant::{self, Mutant};
 use crate::time::UnixTime;
@@ -32,7 +36,12 @@ impl Fleet {
     ) -> Result<Vec<Event>, Refusal> {
         let origin = (verified.by, verified.request);
         let group = self.group(&new.group)?;
-        if let Some(active) = group.active() {
+        // Any server may order its own restart, which corrects nothing.
+        let in_the_way = match verified.command {
+            Command::CreateRollout(_) => self.rollout_in_the_way(group, Some(new.release)),
+            _ => group.active(),
+        };
+        if let Some(active) = in_the_way {
             // The answer to the first request was lost, and the node repeats the request. It gets the same rollout.
             return if active.origin == origin {
                 Ok(vec![Event::RolloutChanged(active.id)])
@@ -66,14 +75,29 @@ impl Fleet {
             restart: false,
             urgent: new.direction == Direction::Urgent,
             tasks,
+            skips_guard: new.skips_guard,
+            resumed_at: LogIndex::default(),
+            findings: Findings::default(),
+            limits: RollbackLimits::default(),
+            replaced_by: None,
         };
         rollout.pause_for_task(None);
-        let service = header.map(|header| header.service.clone());
-        let group = self.group_mut(&new.group)?;
+        // A restart must not undo the choice of another service whose first release is still to come.
+        let is_restart = !matches!(verified.command, Command::CreateRollout(_))
+            && group.stable == Some(new.release);
+        let keeps_service = is_restart && self.level >= Level::FOURTH;
+        let unknown = || Refusal::Unknown(format!("group {}", new.group));
+        let group = self.groups.get_mut(&new.group).ok_or_else(unknown)?;
         if new.direction == Direction::Once {
             group.followed = Some(new.release);
         }
-        group.service = service;
+        if let Some(header) = header.filter(|_| !keeps_service) {
+            group.take_service(&header.service, &self.releases);
+        }
+        if let Some(failed) = group.active_mut() {
+            (failed.phase, failed.ended_at) = (RolloutPhase::Aborted, Some(verified.at));
+            failed.replaced_by = Some(new.release);
+        }
         group.forget_prepared();
         group.generation = group.generation.next();
         group.rollouts.push(rollout);
@@ -118,7 +142,14 @@ impl Fleet {
             return Err(Refusal::Order(text));
         }
         let (group, person) = (name.clone(), person.to_owned());
-        let new = NewRollout { group, release, expected, direction: Direction::Back, person };
+        let new = NewRollout {
+            group,
+            release,
+            expected,
+            direction: Direction::Back,
+            person,
+            skips_guard: false,
+        };
         let events = self.create_rollout(index, verified, &new)?;
         let group = self.group_mut(name)?;
         if let Some(rollout) = group.active_mut().filter(|_| is_new) {
@@ -171,7 +202,7 @@ impl Fleet {
         taken.collect()
     }
 
-    /// Checks whether a rollout could be created now. The group has no other one under way.
+    /// Checks whether a rollout could be created now. No other one stands in its way.
     ///
     /// # Errors
     /// The reason why the log would refuse it.
@@ -188,10 +219,7 @@ impl Fleet {
         let release =
             release.ok_or_else(|| Refusal::Unknown(format!("release {}", new.release)))?;
         let header = &release.header;
-        if group.service.as_ref().is_some_and(|service| *service != header.service) {
-            let text = format!("{} runs another service than {}", new.group, header.service);
-            return Err(Refusal::NotForward(text));
-        }
+        self.check_service((&new.group, group), release)?;
         group.planned_limit()?;
         // What a group runs can restart, and be repaired, also after its publisher was revoked.
         if group.stable != Some(new.release) {
@@ -240,6 +268,35 @@ impl Fleet {
         }
     }
 
+    /// Checks that a group takes releases of this service. It can always return to a release that it has had.
+    fn check_service(
+        &self,
+        (name, group): (&GroupName, &Group),
+        release: &Release,
+    ) -> Result<(), Refusal> {
+        let other = &release.header.service;
+        match group.service.as_ref().filter(|service| *service != other) {
+            Some(_) if group.completed.contains(&release.signed.id()) => Ok(()),
+            Some(service) => Err(self.other_service(name, service, other)),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the refusal of a release of the service `other` on a group that runs `service`.
+    pub fn other_service(
+        &self,
+        name: &GroupName,
+        service: &ServiceName,
+        other: &ServiceName,
+    ) -> Refusal {
+        Refusal::NotForward(match self.level >= Level::FOURTH {
+            true => format!(
+                "{name} runs another service than {other}: {service}. If {other} is to replace it: baton group set {name} --service {other}"
+            ),
+            false => format!("{name} runs another service than {other}"),
+        })
+    }
+
     pub(super) fn decide(
         &mut self,
         index: LogIndex,
@@ -272,7 +329,7 @@ impl Fleet {
         // During a restart, a server that runs the release may still have to restart.
         if let Some(target) = rollout.target().filter(|_| !rollout.restart) {
             for node in &decision.found_on_target {
-                if self.permit_of(*node).is_none() {
+                if self.permit_in(name, *node).is_none() {
                     self.set_running(name, *node, Some(target));
                 }
             }
@@ -281,6 +338,7 @@ impl Fleet {
         if !decision.found_on_target.is_empty() {
             events.push(Event::GroupChanged(name.clone())); // the stage may be complete now
         }
+        self.active_mut(name)?.take_findings(&decision.findings);
         if let Some(verdict) = &decision.verdict {
             events.push(Event::RolloutChanged(decision.rollout));
             events.extend(self.pronounce(name, verdict, now)?);
@@ -320,6 +378,12 @@ impl Fleet {
             }
             Verdict::Pause { reason } => self.active_mut(name)?.pause(reason, false),
             Verdict::Rollback { reason } => events.extend(self.turn_back(name, reason)?),
+            Verdict::Retry(()) => {
+                let rollout = self.active_mut(name)?;
+                begin_attempt(rollout);
+                let id = rollout.id;
+                events.extend(self.try_again(name, id));
+            }
             Verdict::RolledBack => self.complete_rollback(name, now)?,
             Verdict::Switch { servers } => events.extend(self.switch(name, servers, now)?),
             Verdict::CompleteSwitch => self.active_mut(name)?.complete_switch()?,
@@ -391,7 +455,11 @@ impl Fleet {
             return Err(Refusal::Order("not every task is done".to_owned()));
         }
         self.check_complete(name, id, release)?;
-        let sequence = self.releases.get(&release).map(|it| it.header.sequence);
+        // After a restart, the release may be of the service that the group is about to leave.
+        let service = self.group(name)?.service.as_ref();
+        let header = self.releases.get(&release).map(|it| &it.header);
+        let header = header.filter(|it| self.level < Level::FOURTH || service == Some(&it.service));
+        let sequence = header.map(|it| it.sequence);
         let group = self.group_mut(name)?;
         group.stable = Some(release);
         group.completed.retain(|earlier| *earlier != release);
@@ -408,6 +476,12 @@ impl Fleet {
         let (id, previous) = (rollout.id, rollout.previous);
         if let Some(previous) = previous {
             self.check_complete(name, id, previous)?;
+        }
+        // The rollout may have been a change of service.
+        let restored = previous.filter(|_| self.level >= Level::FOURTH);
+        let restored = restored.and_then(|it| self.releases.get(&it));
+        if let Some((group, release)) = self.groups.get_mut(name).zip(restored) {
+            group.take_service(&release.header.service, &self.releases);
         }
         self.end(name, RolloutPhase::RolledBack { reason }, now)
     }
@@ -426,11 +500,23 @@ impl Fleet {
         release: ReleaseId,
     ) -> Result<(), Refusal> {
         let open = self.permits.values().any(|permit| permit.is_of(rollout));
-        let behind = self.behind(self.group(name)?, release).next().is_some();
+        let (group, left) = (self.group(name)?, &self.active(name)?.findings.left_behind);
+        let behind = self
+            .behind(group, release)
+            .any(|node| !(self.is_on_way_back(group) && left.contains(&node)));
         if open || behind {
             return Err(Refusal::Order("not every member is there yet".to_owned()));
         }
         Ok(())
+    }
+
+    /// Returns whether all servers run a new release, and its rollout stays open for the time of the group's watch.
+    pub fn is_under_watch(&self, group: &Group) -> bool {
+        let has_arrived =
+            |it: &Rollout| it.previous.is_some() && self.behind(group, it.release).next().is_none();
+        !group.policy.watch.is_zero()
+            && !group.is_going_back()
+            && group.active().is_some_and(has_arrived)
     }
 
     /// Returns the members that count and either hold a permit for a rollout or have not proved ready on `release`.
@@ -440,8 +526,10 @@ impl Fleet {
         group: &'a Group,
         release: ReleaseId,
     ) -> impl Iterator<Item = NodeId> + 'a {
+        let name = group.rollouts.last().map(|rollout| &rollout.group);
+        let moves = move |node| name.and_then(|name| self.permit_in(name, node)?.step()).is_some();
         let arrived = move |node: NodeId, running: Option<ReleaseId>| {
-            running == Some(release) && self.permit_of(node).and_then(Permit::step).is_none()
+            running == Some(release) && !moves(node)
         };
         let counted = group.members.iter().filter(|(_, it)| it.standing == Standing::Counted);
         counted.filter(move |(node, it)| !arrived(**node, it.running)).map(|(node, _)| *node)
@@ -456,7 +544,7 @@ impl Fleet {
     ) -> Result<Vec<Event>, Refusal> {
         let group = self.group(name)?;
         let revoked = self.check_active(group).err();
-        let is_complete = self.is_stage_complete(group);
+        let is_complete = self.is_stage_complete(group) || self.is_under_watch(group);
         let rollout = self.active_mut(name)?;
         if rollout.id != id {
             return Err(rollout.conflict());
@@ -486,7 +574,7 @@ impl Fleet {
                 return Err(Refusal::Untrusted(error.to_string()));
             }
             resume(rollout)?;
-            events.extend(self.try_again(id));
+            events.extend(self.try_again(name, id));
         }
         let rollout = self.active_mut(name)?;
         match order {
@@ -539,8 +627,12 @@ impl Fleet {
         release.map_or(Ok(()), |release| self.check_publisher(release))
     }
 
-    /// Clears the failures of a rollout that a person resumed. The holders try again under the same permits.
-    fn try_again(&mut self, rollout: RolloutId) -> Vec<Event> {
+    /// Clears the failures of a rollout that goes on. The holders try again under the same permits.
+    fn try_again(&mut self, name: &GroupName, rollout: RolloutId) -> Vec<Event> {
+        let active = self.groups.get_mut(name).and_then(Group::active_mut);
+        if let Some(active) = active.filter(|_| self.level >= Level::FOURTH) {
+            active.resumed_at = self.applied;
+        }
         let permits = self.permits.values_mut();
         let failed = permits.filter(|it| it.is_of(rollout) && it.failure().is_some());
         let again = failed.filter_map(|permit| {
@@ -577,6 +669,16 @@ fn nothing_under_way(name: &GroupName) -> Refusal {
     Refusal::Unknown(format!("rollout under way on {name}"))
 }
 
+/// Lets a rollout go on in its direction, without the failures so far.
+fn begin_attempt(rollout: &mut Rollout) {
+    if !rollout.is_back() {
+        rollout.failed.clear();
+    }
+    rollout.findings.has_failed = false;
+    rollout.resumed = rollout.resumed.saturating_add(1);
+    rollout.phase = RolloutPhase::under_way(rollout.back().cloned());
+}
+
 fn resume(rollout: &mut Rollout) -> Result<(), Refusal> {
     let RolloutPhase::Paused { back, .. } = &rollout.phase else {
         return Err(Refusal::Order("the rollout is not paused".to_owned()));
@@ -589,11 +691,10 @@ fn resume(rollout: &mut Rollout) -> Result<(), Refusal> {
         );
         return Err(Refusal::Order(text));
     }
-    if back.is_none() {
-        rollout.failed.clear(); // the person has seen the failures
-    }
-    rollout.resumed = rollout.resumed.saturating_add(1);
+    // The person has seen the failures, and the guard would only find the same errors again.
+    rollout.skips_guard |=
+        rollout.findings.errors.is_some_and(|it| it.result == GuardResult::Failed);
     rollout.promoted = false;
-    rollout.phase = RolloutPhase::under_way(back.clone());
+    begin_attempt(rollout);
     Ok(())
 }

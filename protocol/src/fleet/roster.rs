@@ -195,9 +195,10 @@ impl Fleet {
             self.permits.retain(|_, permit| permit.node != node);
         }
         let mut events = vec![Event::RosterChanged];
-        let mut permit = self.permits.values_mut().find(|permit| permit.node == node);
         for (name, group) in &mut self.groups {
-            if let Some(permit) = permit.as_mut().filter(|_| group.counts(node)) {
+            for permit in
+                self.permits.values_mut().filter(|it| it.node == node && group.counts(node))
+            {
                 permit.also_in.insert(name.clone());
             }
             let (served, watched) =

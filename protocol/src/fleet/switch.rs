@@ -16,6 +16,7 @@ use crate::fleet::permit::Permit;
 use crate::fleet::policy::Strategy;
 use crate::fleet::rollout::Rollout;
 use crate::id::{GroupName, NodeId, ReleaseId};
+use crate::level::Level;
 use crate::slot::Slot;
 use crate::time::UnixTime;
 
@@ -159,7 +160,10 @@ impl Fleet {
         if self.pause_in_freeze(name, now)? {
             return Ok(Vec::new());
         }
-        self.active_mut(name)?.switch = Some(SwitchStep::Overlapping);
+        let has_watch = self.level >= Level::FOURTH;
+        let rollout = self.active_mut(name)?;
+        rollout.switch = Some(SwitchStep::Overlapping);
+        rollout.promoted &= !has_watch; // the approval of the switch must not end the watch after it
         for (node, member) in self.group_mut(name)?.members_mut() {
             member.prepared = servers.contains(node);
             if member.prepared {

@@ -28,7 +28,7 @@ impl Fleet {
         for node in takeover.lost {
             if self.members.contains_key(&node) && !self.votes(node) {
                 events.extend(self.remove(node)?);
-                if let Some((id, phase)) = self.permit_of(node).map(|it| (it.id, it.phase)) {
+                while let Some((id, phase)) = self.permit_of(node).map(|it| (it.id, it.phase)) {
                     events.extend(self.close_by_override(id, phase, true)?);
                 }
             }

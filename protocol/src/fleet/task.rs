@@ -31,7 +31,7 @@ pub struct Task {
     pub permit: Option<PermitId>,
 }
 
-/// Result of a task.
+/// Result of a task, or of a run of a job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TaskOutcome {
     /// The command has ended with exit code 0, or a person says that the work is done.
@@ -59,6 +59,19 @@ pub struct TaskRun {
     pub release: ReleaseId,
     /// Name of the task.
     pub name: TaskName,
+}
+
+impl TaskOutcome {
+    /// Returns the outcome with a reason that leaves room for the words around it.
+    #[must_use]
+    pub fn shortened(&self) -> Self {
+        let shorten = |reason: &String| text::shorten(reason, REASON_BYTES_MAX / 2);
+        match self {
+            Self::Succeeded => Self::Succeeded,
+            Self::Failed { reason } => Self::Failed { reason: shorten(reason) },
+            Self::Unknown { reason } => Self::Unknown { reason: shorten(reason) },
+        }
+    }
 }
 
 impl fmt::Display for TaskOutcome {
@@ -144,6 +157,11 @@ impl Fleet {
         self.permits.values().find(is_of)
     }
 
+    /// Returns the permit that keeps `node` from running a task of the group `name`. A server runs one task at a time.
+    pub fn obstacle_to_task(&self, name: &GroupName, node: NodeId) -> Option<&Permit> {
+        self.permit_in(name, node).or_else(|| self.permits_of(node).find(|it| it.task().is_some()))
+    }
+
     pub(super) fn grant_task(
         &mut self,
         index: LogIndex,
@@ -167,11 +185,11 @@ impl Fleet {
             return Err(Refusal::Unknown(format!("node {node:?} in {name}")));
         }
         let of_group = self.task_permit(name).filter(|_| !mutant::active(Mutant::TaskTwice));
-        if let Some(open) = of_group.or_else(|| self.permit_of(node)) {
+        if let Some(open) = of_group.or_else(|| self.obstacle_to_task(name, node)) {
             return Err(Refusal::Permit(open.id));
         }
         // The service of the server goes on, so the task takes nothing away, like a repair.
-        self.admit_to_cap(node, PermitKind::Repair, &decision.unavailable)?;
+        self.admit_to_cap(node, (Some(name), PermitKind::Repair), &decision.unavailable)?;
         let id = PermitId { granted_at: index, ordinal: 0 };
         let (also_in, phase) = (BTreeSet::new(), PermitPhase::Granted);
         self.permits.insert(id, Permit { id, node, also_in, purpose: Purpose::Task(run), phase });
@@ -184,12 +202,7 @@ impl Fleet {
         let Some(run) = permit.task() else { return Vec::new() };
         let server = self.called(permit.node);
         let Some(group) = self.groups.get_mut(&run.group) else { return Vec::new() };
-        let shorten = |reason: &String| text::shorten(reason, REASON_BYTES_MAX / 2);
-        let outcome = match outcome {
-            TaskOutcome::Succeeded => TaskOutcome::Succeeded,
-            TaskOutcome::Failed { reason } => TaskOutcome::Failed { reason: shorten(reason) },
-            TaskOutcome::Unknown { reason } => TaskOutcome::Unknown { reason: shorten(reason) },
-        };
+        let outcome = outcome.shortened();
         for rollout in group.rollouts.iter_mut().filter(|it| it.release == run.release) {
             let mut tasks = rollout.tasks.iter_mut();
             if let Some(task) = tasks.find(|task| task.title.name == run.name) {

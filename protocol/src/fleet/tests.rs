@@ -37,6 +37,8 @@ pub(crate) struct Mesh {
     pub(crate) group: GroupName,
     pub(crate) rollout: RolloutId,
     pub(crate) new: ReleaseId,
+    /// Time of the leader's wall clock.
+    pub(crate) now: UnixTime,
     /// Name and encoded form of every applied command.
     said: Vec<(String, Vec<u8>)>,
 }
@@ -82,6 +84,7 @@ impl Mesh {
             group: group.clone(),
             rollout: RolloutId::default(),
             new: ReleaseId([0; 32]),
+            now: UnixTime(50),
             said: Vec::new(),
         };
         let founder = trust::founder(&root, [9; 32], node(1));
@@ -142,7 +145,29 @@ impl Mesh {
         sequence: u64,
         tasks: Vec<TaskTitle>,
     ) -> ReleaseId {
-        let header = Header {
+        self.register_as(publisher, sequence, |header| header.tasks = tasks)
+    }
+
+    /// Registers a release with these changes to the usual header.
+    pub(crate) fn register_changed(
+        &mut self,
+        sequence: u64,
+        change: impl FnOnce(&mut Header),
+    ) -> ReleaseId {
+        self.register_as(&test_signer().1, sequence, change)
+    }
+
+    pub(crate) fn raise_level(&mut self) {
+        self.ok(1, Command::RaiseLevel(super::level::Rise { level: Level::FOURTH, person: None }));
+    }
+
+    fn register_as(
+        &mut self,
+        publisher: &Signer,
+        sequence: u64,
+        change: impl FnOnce(&mut Header),
+    ) -> ReleaseId {
+        let mut header = Header {
             service: "web".parse().unwrap(),
             version: format!("v{sequence}").parse().unwrap(),
             sequence: Sequence(sequence),
@@ -151,10 +176,12 @@ impl Mesh {
             size_bytes: 0,
             files: 0,
             ready_path: None,
+            jobs: Vec::new(),
             has_assets: false,
-            tasks,
+            tasks: Vec::new(),
             origin: None,
         };
+        change(&mut header);
         let signed = publisher.sign(&header);
         let id = signed.id();
         self.ok(1, Command::Register { header: signed });
@@ -165,7 +192,14 @@ impl Mesh {
         let group = self.group.clone();
         let expected = self.fleet.groups()[&group].generation;
         let person = String::new();
-        let new = NewRollout { group, release, expected, direction: Direction::Forward, person };
+        let new = NewRollout {
+            group,
+            release,
+            expected,
+            direction: Direction::Forward,
+            person,
+            skips_guard: false,
+        };
         let applied = self.say(1, Command::CreateRollout(new));
         assert!(applied.outcome.is_ok(), "{applied:?}");
         self.rollout = RolloutId(applied.index);
@@ -175,7 +209,14 @@ impl Mesh {
     pub(crate) fn rollback(&self, release: ReleaseId) -> NewRollout {
         let (group, person) = (self.group.clone(), String::new());
         let expected = self.fleet.groups()[&group].generation;
-        NewRollout { group, release, expected, direction: Direction::Back, person }
+        NewRollout {
+            group,
+            release,
+            expected,
+            direction: Direction::Back,
+            person,
+            skips_guard: false,
+        }
     }
 
     pub(crate) fn say(&mut self, number: u8, command: Command) -> Applied {
@@ -195,7 +236,7 @@ impl Mesh {
 
     /// Applies a command that somebody has signed.
     pub(crate) fn put(&mut self, signed: SignedCommand) -> Applied {
-        let command = LogCommand { signed, at: UnixTime(50), refusal: None };
+        let command = LogCommand { signed, at: self.now, refusal: None };
         let entry = CommittedEntry::Command(codec::encode(&command));
         self.fleet.apply(self.fleet.applied().next(), &entry)
     }
@@ -221,6 +262,7 @@ impl Mesh {
             found_on_target: BTreeSet::new(),
             grants: BTreeMap::new(),
             task: None,
+            findings: Default::default(),
         }
     }
 
@@ -241,7 +283,7 @@ impl Mesh {
     }
 
     pub(crate) fn permit(&self, number: u8) -> PermitId {
-        self.fleet.permit_of(node(number)).unwrap().id
+        self.fleet.permit_in(&self.group, node(number)).unwrap().id
     }
 
     pub(crate) fn begin(&mut self, number: u8) -> Result<Vec<Event>, Refusal> {
@@ -744,6 +786,7 @@ fn a_second_rollout_and_one_on_a_stale_look_are_refused() {
         expected,
         direction: Direction::Forward,
         person: String::new(),
+        skips_guard: false,
     };
     let refused = mesh.say(2, Command::CreateRollout(new)).outcome.unwrap_err();
     assert!(
@@ -818,13 +861,58 @@ fn a_revoked_key_releases_nothing_more_and_takes_nothing_down() {
         let (group, person) = (group.clone(), person.clone());
         mesh.say(
             1,
-            Command::CreateRollout(NewRollout { group, release, expected, direction, person }),
+            Command::CreateRollout(NewRollout {
+                group,
+                release,
+                expected,
+                direction,
+                person,
+                skips_guard: false,
+            }),
         )
         .outcome
     };
     assert!(matches!(roll_out(release, Direction::Forward), Err(Refusal::Untrusted(_))));
     assert!(matches!(roll_out(release, Direction::Back), Err(Refusal::Untrusted(_))));
     assert!(roll_out(stable, Direction::Back).is_ok());
+}
+
+/// Returns the commands about crashes, errors and the way back.
+fn forms_of_health_and_rollbacks() -> Vec<(&'static str, Vec<u8>)> {
+    use crate::agent::report::CrashReport;
+    use crate::agent::requests::RequestCount;
+    use crate::fleet::findings::{ErrorRecord, Findings, GuardResult};
+    use crate::fleet::health::{AlarmKind, HealthRecord};
+    use crate::fleet::way_back::{LimitsOrder, RollbackLimits};
+
+    let mut mesh = Mesh::new(3, "1");
+    mesh.raise_level();
+    let rise = Command::RaiseLevel(super::level::Rise { level: Level::FOURTH, person: None });
+    let state = codec::encode(&mesh.fleet);
+    assert_eq!(Level::of_frame(&state), Level::FOURTH, "an older daemon must not open this state");
+    let (group, rollout) = (mesh.group.clone(), mesh.rollout);
+    let crash = CrashReport { count: 3, release: mesh.new, reason: "no".into() };
+    let health = HealthRecord {
+        group: group.clone(),
+        alarms: [(AlarmKind::CrashLoop, "no".to_owned())].into(),
+        crashes: [(node(2), (Incarnation(1), crash))].into(),
+    };
+    let count = RequestCount { served: 9, failed: 1 };
+    let errors =
+        ErrorRecord { before: count, previous: count, release: count, result: GuardResult::Failed };
+    let findings =
+        Findings { errors: Some(errors), has_failed: true, left_behind: [node(3)].into() };
+    let decision = Decision { verdict: Some(Verdict::Retry(())), findings, ..mesh.decision() };
+    let limits = RollbackLimits { max_unavailable: Some(2), allow_downtime: true };
+    let limits = LimitsOrder { group: group.clone(), rollout, limits, person: "ann".into() };
+    vec![
+        ("RaiseLevel, level 4", codec::encode(&rise)),
+        ("state, level 4", state),
+        ("RecordHealth", codec::encode(&Command::RecordHealth(health))),
+        ("Decide, level 4", codec::encode(&Command::Decide(decision))),
+        ("LimitRollback", codec::encode(&Command::LimitRollback(limits))),
+        ("CatchUp", codec::encode(&Command::CatchUp(group))),
+    ]
 }
 
 /// Covers every command and the resulting state, as they are stored in logs, snapshots and on disks.
@@ -939,7 +1027,61 @@ fn commands_and_the_state_keep_their_form() {
     let in_log = LogCommand { signed, at: UnixTime(50), refusal: Some("gone".into()) };
     values.push(("log-command", codec::encode(&in_log)));
     values.extend(forms_of_the_third_level());
+    values.extend(forms_of_jobs_and_removals());
+    values.extend(forms_of_health_and_rollbacks());
     crate::golden::holds("commands.txt", include_str!("../../golden/commands.txt"), &values);
+}
+
+fn forms_of_jobs_and_removals() -> Vec<(&'static str, Vec<u8>)> {
+    use super::job::{JobCommand, Missed, RunDecision, RunId, RunReport};
+    use super::removed_group::GroupRemoval;
+
+    let mut mesh = Mesh::new(3, "1");
+    mesh.raise_level();
+    mesh.steer(Order::Abort).unwrap();
+    let (name, schedule) = ("mail".parse().unwrap(), "* * * * *".parse().unwrap());
+    let title = crate::artifact::job::JobTitle { name, schedule, timeout: Duration::from_secs(9) };
+    let release = mesh.register_changed(3, |header| header.jobs.push(title));
+    mesh.roll_out(release);
+    mesh.complete();
+    let group = mesh.group.clone();
+    let run =
+        |due| RunId { group: group.clone(), job: "mail".parse().unwrap(), due: UnixTime(due) };
+    let decide = |due, decision| JobCommand::Decide(run(due), decision);
+    let report = |due, report| JobCommand::Report(run(due), Nonce(5), report);
+    let missed = Missed { until: UnixTime(240), count: Some(2), reason: "no".into() };
+    let mut forms = Vec::new();
+    for (name, command) in [
+        ("Job Plan", JobCommand::Plan(group.clone())),
+        ("Job Assign", decide(60, RunDecision::Assign(node(1)))),
+        ("Job Begin", report(60, RunReport::Begin)),
+        ("Job Return", report(60, RunReport::Return)),
+        ("Job Begin", report(60, RunReport::Begin)),
+        ("Job Skip", decide(120, RunDecision::Skip)),
+        ("Job End", report(60, RunReport::End(super::task::TaskOutcome::Succeeded))),
+        ("Job Miss", decide(180, RunDecision::Miss(missed))),
+        ("Job Assign", decide(300, RunDecision::Assign(node(1)))),
+        ("Job Begin", report(300, RunReport::Begin)),
+        ("Job GiveUp", decide(300, RunDecision::GiveUp("no".into()))),
+        ("Job Assign", decide(360, RunDecision::Assign(node(1)))),
+    ] {
+        forms.push((name, codec::encode(&Command::Job(command.clone()))));
+        mesh.ok(1, Command::Job(command));
+    }
+    forms.push(("state with a job", codec::encode(&mesh.fleet)));
+    let (jobs, service, person) = (Some(false), "chat".parse().ok(), "ann".to_owned());
+    let change = PolicyChange { jobs, service, ..PolicyChange::default() };
+    let order = GroupRemoval::Order { group: group.clone(), person: person.clone() };
+    for (name, command) in [
+        ("SetGroup, level 4", Command::SetGroup { group: group.clone(), change, person }),
+        ("RemoveGroup Order", Command::RemoveGroup(order)),
+        ("RemoveGroup Cleared", Command::RemoveGroup(GroupRemoval::Cleared(group))),
+    ] {
+        forms.push((name, codec::encode(&command)));
+        mesh.ok(1, command);
+    }
+    forms.push(("state with a removed group", codec::encode(&mesh.fleet)));
+    forms
 }
 
 fn forms_of_the_third_level() -> [(&'static str, Vec<u8>); 4] {

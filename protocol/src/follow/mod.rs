@@ -116,8 +116,8 @@ pub struct Follower {
     latest: Option<Target>,
     /// Target that is being deployed, by this server or another one.
     under_way: Option<Target>,
-    /// Target whose deployment is over and reported.
-    settled: Option<Target>,
+    /// Target whose result is reported, and the kind of that result.
+    settled: Option<(Target, Verdict)>,
     refused: Option<Refusal>,
 }
 
@@ -138,7 +138,7 @@ impl Follower {
         }
         let Some(target) = &facts.latest else { return Step::ReadSource };
         self.latest = Some(target.clone());
-        if self.settled == self.latest {
+        if self.is_settled(&facts.past) {
             return Step::Wait { reason: None };
         }
         // A follower that has just started does not know whether the result was reported.
@@ -196,15 +196,25 @@ impl Follower {
 
     /// Describes why the latest target is refused, unless it has had a rollout since.
     pub fn refusal(&self) -> Option<String> {
-        let is_open =
-            |it: &&Refusal| Some(&it.target) == self.latest() && self.settled != self.latest;
+        let is_open = |it: &&Refusal| {
+            Some(&it.target) == self.latest()
+                && self.settled.as_ref().is_none_or(|(target, _)| *target != it.target)
+        };
         self.refused.as_ref().filter(is_open).map(|it| format!("{}: {}", it.target, it.reason))
+    }
+
+    /// Returns whether the result of the latest target is reported. A failed rollout gets another one if it goes on after all.
+    fn is_settled(&self, past: &[PastRollout]) -> bool {
+        self.settled.as_ref().is_some_and(|(target, verdict)| {
+            Some(target) == self.latest()
+                && target.result(&self.group, past).is_none_or(|it| it.verdict == *verdict)
+        })
     }
 
     /// Returns the result of a target if it has one, and remembers that it is reported.
     fn settle(&mut self, target: &Target, past: &[PastRollout]) -> Option<Report> {
         let report = target.result(&self.group, past)?;
-        self.settled = Some(target.clone());
+        self.settled = Some((target.clone(), report.verdict));
         Some(report)
     }
 

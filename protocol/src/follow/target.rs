@@ -46,6 +46,8 @@ pub enum Phase {
         /// Whether it has turned back to the previous release.
         back: bool,
     },
+    /// The rollout has failed and stands still, so that a correction may replace it.
+    Failed,
     /// Every member got the release.
     Done,
     /// Every member returned to the previous release.
@@ -117,6 +119,7 @@ impl Target {
             Phase::Aborted => {
                 (Verdict::Error, format!("stopped by a person {reason}").trim().to_owned())
             }
+            Phase::Failed => (Verdict::Failure, format!("failed: {reason}")),
             Phase::UnderWay | Phase::Paused { .. } => return None,
         };
         Some(Report { target: self.clone(), verdict, why })

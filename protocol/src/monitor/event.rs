@@ -20,11 +20,11 @@ pub struct Event {
     pub summary: String,
     /// Reason, and the command that helps.
     pub detail: Option<String>,
-    /// Group of a rollout.
+    /// Group that the event is about.
     pub group: Option<String>,
     /// Id of a rollout.
     pub rollout: Option<String>,
-    /// Version of a rollout.
+    /// Version of a rollout, or of the release from which a job has run.
     pub version: Option<String>,
     /// Server that the event is about.
     pub server: Option<String>,
@@ -81,11 +81,25 @@ pub enum EventKind {
     QuorumBack,
     /// A person tries a destination of notifications. No stream of events has this kind.
     Test,
+    /// A run of a scheduled job has failed, or was interrupted.
+    JobFailed,
+    /// Runs of a scheduled job did not happen, and are not made up.
+    JobMissed,
+    /// A run of a scheduled job was left out, because the previous one had not ended.
+    JobSkipped,
+    /// The process of a service has ended by itself.
+    ServiceCrashed,
+    /// A service crashes again and again.
+    CrashLoop,
+    /// Many requests fail, or clearly more than before the last rollout.
+    RequestsFailing,
+    /// Most servers of a group fail their probe, and stay in the balancer.
+    SharedFailure,
 }
 
 impl EventKind {
     /// All kinds that the mesh causes.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 24] = [
         Self::RolloutStarted,
         Self::RolloutAdvanced,
         Self::RolloutWaiting,
@@ -103,12 +117,31 @@ impl EventKind {
         Self::MaintenanceEnded,
         Self::QuorumLost,
         Self::QuorumBack,
+        Self::JobFailed,
+        Self::JobMissed,
+        Self::JobSkipped,
+        Self::ServiceCrashed,
+        Self::CrashLoop,
+        Self::RequestsFailing,
+        Self::SharedFailure,
     ];
 
     /// Returns whether a person should act.
     pub fn is_trouble(self) -> bool {
         use EventKind::*;
-        matches!(self, RolloutWaiting | RolledBack | ServerLost | MaintenanceFailed | QuorumLost)
+        matches!(
+            self,
+            RolloutWaiting
+                | RolledBack
+                | ServerLost
+                | MaintenanceFailed
+                | QuorumLost
+                | JobFailed
+                | JobMissed
+                | CrashLoop
+                | RequestsFailing
+                | SharedFailure
+        )
     }
 
     /// Returns whether people are notified unless they choose otherwise: of trouble, and of its beginning and end.

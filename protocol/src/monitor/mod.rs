@@ -2,11 +2,13 @@
 //!
 //! Nothing here influences the mesh. Each node finds the events by itself, from its copy of the log.
 //!
-//! * [`event`]: events and their kinds; [`observer`]: finds them, by `rollouts` and `servers`
+//! * [`event`]: events and their kinds; [`observer`]: finds them, by `rollouts`, `servers`, `health` and `jobs`
 //! * [`claims`]: lets one node send a notification, although many have the same destination
 
 pub mod claims;
 pub mod event;
+mod health;
+mod jobs;
 pub mod observer;
 mod rollouts;
 mod servers;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::event::Event;
 use super::rollouts::SeenRollouts;
 use super::servers::SeenServers;
+use super::{health, jobs};
 use crate::fleet::Fleet;
 use crate::id::{LogIndex, NodeId};
 use crate::time::UnixTime;
@@ -60,6 +61,8 @@ impl Observer {
         let mut events = Vec::new();
         // After a restart, a node may have less of the log than it had seen. That state is not news either.
         if fleet.applied() > self.applied {
+            events.extend(jobs::observe(fleet, self.applied));
+            events.extend(health::observe(fleet, self.applied));
             self.applied = fleet.applied();
             events.extend(self.servers.observe_members(fleet, now));
             events.extend(self.servers.observe_maintenance(fleet, now));

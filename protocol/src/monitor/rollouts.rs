@@ -145,7 +145,13 @@ impl Subject<'_> {
     fn ended(self) -> Option<Event> {
         let (kind, words) = match self.rollout.phase {
             RolloutPhase::Done => (EventKind::RolloutDone, "is done".to_owned()),
-            RolloutPhase::Aborted => (EventKind::RolloutAborted, "was aborted".to_owned()),
+            RolloutPhase::Aborted => {
+                let replaced = self
+                    .rollout
+                    .replaced_by
+                    .map(|it| format!("was replaced by {}", self.version(it)));
+                (EventKind::RolloutAborted, replaced.unwrap_or_else(|| "was aborted".to_owned()))
+            }
             RolloutPhase::RolledBack { .. } => {
                 (EventKind::RolledBack, format!("was rolled back to {}", self.previous()))
             }

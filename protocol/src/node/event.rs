@@ -3,16 +3,20 @@
 use crate::agent::balancer::BalancerStatus;
 use crate::agent::controller::ServiceAction;
 use crate::agent::gates::{GateResult, Measurement};
+use crate::agent::jobs::JobAction;
 use crate::agent::releases::{StoreCommand, StoreEvent};
+use crate::agent::removed_groups::Remains;
 use crate::agent::service::ServiceEvent;
 use crate::agent::task::TaskAction;
 use crate::artifact::header::SignedHeader;
 use crate::disk::{Batch, Token};
 use crate::fleet::command::{Direction, Order};
+use crate::fleet::job::RunId;
 use crate::fleet::maintenance::{MaintenanceKind, WorkState};
 use crate::fleet::policy::PolicyChange;
 use crate::fleet::signed_command::OutsideOrder;
 use crate::fleet::task::TaskOutcome;
+use crate::fleet::way_back::RollbackLimits;
 use crate::id::{
     GroupName, Incarnation, KeyId, LogIndex, MaintenanceId, NodeId, NodeName, PermitId, ReleaseId,
     RequestId, RolloutId, TaskName,
@@ -52,6 +56,10 @@ pub enum Input {
     Service(InstanceName, ServiceEvent),
     /// The task under this permit has ended, or nobody knows how it has.
     TaskEnded(PermitId, TaskOutcome),
+    /// This run of a job has ended, or nobody knows how it has.
+    JobEnded(RunId, TaskOutcome),
+    /// The runtime has done what it can about the service of a removed group.
+    Cleared(GroupName, Remains),
     /// The balancer beside this node was read, for a group that this node watches.
     Balancer(GroupName, BalancerStatus),
     /// The runtime has measured a gate.
@@ -88,6 +96,10 @@ pub enum Output {
     Service(InstanceName, ServiceAction),
     /// Run a task, or find out how it has ended. Answered by `TaskEnded`.
     Task(TaskAction),
+    /// Run a job, or find out how its run has ended. Answered by `JobEnded`.
+    Job(JobAction),
+    /// Stop the service of a removed group for good. Answered by `Cleared`.
+    Clear(GroupName),
     /// Measure a gate. Answered by `Measured`.
     Measure(Measurement),
     /// Answer a request of a person.
@@ -189,6 +201,17 @@ pub enum Operation {
         release: ReleaseId,
         /// Condition under which the group takes the release.
         direction: Direction,
+        /// Whether the error guard leaves this rollout alone.
+        skips_guard: bool,
+        /// Person who asked.
+        person: String,
+    },
+    /// Set the limits of the rollback under way.
+    LimitRollback {
+        /// Group that goes back.
+        group: GroupName,
+        /// Limits for this one time.
+        limits: RollbackLimits,
         /// Person who asked.
         person: String,
     },
@@ -198,6 +221,13 @@ pub enum Operation {
         group: GroupName,
         /// Only member to restart; `None` for all.
         node: Option<NodeName>,
+        /// Person who asked.
+        person: String,
+    },
+    /// Remove a group, and stop its service on all its servers.
+    RemoveGroup {
+        /// Group to remove.
+        group: GroupName,
         /// Person who asked.
         person: String,
     },

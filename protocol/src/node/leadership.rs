@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::node::event::{Note, Output};
 use crate::node::updates::PendingUpdates;
 use crate::replica;
-use crate::time::Instant;
+use crate::time::{Instant, UnixTime};
 use crate::wire::Message;
 
 /// Time after which a silent leader counts as unknown. A leader asks every member each second or two.
@@ -118,6 +118,13 @@ impl Node {
         }
     }
 
+    pub(super) fn take_wall_clock(&mut self, now: Instant, time: UnixTime) {
+        self.wall_clock = time;
+        if let Some(coordinator) = &mut self.coordinator {
+            coordinator.handle(now, self.replica.fleet(), coordinator::Input::WallClock(time));
+        }
+    }
+
     pub(super) fn ask_everybody(&mut self, now: Instant, round: Round) {
         let connected: Vec<_> = self.sessions.members().collect();
         for node in connected {
@@ -130,6 +137,21 @@ impl Node {
         if let Some(coordinator) = &mut self.coordinator {
             let input = coordinator::Input::Report(from, report);
             coordinator.handle(now, self.replica.fleet(), input);
+        }
+    }
+
+    /// Tells a node whose service fails its probe, as the leader, whether the failure is shared.
+    pub(super) fn tell_failing(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        group: GroupName,
+        is_shared: bool,
+    ) {
+        if node == self.config.node {
+            self.agent.handle(now, agent::Input::SharedFailure(group, is_shared));
+        } else if self.sessions.is_member(node) {
+            self.send(node, &Message::SharedFailure(group, is_shared));
         }
     }
 

@@ -96,6 +96,11 @@ impl Node {
                     self.agent.handle(now, agent::Input::TrafficUpdate(permit, group, update));
                 }
             }
+            Message::SharedFailure(group, is_shared) => {
+                if self.leader == Some(from) {
+                    self.agent.handle(now, agent::Input::SharedFailure(group, is_shared));
+                }
+            }
             Message::Query(number, question) => {
                 self.outputs.push_back(Output::Query { from, number, question });
             }

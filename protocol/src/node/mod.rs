@@ -239,7 +239,7 @@ impl Node {
     fn take(&mut self, now: Instant, input: Input) {
         match input {
             Input::Timeout => {}
-            Input::WallClock(time) => self.wall_clock = time,
+            Input::WallClock(time) => self.take_wall_clock(now, time),
             Input::Connection(event) => self.take_connection(now, event),
             Input::Control { from, frame } => self.take_frame(now, from, &frame),
             Input::Transfer(event) => self.swarm.handle(now, swarm::Input::Transfer(event)),
@@ -250,6 +250,12 @@ impl Node {
             }
             Input::TaskEnded(permit, outcome) => {
                 self.agent.handle(now, agent::Input::TaskEnded(permit, outcome));
+            }
+            Input::JobEnded(run, outcome) => {
+                self.agent.handle(now, agent::Input::JobEnded(run, outcome));
+            }
+            Input::Cleared(group, remains) => {
+                self.agent.handle(now, agent::Input::Cleared(group, remains));
             }
             Input::Balancer(group, status) => {
                 self.agent.handle(now, agent::Input::BalancerStatus(group, status));

@@ -1,11 +1,14 @@
 //! Requests of people, and their answers.
 
+use crate::codec;
 use crate::fleet::Applied;
 use crate::fleet::command::{Command, NewRollout};
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
 use crate::fleet::level::Rise;
+use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::rollout::Rollout;
+use crate::fleet::way_back::LimitsOrder;
 use crate::id::{Generation, GroupName, NodeId, NodeName, RequestId};
 use crate::level::Level;
 use crate::mutant::{self, Mutant};
@@ -29,6 +32,14 @@ impl Node {
             Ok(command) => command,
             Err(failure) => return self.outputs.push_back(Output::Answer(id, Err(failure))),
         };
+        let needed = Level::of_frame(&codec::encode(&command));
+        if let Err(refusal) = self.fleet().check_level(needed, &command)
+            && command.new_level().is_none()
+            && !mutant::active(Mutant::NewFormTooEarly)
+        {
+            let failure = Failure::Refused(refusal.to_string());
+            return self.outputs.push_back(Output::Answer(id, Err(failure)));
+        }
         if let Command::Remove { node, .. } = command
             && self.check_rights(&command, None).is_ok()
             && let Err(failure) = self.cut_off(node, command.clone())
@@ -57,14 +68,29 @@ impl Node {
                 }
                 Command::Register { header }
             }
-            Operation::Deploy { group, release, direction, person } => {
+            Operation::Deploy { group, release, direction, skips_guard, person } => {
                 let expected = self.generation(&group)?;
-                Command::CreateRollout(NewRollout { group, release, expected, direction, person })
+                Command::CreateRollout(NewRollout {
+                    group,
+                    release,
+                    expected,
+                    direction,
+                    skips_guard,
+                    person,
+                })
+            }
+            Operation::LimitRollback { group, limits, person } => {
+                let rollout = self.active(&group)?.id;
+                Command::LimitRollback(LimitsOrder { group, rollout, limits, person })
             }
             Operation::Restart { group, node, person } => {
                 let expected = self.generation(&group)?;
                 let only = node.map(|node| self.named(&node)).transpose()?;
                 Command::Restart { group, expected, person, only }
+            }
+            Operation::RemoveGroup { group, person } => {
+                self.generation(&group)?;
+                Command::RemoveGroup(GroupRemoval::Order { group, person })
             }
             Operation::LeaveGroup { group, person } => {
                 Command::LeaveGroup { group, incarnation: self.incarnation, person }

@@ -5,6 +5,7 @@ use crate::codec;
 use crate::fleet::command::{Command, Direction, NewRollout};
 use crate::fleet::signed_command::{OperatorSignature, OutsideOrder, Statement};
 use crate::id::{GroupName, ReleaseId, RequestId};
+use crate::level::Level;
 use crate::node::Node;
 use crate::node::event::{Failure, Output};
 use crate::node::requests::Asker;
@@ -36,19 +37,23 @@ impl Node {
         random: u64,
         group: GroupName,
         release: ReleaseId,
+        skips_guard: bool,
         person: String,
     ) -> Result<Vec<u8>, Failure> {
         let expected = self.generation(&group)?;
         // A CI system goes back to an earlier release by running its old job again.
         let known = self.fleet().groups().get(&group);
         let direction = known.map_or(Direction::Forward, |group| group.direction_to(release));
-        let new = NewRollout { group, release, expected, direction, person };
+        let new = NewRollout { group, release, expected, direction, skips_guard, person };
+        let command = Command::CreateRollout(new);
+        let allowed = self.fleet().check_level(Level::of_frame(&codec::encode(&command)), &command);
+        allowed.map_err(|refusal| Failure::Refused(refusal.to_string()))?;
         Ok(codec::encode(&Statement {
             mesh: self.config.mesh,
             by: self.config.node,
             request: random | FIRST_DRAFT,
             after: self.fleet().applied(),
-            command: Command::CreateRollout(new),
+            command,
         }))
     }
 

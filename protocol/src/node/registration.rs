@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use crate::agent;
+use crate::agent::service::ServiceEvent;
 use crate::fleet::command::Command;
 use crate::fleet::event::Refusal;
 use crate::fleet::group::{Group, Ports};
@@ -12,6 +13,7 @@ use crate::machine::Machine as _;
 use crate::mutant::{self, Mutant};
 use crate::node::Node;
 use crate::node::event::{Note, Output};
+use crate::slot::Slot;
 use crate::swarm::{ObjectId, Part};
 use crate::time::Instant;
 
@@ -66,6 +68,7 @@ impl Node {
             self.propose(now, Command::Describe { addresses, incarnation });
         }
         self.join_groups(now);
+        self.report_unconfigured(now);
         self.watch_balancers(now);
         self.report_boot(now);
     }
@@ -94,7 +97,26 @@ impl Node {
         let missing: Vec<_> = missing.map(|(name, ports)| (name.clone(), *ports)).collect();
         for (group, ports) in missing {
             let incarnation = self.incarnation;
-            self.register(now, Command::JoinGroup { group, ports, incarnation });
+            if self.fleet().check_joinable(&group, me).is_ok() {
+                self.register(now, Command::JoinGroup { group, ports, incarnation });
+            }
+        }
+    }
+
+    /// Reports the groups that the node is in, although its configuration no longer has them. Nothing supervises their services.
+    fn report_unconfigured(&mut self, now: Instant) {
+        let groups = self.fleet().groups().iter();
+        let is_unconfigured = |(name, group): &(&GroupName, &Group)| {
+            group.members.contains_key(&self.config.node) && !self.config.groups.contains_key(name)
+        };
+        for name in groups.filter(is_unconfigured).map(|(name, _)| name.clone()).collect::<Vec<_>>()
+        {
+            let reason = format!(
+                "without [groups.{name}] in its node.toml, so nothing supervises its service. Put that back, or stop the service \
+                 on all servers: baton group remove {name}"
+            );
+            let event = ServiceEvent::SwitchedOff { reason };
+            self.agent.handle(now, agent::Input::Service(Slot::First.of(&name), event));
         }
     }
 
@@ -124,7 +146,11 @@ impl Node {
             let refused = self.fleet().check_author(self.wall_clock, node, None, &command).err();
             refused.filter(|refusal| matches!(refusal, Refusal::GroupNotAllowed { .. }))
         };
-        joins.chain(watches).filter_map(check).collect()
+        let removed =
+            self.config.groups.keys().filter(|it| !self.fleet().groups().contains_key(it));
+        let removed =
+            removed.filter_map(|it| self.fleet().check_joinable(it, self.config.node).err());
+        joins.chain(watches).filter_map(check).chain(removed).collect()
     }
 
     /// Updates the log with the groups whose balancer this node watches.

@@ -43,6 +43,7 @@ impl PendingUpdates {
                 Event::GroupChanged(_) | Event::ReleaseRegistered | Event::RolloutChanged(_) => {
                     self.desired_state = true;
                 }
+                Event::RunChanged(node) => self.desired_state |= *node == me,
                 Event::PermitChanged(_, node) | Event::MaintenanceChanged(_, node) => {
                     self.desired_state |= *node == me || follows_all_permits;
                 }

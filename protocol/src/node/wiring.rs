@@ -217,6 +217,8 @@ impl Node {
                     self.outputs.push_back(Output::Service(instance, action));
                 }
                 agent::Output::Task(action) => self.outputs.push_back(Output::Task(action)),
+                agent::Output::Job(action) => self.outputs.push_back(Output::Job(action)),
+                agent::Output::Clear(group) => self.outputs.push_back(Output::Clear(group)),
                 agent::Output::Measure(gate) => self.outputs.push_back(Output::Measure(gate)),
                 agent::Output::Store(command) => self.outputs.push_back(Output::Store(command)),
                 agent::Output::Want(want) => {
@@ -262,6 +264,9 @@ impl Node {
                 }
                 coordinator::Output::Tell(holder, permit, group, update) => {
                     self.tell_holder(now, holder, permit, (group, update));
+                }
+                coordinator::Output::SharedFailure(node, group, is_shared) => {
+                    self.tell_failing(now, node, group, is_shared);
                 }
                 coordinator::Output::Voters(step) => self.change_voters(now, step),
             }

@@ -41,7 +41,9 @@ impl Push {
         self.concerned.extend(applied.origin.map(|(node, _)| node));
         for event in applied.outcome.iter().flatten() {
             match event {
-                Event::PermitChanged(_, node) | Event::MaintenanceChanged(_, node) => {
+                Event::PermitChanged(_, node)
+                | Event::MaintenanceChanged(_, node)
+                | Event::RunChanged(node) => {
                     self.concerned.insert(*node);
                 }
                 Event::RosterChanged

@@ -205,6 +205,7 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
         expected,
         direction: Direction::Forward,
         person: String::new(),
+        skips_guard: false,
     };
     let orders = [
         order(LogCommand::CreateRollout(deploy)),

@@ -5,6 +5,7 @@
 mod adopt;
 mod ansible;
 mod applications;
+mod bad_days;
 mod containers;
 mod first_steps;
 mod gallery;

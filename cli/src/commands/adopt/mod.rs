@@ -33,6 +33,9 @@ pub struct Arguments {
     /// Unit of the service, and then the units of workers that use the same files.
     #[arg(value_name = "UNIT", required_unless_present = "container")]
     units: Vec<String>,
+    /// Further units that get requests. They restart together with the service, while the server is drained.
+    #[arg(long, value_name = "UNIT", value_delimiter = ',', conflicts_with = "container")]
+    together: Vec<String>,
     /// Container to adopt instead of a unit.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["units", "directory", "persist"])]
     container: Option<String>,
@@ -98,6 +101,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let others = Others::connect(&arguments)?;
     let Arguments {
         units,
+        together,
         container,
         engine,
         group,
@@ -113,6 +117,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     } = arguments;
     let request = Request {
         units,
+        together,
         container,
         engine,
         group,

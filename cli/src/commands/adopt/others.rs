@@ -52,6 +52,7 @@ fn balancer_command(group: &GroupName, action: &str) -> String {
 fn command(request: &Request) -> String {
     let Request {
         units,
+        together,
         container,
         engine,
         group,
@@ -65,6 +66,7 @@ fn command(request: &Request) -> String {
     } = request;
     let mut words = vec!["baton adopt".to_owned(), format!("-g {group}")];
     words.extend(units.iter().map(|unit| quoted(unit)));
+    words.extend(together.iter().map(|unit| format!("--together {}", quoted(unit))));
     words.extend(engine.map(|engine| format!("--engine {engine}")));
     let texts =
         [("container", container), ("directory", directory), ("ready", ready), ("host", host)];

@@ -20,7 +20,7 @@ use crate::context::Shared;
 use crate::group_option::GroupOption;
 use crate::output::{done, or_dash, show, table, tell_line, yes};
 use crate::value::parse_duration;
-use crate::views::rollout::stage;
+use crate::views::rollout::{stage, traffic};
 use crate::views::{gate_in_words, past_in_rows};
 
 /// Subcommands of `baton rollout`.
@@ -44,7 +44,7 @@ pub enum Command {
     Pause(GroupOption),
     /// Continue a paused rollout.
     Resume(GroupOption),
-    /// Begin the next stage or switch to green now, without waiting for the end of the soak or for gates.
+    /// Begin the next stage, switch to green or end the watch now, without waiting for the end of the soak or for gates.
     Promote(GroupOption),
     /// Stop a rollout for good: updated servers stay updated, and no others begin.
     Abort(GroupOption),
@@ -120,6 +120,11 @@ async fn past(shared: &Shared, group: &GroupName) -> Result<Vec<PastRollout>, Fa
 
 async fn steer(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
     order(shared, group, wanted).await?;
+    confirm(shared, group, wanted).await
+}
+
+/// Says what an order does that the mesh has accepted.
+async fn confirm(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
     let effect = match wanted {
         Order::Pause => "pauses when the servers that have begun are done".to_owned(),
         Order::Resume if latest(shared, group).await.is_ok_and(|view| view.back) => {
@@ -182,7 +187,13 @@ fn in_rows(view: &RolloutView) -> String {
         )
     };
     let gate = |gate: &GateView| format!("\n{}", gate_in_words(gate));
-    let tasks: String = view.tasks.iter().map(task).chain(view.gates.iter().map(gate)).collect();
+    let tasks: String = view
+        .tasks
+        .iter()
+        .map(task)
+        .chain(view.gates.iter().map(gate))
+        .chain(traffic(view).map(|it| format!("\n{it}")))
+        .collect();
     format!(
         "{} of {} on {}: {}{}, {}, permits {} of {}{}{tasks}\n\n{}",
         view.id,

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use baton_node::api::request::LimitsRequest;
 use baton_node::api::view::{PastRollout, RolloutState, RolloutView};
+use baton_node::caller::person;
 use baton_node::deploy;
 use baton_node::deploy::wait::wait;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::fleet::command::{Direction, Order};
-use baton_protocol::id::GroupName;
 
-use super::{latest, order, past, steer};
+use super::{confirm, latest, order, past};
 use crate::context::Shared;
 use crate::group_option::GroupOption;
 use crate::output::tell_line;
@@ -25,6 +26,8 @@ use crate::views::rollout::follow;
 ///   baton rollback
 ///
 ///   baton rollback -g web --to v41
+///
+///   baton rollback -g web --max-unavailable 3
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
@@ -32,6 +35,12 @@ pub struct Arguments {
     /// Version to return to [default: the version before the last rollout].
     #[arg(long, value_name = "VERSION")]
     to: Option<String>,
+    /// How many servers may go back at once, this one time. It also applies to a rollback that is under way.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    max_unavailable: Option<u32>,
+    /// Restart the last serving server, too, although all requests fail meanwhile.
+    #[arg(long)]
+    allow_downtime: bool,
     /// Exit without waiting for the end of the rollback.
     #[arg(long)]
     no_wait: bool,
@@ -40,7 +49,8 @@ pub struct Arguments {
     timeout: Duration,
 }
 
-pub async fn run(shared: &Shared, Arguments { group, to, no_wait, timeout }: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let Arguments { group, to, max_unavailable, allow_downtime, no_wait, timeout } = arguments;
     let caller = shared.caller();
     let group = group.resolve(&caller.client).await?;
     let last = latest(shared, &group).await?;
@@ -49,10 +59,32 @@ pub async fn run(shared: &Shared, Arguments { group, to, no_wait, timeout }: Arg
             "this server reaches no leader, and waits for one. If it is cut off, use another server",
         );
     }
-    if to.is_none() && !last.over {
-        return match no_wait {
-            true => steer(shared, &group, Order::Rollback).await,
-            false => reverse(shared, &group, last.id, timeout).await,
+    let has_limits = max_unavailable.is_some() || allow_downtime;
+    let set_limits = async || {
+        if !has_limits {
+            return Ok(());
+        }
+        let limits = LimitsRequest { max_unavailable, allow_downtime, person: person() };
+        caller.client.limit_rollback(&group, &limits).await.map(drop).map_err(|it| Failed {
+            message: format!("the rollback keeps its present limits: {}", it.message),
+            ..it
+        })
+    };
+    let target = last.previous.as_ref().filter(|_| last.back).unwrap_or(&last.version);
+    // Another order would turn the group toward the release that it is leaving.
+    let is_ordered = has_limits && last.goes_back && to.as_ref().is_none_or(|to| to == target);
+    if is_ordered || (to.is_none() && !last.over) {
+        if !is_ordered {
+            order(shared, &group, Order::Rollback).await?;
+        }
+        set_limits().await?;
+        if no_wait {
+            return confirm(shared, &group, Order::Rollback).await;
+        }
+        return match wait(&caller, &group, Some(last.id), timeout).await? {
+            // Here a rollback is the requested result, not a failure.
+            Exit::RolledBack if last.back || !is_ordered => Ok(Exit::Done),
+            other => Ok(other),
         };
     }
     let version = match to {
@@ -61,6 +93,7 @@ pub async fn run(shared: &Shared, Arguments { group, to, no_wait, timeout }: Arg
     };
     let started = deploy::start(&caller, group.clone(), version.clone(), Direction::Back).await?;
     shared.tell(|| format!("{group} goes back to {version}"));
+    set_limits().await?;
     follow(&caller, shared.output, &group, started, no_wait, timeout).await
 }
 
@@ -77,12 +110,12 @@ fn before(last: &RolloutView, past: &[PastRollout]) -> Result<String, Failed> {
             version = last.version
         )));
     }
-    let served =
-        past.iter().filter(|it| it.phase == Some(RolloutState::Done)).map(|it| &it.version);
-    let mut earlier =
-        served.filter(|it| **it != last.version && Some(*it) != last.previous.as_ref());
     let (group, present) = (&last.group, last.previous.as_ref().unwrap_or(&last.version));
-    Err(Failed::refused(match earlier.next() {
+    // Only what came before the first rollout of the present version is further back. The group has fled from the later ones.
+    let served =
+        past.iter().rev().filter(|it| it.phase == Some(RolloutState::Done)).map(|it| &it.version);
+    let earlier = served.take_while(|it| *it != present).last();
+    Err(Failed::refused(match earlier {
         Some(earlier) => format!(
             "{group} is back on {present} already. To go back further: baton rollback -g {group} --to {earlier}"
         ),
@@ -90,14 +123,4 @@ fn before(last: &RolloutView, past: &[PastRollout]) -> Result<String, Failed> {
             "{group} has had no release before {present}. To choose one of baton release list: baton rollback -g {group} --to VERSION"
         ),
     }))
-}
-
-/// Turns the current rollout back, and waits for the end.
-async fn reverse(shared: &Shared, group: &GroupName, id: String, timeout: Duration) -> Outcome {
-    order(shared, group, Order::Rollback).await?;
-    // Here a rollback is the requested result, not a failure.
-    match wait(&shared.caller(), group, Some(id), timeout).await? {
-        Exit::RolledBack => Ok(Exit::Done),
-        other => Ok(other),
-    }
 }

@@ -1,8 +1,9 @@
 //! `baton top`: the mesh in a terminal, live.
 //!
-//! * `views`: lines of each view; `terminal`: the screen and the keys
+//! * `views`: lines of each view; `traffic`: numbers of each version; `terminal`: the screen and the keys
 
 mod terminal;
+mod traffic;
 mod views;
 
 use std::time::Duration;

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use baton_node::api::view::{
-    GroupView, Level, Overview, RolloutView, ServerView, ServiceState, ServiceView, first_line,
+    GroupView, Level, Overview, RolloutView, ServerView, ServiceState, ServiceView, Status,
+    first_line,
 };
 use console::{Color, measure_text_width, style};
 
+use super::traffic;
 use crate::output::{in_one_line, or_dash, table};
 use crate::views::{audit_in_rows, gate_in_words, past_in_rows};
 
@@ -90,8 +92,11 @@ fn front_page(overview: &Overview, chosen: Option<&str>, width: usize) -> Vec<St
     let (status, width) = (&overview.status, width.saturating_sub(2));
     let notices =
         |level| indented(status.notices_of(level).flat_map(|text| wrap(text, width)).collect());
-    let color = if notices(Level::Problem).next().is_some() { Color::Red } else { Color::Green };
-    let verdict = style(status.verdict()).fg(color).bold();
+    let verdict = style(status.verdict()).bold();
+    let verdict = match color(status) {
+        Some(color) => verdict.fg(color),
+        None => verdict,
+    };
     let mut lines = vec![format!(
         "{verdict}  {} servers, leader {}",
         status.members,
@@ -110,6 +115,7 @@ fn front_page(overview: &Overview, chosen: Option<&str>, width: usize) -> Vec<St
         lines.extend([String::new(), format!("{name}  {}", in_one_line(&facts))]);
         let under_way = group.last_rollout.iter().filter(|it| !it.over);
         lines.extend(under_way.flat_map(|it| indented(rollout(it, width))));
+        lines.extend(indented(traffic::lines(group, width)));
         lines.extend(indented(zones(overview, group, width)));
     }
     for (level, heading) in Level::HEADINGS.into_iter().skip(1) {
@@ -124,12 +130,25 @@ fn front_page(overview: &Overview, chosen: Option<&str>, width: usize) -> Vec<St
     lines
 }
 
+/// Returns the color of the verdict. Only a problem is red, and only a mesh that baton sees in full is green.
+fn color(status: &Status) -> Option<Color> {
+    let rollouts = || status.groups.iter().flat_map(|it| &it.last_rollout);
+    let colors = [
+        (status.notices_of(Level::Problem).next().is_some(), Color::Red),
+        (rollouts().any(|it| it.goes_back), Color::Yellow),
+        (rollouts().any(|it| it.awaits_approval), Color::Cyan),
+        (status.unseen().is_none(), Color::Green),
+    ];
+    colors.into_iter().find_map(|(applies, color)| applies.then_some(color))
+}
+
 fn rollout(view: &RolloutView, width: usize) -> Vec<String> {
     let full = (BAR * view.arrived).checked_div(view.total).unwrap_or_default().min(BAR);
     let bar = format!("{}{}", "█".repeat(full), "░".repeat(BAR - full));
     let permits = format!("permits {} of {}", view.permits, or_dash(view.limit.as_ref()));
-    let mut texts =
-        vec![format!("{bar} {}: {}, {permits}", view.title(), view.phase), view.progress()];
+    let phase =
+        if view.awaits_approval { "approval due".to_owned() } else { view.phase.to_string() };
+    let mut texts = vec![format!("{bar} {}: {phase}, {permits}", view.title()), view.progress()];
     texts.extend(view.gates.iter().map(|it| first_line(&gate_in_words(it)).to_owned()));
     texts.extend(view.tasks.iter().map(|task| format!("task {}: {}", task.name, task.state)));
     texts.iter().flat_map(|text| wrap(text, width)).collect()

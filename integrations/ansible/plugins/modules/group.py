@@ -50,12 +50,23 @@ options:
     type: list
     elements: str
   time_zone:
-    description: Time zone of these times, such as V(Europe/Berlin).
+    description: Time zone of these times and of scheduled jobs, such as V(Europe/Berlin).
     type: str
+  jobs:
+    description: Whether the group runs the scheduled jobs of its releases.
+    type: bool
   on_failure:
     description: How a rollout reacts when a server fails.
     type: str
     choices: [rollback, pause]
+  error_guard:
+    description: Whether a release that fails clearly more requests is stopped, and failed requests raise an alarm. A new group has it on.
+    type: bool
+  watch:
+    description:
+      - How long a rollout stays open after its last server, such as V(10m).
+      - If the release crashes or fails requests meanwhile, it goes back.
+    type: str
   allow_half:
     description: Whether half of the group or more may be down at once.
     type: bool
@@ -94,6 +105,8 @@ policy:
     soak_ms: 0
     keep_ms: 900000
     on_failure: rollback
+    error_guard: true
+    watch_ms: 0
     allow_half: false
     allow_downtime: false
     allow_unproven: false
@@ -126,8 +139,9 @@ def wanted_policy(params):
         min_healthy_ms=params["min_healthy"] and to_milliseconds(params["min_healthy"]),
         soak_ms=params["soak"] and to_milliseconds(params["soak"]),
         keep_ms=params["keep"] and to_milliseconds(params["keep"]),
+        watch_ms=params["watch"] and to_milliseconds(params["watch"]),
     )
-    for name in ("strategy", "stages", "gates", "freeze", "time_zone", "on_failure", "allow_half", "allow_downtime", "allow_unproven"):
+    for name in ("strategy", "stages", "gates", "freeze", "time_zone", "jobs", "error_guard", "on_failure", "allow_half", "allow_downtime", "allow_unproven"):
         wanted[name] = params[name]
     return dict((name, value) for name, value in wanted.items() if value is not None)
 
@@ -135,13 +149,13 @@ def wanted_policy(params):
 def to_arguments(params):
     """Returns the options of `baton group set`."""
     arguments = []
-    for name in ("max_unavailable", "min_healthy", "strategy", "soak", "keep", "time_zone", "on_failure"):
+    for name in ("max_unavailable", "min_healthy", "strategy", "soak", "keep", "watch", "time_zone", "on_failure"):
         if params[name] is not None:
             arguments += ["--" + name.replace("_", "-"), params[name]]
     for name in ("stages", "gates", "freeze"):
         if params[name] is not None:
             arguments += ["--" + name, ",".join(str(item) for item in params[name]) or "none"]
-    for name in ("allow_half", "allow_downtime", "allow_unproven"):
+    for name in ("jobs", "error_guard", "allow_half", "allow_downtime", "allow_unproven"):
         if params[name] is not None:
             arguments.append("--%s=%s" % (name.replace("_", "-"), str(params[name]).lower()))
     return arguments
@@ -168,7 +182,10 @@ def main():
             gates=dict(type="list", elements="str"),
             freeze=dict(type="list", elements="str"),
             time_zone=dict(type="str"),
+            jobs=dict(type="bool"),
             on_failure=dict(type="str", choices=["rollback", "pause"]),
+            error_guard=dict(type="bool"),
+            watch=dict(type="str"),
             allow_half=dict(type="bool"),
             allow_downtime=dict(type="bool"),
             allow_unproven=dict(type="bool"),

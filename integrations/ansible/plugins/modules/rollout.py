@@ -28,6 +28,18 @@ options:
       - A return runs no tasks, such as database migrations.
     type: bool
     default: false
+  error_guard:
+    description:
+      - With V(false), this release is not judged by its failed requests, for example because it is a maintenance page.
+      - V(true) does not turn on a guard that is off for the group. It has no effect with O(rollback=true).
+    type: bool
+    default: true
+  queue:
+    description:
+      - If a rollout of another version is under way, wait for its end, for up to O(timeout), instead of failing.
+      - It has no effect with O(rollback=true).
+    type: bool
+    default: false
   wait:
     description: Whether to wait for the end of the rollout.
     type: bool
@@ -103,6 +115,10 @@ def to_arguments(params, last):
     if not params["wait"]:
         limits.append("--no-wait")
     if not params["rollback"]:
+        if not params["error_guard"]:
+            limits.append("--no-error-guard")
+        if params["queue"]:
+            limits.append("--queue")
         return ["deploy", version, "-g", group] + limits
     arguments = ["rollout", "rollback", "-g", group] + limits
     # Without --to, baton turns a rollout back that is still in progress.
@@ -117,6 +133,8 @@ def main():
             group=dict(type="str", required=True),
             version=dict(type="str", required=True),
             rollback=dict(type="bool", default=False),
+            error_guard=dict(type="bool", default=True),
+            queue=dict(type="bool", default=False),
             wait=dict(type="bool", default=True),
             timeout=dict(type="str", default="1h"),
         ),

@@ -97,6 +97,7 @@ pub(crate) fn founded() -> (Fleet, Setting) {
             size_bytes: 0,
             files: 0,
             ready_path: None,
+            jobs: Vec::new(),
             has_assets: false,
             tasks: Vec::new(),
             origin: None,
@@ -132,6 +133,7 @@ pub(crate) fn roll_out(fleet: &mut Fleet, setting: &mut Setting) {
         expected,
         direction: Direction::Forward,
         person: String::new(),
+        skips_guard: false,
     };
     assert!(say(fleet, 0, Command::CreateRollout(new)));
     setting.rollout = RolloutId(fleet.applied());
@@ -148,6 +150,7 @@ impl Setting {
             found_on_target: BTreeSet::new(),
             grants: BTreeMap::new(),
             task: None,
+            findings: Default::default(),
         }
     }
 }

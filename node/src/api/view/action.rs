@@ -39,16 +39,27 @@ pub(super) fn actions(view: &RolloutView, may_promote: bool) -> Vec<Action> {
         "Servers that have begun will finish, and no others will begin until somebody resumes."
             .to_owned()
     });
-    let resume = is_paused.then(|| {
+    // It would only pause for the same approval again.
+    let resume = (is_paused && !view.awaits_approval).then(|| {
         let target = view.previous.as_ref().filter(|_| *back).unwrap_or(version);
         format!("The servers of {group} will go on to {target}, {pace}. Those that have failed will try again.")
     });
     let promote = may_promote.then(|| {
+        if arrived == total {
+            return format!(
+                "The watch will end now, and baton will no longer take {version} back by itself."
+            );
+        }
         let step = match view.stage_plan.get(*stage).filter(|_| switch.is_none()) {
             None => format!("All users of {group} will move to {version} at once."),
             Some(next) => format!("The next stage will begin: {version} on {next}."),
         };
-        format!("{step} baton will not wait for the rest of the soak or for the gates.")
+        match view.awaits_approval {
+            true => step,
+            false => {
+                format!("{step} baton will not wait for the rest of the soak or for the gates.")
+            }
+        }
     });
     let abort = (!over).then(|| {
         format!(

@@ -34,6 +34,9 @@ pub struct PastRollout {
     /// Whether the rollout has turned back to the previous release.
     #[serde(default)]
     pub back: bool,
+    /// Whether the rollout has failed, so that the next deployment replaces it.
+    #[serde(default)]
+    pub awaits_correction: bool,
     /// Whether the rollout is over.
     pub over: bool,
     /// Person who asked for the rollout.
@@ -73,6 +76,7 @@ pub fn past_rollouts(this: &Node, name: &GroupName) -> Option<Vec<PastRollout>> 
             phase: Some(phase),
             reason: reason.or_else(|| remark(fleet, group, rollout)),
             back: rollout.is_back(),
+            awaits_correction: !rollout.phase.is_over() && fleet.awaits_correction(group),
             over: rollout.phase.is_over(),
             person: rollout.person.clone(),
             key: order.and_then(|entry| entry.key.as_ref()).map(ToString::to_string),
@@ -87,6 +91,9 @@ pub fn past_rollouts(this: &Node, name: &GroupName) -> Option<Vec<PastRollout>> 
 fn remark(fleet: &Fleet, group: &Group, rollout: &Rollout) -> Option<String> {
     if rollout.restart {
         return Some("restart".to_owned());
+    }
+    if let Some(correction) = rollout.replaced_by {
+        return Some(format!("failed, and was replaced by {}", fleet.version_of(correction)));
     }
     let has_failed = |it: &&Task| matches!(it.outcome, Some(TaskOutcome::Failed { .. }));
     if let Some(task) = rollout.tasks.iter().find(has_failed) {

@@ -9,22 +9,26 @@ use baton_protocol::artifact::origin::Origin;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::freeze::FreezeWindow;
 use baton_protocol::fleet::group::{Group, Standing};
+use baton_protocol::fleet::health::AlarmKind;
 use baton_protocol::fleet::policy::{OnFailure, Policy, Strategy};
 use baton_protocol::fleet::roster::Member;
 use baton_protocol::id::{GateName, GroupName, NodeId};
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
+use baton_protocol::time::{Instant, UnixTime};
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::job::jobs_of;
 use super::level::{LevelView, level};
 use super::maintenance::{MaintenanceView, maintenance};
 use super::notice::Notice;
 use super::overview::{ServiceState, service_state};
 use super::rollout::{RolloutState, RolloutView, phase_and_reason, rollout_summary};
 use super::spread::{SpreadingRelease, spreading};
+use super::traffic::{self, VersionTraffic};
 use crate::api::health::FollowerState;
+use crate::wall_clock::since_1970;
 
 /// The mesh, as one node sees it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -58,6 +62,9 @@ pub struct Status {
     /// Reasons why this node may not take part in some groups of its configuration.
     #[serde(default)]
     pub refused_groups: Vec<String>,
+    /// Removed groups, each with the servers that have not stopped its service yet.
+    #[serde(default)]
+    pub uncleared: BTreeMap<String, BTreeSet<String>>,
     /// Index of the last log entry that this node has applied.
     pub applied: u64,
     /// Log index above which a takeover of the mesh by one server begins.
@@ -220,6 +227,29 @@ pub struct GroupView {
     /// Members that fail to fetch the release of the rollout under way, each with the error; known to the leader alone.
     #[serde(default)]
     pub failed_transfers: Vec<String>,
+    /// Problems of scheduled jobs, each with the command that helps.
+    #[serde(default)]
+    pub job_problems: Vec<String>,
+    /// Trouble that the users have, each with the command that helps.
+    #[serde(default)]
+    pub alarms: BTreeMap<AlarmKind, String>,
+    /// Traffic of each version in the last minute; known to the leader alone.
+    #[serde(default)]
+    pub traffic: Vec<VersionTraffic>,
+    /// Reason why baton would not notice failed requests.
+    pub blind_spot: Option<String>,
+    /// Servers on which another program has the port of the service, each with the warning; known to the leader alone.
+    #[serde(default)]
+    pub foreign_ports: BTreeMap<String, String>,
+    /// Whether a balancer has an HTTP check of its own; known to the leader alone.
+    #[serde(default)]
+    pub has_http_check: bool,
+    /// Members that get users with another release than the last rollout has ended on; known to the leader alone.
+    #[serde(default)]
+    pub stale: Vec<String>,
+    /// Open permits whose holders were removed from the mesh, each with that server.
+    #[serde(default)]
+    pub orphaned_permits: BTreeMap<String, String>,
 }
 
 /// Rules for rollouts on a group, beside its cap. `baton group set` changes them.
@@ -248,8 +278,22 @@ pub struct PolicyView {
     pub on_failure: OnFailure,
     /// Times at which the group takes no new release.
     pub freeze: Vec<FreezeWindow>,
-    /// Time zone of these times.
+    /// Time zone of these times, and of the schedules of jobs.
     pub time_zone: String,
+    /// Whether the group runs the scheduled jobs of its releases.
+    #[serde(default = "is_on")]
+    pub jobs: bool,
+    /// Whether failed requests stop a rollout and raise an alarm.
+    #[serde(default = "is_on")]
+    pub error_guard: bool,
+    /// Time for which a rollout is watched after its last server, in milliseconds.
+    #[serde(default)]
+    pub watch_ms: u64,
+}
+
+/// Returns the default of a switch that an older daemon does not name.
+fn is_on() -> bool {
+    true
 }
 
 impl From<&Policy> for PolicyView {
@@ -268,6 +312,9 @@ impl From<&Policy> for PolicyView {
             on_failure: policy.on_failure,
             freeze: policy.freeze.clone(),
             time_zone: policy.time_zone.name.clone(),
+            jobs: !policy.jobs_off,
+            error_guard: !policy.error_guard_off,
+            watch_ms: milliseconds(policy.watch),
         }
     }
 }
@@ -293,6 +340,12 @@ pub fn status(this: &Node, now: Instant) -> Status {
         unreachable: Vec::new(),
         refused: None,
         refused_groups: this.refused_groups().iter().map(ToString::to_string).collect(),
+        uncleared: fleet
+            .uncleared_groups()
+            .map(|(name, left)| {
+                (name.to_string(), left.iter().map(|it| fleet.called(*it)).collect())
+            })
+            .collect(),
         applied: fleet.applied().0,
         log_floor: this.log_floor().0,
         level: Some(level(this, now)),
@@ -383,6 +436,10 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
                 evidence?.service(now, fleet, group_name, *node)?.worker_failure.as_ref()?;
             Some(format!("on {}, {}", fleet.called(*node), reason.lines().next()?))
         });
+        let foreign_ports = group.members.keys().filter_map(|node| {
+            let warning = evidence?.service(now, fleet, group_name, *node)?.foreign_port.clone()?;
+            Some((fleet.called(*node), warning))
+        });
         let unavailable = evidence.map(|it| {
             let out = it.unavailable(now, fleet, group_name, group).into_iter();
             let reason = |node| it.reason_for_absence(now, fleet, group_name, node);
@@ -410,9 +467,40 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             (evidence.is_some() && state != ServiceState::Serving)
                 .then(|| (fleet.called(*node), state))
         });
+        let wall = UnixTime(since_1970().as_secs());
+        let jobs = jobs_of(fleet, (group_name, group), wall);
+        let is_counted = evidence.is_none_or(|it| {
+            it.requests(group_name).is_some()
+                || it.blindness(now, fleet, group_name, group).is_some()
+        });
+        let orphaned = fleet.permits_in(group_name).filter(|it| {
+            fleet.removed().contains_key(&it.node)
+                && fleet.disrupted(group_name, group).contains(&it.node)
+        });
         GroupView {
             states: states.collect(),
+            alarms: group
+                .health
+                .alarms
+                .iter()
+                .map(|it| (*it.0, fleet.describe_alarm(group_name, group, it)))
+                .collect(),
+            traffic: traffic::recent(this, now, (group_name, group)),
+            blind_spot: traffic::blind_spot(fleet, group, is_counted)
+                .filter(|_| counted > 0)
+                .map(str::to_owned),
+            foreign_ports: foreign_ports.collect(),
+            has_http_check: evidence.is_some_and(|it| it.has_http_check(now, fleet, group_name)),
+            stale: evidence
+                .into_iter()
+                .flat_map(|it| it.stale(now, fleet, (group_name, group)))
+                .map(|node| fleet.called(node))
+                .collect(),
+            orphaned_permits: orphaned
+                .map(|it| (it.id.to_string(), fleet.called(it.node)))
+                .collect(),
             failed_transfers: failed_transfers.collect(),
+            job_problems: jobs.iter().filter_map(|job| job.problem(wall)).collect(),
             last_rollout: rollout_summary(this, now, group_name, None),
             switched_off: switched_off.collect(),
             failed_workers: failed_workers.collect(),

@@ -6,6 +6,7 @@ mod audit;
 mod balancer;
 mod credential;
 mod history;
+mod job;
 mod join_token;
 mod level;
 mod maintenance;
@@ -17,10 +18,11 @@ mod plan;
 mod release;
 mod rollout;
 mod spread;
+mod traffic;
 mod words;
 
 pub use {
-    action::*, audit::*, balancer::*, credential::*, history::*, join_token::*, level::*,
+    action::*, audit::*, balancer::*, credential::*, history::*, job::*, join_token::*, level::*,
     maintenance::*, mesh::*, notice::*, overview::*, permit::*, plan::*, release::*, rollout::*,
-    spread::*, words::*,
+    spread::*, traffic::*, words::*,
 };

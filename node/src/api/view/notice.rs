@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Status;
+use super::{Status, named};
 
 /// Sentence about the mesh, with the command that helps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -45,11 +45,41 @@ impl Status {
 
     /// Says whether all is well.
     pub fn verdict(&self) -> String {
+        let rollouts = || self.groups.iter().flat_map(|it| &it.last_rollout);
         match self.notices_of(Level::Problem).count() {
+            0 if rollouts().any(|it| it.goes_back) => "A rollback is under way".to_owned(),
+            0 if rollouts().any(|it| it.awaits_approval) => {
+                "A rollout awaits your approval".to_owned()
+            }
+            0 if self.caveats().next().is_some() => {
+                "All is well, as far as baton can see".to_owned()
+            }
             0 => "All is well".to_owned(),
             1 => "1 problem needs you".to_owned(),
             count => format!("{count} problems need you"),
         }
+    }
+
+    /// Says what keeps baton from knowing that users are served.
+    pub fn caveats(&self) -> impl Iterator<Item = String> {
+        let ports = self.groups.iter().filter_map(|group| {
+            let (first, warning) = group.foreign_ports.first_key_value()?;
+            let others = Vec::from_iter(group.foreign_ports.keys().skip(1).map(String::as_str));
+            let also = (!others.is_empty()).then(|| format!(". The same on {}", named(&others)));
+            Some(format!("{}: on {first}, {warning}{}", group.name, also.unwrap_or_default()))
+        });
+        ports.chain(self.unseen())
+    }
+
+    /// Names the groups in which requests could fail without baton noticing it.
+    pub fn unseen(&self) -> Option<String> {
+        let groups = self
+            .groups
+            .iter()
+            .filter_map(|it| Some(format!("{} ({})", it.name, it.blind_spot.as_ref()?)));
+        let groups: Vec<_> = groups.collect();
+        (!groups.is_empty())
+            .then(|| format!("baton cannot see whether requests fail in {}", named(&groups)))
     }
 
     /// Says how many voters may fail. If none may, as with two servers and no witness, explains the consequence.

@@ -189,7 +189,7 @@ pub(super) fn service_state(
 ) -> ServiceState {
     let fleet = this.fleet();
     let evidence = this.coordinator().map(|leader| leader.evidence());
-    let purpose = fleet.permit_of(node).map(|permit| &permit.purpose);
+    let purpose = fleet.permit_in(name, node).map(|permit| &permit.purpose);
     if group.members.get(&node).is_some_and(|it| it.standing == Standing::Quarantined) {
         return ServiceState::Quarantined;
     }

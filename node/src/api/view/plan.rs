@@ -10,6 +10,7 @@ use baton_protocol::fleet::group::{Group, Standing};
 use baton_protocol::fleet::rollout::{Rollout, RolloutPhase};
 use baton_protocol::fleet::task::{Task, TaskOutcome};
 use baton_protocol::id::{GateName, GroupName, NodeId, ReleaseId, ServiceName};
+use baton_protocol::level::Level;
 use baton_protocol::node::Node;
 use baton_protocol::slot::SideBySide;
 use baton_protocol::time::{Instant, UnixTime};
@@ -35,6 +36,9 @@ pub struct Plan {
     pub installs: Vec<String>,
     /// Members that would restart under a permit.
     pub restarts: Vec<String>,
+    /// Whether the release is known to have no process, so that these members only switch its files.
+    #[serde(default)]
+    pub is_files: bool,
     /// Members among those that start the release beside the old one.
     pub side_by_side: Vec<String>,
     /// Seconds for which blue is kept after the switch; `None` unless the rollout is blue-green.
@@ -140,6 +144,7 @@ pub fn plan(
         previous: group.stable.map(|release| fleet.version_of(release)),
         installs: Vec::new(),
         restarts: Vec::new(),
+        is_files: false,
         side_by_side: Vec::new(),
         keep_seconds: switches.then_some(group.policy.keep.as_secs()),
         current: Vec::new(),
@@ -157,7 +162,9 @@ pub fn plan(
         unavailable: None,
         blocked: None,
         is_provisional: false,
-        conflict: group.active().map(|active| active.conflict().to_string()),
+        conflict: fleet
+            .rollout_in_the_way(group, release)
+            .map(|active| active.conflict().to_string()),
         share_obstacle: None,
         deleted: release.and_then(|release| deleted(this, now, group, release)),
         frozen: window
@@ -334,15 +341,16 @@ fn obstacles(
     if this.leader().is_none() {
         obstacles.push("no quorum: too few voters reach each other (baton status)".to_owned());
     }
-    match (planned, group.active(), &group.service) {
+    let in_the_way = fleet.rollout_in_the_way(group, release);
+    match (planned, in_the_way, &group.service) {
         (_, Some(active), _) => obstacles.push(active.conflict().to_string()),
         (Planned::New(service, _), None, Some(runs)) if service != runs => {
-            obstacles.push(format!("{name} runs {runs}, and this is a release of {service}"));
+            obstacles.push(fleet.other_service(name, runs, service).to_string());
         }
         _ => {}
     }
     match release {
-        Some(release) if group.active().is_none() => {
+        Some(release) if in_the_way.is_none() => {
             let direction = match planned {
                 Planned::NewOrEarlier(_) => group.direction_to(release),
                 _ => Direction::Forward,
@@ -355,7 +363,9 @@ fn obstacles(
             obstacles.extend(fleet.blue_green_obstacle(name, group));
         }
     }
-    obstacles.extend(silent(this, now, group));
+    let goes_back =
+        fleet.level() >= Level::FOURTH && release.is_some_and(|it| group.completed.contains(&it));
+    obstacles.extend(silent(this, now, group).filter(|_| !goes_back));
     obstacles.extend(balancer_obstacle(this, now, name, group));
     obstacles.extend(unmeasurable_gate(this, now, name, group));
     obstacles
@@ -370,7 +380,8 @@ fn refusal(
     direction: Direction,
 ) -> Option<Refusal> {
     let (group_name, expected, person) = (name.clone(), group.generation, String::new());
-    let new = NewRollout { group: group_name, release, expected, direction, person };
+    let new =
+        NewRollout { group: group_name, release, expected, direction, person, skips_guard: false };
     let refusal = this.fleet().check_rollout(group, &new, UnixTime(since_1970().as_secs())).err();
     refusal.filter(|it| !matches!(it, Refusal::Frozen { .. }))
 }

@@ -5,9 +5,10 @@ use core::fmt;
 use baton_protocol::agent::gates::{GateReading, GateResult};
 use baton_protocol::agent::report::{Condition, ServiceReport};
 use baton_protocol::artifact::task::TaskTime;
+use baton_protocol::coordinator::judge::SHARED_FAILURE;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::{Group, Ports, Standing};
-use baton_protocol::fleet::rollout::{Rollout, RolloutPhase};
+use baton_protocol::fleet::rollout::{Rollout, RolloutPhase, is_approval};
 use baton_protocol::fleet::switch::SwitchStep;
 use baton_protocol::fleet::task::{Task, TaskOutcome};
 use baton_protocol::id::{GateName, GroupName, NodeName, RolloutId};
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::action::{Action, actions};
 use super::plan::{PlannedStage, stages};
 use super::spread::{Spread, spread};
+use super::traffic::{self, ErrorGuardView, RolloutTraffic};
 
 /// A rollout.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -44,6 +46,29 @@ pub struct RolloutView {
     /// Whether a person paused the rollout, and not a failure.
     #[serde(default)]
     pub paused_by_person: bool,
+    /// Whether the rollout is paused only until a person approves its next step.
+    #[serde(default)]
+    pub awaits_approval: bool,
+    /// Whether the rollout waits for the end of a failure that most servers share.
+    #[serde(default)]
+    pub awaits_dependency: bool,
+    /// Whether the rollout has failed, so that the next deployment replaces it.
+    #[serde(default)]
+    pub awaits_correction: bool,
+    /// Version of the correction that has replaced the rollout.
+    pub replaced_by: Option<String>,
+    /// Whether the rollout is under way to a release that has served before.
+    #[serde(default)]
+    pub goes_back: bool,
+    /// Silent servers without which a rollback has ended. They follow when they answer again.
+    #[serde(default)]
+    pub left_behind: Vec<String>,
+    /// Judgment of the error guard, as of the last decision.
+    pub error_guard: Option<ErrorGuardView>,
+    /// Traffic of each version; known to the leader alone.
+    pub traffic: Option<RolloutTraffic>,
+    /// Rest of the watch after the last server; known to the leader alone.
+    pub watch_left_seconds: Option<u64>,
     /// Whether the rollout is over.
     pub over: bool,
     /// Leader of the log, as far as this node knows. Without a leader nothing more is granted.
@@ -249,6 +274,9 @@ pub struct RolloutNode {
     /// Number of connections that were still open when the node's drain ended; known to the leader alone.
     #[serde(default)]
     pub left_open: Option<u32>,
+    /// Warning that another program has the port of the service; known to the leader alone.
+    #[serde(default)]
+    pub foreign_port: Option<String>,
     /// Slot whose instance passes its probe and is meant to get requests; known to the leader alone.
     #[serde(default)]
     pub ready_in: Option<Slot>,
@@ -393,11 +421,12 @@ pub fn rollout(
             },
             staged: report.map(|report| report.staged.contains(&rollout.release)),
             fetched: report.and_then(|report| report.fetching.get(&rollout.release).copied()),
-            permit: fleet.permit_of(*node).map(|permit| permit.id.to_string()),
+            permit: fleet.permit_in(&rollout.group, *node).map(|permit| permit.id.to_string()),
             failure: rollout.failed.get(node).cloned(),
             left_open: this
                 .coordinator()
                 .and_then(|leader| leader.left_open().of(group_name, rollout.id, *node)),
+            foreign_port: service.and_then(|it| it.foreign_port.clone()),
             ready_in: service
                 .filter(|it| matches!(it.condition, Condition::Available | Condition::Settling))
                 .map(|it| it.slot),
@@ -433,6 +462,19 @@ pub fn rollout_summary(
         version: fleet.version_of(rollout.release),
         previous: rollout.previous.map(|release| fleet.version_of(release)),
         restart: rollout.restart,
+        awaits_approval: phase == RolloutState::Paused
+            && reason.as_deref().is_some_and(is_approval),
+        awaits_dependency: phase == RolloutState::Blocked
+            && reason.as_ref().is_some_and(|it| it.starts_with(SHARED_FAILURE)),
+        awaits_correction: is_last && fleet.awaits_correction(group),
+        replaced_by: rollout.replaced_by.map(|release| fleet.version_of(release)),
+        goes_back: is_last && group.is_going_back(),
+        left_behind: rollout.findings.left_behind.iter().map(|node| fleet.called(*node)).collect(),
+        error_guard: traffic::error_guard(fleet, group, rollout),
+        traffic: traffic::of_last_rollout(this, now, (name, group)).filter(|_| is_last),
+        watch_left_seconds: judged
+            .filter(|_| phase == RolloutState::Forward)
+            .and_then(|(it, progress)| Some(it.watch_left(progress)?.as_secs())),
         phase,
         reason,
         back: rollout.is_back(),
@@ -445,7 +487,7 @@ pub fn rollout_summary(
         switch: rollout.switch,
         total,
         arrived: total.saturating_sub(behind),
-        limit: group.limit().ok(),
+        limit: fleet.allowance(group, true).ok().map(|it| it.limit()),
         permits: holders.len(),
         tasks: rollout.tasks.iter().map(|task| task_view(fleet, rollout, task)).collect(),
         gates: gate_views(this, now, name, group),
@@ -468,6 +510,11 @@ pub fn rollout_summary(
         actions: Vec::new(),
         nodes: Vec::new(),
     };
-    view.actions = actions(&view, is_last && !rollout.promoted && fleet.is_stage_complete(group));
+    view.actions = actions(
+        &view,
+        is_last
+            && !rollout.promoted
+            && (fleet.is_stage_complete(group) || fleet.is_under_watch(group)),
+    );
     Some(view)
 }

@@ -84,7 +84,10 @@ impl RolloutView {
             many => Some(format!("{} servers", many.len())),
         };
         let copies = || self.spread.map(|_| "the release to arrive".to_owned());
-        task.or_else(servers).or_else(soak).or_else(gates).or_else(copies)
+        let watch = || {
+            self.watch_left_seconds.map(|left| format!("the end of the watch, in {}", span(left)))
+        };
+        task.or_else(servers).or_else(soak).or_else(watch).or_else(gates).or_else(copies)
     }
 
     /// Describes the progress in one line.

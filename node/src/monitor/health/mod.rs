@@ -22,6 +22,7 @@ use crate::clock::wall_ms;
 use crate::config::Config;
 use crate::follow::state;
 use crate::service::systemd;
+use crate::store::current_link;
 use reach::Target;
 
 /// Query by which a node asks another one for its self-check. All other queries are JSON for the leader.
@@ -60,6 +61,7 @@ pub(crate) struct SelfCheck {
     all_groups: Vec<GroupName>,
     undelivered: Vec<String>,
     haproxy: HaProxy,
+    adopted: Vec<GroupName>,
     /// Members of the groups whose balancer the node reads.
     groups: BTreeMap<GroupName, BTreeSet<ServerName>>,
 }
@@ -86,6 +88,7 @@ impl SelfCheck {
                 .flat_map(|(member, ports)| ports.balanced().map(|slot| slot.of(&member.name)))
                 .collect()
         };
+        let adopted = config.groups.iter().filter(|(_, group)| group.unit.is_adopted());
         let backends = &config.balancer.backends;
         let groups = fleet.groups().iter().filter(|(name, _)| backends.contains_key(name));
         Self {
@@ -95,6 +98,7 @@ impl SelfCheck {
             services: services(node, now, config),
             all_groups: fleet.groups().keys().cloned().collect(),
             undelivered,
+            adopted: adopted.map(|(name, _)| name.clone()).collect(),
             haproxy: HaProxy {
                 socket: config.balancer.haproxy.clone(),
                 backends: backends.clone(),
@@ -109,6 +113,13 @@ impl SelfCheck {
         let (reached, balancer) =
             tokio::join!(reached, balancer::problems(&self.haproxy, &self.groups));
         let disk = rustix::fs::statvfs(&self.data_dir).ok();
+        // A unit stays adopted if somebody only deletes it from `node.toml`.
+        let (mounted, mut adopted) = (systemd::drop_in::mounted_links(), self.adopted);
+        for group in &self.all_groups {
+            if mounted.contains(&current_link(&self.data_dir, group)) && !adopted.contains(group) {
+                adopted.push(group.clone());
+            }
+        }
         let health = NodeHealth {
             node: self.node,
             clock_ahead_ms: 0,
@@ -119,6 +130,7 @@ impl SelfCheck {
             followers: state::load(&self.data_dir, &self.all_groups),
             version: crate::VERSION.to_owned(),
             undelivered: self.undelivered,
+            adopted,
         };
         serde_json::to_vec(&Sent { at_ms: wall_ms(), health }).unwrap_or_default()
     }

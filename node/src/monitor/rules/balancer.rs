@@ -33,6 +33,12 @@ pub fn failed_checks(seen: &Observations) -> Vec<Finding> {
     failed.map(|(group, (server, reason))| finding(group, server, reason)).collect()
 }
 
+/// Names the backends whose own HTTP check takes all servers out in a shared failure.
+pub fn http_checks(seen: &Observations) -> impl Iterator<Item = String> {
+    let groups = seen.status.groups.iter().filter(|it| it.has_http_check && it.members > 1);
+    groups.map(|GroupView { name, .. }| format!("{name}: HAProxy has an HTTP check of its own. If that fails without the database, HAProxy takes all servers out, although baton would keep them in. baton's agent makes `option httpchk` unnecessary"))
+}
+
 /// Names this server if it is the only load balancer of a group, and a timer reboots it.
 pub fn reboots(seen: &Observations) -> Vec<Finding> {
     let finding = |node: &String| {

@@ -75,17 +75,30 @@ impl Observations {
     }
 }
 
+/// Result of `baton doctor`.
+#[derive(Debug, Serialize)]
+pub struct Examination {
+    /// Whether there is no finding.
+    pub well: bool,
+    /// Problems.
+    pub findings: Vec<Finding>,
+    /// Limits of what baton can see or do here. They are no problems.
+    pub advice: Vec<String>,
+}
+
 /// Checks this server, and with the help of the others the whole mesh.
-pub async fn examine(caller: &Caller) -> Result<Vec<Finding>, Failed> {
-    let mut findings = files::check(&caller.data_dir);
+pub async fn examine(caller: &Caller) -> Result<Examination, Failed> {
+    let (mut findings, mut advice) = (files::check(&caller.data_dir), Vec::new());
     match files::check_daemon(caller)? {
         Some(finding) => findings.push(finding),
         None => {
             let seen = Observations::collect(&caller.client).await?;
             findings.extend(judge(&seen));
+            advice.extend(seen.status.caveats());
+            advice.extend(balancer::http_checks(&seen));
         }
     }
-    Ok(findings)
+    Ok(Examination { well: findings.is_empty(), findings, advice })
 }
 
 impl Status {

@@ -1,5 +1,6 @@
 //! Rules that need only the state of the mesh. `baton status`, `baton doctor`, the web page and the metrics all run them.
 
+use baton_protocol::fleet::health::AlarmKind;
 use baton_protocol::limits::REASON_BYTES_MAX;
 use baton_protocol::text::shorten;
 
@@ -23,11 +24,13 @@ pub(super) fn judge(status: &Status) -> Vec<Judgment> {
     let mut notices = Notices(Vec::new());
     notices.of_mesh(status);
     for group in &status.groups {
+        notices.of_users(group);
         notices.of_servers(status, group);
         notices.of_group(group);
         group.last_rollout.iter().for_each(|rollout| notices.of_rollout(group, rollout));
     }
     notices.of_work(status);
+    status.caveats().for_each(|it| notices.advice(it));
     notices.0.sort_by_key(|it| it.notice.level);
     notices.0
 }
@@ -155,6 +158,10 @@ impl Notices {
         };
         let details = format!("baton rollout show -g {name}");
         for state in [ServiceState::Down, ServiceState::Starting] {
+            // One alarm speaks for all of them, and they still get users.
+            if state == ServiceState::Down && group.alarms.contains_key(&AlarmKind::SharedFailure) {
+                continue;
+            }
             let lines = in_state(state)
                 .take(NAMED_MAX)
                 .map(|(node, why)| format!("{name}: {node} is out of service: {why}"));
@@ -199,6 +206,9 @@ impl Notices {
         if let (Some(why), Some(version)) = (&group.untrusted, &group.version) {
             self.symptom("releases", &format!("{name} runs {version}: {why}"), STATUS, &[]);
         }
+        for text in group.job_problems.iter().take(NAMED_MAX) {
+            self.symptom("jobs", &format!("{name}: {text}"), STATUS, &[]);
+        }
         if !group.outdated.is_empty() {
             let names = named(&group.outdated);
             let text = format!(
@@ -206,12 +216,29 @@ impl Notices {
             );
             self.advice(text);
         }
-        // This is no fault if a group has no balancer.
-        if group.counted > 0 && group.watchers.is_empty() {
+        for (permit, node) in &group.orphaned_permits {
             let text = format!(
-                "{name}: no node reads its balancer, so baton cannot see whether that still sends requests: baton plan DIRECTORY -g {name}"
+                "{name}: {node} was removed, and its permit still uses up the cap. Once it is powered off: baton rollout override {permit} --fenced --reason WHY"
             );
-            self.advice(text);
+            self.symptom("permits", &text, STATUS, &[]);
+        }
+    }
+
+    fn of_users(&mut self, group: &GroupView) {
+        let name = &group.name;
+        for text in group.alarms.values() {
+            self.symptom("users", &format!("{name}: {text}"), STATUS, &[]);
+        }
+        if let Some(version) = group.version.as_ref().filter(|_| !group.stale.is_empty()) {
+            let quarantined = group.stale.iter().find(|it| group.quarantined.contains(it));
+            let first = quarantined
+                .map(|it| format!("baton server quarantine {it} -g {name} --end, then "))
+                .unwrap_or_default();
+            let text = format!(
+                "{name}: users get another release than {version} on {}: {first}baton deploy {version} -g {name}",
+                named(&group.stale)
+            );
+            self.symptom("releases", &text, STATUS, &[]);
         }
     }
 
@@ -223,6 +250,7 @@ impl Notices {
             RolloutState::Forward | RolloutState::RollingBack => {
                 self.activity(format!("{name}: {what}: {}", rollout.progress()));
             }
+            RolloutState::Paused if rollout.awaits_approval => self.activity(format!("{name}: {what}: {reason}")),
             RolloutState::Paused | RolloutState::Blocked => {
                 let more = if reason.contains("baton ") { String::new() } else { format!(". For the next step: {status}") };
                 let cause = if reason.is_empty() { String::new() } else { format!(": {reason}") };
@@ -240,6 +268,12 @@ impl Notices {
     }
 
     fn of_work(&mut self, status: &Status) {
+        for (group, servers) in &status.uncleared {
+            let servers = named(&Vec::from_iter(servers.iter().map(String::as_str)));
+            self.activity(format!(
+                "{group} was removed, and its service has not stopped yet on {servers}"
+            ));
+        }
         for it in &status.spreading {
             self.activity(format!("{} {} is spreading: {}", it.service, it.version, it.spread));
         }

@@ -5,7 +5,7 @@ use axum::extract::{Path, State};
 use baton_protocol::id::{GateName, GroupName};
 use baton_protocol::node::Operation;
 
-use super::{Body, Node, Query, Reply, look, operate, parsed};
+use super::{Body, Monitored, Node, Query, Reply, look, operate, parsed};
 use crate::api::problem::Problem;
 use crate::api::request::{Accepted, ByPerson, GroupRequest, Lines};
 use crate::api::view;
@@ -34,6 +34,24 @@ pub(crate) async fn set_group(
 ) -> Reply<Accepted> {
     let (group, GroupRequest { change, person }) = (parsed(&group)?, body);
     operate(&node, Operation::SetGroup { group, change, person }).await
+}
+
+pub(crate) async fn remove(
+    State(monitor): Monitored,
+    Path(group): Path<String>,
+    Body(body): Body<ByPerson>,
+) -> Reply<Accepted> {
+    let group: GroupName = parsed(&group)?;
+    // An adopted unit would run on with a release that nobody can replace or give back.
+    let health = monitor.check_health().await;
+    if let Some(server) = health.nodes.iter().find(|it| it.adopted.contains(&group)) {
+        return Err(Problem::refused(format!(
+            "{group} has an adopted unit on {}. Give it back first, on each server of the group: baton unadopt -g {group}. \
+             That needs the unit in node.toml",
+            server.node
+        )));
+    }
+    operate(&monitor.node, Operation::RemoveGroup { group, person: body.person }).await
 }
 
 pub(crate) async fn leave(

@@ -68,10 +68,26 @@ pub(crate) async fn plan_of(
         let plan = present_plan(node, group.clone(), planned.clone()).await;
         let is_provisional = is_joining || plan.as_ref().is_ok_and(|plan| plan.is_provisional);
         if !is_provisional || tokio::time::Instant::now() >= until {
-            return plan;
+            let plan = plan?;
+            return Ok(view::Plan { is_files: is_files(node, group, planned).await?, ..plan });
         }
         tokio::time::sleep(PLAN_AGAIN_AFTER).await;
     }
+}
+
+/// Returns whether a release has no process. The log does not say that, so only a node with the release's files knows it.
+async fn is_files(
+    node: &NodeHandle,
+    group: GroupName,
+    planned: view::Planned,
+) -> Result<bool, Problem> {
+    let (view::Planned::Release(text) | view::Planned::NewOrEarlier(text)) = planned else {
+        return Ok(false);
+    };
+    let found = look(node, move |this, _| view::find_release(this, &group, &text)).await?.0;
+    let node = node.clone();
+    let read = tokio::task::spawn_blocking(move || found.is_some_and(|it| node.is_files(it)));
+    read.await.map_err(Problem::busy)
 }
 
 /// Returns the plan of the leader, or that of this node if no other node leads.

@@ -4,14 +4,15 @@ use axum::Json;
 use axum::extract::{Path, State};
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::way_back::RollbackLimits;
 use baton_protocol::id::{GroupName, PermitId, RolloutId};
 use baton_protocol::node::Operation;
 
 use super::{Body, Node, Query, Reply, look, operate, parsed};
 use crate::api::problem::{Problem, ProblemKind};
 use crate::api::request::{
-    Accepted, ActionRequest, DeployRequest, OrderRequest, OverrideRequest, RestartRequest,
-    TaskRequest, Which,
+    Accepted, ActionRequest, DeployRequest, LimitsRequest, OrderRequest, OverrideRequest,
+    RestartRequest, TaskRequest, Which,
 };
 use crate::api::{Question, view};
 use crate::driver::NodeHandle;
@@ -56,6 +57,16 @@ pub(crate) async fn order(
     operate(&node, Operation::Steer { group: parsed(&group)?, order, person }).await
 }
 
+pub(crate) async fn limit_rollback(
+    State(node): Node,
+    Path(group): Path<String>,
+    Body(body): Body<LimitsRequest>,
+) -> Reply<Accepted> {
+    let LimitsRequest { max_unavailable, allow_downtime, person } = body;
+    let limits = RollbackLimits { max_unavailable, allow_downtime };
+    operate(&node, Operation::LimitRollback { group: parsed(&group)?, limits, person }).await
+}
+
 pub(crate) async fn act(
     State(node): Node,
     Path(group): Path<String>,
@@ -75,15 +86,22 @@ pub(crate) async fn settle_task(
 }
 
 pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -> Reply<Accepted> {
-    let DeployRequest { group, release: text, direction, person } = body;
+    let DeployRequest { group, release: text, direction, no_error_guard: skips_guard, person } =
+        body;
     let (name, wanted) = (group.clone(), text.clone());
-    let Json(found) = look(&node, move |this, _| view::find_release(this, &name, &wanted)).await?;
+    let goes_back = direction == Direction::Back;
+    let Json(found) = look(&node, move |this, _| {
+        let earlier = this.fleet().earlier_release(&name, &wanted).filter(|_| goes_back);
+        earlier.or_else(|| view::find_release(this, &name, &wanted))
+    })
+    .await?;
     let release = found.ok_or_else(|| {
         Problem::refused(format!(
             "{group} has no release {text}; to list those that it has: baton release list"
         ))
     })?;
-    let deploy = Operation::Deploy { group: group.clone(), release, direction, person };
+    let deploy =
+        Operation::Deploy { group: group.clone(), release, direction, person, skips_guard };
     start_rollout(&node, &group, deploy).await
 }
 
@@ -149,7 +167,13 @@ pub(crate) async fn give_offered_order(
             return Some(Operation::Steer { group, order, person });
         }
         let release = present.get(&group)?.rollback_target()?;
-        Some(Operation::Deploy { group, release, direction: Direction::Back, person })
+        Some(Operation::Deploy {
+            group,
+            release,
+            direction: Direction::Back,
+            person,
+            skips_guard: false,
+        })
     });
     let done = match operation.await?.0 {
         Some(rollback @ Operation::Deploy { .. }) => start_rollout(node, &group, rollback).await,

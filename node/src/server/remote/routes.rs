@@ -196,7 +196,7 @@ async fn draft(
     Extension(caller): From,
     Body(body): Body<DraftRequest>,
 ) -> Reply<Draft> {
-    let DraftRequest { group, release: release_name, person } = body;
+    let DraftRequest { group, release: release_name, no_error_guard, person } = body;
     check_group(&node, caller, &group).await?;
     let random = keys::random().map_err(Problem::busy)?;
     let random = random.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
@@ -205,7 +205,7 @@ async fn draft(
         let found = found.ok_or_else(|| format!("{group} has no release {release_name}"))?;
         let release = this.fleet().releases().get(&found).map(|release| release.signed.clone());
         let release = release.ok_or_else(|| format!("{group} has no release {release_name}"))?;
-        let drafted = this.draft_deployment(random, group, found, person);
+        let drafted = this.draft_deployment(random, group, found, no_error_guard, person);
         let statement = drafted.map_err(|error| error.to_string())?;
         Ok::<_, String>(Draft { statement, release })
     });

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -61,6 +61,17 @@ pub fn renew(
     except: &[PathBuf],
     replaced: &Path,
 ) -> io::Result<usize> {
+    renew_as(directory, tree, except, replaced, &directory.metadata()?)
+}
+
+/// Like [`renew`], for files that have moved out of the service's own directory. `owner` describes that directory.
+pub(crate) fn renew_as(
+    directory: &Path,
+    tree: &Path,
+    except: &[PathBuf],
+    replaced: &Path,
+    owner: &Metadata,
+) -> io::Result<usize> {
     let differences = compare(directory, tree, except)?;
     let mut moved = 0;
     for difference in &differences {
@@ -71,18 +82,27 @@ pub fn renew(
         if from.symlink_metadata().is_err() || holds_kept {
             continue;
         }
+        make_like(replaced, owner)?;
         fs::create_dir_all(to.parent().unwrap_or(replaced))?;
         fs::rename(&from, &to)?;
         moved += 1;
     }
-    let owner = directory.metadata()?;
     for path in paths(tree, except)? {
         let (from, to) = (tree.join(&path), directory.join(&path));
         if to.symlink_metadata().is_err() {
-            copy(&from, &to, &owner)?;
+            copy(&from, &to, owner)?;
         }
     }
     Ok(moved)
+}
+
+/// Makes a directory, unless it exists. It can be read by those who can read the directory that `limits` describes.
+pub(crate) fn make_like(path: &Path, limits: &Metadata) -> io::Result<()> {
+    if path.exists() {
+        return Ok(());
+    }
+    fs::DirBuilder::new().mode(limits.mode() & 0o755).create(path)?;
+    std::os::unix::fs::lchown(path, Some(limits.uid()), Some(limits.gid()))
 }
 
 /// Returns the files in a service's own `directory` that were written after `since`, except for the paths in `except`.

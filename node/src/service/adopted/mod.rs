@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::ReleaseId;
 
 use crate::config::UnitConfig;
+use crate::service::directory::Directory;
 use crate::store::write_atomically;
 
 /// End of the name of the link to the release that adopted workers run, after the name of their group.
@@ -59,7 +60,10 @@ impl OwnFiles {
     /// There is no record, or the directory cannot be read.
     pub fn changed(dir: &Path, unit: &UnitConfig) -> io::Result<Vec<PathBuf>> {
         let since = dir.join(FILE).metadata()?.modified()?;
-        files::written_after(&unit.directory, &unit.persist, since)
+        let directory = Directory::new(&unit.directory, &unit.persist);
+        let mut written = files::written_after(&unit.directory, &unit.persist, since)?;
+        written.retain(|path| !directory.leads_to_view(&unit.directory.join(path)));
+        Ok(written)
     }
 
     /// Removes the record.

@@ -5,11 +5,13 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::Path;
+use std::process::Command;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
 
 use super::anchor::Anchor;
-use super::{CURRENT, Directory};
+use super::{CURRENT, Directory, clear};
 
 /// Gives the directory a link for each entry of the view in service. Files in their places move to `aside`.
 pub(super) fn link(directory: &Directory, aside: &Path) -> io::Result<()> {
@@ -33,7 +35,28 @@ pub(super) fn make_way(directory: &Directory, kept: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn top(directory: &Directory) -> io::Result<Anchor> {
+/// Moves an entry to a place that only root can reach, and replaces nothing there. Both paths lead through an [`Anchor`].
+pub(super) fn move_aside(from: &Path, to: &Path) -> io::Result<()> {
+    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        // overlayfs cannot rename a directory of its lower layer, such as one from the image of the server.
+        Err(Errno::XDEV) => {}
+        moved => return Ok(moved?),
+    }
+    let copy = to.with_file_name(".baton-new");
+    clear(&copy)?;
+    // `cp` has none of the daemon's open directories.
+    let daemon = Path::new("/proc").join(std::process::id().to_string());
+    let outside = |path: &Path| daemon.join(path.strip_prefix("/proc/self").unwrap_or(path));
+    let ended = Command::new("cp").arg("-aT").args([outside(from), outside(&copy)]).output()?;
+    if !ended.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&ended.stderr).trim().to_owned()));
+    }
+    renameat_with(CWD, &copy, CWD, to, RenameFlags::NOREPLACE)?;
+    Anchor::open(to.parent().unwrap_or(to))?.sync()?;
+    clear(from)
+}
+
+pub(super) fn top(directory: &Directory) -> io::Result<Anchor> {
     Anchor::open(&directory.path.canonicalize()?)
 }
 
@@ -70,7 +93,7 @@ fn link_below(
         } else if let Some(aside) = aside.filter(|_| is_wanted) {
             // Only root may look at these files, because the directory's own limits no longer protect them.
             fs::DirBuilder::new().recursive(true).mode(0o700).create(aside.join(parent))?;
-            renameat_with(CWD, entry.path(), CWD, aside.join(&path), RenameFlags::NOREPLACE)?;
+            move_aside(&entry.path(), &aside.join(&path))?;
             let (path, beside) = (directory.path.join(path), directory.views.display());
             tracing::warn!(path = %path.display(), kept_in = %beside, "the release takes the place of a file");
         }

@@ -10,11 +10,14 @@
 //! ```
 //!
 //! * `view`: makes the copy; `entries`: links in the directory of a process; [`persist`]: files that belong to the server
+//! * `adopted`: the first view of an adopted service, and the way back to plain files; `removal`: the way back for a removed group
 //! * `anchor`: directories that other users cannot swap while root writes into them
 
+mod adopted;
 mod anchor;
 mod entries;
 pub mod persist;
+mod removal;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -73,7 +76,8 @@ impl Directory {
         self.leads_to_view(&self.path)
     }
 
-    fn leads_to_view(&self, link: &Path) -> bool {
+    /// Returns whether `link` is one of the links that baton has made in the directory.
+    pub(crate) fn leads_to_view(&self, link: &Path) -> bool {
         fs::read_link(link).is_ok_and(|target| target.starts_with(&self.views))
     }
 

@@ -166,3 +166,21 @@ fn a_new_path_of_persist_takes_no_file_from_the_release_in_service() {
     server.directory.show(release, &tree, Linking::Whole).unwrap();
     assert_eq!(server.read("shop/public/uploads/cat").unwrap(), "cat");
 }
+
+#[test]
+fn a_removed_group_leaves_the_directory_with_its_own_files() {
+    for linking in [Linking::Whole, Linking::Entries] {
+        let server = Server::new();
+        server.write("shop/public/app.css", "v0");
+        server.show(1, linking);
+        server.show(2, linking);
+        for _ in 0..2 {
+            server.directory.vacate().unwrap();
+            assert_eq!(server.read("shop/index").unwrap(), "v0");
+            assert_eq!(server.read("shop/public/app.css").unwrap(), "v0");
+            assert_eq!(server.read("shop/public/uploads/cat").unwrap(), "cat");
+            assert_eq!(fs::read_dir(server.root.path().join("shop")).unwrap().count(), 2);
+            assert!(!server.directory.has_views(), "{linking:?}");
+        }
+    }
+}

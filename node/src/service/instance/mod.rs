@@ -2,6 +2,7 @@
 
 mod arrivals;
 mod changes;
+mod port;
 mod probes;
 mod traffic;
 
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_protocol::agent::controller::{Balance, ServiceAction};
+use baton_protocol::agent::port::PortCheck;
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::agent::warm_up::WarmUp;
 use baton_protocol::artifact::service::Run;
@@ -63,6 +65,7 @@ struct Service<S> {
     /// Whether the service has been ready since the daemon last started it.
     has_arrived: bool,
     warm_up: WarmUp,
+    port: PortCheck,
     /// Start of this task.
     began: Instant,
     /// Connections of the service, while they are counted.
@@ -80,16 +83,26 @@ struct Service<S> {
 }
 
 /// Starts the task of one service. It first reports what is running.
-pub(crate) fn start<S: Supervisor>(
-    setup: Setup,
-    supervisor: S,
-) -> mpsc::UnboundedSender<ServiceAction> {
+pub(crate) fn start<S: Supervisor>(setup: Setup, supervisor: S) -> Instance {
     // The queue stays short: the service controller waits for the result of `Start` and `Stop`, sends few other
     // actions, and takes no further step without an answer.
     let (actions, taken) = mpsc::unbounded_channel();
     let tasks = setup.shutdown.services.clone();
-    tasks.spawn(run(setup, supervisor, taken));
-    actions
+    Instance { actions, task: tasks.spawn(run(setup, supervisor, taken)) }
+}
+
+/// Task of one service, which ends when this is dropped.
+pub(crate) struct Instance {
+    pub(crate) actions: mpsc::UnboundedSender<ServiceAction>,
+    task: tokio::task::JoinHandle<()>,
+}
+
+impl Instance {
+    /// Ends the task in whatever step it is, as the death of the daemon would. The service goes on.
+    pub(crate) async fn end(self) {
+        self.task.abort();
+        let _ = self.task.await;
+    }
 }
 
 async fn run<S: Supervisor>(
@@ -108,6 +121,7 @@ async fn run<S: Supervisor>(
         crash: None,
         has_arrived: true,
         warm_up: WarmUp::default(),
+        port: PortCheck::default(),
         began: Instant::now(),
         arrivals: None,
         probing: false,
@@ -161,7 +175,7 @@ impl<S: Supervisor> Service<S> {
             ProcessState::Running(release) => ServiceEvent::Found { running: Some(release) },
             ProcessState::GivenUp(reason) => ServiceEvent::GivenUp { reason },
             ProcessState::SwitchedOff(reason) => ServiceEvent::SwitchedOff { reason },
-            ProcessState::Ended(_) | ProcessState::Restarting(_) => {
+            ProcessState::Ended(_) | ProcessState::Restarting(_) | ProcessState::Crashed(_) => {
                 ServiceEvent::Found { running: None }
             }
         };
@@ -178,6 +192,9 @@ impl<S: Supervisor> Service<S> {
     /// Records that a process of `release` runs which the daemon has not started.
     fn found(&mut self, release: ReleaseId) {
         let is_trial = self.warm_up.is_trial();
+        if !self.port.is_due() {
+            self.port = PortCheck::Advised;
+        }
         match self
             .setup
             .launcher
@@ -311,6 +328,7 @@ impl<S: Supervisor> Service<S> {
         let launch = self.setup.launcher.load_for(release, audience)?;
         self.setup.launcher.check_listener(&launch)?;
         self.setup.launcher.admit(&launch)?;
+        self.port = self.port_check_at_start()?;
         self.setup.hooks.run(Hook::BeforeStart, Some(&launch)).await?;
         let link = self.setup.launcher.link();
         self.with_store(move |store| store.set_current(&link, release)).await?;
@@ -380,7 +398,7 @@ impl<S: Supervisor> Service<S> {
             ProcessState::Restarting(reason) if !self.has_arrived => self.ended(reason).await,
             ProcessState::Restarting(reason) => {
                 self.crash = Some(reason.clone());
-                self.tell(ServiceEvent::Probed(Err(reason))).await;
+                self.tell(ServiceEvent::Ending { reason }).await;
                 // The restarts would fail for ever if somebody has pruned the image.
                 if let Some(running) = &self.running
                     && let Err(error) = running.load_image().await
@@ -388,6 +406,7 @@ impl<S: Supervisor> Service<S> {
                     tracing::warn!(group = %self.setup.group, error, "the image cannot be loaded again");
                 }
             }
+            ProcessState::Crashed(reason) => self.tell(ServiceEvent::Crashed { reason }).await,
             ProcessState::GivenUp(reason) => {
                 self.running = None;
                 self.tell(ServiceEvent::GivenUp { reason }).await;
@@ -424,6 +443,9 @@ mod tests {
             hooks: Default::default(),
             second: None,
             workers: Vec::new(),
+            together: Vec::new(),
+            show_release: false,
+            port_owner: None,
             container: None,
             reload: Vec::new(),
         };

@@ -38,6 +38,7 @@ impl<S: Supervisor> Service<S> {
         if self.warm_up.believes_probe(self.awake_time())
             && self.running.as_ref().is_some_and(|running| running.release == release)
         {
+            let answer = if answer.is_ok() { self.check_port().await } else { answer };
             if answer.is_ok() {
                 self.passed_probe();
                 self.tend_workers().await;

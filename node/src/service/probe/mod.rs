@@ -9,6 +9,7 @@ mod tls;
 use std::ffi::OsString;
 use std::path::Path;
 
+use baton_protocol::agent::service::REFUSED;
 use baton_protocol::artifact::service::{Probe, Readiness};
 use tokio::net::TcpStream;
 use tokio::process::Command;
@@ -67,7 +68,7 @@ async fn run(
 /// Returns an error of the operating system in plain words, without its number.
 fn said(error: &std::io::Error) -> String {
     match error.kind() {
-        std::io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
+        std::io::ErrorKind::ConnectionRefused => REFUSED.to_owned(),
         _ => error.to_string(),
     }
 }

@@ -26,6 +26,8 @@ pub(crate) enum ProcessState {
     Ended(Option<String>),
     /// The process has ended, and the supervisor itself starts it again.
     Restarting(String),
+    /// The supervisor has restarted a process that had ended by itself. This is only a change, and never a state.
+    Crashed(String),
     /// The process has ended too often, and the supervisor does not start it again.
     GivenUp(String),
     /// A person has stopped the service. The text says how to start it again.

@@ -6,12 +6,17 @@ use std::path::{Path, PathBuf};
 
 use super::{UNITS, environment};
 use crate::config::UnitConfig;
+use crate::service::adopted::WORKERS_LINK;
 use crate::service::directory::persist;
 use crate::store::write_atomically;
 
+/// Name of the drop-in file, and its first words.
+const FILE: &str = "baton.conf";
+const WRITTEN_BY_BATON: &str = "# Written by baton";
+
 /// Returns the path of the drop-in file.
 pub fn path(unit: &UnitConfig) -> PathBuf {
-    Path::new(UNITS).join(format!("{}.d", unit.name)).join("baton.conf")
+    Path::new(UNITS).join(format!("{}.d", unit.name)).join(FILE)
 }
 
 /// Returns the text of the drop-in file. `release` is the link to the files; without it the service's own files stay
@@ -19,8 +24,7 @@ pub fn path(unit: &UnitConfig) -> PathBuf {
 pub fn text(unit: &UnitConfig, release: Option<&Path>) -> String {
     // At a shutdown, baton drains the service before systemd stops it.
     let mut text =
-        "# Written by baton. `baton unadopt` removes it.\n[Unit]\nBefore=baton.service\n"
-            .to_owned();
+        format!("{WRITTEN_BY_BATON}. `baton unadopt` removes it.\n[Unit]\nBefore=baton.service\n");
     let service = settings(unit, release);
     if let Some(release) = release {
         text.push_str(&format!("RequiresMountsFor={}\n", release.display()));
@@ -68,6 +72,45 @@ pub fn put(unit: &UnitConfig, text: Option<&str>) -> io::Result<bool> {
     Ok(true)
 }
 
+/// Removes the drop-in files that mount a release of a group, except those of the `units`. `link` is the group's link to its release.
+/// Returns the units that had one.
+///
+/// # Errors
+/// A file cannot be removed.
+pub fn remove_others(link: &Path, units: &[String]) -> io::Result<Vec<String>> {
+    let mounts =
+        ["", WORKERS_LINK].map(|end| format!("\nBindReadOnlyPaths={}{end}:", link.display()));
+    let mut removed = Vec::new();
+    for entry in std::fs::read_dir(UNITS)?.flatten() {
+        let (name, file) = (entry.file_name(), entry.path().join(FILE));
+        let Some(unit) = name.to_str().and_then(|it| it.strip_suffix(".d")) else { continue };
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let is_ours =
+            text.starts_with(WRITTEN_BY_BATON) && mounts.iter().any(|it| text.contains(it));
+        if is_ours && !units.iter().any(|it| it == unit) {
+            std::fs::remove_file(file)?;
+            let _ = std::fs::remove_dir(entry.path());
+            removed.push(unit.to_owned());
+        }
+    }
+    Ok(removed)
+}
+
+/// Returns the link of each group whose release a drop-in file mounts, whether or not `node.toml` still names the unit.
+pub fn mounted_links() -> Vec<PathBuf> {
+    let units = std::fs::read_dir(UNITS).into_iter().flatten().flatten();
+    let texts = units.filter_map(|entry| std::fs::read_to_string(entry.path().join(FILE)).ok());
+    texts.filter_map(|text| mounted_link(&text)).collect()
+}
+
+fn mounted_link(text: &str) -> Option<PathBuf> {
+    let mut lines = text.strip_prefix(WRITTEN_BY_BATON)?.lines();
+    let mount = lines.find_map(|line| line.strip_prefix("BindReadOnlyPaths="))?;
+    let link = Path::new(mount.split_once(':')?.0);
+    // The links of slots and workers have the group's name before a `+`.
+    Some(link.with_file_name(link.file_name()?.to_str()?.split('+').next()?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -81,5 +124,15 @@ mod tests {
         assert!(text.contains("\nBindReadOnlyPaths=/var/lib/baton/current/web:/srv/shop\n"));
         assert!(text.ends_with("\nBindPaths=/srv/shop/uploads\n"), "{text}");
         assert!(!super::text(&unit, None).contains("Bind"));
+    }
+
+    #[test]
+    fn the_file_of_any_unit_of_a_group_names_the_link_of_that_group() {
+        let unit = UnitConfig::adopted("shop.service", "/srv/shop", &[]).unwrap();
+        for end in ["", "+2", WORKERS_LINK] {
+            let link = PathBuf::from(format!("/data/current/web{end}"));
+            assert_eq!(mounted_link(&text(&unit, Some(&link))), Some("/data/current/web".into()));
+        }
+        assert_eq!(mounted_link(&text(&unit, None)), None);
     }
 }

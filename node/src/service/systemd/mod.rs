@@ -152,6 +152,15 @@ impl Systemd {
         })
     }
 
+    /// Returns how often systemd has restarted a service by itself since a person or baton last started it.
+    ///
+    /// # Errors
+    /// See [`SystemdError`].
+    pub async fn restarts(&mut self, unit: &str) -> Result<u32, SystemdError> {
+        let path = self.path(unit).await?;
+        self.get(&path, SERVICE, "NRestarts").await
+    }
+
     /// Returns whether a service has ended by itself, and systemd pauses before it starts it again.
     async fn waits_for_restart(&mut self, path: &OwnedObjectPath) -> Result<bool, SystemdError> {
         let phase: String = self.get(path, UNIT, "SubState").await?;

@@ -1,4 +1,4 @@
-//! Unit that runs one task of a release. It has the user, limits, settings and files of the group's service.
+//! Unit that runs a task or a job of a release. It has the user, limits, settings and files of the group's service.
 //!
 //! systemd keeps the result of the unit until the next boot. So a daemon that was restarted finds out how the task has
 //! ended, and a unit that is gone was interrupted.
@@ -7,18 +7,21 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use baton_protocol::id::PermitId;
+use baton_protocol::id::GroupName;
+use baton_protocol::limits::JOB_STOP_WITHIN;
 use tokio::time::sleep;
 use zbus::zvariant::OwnedObjectPath;
 
 use super::{MANAGER, MANAGER_PATH, SERVICE, Systemd, SystemdError, UNIT, environment};
+use crate::service::launch::Occasion;
 use crate::store::write_atomically;
 
 /// Directory of unit files that a boot deletes.
 const UNITS: &str = "/run/systemd/system";
 
-/// Beginning of the names of these units.
-const PREFIX: &str = "baton-task-";
+/// Beginnings of the names of these units.
+const TASK_PREFIX: &str = "baton-task-";
+const JOB_PREFIX: &str = "baton-job-";
 
 /// Interval at which the state is read while a unit stops.
 const STOP_LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -48,13 +51,37 @@ pub enum TaskState {
     Unknown,
 }
 
-/// Returns the name of the unit. No two tasks share one.
-pub fn unit_name(permit: PermitId) -> String {
-    format!("{PREFIX}{permit}.service")
+/// Returns the name of the unit. No two tasks share one. All runs of a job do, so that one journal has their output.
+pub(crate) fn unit_name(occasion: &Occasion) -> String {
+    match occasion {
+        Occasion::Task(permit, _) => format!("{TASK_PREFIX}{permit}.service"),
+        Occasion::Job(run) => format!("{JOB_PREFIX}{}.{}.service", run.group, run.job),
+    }
+}
+
+/// Returns whether a unit is that of a task.
+pub(crate) fn is_task(unit: &str) -> bool {
+    unit.starts_with(TASK_PREFIX)
+}
+
+/// Returns whether a unit is that of a job of `group`. The name of a job has no dot.
+pub(crate) fn is_job_of(unit: &str, group: &GroupName) -> bool {
+    let both = unit.strip_prefix(JOB_PREFIX).and_then(|rest| rest.strip_suffix(".service"));
+    both.and_then(|both| both.rsplit_once('.')).is_some_and(|(of, _)| of == group.as_str())
 }
 
 /// Returns the text of the unit file. `settings` are lines of its section `[Service]`.
-pub fn text(title: &str, settings: &str, command: &str, within: Duration) -> String {
+pub(crate) fn text(
+    (occasion, title): (&Occasion, &str),
+    settings: &str,
+    command: &str,
+    within: Duration,
+) -> String {
+    // The leader relies on this time when the server of a run is silent.
+    let stop = match occasion {
+        Occasion::Task(..) => String::new(),
+        Occasion::Job(_) => format!("TimeoutStopSec={}\n", JOB_STOP_WITHIN.as_secs()),
+    };
     format!(
         "# Written by baton for one run.\n\
          [Unit]\n\
@@ -65,19 +92,24 @@ pub fn text(title: &str, settings: &str, command: &str, within: Duration) -> Str
          Type=oneshot\n\
          RemainAfterExit=yes\n\
          ExecStart={command}\n\
-         TimeoutStartSec={}ms\n",
+         TimeoutStartSec={}ms\n\
+         {stop}",
         title.replace('%', "%%"),
         within.as_millis(),
     )
 }
 
-/// Writes the unit file of a task.
+/// Writes the unit file, and returns whether it has changed.
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn put(name: &str, text: &str) -> io::Result<()> {
+pub fn put(name: &str, text: &str) -> io::Result<bool> {
+    let path = Path::new(UNITS).join(name);
+    if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
+        return Ok(false);
+    }
     std::fs::create_dir_all(UNITS)?;
-    write_atomically(&Path::new(UNITS).join(name), text.as_bytes()).map_err(io::Error::other)
+    write_atomically(&path, text.as_bytes()).map_err(io::Error::other).map(|()| true)
 }
 
 impl Systemd {
@@ -111,15 +143,18 @@ impl Systemd {
         })
     }
 
-    /// Stops the units of earlier tasks, and deletes their files. systemd would list a failed one for ever.
+    /// Stops the units of tasks or jobs that `is_meant` chooses by name, and deletes their files. systemd would list a failed one for ever.
     ///
     /// # Errors
     /// systemd does not answer, or a file cannot be deleted.
-    pub async fn clear_tasks(&mut self) -> Result<(), SystemdError> {
+    pub async fn clear_runs(
+        &mut self,
+        is_meant: impl Fn(&str) -> bool,
+    ) -> Result<(), SystemdError> {
         let Ok(entries) = std::fs::read_dir(UNITS) else { return Ok(()) };
         for entry in entries.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            if !name.starts_with(PREFIX) {
+            if !is_meant(&name) {
                 continue;
             }
             self.clear(&name).await?;
@@ -131,7 +166,7 @@ impl Systemd {
     }
 
     /// Stops a unit, waits until none of its processes is left, and forgets how it has ended.
-    async fn clear(&mut self, unit: &str) -> Result<(), SystemdError> {
+    pub(crate) async fn clear(&mut self, unit: &str) -> Result<(), SystemdError> {
         match self.ask(MANAGER_PATH, MANAGER, "StopUnit", &(unit, "replace")).await {
             Ok::<OwnedObjectPath, _>(_) => {}
             // systemd has unloaded the unit.

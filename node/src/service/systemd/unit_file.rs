@@ -173,7 +173,12 @@ pub fn put(unit: &UnitConfig, text: &str) -> io::Result<bool> {
 /// # Errors
 /// A file cannot be removed.
 pub fn remove(unit: &UnitConfig) -> io::Result<()> {
-    let files = [Path::new(UNITS).join(WANTED_BY).join(&unit.name), path(unit)];
+    remove_named(&unit.name)
+}
+
+/// Like [`remove`], for a unit of which only the name is known.
+pub(crate) fn remove_named(name: &str) -> io::Result<()> {
+    let files = [Path::new(UNITS).join(WANTED_BY).join(name), Path::new(UNITS).join(name)];
     files.iter().filter(|file| file.symlink_metadata().is_ok()).try_for_each(std::fs::remove_file)
 }
 

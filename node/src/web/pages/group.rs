@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use super::parts::{commit, group_link};
 use super::rollout::rollout;
-use super::{Section, tables};
+use super::{Section, tables, traffic};
 use crate::api::view::{GroupView, Overview, ServerView, ServiceState, ServiceView};
 
 /// Number of servers up to which each has a tile with its name. In a larger group, each is a small square.
@@ -34,6 +34,7 @@ pub(super) fn page(overview: &Overview, group: &GroupView, problems: Section) ->
             "group",
             html! { section.card { h2.unseen { "Now" } (body(overview, group)) } },
         ),
+        Section::new("traffic", traffic::past(group)),
         Section::new("history", html! { h2 { "History" } (tables::history(overview, only)) }),
         Section::new("servers", html! { h2 { "Servers" } (tables::servers(overview, only)) }),
     ]
@@ -85,6 +86,7 @@ fn body(overview: &Overview, group: &GroupView) -> Markup {
     let is_large = group.members > NAMED_MAX;
     html! {
         @if let Some(view) = &group.last_rollout { (rollout(view)) }
+        (traffic::present(group))
         .zones {
             @for (zone, members) in &zones {
                 div {

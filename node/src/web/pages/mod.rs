@@ -1,10 +1,14 @@
 //! Pages, each a list of sections in the same frame.
 
+mod chart;
 mod group;
 mod notices;
 mod parts;
 mod rollout;
 mod tables;
+#[cfg(test)]
+mod tests;
+mod traffic;
 
 use maud::{DOCTYPE, Markup, html};
 

@@ -13,11 +13,23 @@ fn has(status: &Status, level: Level) -> bool {
     status.notices_of(level).next().is_some()
 }
 
+/// Returns the class that fits the verdict. Only a problem is red, and only a mesh that baton sees in full is green.
+fn tone(status: &Status) -> &'static str {
+    let rollouts = || status.groups.iter().flat_map(|it| &it.last_rollout);
+    let tones = [
+        (has(status, Level::Problem), "down"),
+        (rollouts().any(|it| it.goes_back), "back"),
+        (rollouts().any(|it| it.awaits_approval), "due"),
+        (status.unseen().is_some(), "partly"),
+    ];
+    tones.into_iter().find_map(|(applies, tone)| applies.then_some(tone)).unwrap_or("good")
+}
+
 /// Returns the head of the overview.
 pub(super) fn verdict(status: &Status) -> Markup {
     let has_problem = has(status, Level::Problem);
     html! {
-        section.verdict.(if has_problem { "down" } else { "good" }) {
+        section.verdict.(tone(status)) {
             h1 { (status.verdict()) }
             @if has_problem { (list(status.notices_of(Level::Problem))) }
             p.quiet {

@@ -37,6 +37,11 @@ fn first_command(text: &str) -> Option<(&str, &str, &str)> {
     Some((before, command, after))
 }
 
+/// Returns the badge of a rollout that is paused only for an approval.
+pub(super) fn approval_badge() -> Markup {
+    html! { span.badge.due { "approval due" } }
+}
+
 pub(super) fn badge(state: RolloutState) -> Markup {
     let (tone, words) = match state {
         RolloutState::Forward => ("new", "under way"),

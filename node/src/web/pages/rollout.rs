@@ -1,9 +1,11 @@
 //! Rollout under way, with the orders that fit, and releases that spread.
 
+use baton_protocol::fleet::command::Order;
+use baton_protocol::fleet::findings::GuardResult;
 use maud::{Markup, html};
 
-use super::parts::{badge, time, with_commands};
-use crate::api::view::{GateState, RolloutView, Spread, Status, span};
+use super::parts::{approval_badge, badge, time, with_commands};
+use crate::api::view::{Action, GateState, RolloutState, RolloutView, Spread, Status, named, span};
 
 /// Returns the releases that servers are fetching.
 pub(super) fn spreading(status: &Status) -> Markup {
@@ -24,9 +26,9 @@ fn copies(spread: Spread) -> Markup {
 /// Returns the last rollout of a group: in full while it is under way, and in one line afterwards.
 pub(super) fn rollout(view: &RolloutView) -> Markup {
     html! {
-        .rollout {
+        .rollout.back[view.goes_back].due[view.awaits_approval] {
             .line {
-                h3 { (view.title()) " " (badge(view.phase)) }
+                h3 { (view.title()) " " (state(view)) }
                 p.quiet {
                     @if !view.person.is_empty() { "by " (view.person) ", " }
                     (time(view.ended_at.unwrap_or(view.created_at)))
@@ -40,20 +42,67 @@ pub(super) fn rollout(view: &RolloutView) -> Markup {
                 (facts(view))
                 (checks(view))
             }
+            (error_guard(view))
+            @if !view.left_behind.is_empty() {
+                p { "No answer from " (named(&view.left_behind)) ": each follows when it is back." }
+            }
         }
     }
 }
 
+fn state(view: &RolloutView) -> Markup {
+    match view.phase {
+        RolloutState::Paused if view.awaits_approval => approval_badge(),
+        RolloutState::Forward if view.goes_back => {
+            html! { span.badge.busy { "rollback under way" } }
+        }
+        phase => badge(phase),
+    }
+}
+
+/// Returns the orders. One that approves comes first, and stands out.
 fn buttons(view: &RolloutView) -> Markup {
+    let approves = |action: &Action| view.awaits_approval && action.order == Order::Promote;
+    let mut actions: Vec<&Action> = view.actions.iter().collect();
+    actions.sort_by_key(|action| !approves(action));
     html! {
         p.buttons.operator {
-            @for action in &view.actions {
+            @for action in actions {
                 @let order = serde_json::json!(action.order).as_str().unwrap_or_default().to_owned();
-                button id={ (order) "-" (view.group) } type="button" data-order=(order)
+                @let (label, question) = words(view, action);
+                button id={ (order) "-" (view.group) } class=[approves(action).then_some("primary")]
+                    type="button" data-order=(order)
                     data-group=(view.group) data-state=(action.state) data-effect=(action.effect)
-                    data-question={ (action.label()) " the " (view.title()) " on " (view.group) "?" }
-                    { (action.label()) }
+                    data-question=(question)
+                    { (label) }
             }
+        }
+    }
+}
+
+/// Returns the label of a button, and the question that it asks. A promotion is named by what it does at this moment.
+fn words(view: &RolloutView, action: &Action) -> (&'static str, String) {
+    let (label, joint) = match action.order {
+        Order::Promote if view.awaits_approval => ("Approve", "the"),
+        Order::Promote if view.arrived == view.total => ("End the watch", "of the"),
+        _ => (action.label(), "the"),
+    };
+    (label, format!("{label} {joint} {} on {}?", view.title(), view.group))
+}
+
+fn error_guard(view: &RolloutView) -> Markup {
+    let Some(guard) = &view.error_guard else { return Markup::default() };
+    let judgment = match guard.result {
+        Some(GuardResult::Passed) if !view.over => Some(("good", "passed so far")),
+        Some(GuardResult::Passed) => Some(("good", "passed")),
+        Some(GuardResult::Failed) => Some(("down", "failed")),
+        Some(GuardResult::Uncounted | GuardResult::TooFewRequests) | None => None,
+    };
+    html! {
+        p {
+            "Error guard: "
+            @if let Some((tone, label)) = judgment { span.badge.(tone) { (label) } " " }
+            (guard.text)
         }
     }
 }

@@ -1,10 +1,11 @@
 //! Tables of servers, past rollouts and the audit log.
 
+use baton_protocol::fleet::rollout::is_approval;
 use maud::{Markup, html};
 
 use super::group::tone;
-use super::parts::{badge, commit, group_link, table, time, with_commands};
-use crate::api::view::{Overview, PastRollout, ServerView, ServiceView, span};
+use super::parts::{approval_badge, badge, commit, group_link, table, time, with_commands};
+use crate::api::view::{Overview, PastRollout, RolloutState, ServerView, ServiceView, span};
 
 /// Lists the services of all servers, or those of one group.
 pub(super) fn servers(overview: &Overview, only: Option<&str>) -> Markup {
@@ -57,10 +58,7 @@ pub(super) fn history(overview: &Overview, only: Option<&str>) -> Markup {
                 }
                 td { (it.ordered_by()) }
                 td { @if let Some(end) = it.ended_at { (span(end.saturating_sub(it.created_at))) } }
-                td.wide {
-                    @if let Some(phase) = it.phase { (badge(phase)) " " }
-                    (with_commands(it.reason.as_deref().and_then(|it| it.lines().next()).unwrap_or_default()))
-                }
+                td.wide { (result(it)) }
             }
         }
     };
@@ -70,6 +68,18 @@ pub(super) fn history(overview: &Overview, only: Option<&str>) -> Markup {
     }
     let head = ["Started", "Group", "Version", "Commit", "Ordered by", "Took", "Result"];
     table("Table of rollouts", &head, &html! { @for it in rollouts { (row(it)) } })
+}
+
+fn result(rollout: &PastRollout) -> Markup {
+    let reason = rollout.reason.as_deref().unwrap_or_default();
+    // The sentence that asks for an approval stands beside the buttons, and only there.
+    if rollout.phase == Some(RolloutState::Paused) && is_approval(reason) {
+        return approval_badge();
+    }
+    html! {
+        @if let Some(phase) = rollout.phase { (badge(phase)) " " }
+        (with_commands(reason.lines().next().unwrap_or_default()))
+    }
 }
 
 pub(super) fn audit(overview: &Overview) -> Markup {

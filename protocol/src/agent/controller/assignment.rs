@@ -20,6 +20,10 @@ pub struct Assignment {
     pub last_rollout: Option<RolloutId>,
     /// How long a service must be ready to count as available.
     pub min_healthy: Duration,
+    /// Whether the group is on its way back, with a shorter `min_healthy`.
+    pub goes_back: bool,
+    /// Whether the leader may say that a failure is shared, so that it is worth waiting for its word.
+    pub shares_failures: bool,
     /// Rollout in progress, and how often it was resumed.
     pub attempt: Option<(RolloutId, u32)>,
     /// The node's open permit for this group.

@@ -21,6 +21,9 @@ impl ServiceController {
             spare,
             assets: self.assets_report(),
             worker_failure: self.active.workers.failure(),
+            failing: self.failing(),
+            crashes: self.crashes.clone(),
+            foreign_port: self.active.foreign_port.clone(),
         }
     }
 
@@ -65,8 +68,12 @@ impl ServiceController {
         if self.journal.installed.is_none() {
             return Condition::Absent;
         }
-        let proven_at =
-            self.installed_ready_since().map(|it| it.after(self.assignment.min_healthy));
+        let proven_at = self.installed_ready_since().map(|ready| {
+            match self.active.proven_since == Some(ready) {
+                true => ready,
+                false => ready.after(self.assignment.min_healthy),
+            }
+        });
         match self.active.condition(now, proven_at) {
             Condition::Available => self
                 .hook_condition()

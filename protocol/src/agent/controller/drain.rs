@@ -194,7 +194,8 @@ impl ServiceController {
     fn keeps_connections(&self, at: Context<'_>) -> bool {
         let asks =
             self.active.spec(at.library).is_some_and(|it| it.drain.on_timeout == OnTimeout::Fail);
-        asks && self.moving_under().is_some_and(|held| !held.goes_back)
+        asks && !mutant::active(Mutant::ConnectionsNotKept)
+            && self.moving_under().is_some_and(|held| !held.goes_back)
             && !self.drain_timeout(&self.active, at).is_zero()
             && !self.active.process.is_failing()
     }

@@ -11,6 +11,7 @@ use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 
 use super::ServiceController;
+use super::ailment::Ailment;
 use super::instance::Instance;
 use super::output::{Balance, ControllerOutput, ServiceAction, TrafficHook};
 
@@ -83,6 +84,7 @@ impl Instance {
 
     fn wanted_hook(&self) -> Option<TrafficHook> {
         match self.balance.as_ref()? {
+            (Balance::Up, _) if self.ailment == Ailment::Shared => Some(TrafficHook::AfterReady),
             // A daemon that has just started says `Up` before its first probe.
             (Balance::Up, _) => self.ready_since().map(|_| TrafficHook::AfterReady),
             (Balance::Drain | Balance::Out | Balance::Idle | Balance::Down { .. }, _) => {

@@ -11,6 +11,7 @@ use crate::slot::Slot;
 use crate::text;
 use crate::time::Instant;
 
+use super::ailment::Ailment;
 use super::hooks::HookRun;
 use super::output::{Balance, ControllerOutput, ServiceAction};
 use super::workers::WorkerHealth;
@@ -21,9 +22,14 @@ pub(super) struct Instance {
     pub(super) slot: Slot,
     pub(super) process: Process,
     pub(super) restart: RestartPolicy,
+    pub(super) ailment: Ailment,
+    /// Start of a series of successful probes that a rollback has accepted as proof.
+    pub(super) proven_since: Option<Instant>,
     /// Names of the settings that the node has changed since the process was started.
     pub(super) outdated: Option<String>,
     pub(super) shortage: Option<MemoryShortage>,
+    /// Warning that another program has the port of the process.
+    pub(super) foreign_port: Option<String>,
     /// Last instruction to the balancer, and the last round in which a leader had asked before it.
     pub(super) balance: Option<(Balance, Round)>,
     /// Time of that instruction, or the end of its hook.
@@ -40,8 +46,11 @@ impl Instance {
             slot,
             process,
             restart: RestartPolicy::default(),
+            ailment: Ailment::default(),
+            proven_since: None,
             outdated: None,
             shortage: None,
+            foreign_port: None,
             balance: None,
             told_at: Instant::ZERO,
             weight: Weight::FULL,
@@ -54,6 +63,7 @@ impl Instance {
     pub(super) fn observe(&mut self, now: Instant, event: &ServiceEvent, is_to_run: bool) {
         let was_running = self.process.release().is_some();
         self.process.observe(now, event);
+        self.ailment.observe(now, event);
         match event {
             // The log shortens the text in the same way. Otherwise it would be proposed again and again.
             ServiceEvent::Outdated(changed) => {
@@ -61,7 +71,10 @@ impl Instance {
                     changed.as_ref().map(|names| text::shorten(names, REASON_BYTES_MAX));
             }
             ServiceEvent::Started { .. } => {
-                (self.outdated, self.shortage, self.workers) = Default::default()
+                (self.outdated, self.shortage, self.foreign_port, self.workers) = Default::default()
+            }
+            ServiceEvent::ForeignPort(warning) => {
+                self.foreign_port = Some(text::shorten(warning, REASON_BYTES_MAX))
             }
             ServiceEvent::Memory(shortage) => self.shortage = *shortage,
             ServiceEvent::HookEnded(result) => self.hook_ended(now, result),

@@ -7,13 +7,14 @@
 //! * [`assignment`]: the part of the log for the service; [`output`]: outputs of the controller; `condition`: its
 //!   report
 //! * [`withdrawal`]: out of use during maintenance; `traffic`: instructions to the balancers, and their effect;
-//!   `weight`: share of the users; `hooks`: commands that change the traffic
+//!   `weight`: share of the users; `hooks`: commands that change the traffic; `ailment`: failed probes and crashes
 //! * `supervision`: without a permit; `permit`: from the grant to the first disruptive step; `replacement`: from the
 //!   old release to the new one; `drain`: until no balancer sends to the old one; `readiness`: until the new one is proven
 //!   ready
 //! * `instance`: the service in one slot; `side_by_side`: the new instance starts first, and takes over; `spare`: the instance
 //!   before and after its time in service; `assets`: static files of two releases; `workers`: processes without requests
 
+pub(crate) mod ailment;
 mod assets;
 pub mod assignment;
 mod condition;
@@ -21,7 +22,7 @@ mod drain;
 mod hooks;
 mod instance;
 pub mod output;
-pub(super) mod permit;
+pub(crate) mod permit;
 mod readiness;
 mod replacement;
 mod side_by_side;
@@ -39,6 +40,7 @@ use std::collections::VecDeque;
 use crate::agent::balancer::TrafficUpdate;
 use crate::agent::journal::Journal;
 use crate::agent::releases::ReleaseManager;
+use crate::agent::report::CrashReport;
 use crate::agent::service::{Process, ServiceEvent};
 use crate::artifact::service::ServiceSpec;
 use crate::failpoint::{self, Failpoint};
@@ -102,6 +104,7 @@ pub struct ServiceController {
     overdue: Option<Instant>,
     /// Connections that were still open when the last drain under the present permit ended.
     left_open: u32,
+    crashes: Option<CrashReport>,
     /// Number of journals that are not on disk yet.
     writes: u32,
     /// Nonce of the last request to begin.
@@ -143,6 +146,7 @@ impl ServiceController {
             withdrawal: None,
             overdue: None,
             left_open: 0,
+            crashes: None,
             writes: 0,
             nonce,
             outputs: VecDeque::new(),
@@ -175,6 +179,12 @@ impl ServiceController {
         if assignment.attempt > self.assignment.attempt {
             self.spare.restart.reset();
         }
+        // A rollback asks for a shorter proof. Its end must not make the last servers unavailable again.
+        if self.assignment.min_healthy < assignment.min_healthy && self.assignment.goes_back {
+            self.active.proven_since = self
+                .installed_ready_since()
+                .filter(|it| at.now.since(*it) >= self.assignment.min_healthy);
+        }
         self.assignment = assignment;
         self.advance(at);
     }
@@ -200,7 +210,10 @@ impl ServiceController {
                     withdrawal.count(*count);
                 }
             }
-            (state, _) => self.active.observe(at.now, event, state.is_to_run()),
+            _ => {
+                self.count_crash(event);
+                self.active.observe(at.now, event, self.state.is_to_run());
+            }
         }
         self.advance(at);
     }

@@ -27,7 +27,7 @@ use super::{Context, ServiceController};
 pub(in crate::agent) const REJECTIONS: Backoff = Backoff::new(Duration::from_millis(20), REPEAT);
 
 /// Maximum age of a request to begin when its echo comes. A later echo starts nothing.
-pub(in crate::agent) const ECHO_MAX: Duration = Duration::from_secs(5);
+pub(crate) const ECHO_MAX: Duration = Duration::from_secs(5);
 
 /// How long a holder that has moved nothing asks to begin before it hands its permit back. Otherwise holders could wait
 /// for each other forever, for example when the cap has fallen below the open permits.

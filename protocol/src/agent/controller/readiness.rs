@@ -43,9 +43,8 @@ impl ServiceController {
         if ready.is_some() {
             // Tell the balancers before judging their traffic: their earlier state proves nothing.
             self.tell_balancer(at.now, at.round, Balance::Up);
-        } else if self.active.is_told(&Balance::Up) && spec.is_some_and(|it| it.is_files) {
-            self.follow_readiness(at); // no drain has taken these files out of use
         }
+        self.follow_relapse(at);
         // Only now, so that a worker never keeps a ready service out of use.
         if let Some(failure) = ready.and(self.active.workers.failure()) {
             return self.give_up(at, failure);
@@ -127,6 +126,7 @@ impl ServiceController {
     pub(super) fn failed(&mut self, at: Context<'_>, reason: String, told: bool) {
         let Some(held) = self.moving_under().cloned() else { return };
         self.enter(ServiceState::Failed { reason: reason.clone(), told: told || held.failed });
+        self.follow_relapse(at);
         if held.failed
             && self.active.process.ready_since(held.release).is_some()
             && self.spare_obstacle(at).is_none()

@@ -68,11 +68,23 @@ impl ServiceController {
             return;
         };
         let release = held.release;
-        if self.target != Some(release) {
+        if self.target != Some(release) && !self.awaits_correction(at) {
             self.target = Some(release);
             self.repeat_at = at.now;
             self.move_on(at);
         }
+    }
+
+    /// Whether a later rollout has taken the permit over, and its release has not arrived yet. Any step would end in a failure,
+    /// for which that release would be blamed.
+    pub(super) fn awaits_correction(&self, at: Context<'_>) -> bool {
+        let is_moving =
+            self.state.is_under_permit() || matches!(self.state, ServiceState::Stopping);
+        self.moving_under().filter(|_| is_moving).is_some_and(|held| {
+            self.target != Some(held.release)
+                && !held.goes_back
+                && !at.library.is_staged(held.release)
+        })
     }
 
     /// Returns the open permit under which the journal records a move.

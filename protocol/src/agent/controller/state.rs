@@ -158,6 +158,7 @@ impl ServiceController {
         self.retarget(at);
         self.follow_withdrawal(at);
         match self.state.clone() {
+            _ if self.awaits_correction(at) => self.follow_relapse(at),
             ServiceState::Steady => self.steady(at),
             ServiceState::Asking { .. } => self.asking(at),
             ServiceState::Recording(AfterRecording::Ask) => self.recording_question(at),

@@ -51,9 +51,10 @@ impl ServiceController {
             Process::Running { ready_since: Some(_), .. } => {
                 self.tell_balancer(at.now, at.round, Balance::Up);
             }
-            Process::Running { unready: Some(reason), .. }
-            | Process::Stopped { reason: Some(reason) }
-            | Process::SwitchedOff { reason } => {
+            Process::Running { unready: Some(reason), .. } => {
+                self.follow_ailment(at, reason.clone())
+            }
+            Process::Stopped { reason: Some(reason) } | Process::SwitchedOff { reason } => {
                 let reason = reason.clone();
                 self.tell_balancer(at.now, at.round, Balance::Down { reason });
             }

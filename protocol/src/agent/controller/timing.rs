@@ -62,10 +62,11 @@ impl ServiceController {
             }
         };
         let hooks = [self.active.hook_due(), self.spare.hook_due()];
-        let moments = moments
-            .into_iter()
-            .chain(hooks)
-            .chain([self.withdrawal_due(at.now), self.spare_due(at.now)]);
+        let moments = moments.into_iter().chain(hooks).chain([
+            self.withdrawal_due(at.now),
+            self.spare_due(at.now),
+            self.active.ailment.due(),
+        ]);
         moments.flatten().filter(|moment| *moment > at.now).min()
     }
 

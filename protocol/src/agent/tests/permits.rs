@@ -533,3 +533,21 @@ fn a_permit_to_restart_stops_a_service_that_runs_the_release_already_once() {
     let starts = holder.actions.iter().filter(|it| **it == ServiceAction::Start { release });
     assert_eq!((starts.count(), holder.proved()), (1, true));
 }
+
+#[test]
+fn a_holder_waits_for_a_correction_that_has_not_arrived_yet() {
+    use crate::agent::releases::{Contents, StoreEvent};
+
+    let (mut holder, header) = (Holder::new(None), signed(3));
+    holder.starts();
+    holder.assignment.held.as_mut().unwrap().release = header.id();
+    let (actions, journals) = (holder.actions.len(), holder.journals.len());
+    holder.told();
+    holder.passes(90);
+    assert!(!holder.failed());
+    assert_eq!((holder.actions.len(), holder.journals.len()), (actions, journals));
+
+    let contents = Contents { chunks: [].into(), service: None };
+    holder.take(Input::Store(StoreEvent::Present { header, contents, origin: false }));
+    assert!(holder.actions[actions..].contains(&ServiceAction::Stop), "{:?}", holder.actions);
+}

@@ -53,6 +53,7 @@ fn sample() -> Manifest {
         workers: [].into(),
         container: None,
         is_files: false,
+        jobs: Vec::new(),
     };
     let entries = vec![
         dir("bin"),
@@ -77,6 +78,7 @@ fn header_of(manifest: &Manifest) -> Header {
         size_bytes: manifest.size_bytes(),
         files: manifest.files(),
         ready_path: None,
+        jobs: Vec::new(),
         has_assets: false,
         tasks: Vec::new(),
         origin: None,

@@ -6,6 +6,7 @@ use super::{DisruptionBudget, RolloutEvaluation};
 use crate::agent::report::Condition;
 use crate::fleet::permit::Permit;
 use crate::id::{NodeId, ReleaseId};
+use crate::level::Level;
 use crate::text;
 
 /// Number of members that a reason names. Further ones are only counted.
@@ -19,7 +20,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// makes progress.
     pub(super) fn blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Option<String> {
         // The cap holds up no installation.
-        if let Err(error) = self.group.limit()
+        if let Err(error) = self.fleet.allowance(self.group, true)
             && !behind.is_empty()
         {
             return Some(error.to_string());
@@ -39,6 +40,7 @@ impl<'a> RolloutEvaluation<'a> {
             .or_else(|| self.evidence.blindness(self.now, self.fleet, self.name, self.group))
             .or_else(|| self.balancer_obstacle())
             .or_else(|| self.fleet.blue_green_obstacle(self.name, self.group))
+            .or_else(|| self.last_serving(behind))
             .or_else(|| self.out_of_service())
             .or_else(|| self.wrong_share(behind))
             .or_else(|| self.missing_assets())
@@ -62,7 +64,7 @@ impl<'a> RolloutEvaluation<'a> {
             Some(_) => {
                 let is_working = self
                     .fleet
-                    .permit_of(node)
+                    .permit_in(self.name, node)
                     .is_some_and(|it| it.has_begun() && it.failure().is_none());
                 is_working && self.service(node).is_some_and(|service| service.spare.is_some())
             }
@@ -80,7 +82,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// deployment, no member counts yet.
     fn places(self) -> impl Iterator<Item = &'a Permit> {
         let disrupted = self.fleet.disrupted(self.name, self.group);
-        self.fleet.permits().values().filter(move |permit| {
+        self.fleet.permits_in(self.name).filter(move |permit| {
             let runs_task = permit.task().is_some_and(|task| task.group == *self.name);
             disrupted.contains(&permit.node) || runs_task
         })
@@ -90,18 +92,20 @@ impl<'a> RolloutEvaluation<'a> {
         let removed = |node: NodeId| self.fleet.removed().contains_key(&node);
         let lost = |it: &&Permit| removed(it.node) || self.is_silent(it.node);
         let permit = self.places().find(lost)?;
-        let how = if removed(permit.node) { "was removed" } else { "is silent" };
+        let how =
+            if removed(permit.node) { "was removed:" } else { "is silent: bring it back, or" };
         // Without requests from the balancer, a task goes on.
         let fenced = match permit.task() {
             Some(task) => format!("powered off, so that its task {} has ended", task.name),
             None => "powered off or out of the balancer".to_owned(),
         };
         Some(format!(
-            "{} holds permit {} and {how}: bring it back, or if it is {fenced}: baton rollout override {} \
-             --fenced --reason WHY",
+            "{} holds permit {} and {how} if it is {fenced}: baton rollout override {} \
+             --fenced --reason WHY{}",
             self.called(permit.node),
             permit.id,
-            permit.id
+            permit.id,
+            self.wider_cap().unwrap_or_default()
         ))
     }
 
@@ -126,19 +130,30 @@ impl<'a> RolloutEvaluation<'a> {
         );
         let out = cut(named)?;
         let name = self.name;
+        if self.group.stable.is_none()
+            && self.group.counted().next().is_none()
+            && self.fleet.level() >= Level::FOURTH
+        {
+            return Some(format!(
+                "{out}; mend it, or deploy a correction. For the cause, there: baton logs -g {name}"
+            ));
+        }
+        let first = ill.first().copied().or_else(|| self.places().next().map(|it| it.node))?;
+        let wider = self.places().next().and_then(|_| self.wider_cap()).unwrap_or_default();
         Some(format!(
-            "{out}; mend it, or take it out of the count: baton nodes quarantine NODE -g {name}"
+            "{out}; mend it, or take it out of the count: baton server quarantine {} -g {name}{wider}",
+            self.called(first)
         ))
     }
 
-    /// Names members for which another of their groups has no room.
+    /// Names members for which another of their groups has no room, which matters only below the fourth level.
     fn elsewhere(self, behind: &BTreeSet<NodeId>) -> Option<String> {
         let budget = DisruptionBudget::around(self.now, self.fleet, self.evidence, self.name);
         let full = |node: NodeId| {
             let names: Vec<_> = budget.full(node).map(ToString::to_string).collect();
             let of = names.join(", ");
             (!names.is_empty())
-                .then(|| format!("{} is in {of} too, whose cap is used up", self.called(node)))
+                .then(|| format!("{} is in {of} too, whose cap is used up (from level 4 on, groups are independent: baton level)", self.called(node)))
         };
         cut(behind.iter().filter_map(|node| full(*node)).collect())
     }

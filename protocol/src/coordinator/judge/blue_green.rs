@@ -156,8 +156,10 @@ impl<'a> RolloutEvaluation<'a> {
         };
         let mut switched = self.rollout.has_switched().then(|| self.prepared())?;
         // A server in maintenance follows the switch when it returns.
-        let node =
-            switched.find(|node| !has_arrived(*node) && !self.fleet.is_in_maintenance(*node))?;
+        let gone = self.gone();
+        let node = switched.find(|node| {
+            !has_arrived(*node) && !gone.contains(node) && !self.fleet.is_in_maintenance(*node)
+        })?;
         let why = match self.service(node).and_then(|it| it.spare_on(target)) {
             Some(next) => {
                 format!("its next instance is {}", text::shorten(&next.in_words(), WORDS_BYTES_MAX))

@@ -1,10 +1,10 @@
-//! Disruption budget: whether one more member may go, by the caps of all its groups.
+//! Disruption budget: whether one more member may go, by the caps of the groups in which its permit counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::coordinator::evidence::Evidence;
 use crate::fleet::Fleet;
-use crate::fleet::cap::has_room;
+use crate::fleet::cap::Allowance;
 use crate::fleet::group::Group;
 use crate::fleet::permit::PermitKind;
 use crate::id::{GroupName, NodeId};
@@ -19,7 +19,7 @@ pub(super) struct DisruptionBudget<'a> {
 #[derive(Debug)]
 struct Out<'a> {
     group: &'a Group,
-    limit: u32,
+    allowance: Allowance<'a>,
     /// U without the holders of a permit for this group, as it is stored in the log.
     unavailable: BTreeSet<NodeId>,
     /// D: members with an open permit.
@@ -29,8 +29,8 @@ struct Out<'a> {
 }
 
 impl<'a> DisruptionBudget<'a> {
-    /// Counts the members out of service in `name` and in every group that shares a member with it. A permit takes its
-    /// holder out of all of them.
+    /// Counts the members out of service in `name`. Below the fourth level, a permit also counts in every group that shares a
+    /// member with it.
     pub(super) fn around(
         now: Instant,
         fleet: &'a Fleet,
@@ -41,20 +41,16 @@ impl<'a> DisruptionBudget<'a> {
         let shares = |group: &Group| {
             own.is_some_and(|own| group.counted().any(|node| own.members.contains_key(&node)))
         };
-        let touched = fleet.groups().iter().filter(|(it, group)| *it == name || shares(group));
+        let touched = fleet.groups().iter().filter(|(it, group)| {
+            *it == name || (fleet.counts_in(Some(name), it) && shares(group))
+        });
         let out = touched.map(|(name, group)| (name, Out::of(now, fleet, evidence, name, group)));
         Self { groups: out.collect() }
     }
 
     /// Whether the caps of all groups that count `node` allow a permit of `kind` for it.
     pub(super) fn admits(&self, node: NodeId, kind: PermitKind) -> bool {
-        self.holding(node).all(|(_, out)| {
-            let out_of_service = match kind {
-                PermitKind::Repair => &out.disrupted,
-                PermitKind::Restart => &out.all,
-            };
-            has_room(out.limit, out_of_service, node)
-        })
+        self.holding(node).all(|(_, out)| out.admits(node, kind))
     }
 
     /// Records that `node` gets a permit.
@@ -75,7 +71,8 @@ impl<'a> DisruptionBudget<'a> {
 
     /// Returns the groups in which there is no room for `node`.
     pub(super) fn full(&self, node: NodeId) -> impl Iterator<Item = &'a GroupName> {
-        let full = self.holding(node).filter(move |(_, out)| !has_room(out.limit, &out.all, node));
+        let full =
+            self.holding(node).filter(move |(_, out)| !out.admits(node, PermitKind::Restart));
         full.map(|(name, _)| name)
     }
 
@@ -93,16 +90,22 @@ impl<'a> Out<'a> {
         name: &GroupName,
         group: &'a Group,
     ) -> Self {
-        let limit = group.limit().unwrap_or(0);
+        let allowance = fleet.allowance(group, true).unwrap_or(Allowance::Cap(0));
         let unavailable = evidence.unavailable(now, fleet, name, group);
         let disrupted = fleet.disrupted(name, group);
         let all = unavailable.union(&disrupted).copied().collect();
         // A permit for another group may close with a proof that says nothing about this one. One for maintenance closes
         // with a proof for all groups.
         let proves = |node: &NodeId| {
-            fleet.permit_of(*node).is_some_and(|it| it.is_for(name) || it.maintenance().is_some())
+            fleet
+                .permit_in(name, *node)
+                .is_some_and(|it| it.is_for(name) || it.maintenance().is_some())
         };
         let unavailable = unavailable.into_iter().filter(|node| !proves(node)).collect();
-        Self { group, limit, unavailable, disrupted, all }
+        Self { group, allowance, unavailable, disrupted, all }
+    }
+
+    fn admits(&self, node: NodeId, kind: PermitKind) -> bool {
+        self.allowance.admits(kind, (&self.disrupted, &self.all), node)
     }
 }

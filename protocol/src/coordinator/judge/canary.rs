@@ -41,7 +41,8 @@ impl RolloutEvaluation<'_> {
             return None;
         }
         // A server in maintenance says nothing about the release.
-        let is_canary = |node: &NodeId| !behind.contains(node) && fleet.permit_of(*node).is_none();
+        let is_canary =
+            |node: &NodeId| !behind.contains(node) && fleet.permit_in(name, *node).is_none();
         let mut canaries = group.counted().filter(is_canary);
         canaries.find_map(|node| evidence.other_weight(now, fleet, name, node, stage.weight))
     }

@@ -5,6 +5,7 @@ use core::time::Duration;
 use super::{RolloutEvaluation, RolloutProgress, WORDS_BYTES_MAX};
 use crate::agent::gates::{GateReading, GateResult};
 use crate::fleet::command::Verdict;
+use crate::fleet::rollout::AWAITS_APPROVAL;
 use crate::id::{GateName, NodeName, Round};
 use crate::limits::GATE_TIMEOUT_MAX;
 use crate::mutant::{self, Mutant};
@@ -66,7 +67,7 @@ impl<'a> RolloutEvaluation<'a> {
                 true => "green".to_owned(),
                 false => format!("stage {}", self.rollout.stage + 1),
             };
-            let reason = format!("{subject} awaits your approval. {}", self.choices());
+            let reason = format!("{subject}{AWAITS_APPROVAL} {}", self.choices());
             return Some(Verdict::Pause { reason });
         }
         Some(passed)

@@ -5,6 +5,7 @@
 //!   `pace`: how long the rest will take
 //! * `budget`: whether the caps let one more member go; `blocker`: why a rollout does not move
 //! * `tasks`: which server runs the next task of the release; `assets`: whether all servers have its static files
+//! * `error_guard`: whether the release fails its users; `shared_failure`: whether something else does; `way_back`: the rollback
 //! * `failure`: whether the release has failed, so that the rollout turns back or pauses; `gates`: whether it may go on to the
 //!   next stage
 
@@ -13,15 +14,18 @@ mod blocker;
 mod blue_green;
 mod budget;
 mod canary;
+mod error_guard;
 mod failure;
 mod gates;
 mod pace;
 mod progress;
 mod rolling;
+mod shared_failure;
 mod starts;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod way_back;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,20 +35,21 @@ use crate::artifact::task::TaskTime;
 use crate::coordinator::evidence::Evidence;
 use crate::coordinator::maintenance::silent_voters;
 use crate::fleet::Fleet;
-use crate::fleet::cap::has_room;
 use crate::fleet::command::{Decision, Direction, Verdict};
+use crate::fleet::findings::Findings;
 use crate::fleet::group::{Group, Standing};
 use crate::fleet::permit::{Permit, PermitKind};
 use crate::fleet::policy::Strategy;
-use crate::fleet::rollout::{Rollout, RolloutPhase};
+use crate::fleet::rollout::{Rollout, RolloutPhase, is_approval};
 use crate::id::{GroupName, NodeId, ReleaseId};
+use crate::level::Level;
 use crate::limits::REASON_BYTES_MAX;
-use crate::text;
 use crate::time::Instant;
 
 use budget::DisruptionBudget;
 use progress::Mark;
 pub use progress::RolloutProgress;
+pub use shared_failure::SHARED_FAILURE;
 use starts::Start;
 
 /// Maximum bytes of a service's own output in a reason, which also contains other text.
@@ -73,9 +78,55 @@ impl<'a> RolloutEvaluation<'a> {
         progress.start(self.now, self.rollout);
         progress.pace.follow(self.now, &self.permits().map(|permit| permit.id).collect());
         if !self.rollout.may_start() {
+            return self.during_approval(progress);
+        }
+        if self.is_interrupted() {
+            return self.sit_out(progress);
+        }
+        self.compare_requests(progress);
+        let decision =
+            if self.rollout.is_back() { self.back(progress) } else { self.forward(progress) }?;
+        Some(Decision { findings: self.findings(progress, decision.verdict.as_ref()), ..decision })
+    }
+
+    /// Judges a release whose next stage awaits an approval. That can take a night, in which the release has users.
+    fn during_approval(self, progress: &mut RolloutProgress) -> Option<Decision> {
+        let awaits = matches!(
+            &self.rollout.phase,
+            RolloutPhase::Paused { reason, ordered: false, back: None } if is_approval(reason)
+        );
+        let is_shared = self.evidence.outage(self.name).is_some_and(|it| it.is_recent(self.now));
+        if !awaits || is_shared || self.fleet.level() < Level::FOURTH {
             return None;
         }
-        if self.rollout.is_back() { self.back(progress) } else { self.forward(progress) }
+        self.compare_requests(progress);
+        let verdict = self.suffering(progress).or_else(|| self.too_many_errors(progress))?;
+        let decision = self.condemn(progress, verdict)?;
+        Some(Decision { findings: self.findings(progress, decision.verdict.as_ref()), ..decision })
+    }
+
+    /// Returns the decision against a release, unless its failure may be about to turn out as shared.
+    fn condemn(self, progress: &mut RolloutProgress, verdict: Verdict) -> Option<Decision> {
+        (!self.is_failure_spreading() || progress.has_hesitated(self.now))
+            .then(|| self.verdict(verdict))
+    }
+
+    /// Returns the findings that go into the log with a decision.
+    fn findings(self, progress: &RolloutProgress, verdict: Option<&Verdict>) -> Findings {
+        if self.fleet.level() < Level::FOURTH {
+            return Findings::default();
+        }
+        let ends = matches!(verdict, Some(Verdict::Done | Verdict::RolledBack));
+        let behind = self
+            .rollout
+            .target()
+            .filter(|_| ends)
+            .map(|it| self.fleet.behind(self.group, it).collect());
+        Findings {
+            errors: progress.guard.record,
+            has_failed: matches!(verdict, Some(Verdict::Pause { reason }) if !is_approval(reason)),
+            left_behind: behind.unwrap_or_default(),
+        }
     }
 
     /// Returns the rest of the present soak, if the rollout soaks.
@@ -87,12 +138,18 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Estimates the time until the end of the rollout, without that of gates, tasks and people.
     pub fn time_left(self, progress: &RolloutProgress) -> Option<Duration> {
-        if !self.rollout.may_start() || self.is_blocked() {
+        // A server that is down or slow makes any estimate wrong.
+        let is_stalled = self.permits().next().is_none() && self.soak_left(progress).is_none();
+        if !self.rollout.may_start() || self.is_blocked() || is_stalled {
             return None;
         }
-        let behind = self.fleet.behind(self.group, self.rollout.target()?);
+        let behind = self.awaited(self.rollout.target()?).into_iter();
         let behind = behind.filter(|node| !self.group.is_prepared(*node)).count();
-        let servers = progress.pace.time_for(self.now, behind, self.group.limit().ok()?)?;
+        let servers = progress.pace.time_for(
+            self.now,
+            behind,
+            self.fleet.allowance(self.group, true).ok()?.limit(),
+        )?;
         let policy = &self.group.policy;
         let soaks = policy.stages.len().saturating_sub(self.rollout.stage + 1);
         let soaks = if self.rollout.is_back() { 0 } else { u32::try_from(soaks).ok()? };
@@ -105,11 +162,15 @@ impl<'a> RolloutEvaluation<'a> {
         progress
             .starts
             .follow(self.now, self.permits().map(|permit| permit.node), |it| self.start(it));
-        if let Some(verdict) = self.failure(progress) {
-            return Some(self.verdict(verdict));
+        if let Some(verdict) = self.failure(progress).or_else(|| self.too_many_errors(progress)) {
+            return self.condemn(progress, verdict);
+        }
+        if progress.guard.holds() && !self.rollout.promoted {
+            progress.go_on_waiting(self.now);
+            return None;
         }
         let target = self.rollout.release;
-        let behind: BTreeSet<_> = self.fleet.behind(self.group, target).collect();
+        let behind = self.awaited(target);
         let found = self.found(&behind, target);
         if !found.is_empty() && !self.awaits_task(TaskTime::Before) {
             return Some(Decision { found_on_target: found, ..self.decision() });
@@ -151,36 +212,6 @@ impl<'a> RolloutEvaluation<'a> {
         }
     }
 
-    fn back(self, progress: &mut RolloutProgress) -> Option<Decision> {
-        let target = self.rollout.previous?;
-        let failed =
-            self.permits().find_map(|permit| Some((permit.node, permit.failure()?.to_owned())));
-        if let Some((node, failure)) = failed.or_else(|| self.dead_spare(progress, target)) {
-            let failure = text::shorten(&failure, WORDS_BYTES_MAX);
-            let reason = format!(
-                "rollback incomplete: {} is not ready on the release before either: {failure}\nMend it, then continue the rollback with: \
-                 baton rollout resume -g {}",
-                self.called(node),
-                self.name
-            );
-            return Some(self.verdict(Verdict::Pause { reason }));
-        }
-        let behind: BTreeSet<_> = self.fleet.behind(self.group, target).collect();
-        let found = self.found(&behind, target);
-        if !found.is_empty() {
-            return Some(Decision { found_on_target: found, ..self.decision() });
-        }
-        if self.is_overlap_over(target) {
-            return Some(self.verdict(Verdict::CompleteSwitch));
-        }
-        if behind.is_empty() && self.permits().next().is_none() && self.unswitched(target).is_none()
-        {
-            return Some(self.verdict(Verdict::RolledBack));
-        }
-        let decision = self.grants(&behind, target, behind.len());
-        self.with_block(progress, &behind, decision)
-    }
-
     fn newcomers(self) -> impl Iterator<Item = NodeId> + 'a {
         let new = self.group.members.iter().filter(|(_, it)| it.standing == Standing::New);
         new.map(|(node, _)| *node)
@@ -189,7 +220,10 @@ impl<'a> RolloutEvaluation<'a> {
     /// Whether new members are still working on their first proof. One that has never reported is not waited for.
     fn awaits_newcomers(self, progress: &mut RolloutProgress) -> bool {
         let early = progress.is_early(self.now);
-        self.newcomers().any(|node| early || self.evidence.last_report(node).is_some())
+        let gone = self.gone();
+        self.newcomers()
+            .filter(|node| !gone.contains(node))
+            .any(|node| early || self.evidence.last_report(node).is_some())
     }
 
     /// Advances the stage once all that has arrived has served for the soak time without a break, and the gates have passed.
@@ -199,7 +233,7 @@ impl<'a> RolloutEvaluation<'a> {
         }
         // A server in maintenance says nothing about the release.
         let arrived = self.group.counted().filter(|node| !behind.contains(node));
-        let arrived = arrived.filter(|node| self.fleet.permit_of(*node).is_none());
+        let arrived = arrived.filter(|node| self.fleet.permit_in(self.name, *node).is_none());
         let release = self.rollout.release;
         let serves = |node| self.evidence.serves(self.now, self.fleet, self.name, node, release);
         let mut arrived = arrived.peekable();
@@ -223,8 +257,14 @@ impl<'a> RolloutEvaluation<'a> {
         verdict.map(|verdict| self.verdict(verdict))
     }
 
-    /// Runs the last tasks of a rollout whose servers have all arrived, and then completes it.
+    /// Watches a rollout whose servers have all arrived, runs its last tasks, and then completes it. The tasks come after the
+    /// watch, as they may remove what the previous release needs.
     fn finish(self, progress: &mut RolloutProgress) -> Option<Decision> {
+        progress.arrived_at.get_or_insert(self.now);
+        if self.watch_left(progress).is_some() || self.is_relapsing() {
+            progress.go_on_waiting(self.now);
+            return self.is_blocked().then(|| self.verdict(Verdict::Unblock));
+        }
         match self.awaits_task(TaskTime::After) {
             true => self.with_block(progress, &BTreeSet::new(), self.run_task()),
             false => Some(self.verdict(Verdict::Done)),
@@ -256,6 +296,7 @@ impl<'a> RolloutEvaluation<'a> {
         if self.awaited_upgrade().is_some() {
             return decision;
         }
+        let wanted = wanted.min(self.repairs_max(target));
         let mut budget = DisruptionBudget::around(self.now, self.fleet, self.evidence, self.name);
         for (node, kind) in self.candidates(behind, target) {
             if decision.grants.len() >= wanted {
@@ -282,9 +323,9 @@ impl<'a> RolloutEvaluation<'a> {
         self.fleet.upgrading(self.group).filter(|_| !returns && !self.rollout.is_back())
     }
 
-    /// Returns the nodes that hold a permit in any group.
+    /// Returns the nodes that hold a permit that counts in this group.
     fn holders(self) -> BTreeSet<NodeId> {
-        self.fleet.permits().values().map(|permit| permit.node).collect()
+        self.fleet.permits_in(self.name).map(|permit| permit.node).collect()
     }
 
     /// Returns members of `behind` that could go now, the most urgent first. A server that a balancer could not follow is
@@ -302,10 +343,13 @@ impl<'a> RolloutEvaluation<'a> {
                 && !self.evidence.is_double(self.now, *node)
                 && self.evidence.balancer_obstacle(self.now, self.fleet, self.name, *node).is_none()
         });
-        let (mut idle, mut ill, mut well) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut idle, mut kept, mut ill, mut well) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for node in ready {
             if self.evidence.serves_nobody(self.now, self.fleet, self.name, node) {
                 idle.push((node, PermitKind::Repair));
+            } else if self.evidence.is_repairable(self.now, self.fleet, self.name, node) {
+                kept.push((node, PermitKind::Repair));
             } else if self.evidence.is_available(self.now, self.fleet, self.name, node) {
                 well.push((node, PermitKind::Restart));
             } else {
@@ -317,7 +361,7 @@ impl<'a> RolloutEvaluation<'a> {
             let running = |node: &NodeId| self.group.members.get(node).and_then(|it| it.running);
             well.sort_by_key(|(node, _)| running(node) == Some(stage.stable));
         }
-        [idle, ill, well].concat()
+        [idle, kept, ill, well].concat()
     }
 
     /// Blocks a rollout in which nothing moves, and unblocks it when that is over.
@@ -406,6 +450,7 @@ impl<'a> RolloutEvaluation<'a> {
             found_on_target: BTreeSet::new(),
             grants: BTreeMap::new(),
             task: None,
+            findings: Findings::default(),
         }
     }
 }
@@ -414,7 +459,7 @@ impl<'a> RolloutEvaluation<'a> {
 /// Otherwise all that is unavailable by now must be within the cap, and for maintenance also within that of the voters.
 pub fn evidence_allows(now: Instant, fleet: &Fleet, evidence: &Evidence, permit: &Permit) -> bool {
     if let Some(step) = permit.step().filter(|step| step.kind == PermitKind::Repair) {
-        return evidence.serves_nobody(now, fleet, &step.group, permit.node);
+        return evidence.is_repairable(now, fleet, &step.group, permit.node);
     }
     if permit.task().is_some() {
         return true; // the service goes on
@@ -422,19 +467,20 @@ pub fn evidence_allows(now: Instant, fleet: &Fleet, evidence: &Evidence, permit:
     // If the cap has fallen below the open permits, these begin one after the other, the oldest first. Otherwise all of
     // them would wait for each other forever.
     let later = |it: &&Permit| !it.has_begun() && it.id > permit.id;
-    let later: BTreeSet<_> = fleet.permits().values().filter(later).map(|it| it.node).collect();
+    let holders = |permits: &mut dyn Iterator<Item = &Permit>| -> BTreeSet<_> {
+        permits.filter(later).map(|it| it.node).collect()
+    };
     if permit.maintenance().is_some() {
-        let mut away = &fleet.voters_in_maintenance() - &later;
+        let mut away = &fleet.voters_in_maintenance() - &holders(&mut fleet.permits().values());
         away.extend(silent_voters(now, fleet, evidence));
         if !fleet.can_voters_spare(&away, permit.node) {
             return false;
         }
     }
-    let mut groups = fleet.groups().iter().filter(|(_, group)| group.counts(permit.node));
-    groups.all(|(name, group)| {
-        let Ok(limit) = group.limit() else { return false };
-        let mut out = &fleet.disrupted(name, group) - &later;
-        out.extend(evidence.unavailable(now, fleet, name, group));
-        has_room(limit, &out, permit.node)
+    fleet.groups_of_permit(permit.node, permit.group()).all(|(name, group)| {
+        let Ok(allowance) = fleet.allowance(group, permit.step().is_some()) else { return false };
+        let disrupted = &fleet.disrupted(name, group) - &holders(&mut fleet.permits_in(name));
+        let out = &disrupted | &evidence.unavailable(now, fleet, name, group);
+        allowance.admits(PermitKind::Restart, (&disrupted, &out), permit.node)
     })
 }

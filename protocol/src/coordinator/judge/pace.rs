@@ -34,6 +34,10 @@ impl Pace {
     pub(super) fn time_for(&self, now: Instant, servers: usize, limit: u32) -> Option<Duration> {
         let (step, limit) = (self.step?, limit.max(1));
         let rounds = u32::try_from(servers).ok()?.div_ceil(limit);
+        // Nobody knows how much longer a server needs that has taken twice the usual time.
+        if self.open_since.values().any(|since| now.since(*since) > step * 2) {
+            return None;
+        }
         let begun = self.open_since.values().map(|since| now.since(*since).min(step)).min();
         Some(step.saturating_mul(rounds).saturating_sub(begun.unwrap_or_default()))
     }
@@ -52,6 +56,7 @@ mod tests {
         assert_eq!(pace.time_for(at(5), 6, 2), None);
         pace.follow(at(10), &permit(1));
         assert_eq!(pace.time_for(at(14), 5, 2), Some(Duration::from_secs(26)));
-        assert_eq!(pace.time_for(at(99), 5, 2), Some(Duration::from_secs(20)));
+        assert_eq!(pace.time_for(at(25), 5, 2), Some(Duration::from_secs(20)));
+        assert_eq!(pace.time_for(at(99), 5, 2), None);
     }
 }

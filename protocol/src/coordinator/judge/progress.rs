@@ -2,8 +2,10 @@
 
 use core::time::Duration;
 
+use super::error_guard::ErrorGuard;
 use super::pace::Pace;
 use super::starts::StartTimes;
+use crate::agent::controller::ailment::WORD_WITHIN;
 use crate::fleet::rollout::Rollout;
 use crate::fleet::switch::SwitchStep;
 use crate::id::{PermitId, RolloutId, Round};
@@ -38,7 +40,7 @@ pub(super) struct Mark {
 pub struct RolloutProgress {
     /// Rollout, and how often it was resumed.
     attempt: (RolloutId, u32),
-    since: Instant,
+    pub(super) since: Instant,
     soaking: Option<(usize, Instant)>,
     /// Round and time from which the results of gates count, since the end of the soak.
     gates_since: Option<(Round, Instant)>,
@@ -47,6 +49,11 @@ pub struct RolloutProgress {
     told_at: Option<Instant>,
     pub(super) starts: StartTimes,
     pub(super) pace: Pace,
+    pub(super) guard: ErrorGuard,
+    /// Time at which all servers ran the release.
+    pub(super) arrived_at: Option<Instant>,
+    /// Time since which a verdict against the release waits, because the failure may be shared.
+    hesitates_since: Option<Instant>,
     due: Option<Instant>,
 }
 
@@ -75,6 +82,11 @@ impl RolloutProgress {
             self.wake_at(until);
         }
         now < until
+    }
+
+    /// Whether a verdict has waited for long enough to see that a failure is not shared.
+    pub(super) fn has_hesitated(&mut self, now: Instant) -> bool {
+        now.since(*self.hesitates_since.get_or_insert(now)) >= WORD_WITHIN
     }
 
     /// Whether `stage` has soaked for `soak` by now.

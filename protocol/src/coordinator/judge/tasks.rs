@@ -29,15 +29,14 @@ impl RolloutEvaluation<'_> {
     fn can_run_task(self, node: NodeId) -> bool {
         let report = self.evidence.fresh(self.now, self.fleet, node);
         report.is_some_and(|report| report.staged.contains(&self.rollout.release))
-            && self.fleet.permit_of(node).is_none()
+            && self.fleet.obstacle_to_task(self.name, node).is_none()
             && !self.evidence.is_double(self.now, node)
             && self.has_place(node)
     }
 
-    /// Whether the caps of all groups of the server have a place for its permit. The task takes nothing away.
+    /// Whether the cap has a place for the permit of the server. The task takes nothing away.
     fn has_place(self, node: NodeId) -> bool {
-        let mut groups = self.fleet.groups().iter().filter(|(_, group)| group.counts(node));
-        groups.all(|(name, group)| {
+        self.fleet.groups_of_permit(node, Some(self.name)).all(|(name, group)| {
             let limit = group.limit().unwrap_or(0);
             has_room(limit, &self.fleet.disrupted(name, group), node)
         })

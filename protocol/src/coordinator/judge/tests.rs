@@ -2,6 +2,8 @@
 
 mod canary;
 mod gates;
+mod groups;
+mod jobs;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,13 +129,18 @@ impl Lead {
         while let Some(output) = self.coordinator.poll_output() {
             match output {
                 Output::Ask(round) => self.round = round,
-                Output::Propose(command @ (Command::Decide(_) | Command::GrantMaintenance(_))) => {
+                Output::Propose(
+                    command @ (Command::Decide(_) | Command::GrantMaintenance(_) | Command::Job(_)),
+                ) => {
                     self.mesh.say(1, command);
                     let fleet = &self.mesh.fleet;
                     self.coordinator.handle(self.now, fleet, Input::Changed { roster: true });
                     self.coordinator.handle(self.now, fleet, Input::Decided);
                 }
-                Output::Propose(_) | Output::Voters(_) | Output::Tell(..) => {}
+                Output::Propose(_)
+                | Output::Voters(_)
+                | Output::SharedFailure(..)
+                | Output::Tell(..) => {}
             }
         }
     }

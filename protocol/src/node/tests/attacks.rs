@@ -95,6 +95,7 @@ pub(super) fn release(root: u8) -> SignedHeader {
         size_bytes: 7,
         files: 1,
         ready_path: None,
+        jobs: Vec::new(),
         has_assets: false,
         tasks: Vec::new(),
         origin: None,
@@ -329,7 +330,14 @@ fn false_state(truth: &Fleet, victim: u8, header: &SignedHeader) -> Fleet {
     let ports = Ports::default();
     let joined = put(Command::JoinGroup { group: group.clone(), ports, incarnation });
     let expected = joined.groups()[&group].generation;
-    let rollout = NewRollout { group, release, expected, direction: Direction::Forward, person };
+    let rollout = NewRollout {
+        group,
+        release,
+        expected,
+        direction: Direction::Forward,
+        person,
+        skips_guard: false,
+    };
     let fleet = put(Command::CreateRollout(rollout));
     // The replicated state refuses a release of a stranger, so the signature is replaced in the encoded state.
     let [honest, wanted] = [&honest, header].map(|it| codec::encode(&it.signatures[0]));
@@ -493,7 +501,8 @@ fn a_release_that_was_made_on_a_witness_reaches_the_others() {
     mesh.tell(2, Input::Store(present));
     mesh.tell(0, Input::Operate(RequestId(1), Operation::Register { header }));
     mesh.passes(5);
-    let drafted = mesh.hosts[0].peer.draft_deployment(1, "web".parse().unwrap(), release, person);
+    let drafted =
+        mesh.hosts[0].peer.draft_deployment(1, "web".parse().unwrap(), release, false, person);
     let order = OutsideOrder::sign(&operator(), drafted.unwrap());
     mesh.tell(0, Input::Operate(RequestId(2), Operation::Outside(order)));
     mesh.passes(10);

@@ -47,6 +47,7 @@ fn top_follows_a_rollout_asks_before_an_order_and_restores_the_terminal() {
     mesh.cli(0, &["deploy", &mesh.release("v2", ""), "-g", "web", "--version", "v2", "--no-wait"])
         .code(0);
     terminal.shows("1 of 3 done; stage 1 of 2; waits for the end of the soak, in ");
+    terminal.shows("0 restarts");
     terminal.tmux("send-keys a");
     terminal.shows("Abort the rollout of v2 on web?");
     terminal.tmux("send-keys x p y");

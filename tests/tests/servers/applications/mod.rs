@@ -1,5 +1,6 @@
 //! Ordinary applications on booted servers, with baton's default settings. Each test has servers of its own.
 
+mod adopted;
 mod directory;
 mod haproxy;
 mod secrets;

@@ -16,7 +16,7 @@ fn adopt_update_and_roll_back(engine: &str, network: &str) {
         if has_bridge {
             server.output("docker network create --subnet 172.30.0.0/24 back");
         }
-        let options = r#"--restart always -v uploads:/uploads -v /unnamed -v /srv:/srv:ro --tmpfs /tmp -e 'KEY=a "$b" %c'"#;
+        let options = r#"-it --oom-score-adj 321 --restart always -v uploads:/uploads -v /unnamed -v /srv:/srv:ro --tmpfs /tmp -e 'KEY=a "$b" %c'"#;
         server.output(&format!(
             "{engine} run -d --name shop {network} {options} shop:v1 sh -c 'exec ${{NONE}} ./serve'"
         ));
@@ -29,6 +29,8 @@ fn adopt_update_and_roll_back(engine: &str, network: &str) {
         || web.output(&format!("{engine} inspect --format '{{{{.State.StartedAt}}}}' shop"));
     let (before, steps) = (start_time(), steps(CONTAINERS, "Adopt a running container"));
     assert_eq!(steps.len(), 3);
+    let said = web.output("baton adopt --container shop -g web --dry-run");
+    assert!(said.contains("later containers will not have: --interactive, --tty. See"), "{said}");
     for (step, (version, is_untouched)) in
         steps.iter().zip([("v1", true), ("v2", false), ("v1", false)])
     {
@@ -40,6 +42,10 @@ fn adopt_update_and_roll_back(engine: &str, network: &str) {
                 "{engine} exec shop sh -c 'cat /uploads/a /unnamed/a; echo $KEY; ! ls >/srv/a'"
             ));
             assert_eq!(kept, "one\ntwo\na \"$b\" %c");
+            assert_eq!(
+                server.output(&format!("{engine} exec shop cat /proc/1/oom_score_adj")),
+                "321"
+            );
             assert!(!has_bridge || server.output("curl -sf -m 30 172.30.0.9") == version);
         }
     }

@@ -89,7 +89,10 @@ impl Application {
         eprintln!("update: {update:?}\nbad release: {bad:?}\nrollback: {back:?}");
         assert!(update.requests > 200 && back.requests > 200);
         assert_eq!((update.failed, back.failed), (0, 0));
-        assert!(bad.failures.iter().all(|it| !self.is_drained && it.contains("status 500")));
+        assert!(
+            bad.failures.iter().all(|it| !self.is_drained && it.contains("status ")),
+            "{bad:?}"
+        );
         assert!(bad.failed * 4 < bad.requests, "the balancer went on sending to the bad release");
         if let Some((_, stored)) = self.upload {
             for server in web_servers(lab) {

@@ -2,7 +2,9 @@
 
 mod drains;
 mod failures;
+mod groups;
 mod hooks;
+mod jobs;
 mod metrics;
 mod reboot;
 mod restart;

@@ -122,6 +122,11 @@ impl Evening {
 
     fn release_fails_its_users(&self) {
         self.web().output(&deploy("v2-bad"));
+        // Nobody has asked for a page during the rollout.
+        let client = Client::browse((self.lab["lb1"].address, 80).into(), 20);
+        self.fires("BatonUsersAffected");
+        self.chat.wait_for("/", "To go back to v1");
+        client.finish();
         self.web().output("! curl -sf lb1 && baton rollback -g web");
         self.runs("v1");
         self.chat.wait_for("/", "the rollout of v1 has started, to go back from v2-bad");

@@ -76,7 +76,7 @@ fn assert_history(lab: &Lab, audit: &Value) {
         wait("the same audit log", || {
             (json(server, "audit") == json(&lab["web1"], "audit")).then_some(())
         });
-        assert_eq!(json(server, "level")["mesh"], 3);
+        assert_eq!(json(server, "level")["mesh"], 4);
         let rollouts = json(server, "rollout list -g web");
         let versions: Vec<_> =
             rollouts.as_array().unwrap().iter().map(|it| it["version"].as_str().unwrap()).collect();

@@ -72,6 +72,21 @@ Puppet::Type.newtype(:baton_group) do
     desc 'Time zone of the freeze windows, such as `Europe/Berlin`.'
   end
 
+  newproperty(:watch) do
+    desc 'How long a rollout stays open after its last server, such as `10m`. A release that fails meanwhile goes back.'
+    munge { |value| BatonMesh::Policy.duration(value) }
+  end
+
+  newproperty(:error_guard) do
+    desc 'Whether a release that fails clearly more requests is stopped, and failed requests raise an alarm.'
+    newvalues(true, false)
+  end
+
+  newproperty(:jobs) do
+    desc 'Whether the group runs the scheduled jobs of its releases.'
+    newvalues(true, false)
+  end
+
   newproperty(:allow_half) do
     desc 'Whether half of the group or more may be down at once.'
     newvalues(true, false)

@@ -6,6 +6,7 @@ use baton_protocol::limits::REASON_BYTES_MAX;
 use baton_protocol::text;
 
 use super::UnitSupervisor;
+use crate::service::logs;
 use crate::service::systemd::{environment, journal};
 
 /// Last lines of the service's output in the reason of a failure.
@@ -15,6 +16,21 @@ impl UnitSupervisor {
     /// Whether a file of `EnvironmentFile=` holds settings of the server. The other ones are written for each start, in any slot.
     pub(super) fn is_source(&self, path: &Path) -> bool {
         !environment::is_printed(path) && !path.starts_with(self.dir.parent().unwrap_or(&self.dir))
+    }
+
+    /// Returns why the start that was seen last has ended, if systemd has restarted the unit by itself since then.
+    ///
+    /// The unit's state does not tell: a restart can be over between two looks, and `systemctl restart` is no crash.
+    pub(super) async fn crash(&mut self) -> Option<String> {
+        let name = self.unit.name.clone();
+        let restarts = self.systemd.restarts(&name).await.ok()?;
+        let ended = self.seen.as_ref().and_then(|it| it.living_start()).map(str::to_owned);
+        let reason = match ended.filter(|_| self.restarts.is_some_and(|it| it < restarts)) {
+            Some(invocation) => Some(self.said(&name, "the service has ended", &invocation).await),
+            None => None,
+        };
+        self.restarts = Some(restarts);
+        reason
     }
 
     /// Adds the last lines of one start of a unit to `text`, without any secret.
@@ -31,6 +47,10 @@ impl UnitSupervisor {
         let lines = reading.await.unwrap_or_default().join("\n");
         self.reading = None;
         let text = format!("{text}\n{}", self.launcher.secrets.hide(&lines));
+        // `persist` does not work with images. A text that is too long keeps its end, and so the hint.
+        let hint =
+            logs::read_only_hint(&lines).filter(|_| self.launcher.config.container.is_none());
+        let text = format!("{text}\n{}", hint.unwrap_or_default());
         text::shorten(text.trim_end_matches('\n'), REASON_BYTES_MAX)
     }
 }

@@ -2,12 +2,14 @@
 //!
 //! An adopted unit keeps its own user, limits, environment and log. baton writes the units of all other services. Tasks of
 //! releases run in units of their own (`task`). `slots` has what two instances side by side need. `generated` writes units, and
-//! `workers` replaces the further processes of a release. `last_lines` quotes a unit that has failed.
+//! `workers` replaces the further processes of a release. `together` restarts further adopted units with the service.
+//! `last_lines` quotes a unit that has failed.
 
 mod generated;
 mod last_lines;
 mod slots;
 mod task;
+mod together;
 mod workers;
 
 use std::collections::BTreeSet;
@@ -58,6 +60,8 @@ pub(crate) struct UnitSupervisor {
     looks: Interval,
     /// State that was reported last.
     seen: Option<UnitState>,
+    /// Number of automatic restarts that systemd had counted at the last look.
+    restarts: Option<u32>,
     /// Last lines that are being read, with the id of their start.
     reading: Option<(String, JoinHandle<Vec<String>>)>,
     workers: Workers,
@@ -83,6 +87,7 @@ impl UnitSupervisor {
             systemd: Systemd::default(),
             looks,
             seen: None,
+            restarts: None,
             reading: None,
             workers: Workers::default(),
             has_old_stop: true,
@@ -226,7 +231,8 @@ impl UnitSupervisor {
                 let text = drop_in::text(&self.unit, release.map(|_| link.as_path()));
                 let changed = drop_in::put(&self.unit, Some(&text));
                 let path = drop_in::path(&self.unit);
-                changed.map_err(|error| format!("{}: {error}", path.display()))?
+                let changed = changed.map_err(|error| format!("{}: {error}", path.display()))?;
+                self.write_together(release.map(|_| link.as_path()))? || changed
             }
             (UnitOrigin::Generated { .. }, Some(release)) => self.write_unit(release).await?,
             (UnitOrigin::Generated { .. }, None) => self.watch_container()?,
@@ -244,7 +250,7 @@ impl UnitSupervisor {
         let own = OwnFiles::load(&self.dir);
         if own.is_some_and(|own| own.leaves) {
             let removed = drop_in::put(&self.unit, None).map_err(|it| it.to_string())?;
-            return match removed {
+            return match self.write_together(None)? || removed {
                 true => self.systemd.reload().await.map_err(|it| it.to_string()),
                 false => Ok(()),
             };
@@ -253,6 +259,17 @@ impl UnitSupervisor {
         self.prepare_files(&launch).await?;
         self.stop_other_container(&self.unit.clone(), launch.container.as_ref()).await?;
         self.show(Some(start.release)).await
+    }
+
+    /// Lets the directory of an adopted service show its releases, now that the service no longer runs from that directory.
+    async fn take_over(&mut self, release: ReleaseId) -> Result<(), String> {
+        let own = OwnFiles::load(&self.dir);
+        if !self.has_drop_in() || own.is_some_and(|own| own.leaves) {
+            return Ok(());
+        }
+        let (launcher, own) = (self.launcher.clone(), own.map(|own| own.release));
+        let taken = tokio::task::spawn_blocking(move || launcher.take_over(release, own));
+        taken.await.map_err(|it| it.to_string())?
     }
 
     /// Makes the files of a release usable for the service's user, or for the engine.
@@ -306,17 +323,23 @@ impl Supervisor for UnitSupervisor {
         let name = self.unit.name.clone();
         let before = self.systemd.state(&name).await.map_err(|it| it.to_string())?;
         self.systemd.restart(&name).await.map_err(|it| it.to_string())?;
+        let ordered = self.restart_together().await;
         failpoint::reach(Failpoint::RestartOrdered);
         let unit = self.restarted(&before).await;
         let state = self.state_of(&unit).await;
-        self.seen = Some(unit);
+        (self.seen, self.restarts) = (Some(unit), None);
+        ordered?;
         match state? {
-            ProcessState::Running(release) if release == start.release => Ok(()),
+            ProcessState::Running(release) if release == start.release => {
+                self.restarted_together().await?;
+                self.take_over(release).await
+            }
             ProcessState::Running(_) => {
                 Err(format!("{name} does not run the files of the release"))
             }
             ProcessState::GivenUp(reason)
             | ProcessState::SwitchedOff(reason)
+            | ProcessState::Crashed(reason)
             | ProcessState::Restarting(reason) => Err(reason),
             ProcessState::Ended(reason) => Err(reason.unwrap_or_default()),
         }
@@ -370,8 +393,14 @@ impl Supervisor for UnitSupervisor {
         loop {
             self.looks.tick().await;
             let Ok(unit) = self.systemd.state(&self.unit.name).await else { continue };
+            if self.restarts.is_none() {
+                self.restarts = self.systemd.restarts(&self.unit.name).await.ok();
+            }
             if self.seen.as_ref() == Some(&unit) || unit == UnitState::Starting {
                 continue;
+            }
+            if let Some(reason) = self.crash().await {
+                return ProcessState::Crashed(reason);
             }
             match self.state_of(&unit).await {
                 Ok(state) => {

@@ -1,4 +1,6 @@
-//! Tasks of releases, each in a unit of its own.
+//! Tasks and jobs of releases, each in a unit of its own.
+
+use std::path::PathBuf;
 
 use baton_protocol::artifact::service::Run;
 use baton_protocol::fleet::task::TaskOutcome;
@@ -7,10 +9,10 @@ use tokio::time::sleep;
 use super::{LOOK_EVERY, UnitSupervisor};
 use crate::service::container::Container;
 use crate::service::environment::{ServiceEnvironment, lines};
-use crate::service::launch::{Launch, TaskLaunch};
-use crate::service::systemd::task::{TaskState, put, text, unit_name};
+use crate::service::launch::{Launch, Occasion, TaskLaunch};
+use crate::service::systemd::task::{TaskState, is_task, put, text, unit_name};
 use crate::service::systemd::{container, drop_in, environment, unit_file};
-use crate::service::tasks::lost;
+use crate::service::tasks::{self, lost};
 
 /// Name of the file with the environment variables of a task, which may belong to another release than the service.
 const TASK_VARIABLES: &str = "task-variables";
@@ -18,7 +20,7 @@ const TASK_VARIABLES: &str = "task-variables";
 impl UnitSupervisor {
     /// Starts a task, and returns how it has ended.
     pub(crate) async fn run_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
-        let name = unit_name(task.permit);
+        let name = unit_name(&task.occasion);
         if let Err(reason) = self.prepare_task(task, &name).await {
             return TaskOutcome::Failed { reason };
         }
@@ -35,7 +37,10 @@ impl UnitSupervisor {
 
     /// Waits for the end of a task that may have been started, and returns how it has ended.
     pub(crate) async fn find_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
-        let name = unit_name(task.permit);
+        let name = unit_name(&task.occasion);
+        if self.mark_of(task).is_some_and(|mark| !mark.exists()) {
+            return TaskOutcome::Unknown { reason: lost() };
+        }
         loop {
             match self.systemd.task(&name).await {
                 Ok(TaskState::Running) => {}
@@ -49,9 +54,13 @@ impl UnitSupervisor {
                     return TaskOutcome::Failed { reason };
                 }
                 Ok(TaskState::Interrupted { invocation, result }) => {
-                    let reason = self
-                        .said(&name, &format!("{name} has ended with {result}"), &invocation)
-                        .await;
+                    let what = match result.as_str() {
+                        "timeout" => {
+                            format!("{name} has ended with timeout after {:?}", task.timeout)
+                        }
+                        _ => format!("{name} has ended with {result}"),
+                    };
+                    let reason = self.said(&name, &what, &invocation).await;
                     return TaskOutcome::Unknown { reason };
                 }
                 Ok(TaskState::Unknown) => return TaskOutcome::Unknown { reason: lost() },
@@ -61,37 +70,56 @@ impl UnitSupervisor {
         }
     }
 
+    /// Returns the directory that exists once the unit of a job is set up for this run. All runs of a job share the unit, so
+    /// without it the unit's result is that of an earlier run.
+    fn mark_of(&self, task: &TaskLaunch) -> Option<PathBuf> {
+        let run_dir = self.dir.parent().filter(|_| matches!(task.occasion, Occasion::Job(_)))?;
+        Some(tasks::directory(run_dir, &task.occasion))
+    }
+
     /// Writes the unit of a task.
     async fn prepare_task(&mut self, task: &TaskLaunch, name: &str) -> Result<(), String> {
-        let TaskLaunch { launch, spec, .. } = task;
-        let run = Run { command: spec.command.clone(), ..launch.spec.run.clone() };
+        let TaskLaunch { occasion, launch, command, timeout } = task;
+        let run = Run { command: command.clone(), ..launch.spec.run.clone() };
+        let variables = match occasion {
+            Occasion::Task(..) => TASK_VARIABLES.to_owned(),
+            Occasion::Job(id) => format!("job-{}-variables", id.job),
+        };
         self.launcher.admit(launch)?;
         self.prepare_files(launch).await?;
         let (settings, command) = if let Some(service) = &launch.container {
-            self.task_in_container(name, launch, service, &run)?
+            self.task_in_container((name, &variables), launch, service, &run)?
         } else {
             unit_file::check(&self.unit, &run)?;
             let command = unit_file::command(&launch.tree, &self.unit.directory, &run.command);
-            (self.settings_of(name, Some(launch), TASK_VARIABLES).await?, command)
+            (self.settings_of(name, Some(launch), &variables).await?, command)
         };
-        let title =
-            format!("task {} of {} {}", spec.title.name, self.launcher.group, launch.version);
-        self.systemd.clear_tasks().await.map_err(|it| it.to_string())?;
-        let written = put(name, &text(&title, &settings, &command, spec.timeout));
-        written.map_err(|error| format!("{name}: {error}"))?;
-        self.systemd.reload().await.map_err(|it| it.to_string())
+        let title = format!("{occasion} of {} {}", self.launcher.group, launch.version);
+        let cleared = match occasion {
+            Occasion::Task(..) => self.systemd.clear_runs(is_task).await,
+            Occasion::Job(_) => self.systemd.clear(name).await,
+        };
+        cleared.map_err(|it| it.to_string())?;
+        let written = put(name, &text((occasion, &title), &settings, &command, *timeout));
+        let has_changed = written.map_err(|error| format!("{name}: {error}"))?;
+        // A reload keeps systemd busy for a while, and some jobs run each minute.
+        if has_changed || self.systemd.needs_reload(name).await.unwrap_or(true) {
+            self.systemd.reload().await.map_err(|it| it.to_string())?;
+        }
+        let Some(mark) = self.mark_of(task) else { return Ok(()) };
+        tasks::clear_earlier(&mark);
+        std::fs::create_dir_all(&mark).map_err(|error| format!("{}: {error}", mark.display()))
     }
 
     /// Returns the settings and the command of a unit that runs a task beside the container of the `service`.
     fn task_in_container(
         &self,
-        name: &str,
+        (name, variables): (&str, &str),
         launch: &Launch,
         service: &Container,
         run: &Run,
     ) -> Result<(String, String), String> {
-        let (unit, variables) =
-            (self.unit.named(name), self.variables_file(launch, TASK_VARIABLES));
+        let (unit, variables) = (self.unit.named(name), self.variables_file(launch, variables));
         self.write_variables(launch, run, &variables)?;
         let own = service.beside(unit.container_name());
         let settings = container::settings(&unit, &own) + &environment::deletion(&unit);

@@ -44,9 +44,12 @@ impl UnitSupervisor {
         is_in_use: bool,
     ) -> Result<WorkerState, String> {
         let (units, group) = (self.worker_units(launch), self.launcher.group.as_str());
+        // A unit that has restarted with the service must keep running, as a worker must.
+        let watched =
+            Vec::from_iter(units.iter().cloned().chain(self.launcher.config.together_units()));
         if !is_in_use {
             self.workers.invocations.clear();
-            return Ok(if units.is_empty() {
+            return Ok(if watched.is_empty() {
                 WorkerState::Running
             } else {
                 WorkerState::Replacing
@@ -63,7 +66,7 @@ impl UnitSupervisor {
                 return Ok(WorkerState::Replacing);
             }
         }
-        self.worker_state(&units).await.map_err(|it| it.to_string())
+        self.worker_state(&watched).await.map_err(|it| it.to_string())
     }
 
     fn worker_units(&self, launch: &Launch) -> Vec<UnitConfig> {
@@ -181,6 +184,7 @@ impl UnitSupervisor {
             WorkerState::Replacing
         };
         for UnitConfig { name, .. } in units {
+            let role = if self.launcher.config.together.contains(name) { "unit" } else { "worker" };
             // The order matters: a job that is over has set the state.
             let ended = match (self.systemd.has_job(name).await?, self.systemd.state(name).await?) {
                 (true, _) | (_, UnitState::Starting) => {
@@ -197,13 +201,13 @@ impl UnitSupervisor {
                 }
                 (_, UnitState::Inactive) => {
                     return Ok(WorkerState::Failed(format!(
-                        "the worker {name} is stopped: systemctl start {name}"
+                        "the {role} {name} is stopped: systemctl start {name}"
                     )));
                 }
             };
             if let Some(invocation) = ended {
                 return Ok(WorkerState::Failed(
-                    self.said(name, &format!("the worker {name} has ended"), &invocation).await,
+                    self.said(name, &format!("the {role} {name} has ended"), &invocation).await,
                 ));
             }
         }

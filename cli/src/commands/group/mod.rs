@@ -1,4 +1,6 @@
-//! `baton group`: shows and sets the rollout policy of groups.
+//! `baton group`: shows, sets and removes groups.
+
+mod remove;
 
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
-use baton_protocol::id::{GateName, GroupName};
+use baton_protocol::id::{GateName, GroupName, ServiceName};
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;
@@ -29,7 +31,9 @@ pub enum Command {
     ///   baton group set web --strategy blue-green --gates approval --keep 1h
     ///
     ///   baton group set web --freeze "Fri 15:00..Mon 08:00" --time-zone Europe/Berlin
-    Set(SetArguments),
+    ///
+    ///   baton group set staging --jobs off
+    Set(Box<SetArguments>),
     /// List the groups.
     List,
     /// Show one group with its policy.
@@ -37,6 +41,7 @@ pub enum Command {
         /// Group to show [default: the only group of the mesh].
         group: Option<GroupName>,
     },
+    Remove(remove::Arguments),
 }
 
 /// Arguments of `baton group set`.
@@ -74,13 +79,25 @@ pub struct SetArguments {
     /// How a rollout reacts when a node or a gate fails.
     #[arg(long, value_parser = named::<OnFailure>(["rollback", "pause"]))]
     on_failure: Option<OnFailure>,
+    /// Whether a release that fails clearly more requests is stopped, and failed requests raise an alarm. It is on by default.
+    #[arg(long, value_parser = clap::builder::BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true)]
+    error_guard: Option<bool>,
+    /// How long a rollout stays open after its last server. If the release crashes or fails requests meanwhile, it goes back.
+    #[arg(long, value_parser = parse_duration)]
+    watch: Option<Duration>,
     /// Times at which the group takes no new release, separated by commas, or none: "18:00..08:00", "Fri 15:00..Mon 08:00"
     /// or "2030-12-24 00:00..2031-01-02 08:00". They replace the earlier ones.
     #[arg(long, value_delimiter = ',', value_name = "WINDOWS")]
     freeze: Option<Vec<String>>,
-    /// Time zone of the freeze windows, such as Europe/Berlin. A new group has UTC.
+    /// Time zone of the freeze windows and the jobs, such as Europe/Berlin. A new group has UTC.
     #[arg(long, value_parser = time_zone)]
     time_zone: Option<TimeZone>,
+    /// Whether the group runs the scheduled jobs of its releases.
+    #[arg(long, value_parser = clap::builder::BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true)]
+    jobs: Option<bool>,
+    /// Service whose releases the group takes from now on. The next deployment replaces the present service with it.
+    #[arg(long)]
+    service: Option<ServiceName>,
     /// Allow half of the group or more to be down at once; `--allow-half=false` revokes this.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_half: Option<bool>,
@@ -96,7 +113,8 @@ pub struct SetArguments {
 pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let client = shared.client();
     let arguments = match command {
-        Command::Set(arguments) => arguments,
+        Command::Set(arguments) => *arguments,
+        Command::Remove(arguments) => return remove::run(shared, arguments).await,
         Command::List => {
             show(shared.output, &client.groups().await?, |groups| groups_table(groups));
             return Ok(Exit::Done);
@@ -130,6 +148,10 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         on_failure: arguments.on_failure,
         freeze: arguments.freeze.as_deref().map(windows).transpose()?,
         time_zone: arguments.time_zone,
+        jobs: arguments.jobs,
+        error_guard: arguments.error_guard,
+        watch_ms: arguments.watch.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)),
+        service: arguments.service,
     };
     client.set_group(&group, &GroupRequest { change, person: person() }).await?;
     let groups = client.groups().await?;

@@ -1,0 +1,80 @@
+//! `baton group remove`: removes a group, and waits until its servers have stopped the service.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use baton_node::api::client::Client;
+use baton_node::api::request::ByPerson;
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_protocol::id::GroupName;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::context::Shared;
+use crate::output::{done, is_affirmed};
+
+/// Time for which the command waits for the servers. A service has 10 s to end by default, and each of its workers too.
+const STOPPED_WITHIN: Duration = Duration::from_secs(60);
+
+/// Pause between two looks at the servers.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Remove a group, and stop its service on all its servers at once.
+///
+/// baton deletes the units that it has written, and forgets the group's rollouts. The paths of `persist` stay.
+///
+/// Example:  baton group remove staging
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Group to remove.
+    group: GroupName,
+    /// Do not ask, although the group has servers.
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Removes a group.
+pub async fn run(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcome {
+    let client = shared.client();
+    let is_member = |groups: &[String]| groups.iter().any(|it| it == group.as_str());
+    let nodes = client.nodes().await?.into_iter().filter(|it| is_member(&it.groups));
+    let servers: Vec<_> = nodes.map(|it| it.name).collect();
+    let effect = format!("this stops the service of {group} on {}", servers.join(", "));
+    if !servers.is_empty() && !yes && !is_affirmed(&format!("{effect}. Go on?")) {
+        return Err(Failed::refused(format!(
+            "{effect}. To do so: baton group remove {group} --yes"
+        )));
+    }
+    client.remove_group(&group, &ByPerson { person: person() }).await?;
+    let left = wait_for_servers(&client, &group).await?;
+    let mut words = format!("{group} is removed");
+    if !left.is_empty() {
+        let left = Vec::from_iter(left.iter().map(String::as_str)).join(", ");
+        words += &format!(
+            ". Its service has not stopped yet on {left}, and will as soon as it can: baton status"
+        );
+    }
+    if !servers.is_empty() {
+        words += &format!(
+            "\nnext, on {}: delete [groups.{group}] from /etc/baton/node.toml, then: systemctl restart baton",
+            servers.join(", ")
+        );
+    }
+    done(shared.output, json!({"group": group, "servers": servers, "not_stopped": left}), &words);
+    Ok(Exit::Done)
+}
+
+/// Waits for the servers that answer, and returns those that have not stopped the service.
+async fn wait_for_servers(client: &Client, group: &GroupName) -> Result<BTreeSet<String>, Failed> {
+    let until = Instant::now() + STOPPED_WITHIN;
+    loop {
+        let mut status = client.status().await?;
+        let left = status.uncleared.remove(group.as_str()).unwrap_or_default();
+        let silent = status.silent.unwrap_or_default();
+        if left.iter().all(|server| silent.contains(server)) || Instant::now() >= until {
+            return Ok(left);
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}

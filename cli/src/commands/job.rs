@@ -1,0 +1,114 @@
+//! `baton job`: shows the scheduled jobs of the releases in service.
+
+use baton_node::api::view::{JobView, RunView};
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_protocol::id::{GroupName, JobName};
+
+use crate::context::Shared;
+use crate::group_option::GroupOption;
+use crate::output::{or_dash, printable, show, table};
+
+/// Subcommands of `baton job`.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// List the jobs, each with its last run and its next one.
+    ///
+    ///   baton job list
+    List {
+        /// Only the jobs of this group.
+        #[arg(short, long)]
+        group: Option<GroupName>,
+    },
+    /// Show the last runs of a job, and why any have failed.
+    ///
+    ///   baton job show report -g web
+    Show {
+        /// Name of the job, as in `baton.toml`.
+        job: JobName,
+        #[command(flatten)]
+        group: GroupOption,
+    },
+}
+
+/// Lists the jobs, or shows one.
+pub async fn run(shared: &Shared, command: Command) -> Outcome {
+    let client = shared.client();
+    let mut jobs = client.jobs().await?;
+    match command {
+        Command::List { group } => {
+            let groups = client.groups().await?;
+            let is_asked = |name: &str| group.as_ref().is_none_or(|it| it.as_str() == name);
+            if let Some(group) =
+                group.as_ref().filter(|_| !groups.iter().any(|it| is_asked(&it.name)))
+            {
+                return Err(Failed::refused(format!(
+                    "there is no group {group}; to list them: baton group list"
+                )));
+            }
+            jobs.retain(|job| is_asked(&job.group));
+            let off = groups.iter().filter(|it| it.policy.as_ref().is_some_and(|it| !it.jobs));
+            let off = off.filter(|it| is_asked(&it.name)).map(|it| {
+                format!(
+                    "\n{0}: jobs are off. To turn them on: baton group set {0} --jobs on",
+                    it.name
+                )
+            });
+            show(shared.output, &jobs, |jobs| jobs_table(jobs) + &off.collect::<String>());
+        }
+        Command::Show { job, group } => {
+            let group = group.resolve(&client).await?;
+            let is_it = |it: &&JobView| it.group == group.as_str() && it.name == job.as_str();
+            let unknown = || {
+                Failed::refused(format!("{group} has no job {job}; to list them: baton job list"))
+            };
+            show(shared.output, jobs.iter().find(is_it).ok_or_else(unknown)?, job_in_words);
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn jobs_table(jobs: &[JobView]) -> String {
+    if jobs.is_empty() {
+        return "no jobs are scheduled. They come from [[job]] in the baton.toml of the release in service".to_owned();
+    }
+    let row = |job: &JobView| {
+        let last = job.runs.first();
+        vec![
+            job.group.clone(),
+            job.name.clone(),
+            job.schedule.clone(),
+            or_dash(job.next.as_ref().map(|next| &next.local)),
+            or_dash(last.map(|run| &run.due.local)),
+            or_dash(last.map(|run| &run.state)),
+            or_dash(last.and_then(|run| run.server.as_ref())),
+        ]
+    };
+    let rows: Vec<_> = jobs.iter().map(row).collect();
+    table(&["GROUP", "JOB", "SCHEDULE", "NEXT RUN", "LAST RUN", "STATE", "SERVER"], &rows)
+}
+
+fn job_in_words(job: &JobView) -> String {
+    let JobView { group, name, schedule, time_zone, next, runs, .. } = job;
+    let next = next.as_ref().map_or("none", |next| &next.local);
+    let mut text = format!("{name} of {group}: {schedule} ({time_zone}); next run: {next}");
+    if runs.is_empty() {
+        return text;
+    }
+    let row = |run: &RunView| {
+        let after = run.ended_at.filter(|_| run.server.is_some());
+        let after = after.map(|at| format!("{} s", at.0.saturating_sub(run.due.at.0)));
+        let (server, version) = (or_dash(run.server.as_ref()), or_dash(run.version.as_ref()));
+        vec![run.due.local.clone(), run.state.to_string(), server, version, or_dash(after.as_ref())]
+    };
+    let rows: Vec<_> = runs.iter().map(row).collect();
+    text += &format!("\n{}", table(&["DUE", "STATE", "SERVER", "VERSION", "ENDED AFTER"], &rows));
+    if let Some((run, reason)) = runs.iter().find_map(|run| Some((run, run.reason.as_ref()?))) {
+        text += &format!("\n{}, {}: {}", run.due.local, run.state, printable(reason));
+    }
+    if let Some(server) = runs.iter().find_map(|run| run.server.as_ref()) {
+        text += &format!(
+            "\nFor the output, on {server}: journalctl -u baton-job-{group}.{name}.service"
+        );
+    }
+    text
+}

@@ -1,0 +1,86 @@
+//! Numbers of each version of a group, with small charts of text.
+
+use baton_node::api::view::{GroupView, VersionTraffic};
+use baton_protocol::agent::requests::RequestCount;
+
+use super::views::wrap;
+
+/// Characters of a sparkline, from few requests to the most.
+const HEIGHTS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+
+/// Length of a sparkline. Two of them fit into a terminal of 80 columns.
+const CELLS_MAX: usize = 24;
+
+/// Width that two sparklines need with their labels.
+const SPARKLINES_WIDTH: usize = 2 * CELLS_MAX + "  requests   failed ".len();
+
+/// Returns the traffic of the rollout under way, or else that of the last minute.
+pub(super) fn lines(group: &GroupView, width: usize) -> Vec<String> {
+    let under_way = group.last_rollout.as_ref().filter(|it| !it.over);
+    let (versions, period) = match under_way.and_then(|it| it.traffic.as_ref()) {
+        Some(traffic) => (&traffic.versions, "requests during the rollout:"),
+        None => (&group.traffic, "requests of the last minute:"),
+    };
+    let mut lines = Vec::new();
+    if versions.iter().any(|it| it.requests.is_some()) {
+        lines.extend(wrap(period, width));
+    }
+    let steps = versions.iter().map(|it| it.steps.len()).max().unwrap_or(0);
+    for version in versions {
+        lines.extend(wrap(&version.to_string(), width));
+        lines.extend(sparklines(version, steps).filter(|_| width >= SPARKLINES_WIDTH));
+    }
+    if let Some(guard) = under_way.and_then(|it| it.error_guard.as_ref()) {
+        lines.extend(wrap(&format!("error guard: {}", guard.text), width));
+    }
+    lines
+}
+
+/// Draws all requests of a version and the failed ones on one scale, over a time of so many steps.
+fn sparklines(traffic: &VersionTraffic, steps: usize) -> Option<String> {
+    let steps_per_cell = steps.div_ceil(CELLS_MAX).max(1);
+    let mut cells: Vec<RequestCount> =
+        traffic.steps.chunks(steps_per_cell).map(|it| it.iter().copied().sum()).collect();
+    cells.resize(steps.div_ceil(steps_per_cell), RequestCount::default());
+    let most = cells.iter().map(|it| it.total()).max().filter(|most| *most > 0)?;
+    let sign = |count: u64| {
+        let height = count.saturating_mul(HEIGHTS.len() as u64).div_ceil(most) as usize;
+        height.checked_sub(1).and_then(|it| HEIGHTS.get(it)).copied().unwrap_or('·')
+    };
+    let all: String = cells.iter().map(|it| sign(it.total())).collect();
+    let failed: String = cells.iter().map(|it| sign(it.failed)).collect();
+    Some(format!("  requests {all}  failed {failed}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::views::samples::two_servers;
+
+    #[test]
+    fn each_version_has_its_numbers_and_sparklines_if_there_is_room() {
+        let count = |served: u64, failed: u64| json!({"served": served, "failed": failed});
+        let version = json!({
+            "version": "v2", "weight_percent": 5, "requests": count(80, 41), "restarts": 1,
+            "steps": [count(0, 0), count(40, 1), count(40, 40)],
+        });
+        let rollout = json!({
+            "id": "r2", "group": "web", "version": "v2", "phase": "forward", "back": false, "over": false,
+            "stage": 1, "stages": 2, "total": 2, "arrived": 1, "permits": 0, "nodes": [],
+            "error_guard": {"text": "errors not judged: --no-error-guard"},
+            "traffic": {"step_seconds": 2, "versions": [version]},
+        });
+        let mut group = two_servers().status.groups.remove(0);
+        group.last_rollout = serde_json::from_value(rollout).unwrap();
+        let expected = [
+            "requests during the rollout:",
+            "v2: weight 5 %, 41 of 121 requests failed, 1 restart",
+            "  requests ·▅█  failed ·▁▄",
+            "error guard: errors not judged: --no-error-guard",
+        ];
+        assert_eq!(lines(&group, 76), expected);
+        assert!(!lines(&group, 60).concat().contains('█'));
+    }
+}

@@ -1,0 +1,131 @@
+//! Users of the service: their requests, and what makes these fail.
+
+use core::time::Duration;
+
+use baton_protocol::rng::Rng;
+use baton_protocol::time::Instant;
+use serde::Deserialize;
+
+use crate::engine::event::{Host, Step};
+use crate::engine::world::World;
+use crate::faults::fault::seconds;
+use crate::host::service::Service;
+use crate::host::store::{Catalog, ReleaseBehavior};
+use crate::run::mesh::group;
+
+/// Share of the requests that need the database, in thousandths.
+const NEED_DATABASE: u64 = 500;
+
+/// Requests that reach the balancer. Shares of failed ones are in thousandths.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Load {
+    /// Requests in a second, on average.
+    pub(crate) rate: u64,
+    /// Share that fails with any release.
+    pub(crate) errors: u64,
+    /// Further share that fails with a release that errs.
+    pub(crate) release_errors: u64,
+    /// Host on which a further share fails with any release, and that share.
+    pub(crate) bad_server: Option<(Host, u64)>,
+    /// Time for which the first release serves before the next one is seeded.
+    #[serde(with = "seconds")]
+    pub(crate) before: Duration,
+}
+
+impl Default for Load {
+    fn default() -> Self {
+        Self {
+            rate: 50,
+            errors: 0,
+            release_errors: 1_000,
+            bad_server: None,
+            before: Duration::ZERO,
+        }
+    }
+}
+
+/// Causes of failed requests that are outside of the servers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Surroundings {
+    /// Time at which the database is back.
+    pub(crate) database_from: Instant,
+    /// Share of the requests that fail on all servers although their probes pass, and until when.
+    pub(crate) burst: (u64, Instant),
+}
+
+/// End of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Served {
+    Well,
+    /// The request has failed because of the release that has answered it.
+    FailedByRelease,
+    Failed,
+}
+
+impl Load {
+    /// Draws the end of a request to an instance.
+    pub(crate) fn serve(
+        &self,
+        now: Instant,
+        (host, service): (Host, &Service),
+        (around, catalog): (Surroundings, &Catalog),
+        rng: &mut Rng,
+    ) -> Served {
+        let errs = service
+            .release()
+            .and_then(|it| catalog.get(&it))
+            .is_some_and(|it| it.behavior == ReleaseBehavior::Errs);
+        let unready =
+            if service.listens() && now < around.database_from { NEED_DATABASE } else { 1_000 };
+        let causes = [
+            Some(self.errors),
+            (!service.is_ready()).then_some(unready),
+            self.bad_server.filter(|(bad, _)| *bad == host).map(|(_, share)| share),
+            (now < around.burst.1).then_some(around.burst.0),
+        ];
+        if causes.into_iter().flatten().any(|share| rng.chance(share, 1_000)) {
+            Served::Failed
+        } else if errs && rng.chance(self.release_errors, 1_000) {
+            Served::FailedByRelease
+        } else {
+            Served::Well
+        }
+    }
+}
+
+impl World {
+    /// Stops the database, without which no probe passes.
+    pub(crate) fn stop_database(&mut self, wait: Duration) {
+        self.around.database_from = self.around.database_from.max(self.now.after(wait));
+        for (host, process) in self.ready_processes(|_| true) {
+            self.service_step(host, process, Step::Unready);
+            self.service_step(host, process, Step::Ready); // takes effect when the database is back
+        }
+    }
+
+    /// Lets all instances of a release hang that does so once most servers have proved ready on it.
+    pub(crate) fn hang(&mut self) {
+        let Some(group) = self.judge.newest().groups().get(&group()) else { return };
+        let hangs = |release: &_| {
+            self.catalog.get(release).is_some_and(|it| it.behavior == ReleaseBehavior::Hangs)
+        };
+        let Some(release) = group.active().map(|it| it.release).filter(hangs) else { return };
+        if 2 * group.members.values().filter(|it| it.running == Some(release)).count()
+            > group.members.len()
+        {
+            for (host, process) in self.ready_processes(|it| it.release() == Some(release)) {
+                self.service_step(host, process, Step::Unready);
+            }
+        }
+    }
+
+    fn ready_processes(&self, is_chosen: impl Fn(&Service) -> bool) -> Vec<(Host, u64)> {
+        let all = (0..)
+            .zip(&self.hosts)
+            .flat_map(|(host, it)| it.slots().map(move |slot| (host, it.instance(slot))));
+        all.filter(|(_, it)| it.is_ready() && is_chosen(it))
+            .map(|(host, it)| (host, it.number))
+            .collect()
+    }
+}

@@ -1,0 +1,192 @@
+//! Rules that are judged by what the users get: Error guard, Shared failure, the progress of the Way back, and All is well.
+//!
+//! Each forbids a state to last. They hold only while the mesh is able to see and to act.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use baton_protocol::agent::controller::{Balance, ServiceAction};
+use baton_protocol::fleet::findings::GuardResult;
+use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::rollout::RolloutPhase;
+use baton_protocol::id::{NodeId, RolloutId};
+use baton_protocol::level::Level;
+use baton_protocol::time::Instant;
+
+use super::way_back;
+use crate::engine::event::Host;
+use crate::engine::world::World;
+use crate::host::service::{AgentAnswer, Service};
+use crate::host::simulated_host::SimulatedHost;
+use crate::host::store::ReleaseBehavior;
+use crate::host::users::Served;
+use crate::run::mesh::group;
+
+/// Time for which requests are remembered.
+const RECENT: Duration = Duration::from_secs(5);
+/// Number of recent requests from which their errors must be noticed.
+const REQUESTS_MIN: usize = 100;
+
+/// Forbidden state: its description, the seconds for which it is tolerated, and the function that finds it.
+type Rule = (&'static str, u64, fn(&World, &Group) -> bool);
+
+const RULES: [Rule; 6] = [
+    (
+        "rule Error guard: a rollout goes on while its release fails many requests",
+        20,
+        spreads_errors,
+    ),
+    ("rule Error guard: a good release is taken back for its errors", 0, blames_good_release),
+    (
+        "rule Shared failure: a server leaves the balancer because the database is down",
+        0,
+        takes_out_for_database,
+    ),
+    (
+        "rule Shared failure: a server that hangs on a new release stays in the balancer",
+        8,
+        keeps_in_for_release,
+    ),
+    ("rule Way back: no server goes back although several serve", 30, way_back::is_stuck),
+    (
+        "rule All is well: the leader sees no trouble, and a third of the requests fail",
+        20,
+        overlooks_errors,
+    ),
+];
+
+/// Recent requests, and the forbidden states that have begun.
+#[derive(Debug, Default)]
+pub(crate) struct Users {
+    recent: VecDeque<(Instant, Served)>,
+    since: BTreeMap<&'static str, Instant>,
+    /// Servers that have had a permit for a new release.
+    pub(crate) reached: BTreeSet<NodeId>,
+    /// Last rollout that the error guard has stopped.
+    stopped: Option<RolloutId>,
+}
+
+impl Users {
+    pub(crate) fn note(&mut self, now: Instant, served: Served) {
+        self.recent.push_back((now, served));
+        self.recent.drain(..self.recent.partition_point(|(at, _)| now.since(*at) > RECENT));
+    }
+
+    /// Whether more than one in `n` of the recent requests has ended in such a way.
+    fn exceed(&self, n: usize, is_such: fn(Served) -> bool) -> bool {
+        self.recent.len() >= REQUESTS_MIN
+            && n * self.recent.iter().filter(|(_, it)| is_such(*it)).count() > self.recent.len()
+    }
+}
+
+/// Checks the rules. `is_calm` says that no fault hinders the mesh.
+pub(crate) fn check(world: &mut World, is_calm: bool) {
+    let fleet = &world.judge.newest;
+    let Some(group) = fleet.groups().get(&group()).filter(|it| it.stable.is_some()) else { return };
+    let is_read = world.shape.balancer.as_ref().is_some_and(|it| it.load.is_some())
+        && !group.watchers.is_empty();
+    let applies = is_calm && is_read && fleet.level() >= Level::FOURTH && world.leader().is_some();
+    let found = RULES.map(|(rule, seconds, is_so)| (rule, seconds, applies && is_so(world, group)));
+    let forward = fleet
+        .permits()
+        .values()
+        .filter(|it| it.step().is_some_and(|it| !group.completed.contains(&it.release)));
+    world.judge.users.reached.extend(forward.map(|it| it.node));
+    let stopped = group
+        .active()
+        .filter(|it| it.findings.errors.is_some_and(|it| it.result == GuardResult::Failed));
+    if let Some(rollout) =
+        stopped.filter(|it| world.judge.users.stopped.replace(it.id) != Some(it.id))
+    {
+        world.tally.happened(if rollout.is_back() { TURNED_BACK } else { PAUSED });
+    }
+    for (rule, seconds, is_so) in found {
+        let since = &mut world.judge.users.since;
+        if !is_so {
+            since.remove(rule);
+        } else if world.now.since(*since.entry(rule).or_insert(world.now)).as_secs() >= seconds {
+            world.judge.fail(rule);
+        }
+    }
+}
+
+/// Names under which the verdicts of the error guard are counted.
+pub(crate) const TURNED_BACK: &str = "turned back by the error guard";
+pub(crate) const PAUSED: &str = "paused by the error guard";
+
+/// Checks that no balancer is told to send to a process that has never been ready.
+pub(super) fn check_action(
+    host: Host,
+    service: &Service,
+    action: &ServiceAction,
+) -> Result<(), String> {
+    let returns =
+        *action == ServiceAction::Balance(Balance::Up) && service.answer == AgentAnswer::Down;
+    match returns && !service.was_ready {
+        true => Err(format!(
+            "rule Shared failure: host {host} asks for users, and has never been ready"
+        )),
+        false => Ok(()),
+    }
+}
+
+fn behaves(world: &World, group: &Group, behavior: ReleaseBehavior) -> bool {
+    group
+        .active()
+        .and_then(|it| world.catalog.get(&it.release))
+        .is_some_and(|it| it.behavior == behavior)
+}
+
+fn spreads_errors(world: &World, group: &Group) -> bool {
+    let is_good = |release| {
+        world.catalog.get(&release).is_some_and(|it| it.behavior != ReleaseBehavior::Errs)
+    };
+    let is_guarded = group.active().is_some_and(|it| {
+        it.phase == RolloutPhase::Forward && !it.skips_guard && it.previous.is_some_and(is_good)
+    });
+    is_guarded
+        && !way_back::goes_back(&world.judge.newest)
+        && behaves(world, group, ReleaseBehavior::Errs)
+        && world.judge.users.exceed(10, |it| it == Served::FailedByRelease)
+}
+
+/// Under faults, a good release may well fail where it runs. So this holds only during a burst that hits all servers.
+fn blames_good_release(world: &World, group: &Group) -> bool {
+    let is_blamed = group.active().is_some_and(|it| {
+        it.is_back() && it.findings.errors.is_some_and(|it| it.result == GuardResult::Failed)
+    });
+    is_blamed && world.now < world.around.burst.1 && behaves(world, group, ReleaseBehavior::Good)
+}
+
+fn takes_out_for_database(world: &World, _: &Group) -> bool {
+    let is_out = |it: &SimulatedHost| {
+        it.service.listens()
+            && it.service.answer == AgentAnswer::Down
+            && world.judge.newest.permit_of(it.config.node).is_none()
+    };
+    world.now < world.around.database_from && world.hosts.iter().any(is_out)
+}
+
+fn keeps_in_for_release(world: &World, group: &Group) -> bool {
+    let hangs = |it: &SimulatedHost| {
+        it.service.listens() && !it.service.is_ready() && it.service.answer == AgentAnswer::Up
+    };
+    behaves(world, group, ReleaseBehavior::Hangs) && world.hosts.iter().any(hangs)
+}
+
+/// `baton status` has further rules, so it says "All is well" at most when this function finds no trouble.
+fn overlooks_errors(world: &World, _: &Group) -> bool {
+    let sees_no_trouble = || {
+        let machine = &world.hosts[world.leader()?];
+        let (daemon, now, name) = (machine.daemon.as_ref()?, machine.local(world.now), group());
+        let (fleet, group) = (daemon.fleet(), daemon.fleet().groups().get(&name)?);
+        let unavailable = daemon.coordinator()?.evidence().unavailable(now, fleet, &name, group);
+        Some(
+            group.health.alarms.is_empty()
+                && unavailable.is_subset(&fleet.disrupted(&name, group))
+                && !group.is_going_back()
+                && group.active().is_none_or(|it| it.phase == RolloutPhase::Forward),
+        )
+    };
+    world.judge.users.exceed(3, |it| it != Served::Well) && sees_no_trouble() == Some(true)
+}

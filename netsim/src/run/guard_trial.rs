@@ -1,0 +1,102 @@
+//! Rollouts that measure the error guard: how often it blames a good release, and which rise of errors it notices.
+
+use baton_protocol::rng::Rng;
+
+use crate::invariants::users::PAUSED;
+use crate::run::seed::{Failure, Options, run};
+use crate::run::story::{End, Story};
+
+/// Seconds that a rollout takes for each server.
+const SECONDS_EACH: u64 = 17;
+
+/// Kind of a rollout. Shares are in thousandths.
+#[derive(Clone, Copy, Debug)]
+pub enum GuardTrial {
+    /// A good release on 2 to 8 servers, at 1 to 200 requests a second of which up to 10 % fail. Half of the seeds each have
+    /// bursts of errors, one bad server, an outage of the database, and a reload of the balancer.
+    Good,
+    /// A bad release on eight servers.
+    Bad {
+        /// Requests in a second.
+        rate: u64,
+        /// Share that fails with any release.
+        errors: u64,
+        /// Further share that fails with this one.
+        rise: u64,
+    },
+}
+
+/// End of such a rollout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TrialEnd {
+    /// The rollout has ended by itself.
+    Done,
+    /// The guard has paused it, and a person has resumed it.
+    Paused,
+    /// The rollout has turned back, for whichever reason.
+    RolledBack,
+}
+
+impl GuardTrial {
+    /// Returns the text of the scenario that a seed draws.
+    pub fn scenario(self, seed: u64) -> String {
+        let head = |servers: u64, release| {
+            let hosts = servers + 1;
+            format!(
+                "about = \"\"\nhosts = {hosts}\nwitness = true\nbalancer = {servers}\ncap = 1\nreleases = [\"{release}\"]\n[users]\nbefore = 75.0\n"
+            )
+        };
+        if let Self::Bad { rate, errors, rise } = self {
+            return head(8, "errs")
+                + &format!("rate = {rate}\nerrors = {errors}\nrelease_errors = {rise}\n");
+        }
+        let mut rng = Rng::new(seed);
+        let servers = rng.pick(&[2, 2, 3, 4, 8]).copied().unwrap_or_default();
+        let rate = rng.pick(&[1, 10, 50, 100, 200]).copied().unwrap_or_default();
+        let errors = rng.below(125).saturating_sub(24);
+        let mut text = head(servers, "good") + &format!("rate = {rate}\nerrors = {errors}\n");
+        if rng.chance(1, 2) {
+            text += &format!("bad_server = [{}, {}]\n", rng.below(servers), 50 + rng.below(951));
+        }
+        let bursts = if rng.chance(1, 2) { 1 + rng.below(3) } else { 0 };
+        let mut faults: Vec<_> = (0..bursts)
+            .map(|_| {
+                format!(
+                    "\"burst\"\npermille = {}\nwait = {}.0",
+                    100 + rng.below(901),
+                    1 + rng.below(15)
+                )
+            })
+            .collect();
+        faults.extend(
+            rng.chance(1, 2).then(|| format!("\"database-down\"\nwait = {}.0", 1 + rng.below(60))),
+        );
+        faults.extend(rng.chance(1, 2).then(|| "\"reload\"".to_owned()));
+        for fault in faults {
+            text += &format!(
+                "[[fault]]\nat = {}.{}\nkind = {fault}\n",
+                rng.below(servers * SECONDS_EACH),
+                rng.below(10)
+            );
+        }
+        text
+    }
+
+    /// Runs the rollout of one seed.
+    ///
+    /// # Errors
+    /// A property did not hold.
+    pub fn run(self, seed: u64) -> Result<TrialEnd, Failure> {
+        let tally = run(seed, &Options::of(Story::built_in("", &self.scenario(seed))))?.tally;
+        Ok(
+            match (
+                tally.rollouts.contains_key(End::RolledBack.name()),
+                tally.steps.contains_key(PAUSED),
+            ) {
+                (true, _) => TrialEnd::RolledBack,
+                (false, true) => TrialEnd::Paused,
+                (false, false) => TrialEnd::Done,
+            },
+        )
+    }
+}

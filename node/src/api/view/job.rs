@@ -1,0 +1,167 @@
+//! Scheduled jobs, with their last runs.
+
+use core::fmt;
+
+use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::job::{Job, OpenRun, PastRun, RunResult};
+use baton_protocol::fleet::task::TaskOutcome;
+use baton_protocol::id::GroupName;
+use baton_protocol::time::UnixTime;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Scheduled job of a group.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct JobView {
+    /// Group that runs the job.
+    pub group: String,
+    /// Name of the job.
+    pub name: String,
+    /// Schedule, in the syntax of cron.
+    pub schedule: String,
+    /// Time zone of the schedule.
+    pub time_zone: String,
+    /// Time of the next run; `None` if the group has turned jobs off, or its release no longer has this one.
+    pub next: Option<ScheduledTime>,
+    /// Whether runs are decided far into the future, because the clock of a leader was ahead. The job does not run until then.
+    pub is_ahead: bool,
+    /// Latest runs, the newest first.
+    pub runs: Vec<RunView>,
+}
+
+/// Time that a schedule names.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ScheduledTime {
+    /// Seconds since 1970.
+    pub at: UnixTime,
+    /// Date and time in the group's time zone.
+    pub local: String,
+}
+
+/// Run of a job, or several that were missed together.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RunView {
+    /// Time at which the run was due; of several, the first.
+    pub due: ScheduledTime,
+    /// Result of the run.
+    pub state: RunState,
+    /// Server that has the run.
+    pub server: Option<String>,
+    /// Version of the release from which the job runs.
+    pub version: Option<String>,
+    /// Time at which the result was recorded, in seconds since 1970.
+    pub ended_at: Option<UnixTime>,
+    /// Cause, unless the run has succeeded. It may have the last lines of the job's output.
+    pub reason: Option<String>,
+}
+
+/// State of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum RunState {
+    /// A server runs the job, or is about to.
+    Running,
+    /// The command has ended with exit code 0.
+    Succeeded,
+    /// The command has ended with another exit code, or could not be started.
+    Failed,
+    /// The command was killed, or its server went down.
+    Interrupted,
+    /// The previous run had not ended.
+    Skipped,
+    /// No server has begun in time.
+    Missed,
+}
+
+impl fmt::Display for RunState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// Seconds by which the clocks of two leaders may differ before that counts as a fault of the job.
+const AHEAD_MAX: u64 = 3_600;
+
+/// Seconds for which a run without success is a problem in `baton status`. A monthly job would otherwise hide all other problems.
+const TROUBLES_FOR: u64 = 24 * 3_600;
+
+impl JobView {
+    /// Returns the last result, if that is recent and no success. A run that is skipped or goes on says nothing.
+    fn trouble(&self, now: UnixTime) -> Option<&RunView> {
+        let has_result = |it: &&RunView| !matches!(it.state, RunState::Running | RunState::Skipped);
+        let last = self.runs.iter().find(has_result).filter(|_| self.next.is_some())?;
+        let is_recent = now.0.saturating_sub(last.ended_at?.0) < TROUBLES_FOR;
+        (is_recent && last.state != RunState::Succeeded).then_some(last)
+    }
+
+    /// Describes what a person should do about the job at `now`, if anything.
+    pub(super) fn problem(&self, now: UnixTime) -> Option<String> {
+        let Self { group, name, .. } = self;
+        if let Some(next) = self.next.as_ref().filter(|_| self.is_ahead) {
+            return Some(format!(
+                "the job {name} does not run until {}, because the clock of a leader was ahead. To let it run from now on: \
+                 baton group set {group} --jobs off, and then --jobs on",
+                next.local
+            ));
+        }
+        let RunView { due, state, .. } = self.trouble(now)?;
+        let verb = if *state == RunState::Failed { "has" } else { "was" };
+        Some(format!(
+            "the run of the job {name} at {} {verb} {state}: baton job show {name} -g {group}",
+            due.local
+        ))
+    }
+}
+
+/// Returns the jobs of a group.
+pub fn jobs_of(fleet: &Fleet, (name, group): (&GroupName, &Group), now: UnixTime) -> Vec<JobView> {
+    let timetable = &group.timetable;
+    let scheduled = |at| ScheduledTime { at, local: timetable.zone.describe(at) };
+    let run_view = |due, state, run: Option<&OpenRun>| RunView {
+        due: scheduled(due),
+        state,
+        server: run.map(|run| fleet.called(run.node)),
+        version: run.map(|run| fleet.version_of(run.release)),
+        ended_at: None,
+        reason: None,
+    };
+    let past_view = |past: &PastRun| {
+        let (state, run, reason) = match &past.result {
+            RunResult::Ended(run, TaskOutcome::Succeeded) => (RunState::Succeeded, Some(run), None),
+            RunResult::Ended(run, TaskOutcome::Failed { reason }) => {
+                (RunState::Failed, Some(run), Some(reason.clone()))
+            }
+            RunResult::Ended(run, TaskOutcome::Unknown { reason }) => {
+                (RunState::Interrupted, Some(run), Some(reason.clone()))
+            }
+            RunResult::Skipped => {
+                (RunState::Skipped, None, Some("the previous run had not ended".to_owned()))
+            }
+            RunResult::Missed(missed) if missed.until > past.due => {
+                let until = timetable.zone.describe(missed.until);
+                (RunState::Missed, None, Some(format!("all runs until {until}: {}", missed.reason)))
+            }
+            RunResult::Missed(missed) => (RunState::Missed, None, Some(missed.reason.clone())),
+        };
+        RunView { ended_at: Some(past.at), reason, ..run_view(past.due, state, run) }
+    };
+    let view = |job: &Job| {
+        let open = job.run.iter().map(|run| run_view(run.due, RunState::Running, Some(run)));
+        JobView {
+            group: name.to_string(),
+            name: job.title.name.to_string(),
+            schedule: job.title.schedule.to_string(),
+            time_zone: timetable.zone.name.clone(),
+            next: timetable.next_of(job).map(scheduled),
+            is_ahead: job.until.0 > now.0.saturating_add(AHEAD_MAX),
+            runs: open.chain(job.past.iter().rev().map(past_view)).collect(),
+        }
+    };
+    timetable.jobs.values().map(view).collect()
+}
+
+/// Returns the jobs of all groups.
+pub fn jobs(fleet: &Fleet, now: UnixTime) -> Vec<JobView> {
+    fleet.groups().iter().flat_map(|group| jobs_of(fleet, group, now)).collect()
+}

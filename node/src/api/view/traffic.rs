@@ -1,0 +1,193 @@
+//! Traffic of each version of a group: requests, errors and restarts.
+
+use core::fmt;
+use std::collections::{BTreeMap, BTreeSet};
+
+use baton_protocol::agent::balancer::Weighting;
+use baton_protocol::agent::requests::RequestCount;
+use baton_protocol::coordinator::errors::history::{answering_release, second};
+use baton_protocol::coordinator::evidence::Evidence;
+use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::canary::Weight;
+use baton_protocol::fleet::findings::{ErrorRecord, GuardResult};
+use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::rollout::Rollout;
+use baton_protocol::id::{GroupName, LogIndex, ReleaseId};
+use baton_protocol::level::Level;
+use baton_protocol::node::Node;
+use baton_protocol::time::Instant;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Seconds for which the requests of a group are shown.
+const RECENT_SECONDS: u64 = 60;
+
+/// Traffic of one version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VersionTraffic {
+    /// Version.
+    pub version: String,
+    /// Part of the weights that the balancers use now, in percent; `None` if they are not read, or send to no server.
+    pub weight_percent: Option<u64>,
+    /// Requests; `None` if no balancer counts them.
+    pub requests: Option<RequestCount>,
+    /// Restarts after a crash since the last rollout began, as far as the group remembers them.
+    pub restarts: u32,
+    /// Requests in each step of a rollout's time. Steps without any are left out at the end.
+    pub steps: Vec<RequestCount>,
+}
+
+impl fmt::Display for VersionTraffic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: ", self.version)?;
+        self.weight_percent.iter().try_for_each(|it| write!(f, "weight {it} %, "))?;
+        self.requests.iter().try_for_each(|it| write!(f, "{it} requests failed, "))?;
+        write!(f, "{} restart{}", self.restarts, if self.restarts == 1 { "" } else { "s" })
+    }
+}
+
+/// Traffic during a rollout, since the present leader knows of it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct RolloutTraffic {
+    /// Length of a step in seconds.
+    pub step_seconds: u64,
+    /// Versions, the oldest first.
+    pub versions: Vec<VersionTraffic>,
+}
+
+/// Judgment of a rollout by the error guard.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ErrorGuardView {
+    /// Result; `None` if the guard does not watch this rollout.
+    pub result: Option<GuardResult>,
+    /// Result in one line.
+    pub text: String,
+}
+
+type Named<'a> = (&'a GroupName, &'a Group);
+
+/// Returns the traffic of a group in the last minute. Only the leader knows it.
+pub(super) fn recent(this: &Node, now: Instant, (name, group): Named<'_>) -> Vec<VersionTraffic> {
+    let Some(evidence) = this.coordinator().map(|it| it.evidence()) else { return Vec::new() };
+    let mut counts: BTreeMap<_, RequestCount> = BTreeMap::new();
+    let from = second(now).saturating_sub(RECENT_SECONDS);
+    let totals = evidence.requests(name).into_iter().flat_map(|it| it.totals(from));
+    for ((_, release), count) in totals.filter(|(_, count)| count.total() > 0) {
+        *counts.entry(release).or_default() += count;
+    }
+    let counts = counts.into_iter().map(|(release, count)| (release, vec![count])).collect();
+    let versions = versions((this.fleet(), evidence), now, (name, group), &counts).into_iter();
+    versions.map(|it| VersionTraffic { steps: Vec::new(), ..it }).collect()
+}
+
+/// Returns the traffic during a group's last rollout. Only a leader that has seen the rollout knows it.
+pub(super) fn of_last_rollout(
+    this: &Node,
+    now: Instant,
+    (name, group): Named<'_>,
+) -> Option<RolloutTraffic> {
+    let evidence = this.coordinator()?.evidence();
+    let timeline = match evidence.requests(name) {
+        Some(history) => Some(&history.timeline).filter(|it| it.rollout == group.last_rollout())?,
+        None => &Default::default(),
+    };
+    let versions = versions((this.fleet(), evidence), now, (name, group), &timeline.releases);
+    Some(RolloutTraffic { step_seconds: timeline.step, versions })
+}
+
+fn versions(
+    (fleet, evidence): (&Fleet, &Evidence),
+    now: Instant,
+    (name, group): Named<'_>,
+    counts: &BTreeMap<ReleaseId, Vec<RequestCount>>,
+) -> Vec<VersionTraffic> {
+    if fleet.level() < Level::FOURTH {
+        return Vec::new();
+    }
+    let mut weights: BTreeMap<_, u64> = BTreeMap::new();
+    let servers =
+        group.watchers.iter().flat_map(|it| evidence.balanced(now, fleet, (name, group), *it));
+    for (id, server, service) in servers.filter(|(_, server, _)| server.sends) {
+        let weight = match server.weighting {
+            Weighting::Exact(weight) => weight.0.into(),
+            Weighting::Scaled { configured } => configured,
+            Weighting::Ignored { .. } => Weight::FULL.0.into(),
+        };
+        let release =
+            service.and_then(|(service, ports)| answering_release(service, ports, id.slot, server));
+        *weights.entry(release).or_default() += u64::from(weight);
+    }
+    let all: u64 = weights.values().sum();
+    let running = group.members.values().filter_map(|it| it.running);
+    let releases: BTreeSet<_> =
+        weights.keys().flatten().chain(counts.keys()).copied().chain(running).collect();
+    let mut releases = Vec::from_iter(releases);
+    releases.sort_by_key(|it| fleet.releases().get(it).map(|it| it.header.sequence));
+    let began = group.last_rollout().map_or(LogIndex::default(), |it| it.0);
+    let view = |release| {
+        let steps = counts.get(&release).cloned().unwrap_or_default();
+        VersionTraffic {
+            version: fleet.version_of(release),
+            weight_percent: (100 * weights.get(&Some(release)).unwrap_or(&0) + all / 2)
+                .checked_div(all),
+            requests: evidence.requests(name).map(|_| steps.iter().copied().sum()),
+            restarts: group
+                .health
+                .crashes_of(release, began)
+                .map(|it| it.report.count)
+                .fold(0, u32::saturating_add),
+            steps,
+        }
+    };
+    releases.into_iter().map(view).collect()
+}
+
+/// Says why baton would not notice failed requests in a group. `is_counted` says whether a balancer counts them.
+pub(super) fn blind_spot(fleet: &Fleet, group: &Group, is_counted: bool) -> Option<&'static str> {
+    let reasons = [
+        (group.watchers.is_empty(), "no node reads its balancer"),
+        (fleet.level() < Level::FOURTH, "the mesh is below level 4"),
+        (group.policy.error_guard_off, "its error guard is off"),
+        (!is_counted, "its balancer counts no HTTP answers"),
+    ];
+    reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+}
+
+/// Returns the guard's judgment of a rollout; `None` for a restart or a return to an earlier release.
+pub(super) fn error_guard(
+    fleet: &Fleet,
+    group: &Group,
+    rollout: &Rollout,
+) -> Option<ErrorGuardView> {
+    let record = rollout.findings.errors;
+    let not_judged = |why: &str| format!("errors not judged: {why}");
+    let text = match record {
+        Some(ErrorRecord { result: GuardResult::TooFewRequests, release, .. }) => {
+            match release.failed {
+                0 => not_judged(&format!("{} requests", release.total())),
+                failed => {
+                    not_judged(&format!("{} requests, of which {failed} failed", release.total()))
+                }
+            }
+        }
+        Some(ErrorRecord {
+            result: GuardResult::Passed | GuardResult::Failed,
+            release,
+            previous,
+            before,
+        }) => {
+            let (new, old) =
+                (fleet.version_of(rollout.release), fleet.version_of(rollout.previous?));
+            format!("failed requests: {release} with {new}, {} with {old}", previous + before)
+        }
+        _ if rollout.restart || group.is_return(rollout) => return None,
+        _ if rollout.skips_guard => not_judged("--no-error-guard"),
+        _ if rollout.previous.is_none() => not_judged("no earlier release to compare with"),
+        _ => not_judged(&format!(
+            "in {}, {}",
+            rollout.group,
+            blind_spot(fleet, group, record.is_none())?
+        )),
+    };
+    Some(ErrorGuardView { result: record.map(|it| it.result), text })
+}

@@ -1,0 +1,66 @@
+//! Work beside the services that takes a while: tasks, runs of jobs, and the end of a removed group.
+
+use std::sync::Arc;
+
+use baton_protocol::agent::jobs::JobAction;
+use baton_protocol::agent::task::TaskAction;
+use baton_protocol::id::GroupName;
+use baton_protocol::node::Input;
+use baton_protocol::slot::Slot;
+
+use super::{Driver, active_slot};
+use crate::clock;
+use crate::service::services::Services;
+
+impl Driver {
+    /// Runs a task of a release, or finds out how it has ended.
+    pub(super) fn run_task(&self, action: TaskAction) {
+        let (TaskAction::Start(_, run) | TaskAction::Find(_, run)) = &action;
+        let slot = active_slot(&self.node, clock::now(), &run.group);
+        self.in_background(move |services| async move {
+            let (permit, outcome) = services.run_task(action, slot).await;
+            Input::TaskEnded(permit, outcome)
+        });
+    }
+
+    /// Runs a job, or finds out how its run has ended.
+    pub(super) fn run_job(&self, action: JobAction) {
+        let (JobAction::Start(id, _) | JobAction::Find(id, _)) = &action;
+        let (id, slot) = (id.clone(), active_slot(&self.node, clock::now(), &id.group));
+        self.in_background(move |services| async move {
+            Input::JobEnded(id, services.run_job(action, slot).await)
+        });
+    }
+
+    /// Stops the service of a removed group for good.
+    pub(super) fn clear(&mut self, group: GroupName) {
+        let instances = Slot::BOTH.map(|slot| self.instances.remove(&slot.of(&group)));
+        self.in_background(move |services| async move {
+            // An instance may be in the middle of a start, and would write its unit again.
+            for instance in instances.into_iter().flatten() {
+                instance.end().await;
+            }
+            let remains = services.clear(&group).await;
+            Input::Cleared(group, remains)
+        });
+    }
+
+    /// Gives the node the result of some work.
+    pub(super) fn take_result(&mut self, result: Input) {
+        let cleared =
+            if let Input::Cleared(group, _) = &result { Some(group.clone()) } else { None };
+        self.feed(result);
+        // A person may create the group anew.
+        if let Some(group) = cleared {
+            self.instances.extend(self.means.services.start_group(&group, &self.tell_service));
+        }
+    }
+
+    fn in_background<F>(&self, work: impl FnOnce(Arc<Services>) -> F)
+    where
+        F: Future<Output = Input> + Send + 'static,
+    {
+        let (work, tell) = (work(Arc::clone(&self.means.services)), self.tell_result.clone());
+        tokio::spawn(async move { tell.send(work.await).await.is_ok() });
+    }
+}

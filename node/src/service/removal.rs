@@ -1,0 +1,102 @@
+//! End of the service of a removed group: everything that baton has started stops, and its units go. The service's data stays.
+//!
+//! The server's configuration may no longer have the group, so the units are found by their names.
+
+use std::io;
+use std::path::Path;
+
+use baton_protocol::artifact::service::Run;
+use baton_protocol::id::GroupName;
+use baton_protocol::slot::Slot;
+
+use super::directory::Directory;
+use super::launch::{slot_link, state_dir};
+use super::shim::SOCKET_FILE;
+use super::shim::exec::{ServiceHandle, ShimProgram};
+use super::systemd::{self, Systemd, UNITS, environment, task, unit_file};
+use super::tasks::JOBS;
+use crate::config::generated_name;
+use crate::store::Store;
+
+/// Beginning of each unit file that baton writes. An administrator's unit may have the same name.
+const WRITTEN_BY_BATON: &str = "# Written by baton";
+
+/// Places of a group's service on this server.
+pub(super) struct Removal<'a> {
+    pub(super) group: &'a GroupName,
+    /// Directory at which the server shows the release, if the configuration still names it.
+    pub(super) directory: Option<Directory>,
+    pub(super) run_dir: &'a Path,
+    pub(super) store: &'a Store,
+    pub(super) shim: &'a ShimProgram,
+}
+
+impl Removal<'_> {
+    /// Takes every step that is left. After an error or a kill, it can be called again.
+    pub(super) async fn carry_out(&self) -> Result<(), String> {
+        if systemd::runs_this_process() {
+            self.remove_units().await?;
+        }
+        let instances = Slot::BOTH.map(|slot| slot.of(self.group));
+        let states = instances.each_ref().map(|it| state_dir(self.run_dir, it));
+        let jobs = self.run_dir.join(JOBS).join(self.group.as_str());
+        let runs = entries(&jobs).flat_map(|job| entries(&job).collect::<Vec<_>>());
+        for dir in states.iter().cloned().chain(runs.collect::<Vec<_>>()) {
+            self.stop_under_shim(&dir).await?;
+        }
+        if let Some(directory) = &self.directory {
+            directory.vacate().map_err(directory.failed())?;
+        }
+        for link in instances.iter().map(slot_link).chain([self.group.to_string()]) {
+            self.store.remove_current(&link).map_err(|it| it.to_string())?;
+        }
+        // With these files, a new service of the group would count as one that a person has stopped.
+        for dir in states.iter().filter(|dir| !dir.join(SOCKET_FILE).exists()) {
+            match std::fs::remove_dir_all(dir) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(format!("{}: {error}", dir.display()));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn remove_units(&self) -> Result<(), String> {
+        let main = generated_name(self.group);
+        let stem = main.trim_end_matches(".service");
+        let is_of_service = |name: &str| {
+            name.strip_prefix(stem)
+                .is_some_and(|rest| matches!(rest, ".service" | ".socket") || rest.starts_with(':'))
+        };
+        let is_written = |file: &Path| {
+            std::fs::read_to_string(file).is_ok_and(|text| text.starts_with(WRITTEN_BY_BATON))
+        };
+        let mut systemd = Systemd::default();
+        let files = entries(Path::new(UNITS)).filter(|file| file.is_file());
+        for file in files.collect::<Vec<_>>() {
+            let name = file.file_name().unwrap_or_default().to_string_lossy();
+            if is_of_service(&name) && is_written(&file) {
+                systemd.clear(&name).await.map_err(|error| format!("{name}: {error}"))?;
+                environment::forget(&name);
+                unit_file::remove_named(&name).map_err(|error| format!("{name}: {error}"))?;
+            }
+        }
+        let is_job = |name: &str| task::is_job_of(name, self.group);
+        systemd.clear_runs(is_job).await.map_err(|it| it.to_string())?;
+        systemd.reload().await.map_err(|it| it.to_string())
+    }
+
+    async fn stop_under_shim(&self, dir: &Path) -> Result<(), String> {
+        if dir.join(SOCKET_FILE).exists() {
+            let (handle, run) = (ServiceHandle::new(dir, self.shim.clone()), Run::by_unit());
+            handle.stop(run.signal(), run.stop_timeout).await.map_err(|it| it.to_string())?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the paths in a directory; none if it does not exist.
+fn entries(dir: &Path) -> impl Iterator<Item = std::path::PathBuf> + use<> {
+    std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+}

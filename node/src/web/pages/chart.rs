@@ -1,0 +1,109 @@
+//! Chart of a version's requests over the time of a rollout. `page.css` has its looks, as the page allows no inline styles.
+
+use baton_protocol::agent::requests::RequestCount;
+use maud::{Markup, html};
+
+use crate::api::view::{VersionTraffic, span};
+
+/// Edges of the area between the axes, in the units of the picture. The labels are outside of it.
+const LEFT: f64 = 56.0;
+const RIGHT: f64 = 356.0;
+const TOP: f64 = 24.0;
+const BOTTOM: f64 = 104.0;
+
+/// Least height of a step with requests, so that one failure among thousands is seen.
+const HEIGHT_MIN: f64 = 2.0;
+
+/// Steps by which the time axis grows, so that the picture does not move with each update.
+const STEPS_AT_ONCE: usize = 10;
+
+/// Time axis, which the charts of all versions share.
+#[derive(Clone, Copy)]
+pub(super) struct TimeAxis {
+    steps: usize,
+    step_seconds: u64,
+}
+
+impl TimeAxis {
+    /// Returns the axis that has room for all versions; `None` if there is no request to draw.
+    pub(super) fn of(versions: &[VersionTraffic], step_seconds: u64) -> Option<Self> {
+        let drawn = versions.iter().filter(|it| it.steps.iter().any(|step| step.total() > 0));
+        let steps = drawn.map(|it| it.steps.len()).max()?.next_multiple_of(STEPS_AT_ONCE);
+        Some(Self { steps, step_seconds })
+    }
+
+    fn label(self, step: usize) -> String {
+        let seconds = self.step_seconds.saturating_mul(step as u64);
+        match (seconds / 60, seconds % 60) {
+            (minutes @ 1..100, 0) => format!("{minutes} min"),
+            (minutes @ 1..100, rest) => format!("{minutes} min {rest} s"),
+            _ => span(seconds),
+        }
+    }
+}
+
+/// Draws the failed requests as a solid area, and the served ones as a pale area on top of it.
+///
+/// Each version has a scale of its own. On a common one, the failures of a canary would be too flat to see.
+pub(super) fn chart(traffic: &VersionTraffic, axis: TimeAxis) -> Markup {
+    let most = traffic.steps.iter().map(|it| it.total()).max().unwrap_or(0).max(1);
+    let area =
+        |count: fn(&RequestCount) -> u64| outline(traffic.steps.iter().map(count), most, axis);
+    let (all, failed) = (area(|it| it.total()), area(|it| it.failed));
+    let middle = LEFT + (RIGHT - LEFT) / 2.0;
+    let axes =
+        format!("M{LEFT} {TOP}h-4h4V{BOTTOM}h-4H{RIGHT}v4M{middle} {BOTTOM}v4M{LEFT} {BOTTOM}v4");
+    let ticks =
+        [(LEFT, "start", 0), (middle, "middle", axis.steps / 2), (RIGHT, "end", axis.steps)];
+    html! {
+        svg.chart viewBox="0 0 360 140" role="img" aria-label=(description(traffic, axis)) {
+            path.served d=(all) {}
+            path.failed d=(failed) {}
+            path.axes d=(axes) {}
+            text x=(LEFT) y="13" { "requests per " (axis.label(1)) }
+            text x=(LEFT - 7.0) y=(TOP + 4.0) text-anchor="end" { (most) }
+            text x=(LEFT - 7.0) y=(BOTTOM + 4.0) text-anchor="end" { "0" }
+            @for (x, anchor, step) in ticks {
+                text x=(x) y="121" text-anchor=(anchor) { (axis.label(step)) }
+            }
+            text x=(middle) y="136" text-anchor="middle" { "time in the rollout" }
+        }
+    }
+}
+
+/// Returns the path around the area under these counts. A count of `most` reaches the top.
+fn outline(counts: impl Iterator<Item = u64>, most: u64, axis: TimeAxis) -> String {
+    let mut path = format!("M{LEFT} {BOTTOM}");
+    for (step, count) in counts.enumerate() {
+        let height = match count {
+            0 => 0.0,
+            _ => ((BOTTOM - TOP) * count as f64 / most as f64).max(HEIGHT_MIN),
+        };
+        let right = LEFT + (RIGHT - LEFT) * (step + 1) as f64 / axis.steps as f64;
+        path += &format!("V{:.1}H{right:.1}", BOTTOM - height);
+    }
+    format!("{path}V{BOTTOM}Z")
+}
+
+/// Says when requests have failed, for those who cannot see the chart.
+fn description(VersionTraffic { version, steps, .. }: &VersionTraffic, axis: TimeAxis) -> String {
+    let has_failed = |step: &RequestCount| step.failed > 0;
+    let failures = match steps.iter().position(has_failed).zip(steps.iter().rposition(has_failed)) {
+        Some((first, last)) => {
+            format!("failures between {} and {}", axis.label(first), axis.label(last + 1))
+        }
+        None => "no failures".to_owned(),
+    };
+    format!("Requests of {version} over the time of the rollout: {failures}")
+}
+
+/// Explains the two areas.
+pub(super) fn legend() -> Markup {
+    html! {
+        ul.legend {
+            li { span.swatch.served {} "served (pale)" }
+            li { span.swatch.failed {} "failed (solid)" }
+            li.quiet { "Each version has its own scale." }
+        }
+    }
+}

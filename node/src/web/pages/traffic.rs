@@ -1,0 +1,76 @@
+//! Numbers by which a person judges each version of a group.
+
+use baton_protocol::agent::requests::RequestCount;
+use maud::{Markup, html};
+
+use super::chart::{TimeAxis, chart, legend};
+use crate::api::view::{GroupView, VersionTraffic};
+
+/// Returns the traffic of the rollout under way, or else that of the last minute.
+pub(super) fn present(group: &GroupView) -> Markup {
+    let under_way = group.last_rollout.as_ref().filter(|it| !it.over);
+    match under_way.and_then(|it| it.traffic.as_ref()) {
+        Some(it) => versions(OF_ROLLOUT, &it.versions, TimeAxis::of(&it.versions, it.step_seconds)),
+        None => versions(RECENT, &group.traffic, None),
+    }
+}
+
+/// Returns the traffic of a rollout that has ended, if it had any.
+pub(super) fn past(group: &GroupView) -> Markup {
+    let ended = group.last_rollout.as_ref().filter(|it| it.over);
+    let Some(traffic) = ended.and_then(|it| it.traffic.as_ref()) else { return Markup::default() };
+    let Some(axis) = TimeAxis::of(&traffic.versions, traffic.step_seconds) else {
+        return Markup::default();
+    };
+    html! {
+        h2 { "During the last rollout" }
+        section.card { (versions(OF_ROLLOUT, &traffic.versions, Some(axis))) }
+    }
+}
+
+/// Captions, which name the time that the numbers are of.
+const OF_ROLLOUT: &str = "Requests during the rollout, as far as the present leader has seen it.";
+const RECENT: &str = "Requests of the last minute.";
+
+fn versions(caption: &str, all: &[VersionTraffic], axis: Option<TimeAxis>) -> Markup {
+    html! {
+        @if !all.is_empty() {
+            .traffic {
+                p.caption { (caption) " Restarts since the last rollout began." }
+                ul.versions {
+                    @for traffic in all {
+                        li {
+                            strong { (traffic.version) }
+                            (numbers(traffic))
+                            @if let Some(axis) = axis { (chart(traffic, axis)) }
+                        }
+                    }
+                }
+                @if axis.is_some() { (legend()) }
+            }
+        }
+    }
+}
+
+fn numbers(traffic: &VersionTraffic) -> Markup {
+    let requests = traffic.requests.map(|it| it.total().to_string());
+    let facts = [
+        ("Weight now", traffic.weight_percent.map(|it| format!("{it} %"))),
+        ("Requests", Some(requests.unwrap_or_else(|| "not counted".to_owned()))),
+        ("Failed", traffic.requests.map(failures)),
+        ("Restarts", Some(traffic.restarts.to_string())),
+    ];
+    html! {
+        dl.facts {
+            @for (name, value) in facts { @if let Some(value) = value { div { dt { (name) } dd { (value) } } } }
+        }
+    }
+}
+
+fn failures(count: RequestCount) -> String {
+    match (count.failed, 100.0 * count.share()) {
+        (0, _) => "0".to_owned(),
+        (failed, percent) if percent < 0.1 => format!("{failed} (under 0.1 %)"),
+        (failed, percent) => format!("{failed} ({percent:.1} %)"),
+    }
+}

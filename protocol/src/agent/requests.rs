@@ -1,0 +1,63 @@
+//! Counts of the requests that a balancer has sent to a service.
+
+use core::fmt;
+use core::iter::Sum;
+use core::ops::{Add, AddAssign};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Numbers of requests that have ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RequestCount {
+    /// Requests that were answered with a status below 500.
+    pub served: u64,
+    /// Requests that were answered with a status from 500 on, or whose connection to the service broke.
+    pub failed: u64,
+}
+
+impl RequestCount {
+    /// Returns the number of all requests.
+    pub fn total(self) -> u64 {
+        self.served.saturating_add(self.failed)
+    }
+
+    /// Returns the share of the requests that have failed, from 0 to 1.
+    pub fn share(self) -> f64 {
+        self.failed as f64 / self.total().max(1) as f64
+    }
+
+    /// Returns the requests that `part` does not contain; `None` if it is no part of these, as after a reset of a counter.
+    pub fn without(self, part: Self) -> Option<Self> {
+        let served = self.served.checked_sub(part.served)?;
+        Some(Self { served, failed: self.failed.checked_sub(part.failed)? })
+    }
+}
+
+impl Add for RequestCount {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        let served = self.served.saturating_add(other.served);
+        Self { served, failed: self.failed.saturating_add(other.failed) }
+    }
+}
+
+impl AddAssign for RequestCount {
+    fn add_assign(&mut self, other: Self) {
+        *self = *self + other;
+    }
+}
+
+impl Sum for RequestCount {
+    fn sum<I: Iterator<Item = Self>>(counts: I) -> Self {
+        counts.fold(Self::default(), Add::add)
+    }
+}
+
+/// Writes "3 of 120", for a sentence about failed requests.
+impl fmt::Display for RequestCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {}", self.failed, self.total())
+    }
+}

@@ -1,0 +1,158 @@
+//! Requests of each instance of a group in the last minutes, from the counters of its balancers.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::timeline::Timeline;
+use crate::agent::balancer::Server;
+use crate::agent::report::{Condition, ServiceReport};
+use crate::agent::requests::RequestCount;
+use crate::fleet::group::Ports;
+use crate::id::{NodeId, ReleaseId};
+use crate::slot::{SideBySide, Slot};
+use crate::time::Instant;
+
+/// Seconds for which requests are remembered.
+pub const HISTORY_SECONDS: u64 = 300;
+/// Longest pause between two readings, in seconds, for which the requests in between are counted. In a longer one, the server
+/// may have changed its release twice.
+const GAP_MAX: u64 = 3;
+
+/// Second of the leader's clock.
+pub type Second = u64;
+/// Requests by the second. It has every second in which a balancer was seen to use the instances, also one without requests.
+pub type Series = BTreeMap<Second, RequestCount>;
+
+/// Returns the second of a moment.
+pub fn second(now: Instant) -> Second {
+    now.since(Instant::ZERO).as_secs()
+}
+
+/// Counter of one balancer for one instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CounterId {
+    /// Node that reads the balancer.
+    pub watcher: NodeId,
+    /// Server of the instance.
+    pub node: NodeId,
+    /// Slot of the instance.
+    pub slot: Slot,
+}
+
+/// Last reading of a counter.
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    at: Second,
+    count: RequestCount,
+    /// Release that gets the requests from here on.
+    release: Option<ReleaseId>,
+}
+
+/// Requests of one group. A new leader begins without any.
+#[derive(Debug, Default)]
+pub struct RequestHistory {
+    readings: BTreeMap<CounterId, Reading>,
+    instances: BTreeMap<(NodeId, ReleaseId), VecDeque<(Second, RequestCount)>>,
+    /// Requests since the start of the last rollout.
+    pub timeline: Timeline,
+}
+
+impl RequestHistory {
+    /// Takes a reading of a server in a balancer, with the fresh report of its service.
+    pub fn read(
+        &mut self,
+        now: Second,
+        id: CounterId,
+        server: &Server,
+        service: Option<(&ServiceReport, Ports)>,
+    ) {
+        let Some(count) = server.requests else { return };
+        let last = self.readings.get(&id).copied();
+        // The connections that a restart ends are errors to the balancer, and belong to neither release. So a release counts
+        // only from the reading at which the balancer sends to it.
+        let release = service
+            .and_then(|(service, ports)| answering_release(service, ports, id.slot, server))
+            .filter(|it| server.sends || last.is_some_and(|last| last.release == Some(*it)));
+        self.readings.insert(id, Reading { at: now, count, release });
+        let last = last.filter(|it| it.release == release && now.saturating_sub(it.at) <= GAP_MAX);
+        // After a reload, the balancer counts from 0 again. That loses the requests of one reading.
+        if let Some((release, new)) = release.zip(last.and_then(|it| count.without(it.count)))
+            && (server.sends || new.total() > 0)
+        {
+            self.add(now, (id.node, release), new);
+        }
+    }
+
+    /// Adds requests of an instance.
+    pub fn add(&mut self, now: Second, instance: (NodeId, ReleaseId), count: RequestCount) {
+        let series = self.instances.entry(instance).or_default();
+        match series.back_mut().filter(|(second, _)| *second == now) {
+            Some((_, sum)) => *sum += count,
+            None => series.push_back((now, count)),
+        }
+        self.timeline.add(now, instance.1, count);
+    }
+
+    /// Forgets what is too old.
+    pub fn tidy(&mut self, now: Second) {
+        let is_old = |second: Second| second + HISTORY_SECONDS < now;
+        self.readings.retain(|_, it| !is_old(it.at));
+        self.instances.retain(|_, series| {
+            series.drain(..series.partition_point(|(second, _)| is_old(*second)));
+            !series.is_empty()
+        });
+    }
+
+    /// Returns whether any balancer counts requests.
+    pub fn is_counted(&self) -> bool {
+        !self.readings.is_empty()
+    }
+
+    /// Returns the requests of each instance from the second `from` on.
+    pub fn totals(
+        &self,
+        from: Second,
+    ) -> impl Iterator<Item = ((NodeId, ReleaseId), RequestCount)> {
+        self.instances
+            .keys()
+            .map(move |it| (*it, self.seconds(*it, from).map(|(_, count)| count).sum()))
+    }
+
+    /// Returns the requests of one instance from the second `from` on.
+    pub fn seconds(
+        &self,
+        instance: (NodeId, ReleaseId),
+        from: Second,
+    ) -> impl Iterator<Item = (Second, RequestCount)> {
+        let series = self.instances.get(&instance).into_iter();
+        series
+            .flat_map(move |it| it.range(it.partition_point(|(second, _)| *second < from)..))
+            .copied()
+    }
+
+    /// Returns the requests of the chosen instances together, from the second `from` on.
+    pub fn series(&self, from: Second, is_chosen: impl Fn(NodeId, ReleaseId) -> bool) -> Series {
+        let chosen = self.instances.keys().filter(|(node, release)| is_chosen(*node, *release));
+        let mut sum = Series::new();
+        for (second, count) in chosen.flat_map(|it| self.seconds(*it, from)) {
+            *sum.entry(second).or_default() += count;
+        }
+        sum
+    }
+}
+
+/// Returns the release that answers at a server of the balancer; `None` while one is drained or stops there.
+pub fn answering_release(
+    service: &ServiceReport,
+    ports: Ports,
+    slot: Slot,
+    server: &Server,
+) -> Option<ReleaseId> {
+    let moves = |condition: &Condition| matches!(condition, Condition::Moving { .. });
+    if ports.has_second() && slot != service.slot {
+        return service.spare.as_ref().filter(|_| server.sends).map(|spare| spare.release);
+    }
+    let shares_socket = ports.side_by_side == Some(SideBySide::Socket);
+    let other_stops =
+        shares_socket && service.spare.as_ref().is_some_and(|it| moves(&it.condition));
+    service.release.filter(|_| !other_stops && (server.sends || !moves(&service.condition)))
+}

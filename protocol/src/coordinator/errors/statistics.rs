@@ -1,0 +1,128 @@
+//! Sequential test of whether requests fail clearly more often than others do. `docs/decisions/0011-error-guard.md` gives the
+//! reasons.
+//!
+//! Each period adds the logarithm of a likelihood ratio to a score: how much better "several times as many failures" explains
+//! it than "as many". The test may be repeated after every period, because by chance alone, a sum that begins at a given
+//! period ever reaches the score s with a probability of at most e^-s (Ville's inequality).
+
+use crate::agent::requests::RequestCount;
+
+/// Factors by which a bad release may fail more often. Each has its own score.
+const FACTORS: [f64; 4] = [2.5, 6.0, 20.0, 400.0];
+/// Score from which chance is ruled out: once in 160,000.
+const CERTAIN: f64 = 12.0;
+/// Score from which a rollout waits for more requests: two failures on the first of eight servers, and none on the others.
+const SUSPECT: f64 = 4.0;
+/// Least difference of two shares that matters.
+const EFFECT_MIN: f64 = 0.01;
+
+/// Requests of one period, of a second or more.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Period {
+    /// Requests that are judged.
+    pub tried: RequestCount,
+    /// Requests to the other servers.
+    pub others: RequestCount,
+}
+
+/// Standard by which requests are judged.
+#[derive(Clone, Copy, Debug)]
+pub enum Measure {
+    /// The other requests of the same period.
+    Others,
+    /// Requests of an earlier time.
+    Earlier(RequestCount),
+}
+
+/// Result of the test.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Certainty {
+    /// Nothing speaks against the requests.
+    #[default]
+    Alike,
+    /// They fail more often, perhaps by chance or only for a moment.
+    Suspect,
+    /// They fail clearly more often.
+    Worse,
+}
+
+/// Result of the test, with the requests that show it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Assessment {
+    /// Result.
+    pub certainty: Certainty,
+    /// Judged requests since the difference began.
+    pub tried: RequestCount,
+    /// Requests with which they were compared.
+    pub measure: RequestCount,
+}
+
+impl Measure {
+    /// Returns the highest score of one period. Failures come in clusters, as when one process dies with all its requests. So a
+    /// difference must show in 4 periods, and in 10 if no other servers tell a bad moment from a bad release.
+    fn score_max(self) -> f64 {
+        match self {
+            Self::Others => CERTAIN / 3.99,
+            Self::Earlier(_) => CERTAIN / 9.99,
+        }
+    }
+
+    fn score(self, Period { tried, others }: Period, factor: f64) -> f64 {
+        // Among how many trials the judged requests could fail, and the chance of each if they are no worse.
+        let (trials, chance) = match self {
+            Self::Others => {
+                let all = tried + others;
+                (all.failed, tried.total() as f64 / all.total().max(1) as f64)
+            }
+            Self::Earlier(count) => (tried.total(), highest_share(count)),
+        };
+        tried.failed as f64 * factor.ln() - trials as f64 * (chance * (factor - 1.0)).ln_1p()
+    }
+}
+
+/// Returns the highest share of failures that could have given this count: three standard deviations above it.
+fn highest_share(count: RequestCount) -> f64 {
+    let failed = count.failed as f64;
+    ((failed + 3.0 * failed.sqrt() + 5.0) / (count.total() as f64 + 5.0)).min(1.0)
+}
+
+/// Returns whether a difference matters: at least one percentage point, and twice the failures or half the successes.
+fn matters(tried: RequestCount, measure: RequestCount) -> bool {
+    let usual = measure.share();
+    tried.share() >= usual + usual.min((1.0 - usual) / 2.0).max(EFFECT_MIN)
+}
+
+/// Judges periods, given the oldest first. The difference may have begun in any of them.
+pub fn assess(periods: &[Period], measure: Measure) -> Assessment {
+    let (mut scores, mut sum) = ([(0.0, 0.0); FACTORS.len()], Period::default());
+    let mut found = Assessment::default();
+    let first_failure = periods.iter().position(|it| it.tried.failed > 0).unwrap_or(periods.len());
+    for period in periods.iter().skip(first_failure).rev() {
+        sum = Period { tried: sum.tried + period.tried, others: sum.others + period.others };
+        for ((whole, capped), factor) in scores.iter_mut().zip(FACTORS) {
+            let score = measure.score(*period, factor);
+            (*whole, *capped) = (*whole + score, *capped + score.min(measure.score_max()));
+        }
+        let compared = match measure {
+            Measure::Others => sum.others,
+            Measure::Earlier(count) => count,
+        };
+        let certainty = match () {
+            () if !matters(sum.tried, compared) => continue,
+            () if scores.iter().any(|(_, capped)| *capped >= CERTAIN) => Certainty::Worse,
+            () if scores.iter().any(|(whole, _)| *whole >= SUSPECT) => Certainty::Suspect,
+            () => continue,
+        };
+        if certainty > found.certainty {
+            found = Assessment { certainty, tried: sum.tried, measure: compared };
+        }
+    }
+    found
+}
+
+/// Returns whether [`assess`] would have noticed it if all judged requests had failed.
+pub fn is_enough(periods: &[Period], measure: Measure) -> bool {
+    let fail =
+        |it: &Period| Period { tried: RequestCount { served: 0, failed: it.tried.total() }, ..*it };
+    assess(&periods.iter().map(fail).collect::<Vec<_>>(), measure).certainty == Certainty::Worse
+}

@@ -1,0 +1,127 @@
+//! Tests of the count of requests and of their comparison. The simulator runs them in whole rollouts.
+
+use core::ops::Range;
+
+use super::comparison::{Compared, Comparison};
+use super::history::{CounterId, RequestHistory};
+use super::statistics::Certainty;
+use crate::agent::balancer::Server;
+use crate::agent::report::{Condition, ServiceReport};
+use crate::agent::requests::RequestCount;
+use crate::fleet::group::Ports;
+use crate::id::{LogIndex, NodeId, ReleaseId, RolloutId};
+use crate::slot::Slot;
+
+const OLD: ReleaseId = ReleaseId([1; 32]);
+const NEW: ReleaseId = ReleaseId([2; 32]);
+
+fn of(failed: u64, total: u64) -> RequestCount {
+    RequestCount { served: total - failed, failed }
+}
+
+/// Servers, their release, the seconds, and how many of each server's 1,000 requests fail in each second.
+type Stretch = (Range<u8>, ReleaseId, Range<u64>, u64);
+
+fn compare(stretches: &[Stretch]) -> Compared {
+    let mut history = RequestHistory::default();
+    for (nodes, release, seconds, failed) in stretches {
+        for (node, second) in
+            nodes.clone().flat_map(|node| seconds.clone().map(move |it| (node, it)))
+        {
+            history.add(second, (NodeId([node; 32]), *release), of(*failed, 1_000));
+        }
+    }
+    Comparison { history: &history, release: NEW, previous: OLD, before: of(0, 100_000), from: 0 }
+        .run()
+}
+
+#[test]
+fn a_difference_must_last_and_matter() {
+    let first = |seconds, new, old| {
+        compare(&[(1..8, OLD, 0..seconds, old), (0..1, NEW, 0..seconds, new)]).certainty()
+    };
+    assert_eq!(first(3, 1_000, 0), Certainty::Suspect);
+    assert_eq!(first(4, 1_000, 0), Certainty::Worse);
+    assert_eq!(first(200, 9, 0), Certainty::Alike);
+    assert_eq!(first(200, 11, 0), Certainty::Worse);
+    assert_eq!(first(200, 190, 100), Certainty::Alike);
+    assert_eq!(first(200, 1_000, 600), Certainty::Worse);
+}
+
+#[test]
+fn errors_that_begin_late_are_not_diluted_by_the_time_before() {
+    let late =
+        compare(&[(1..8, OLD, 0..204, 0), (0..1, NEW, 0..200, 0), (0..1, NEW, 200..204, 50)]);
+    assert_eq!((late.beside.certainty, late.beside.tried), (Certainty::Worse, of(200, 4_000)));
+}
+
+#[test]
+fn one_bad_server_does_not_condemn_a_release() {
+    let after = |failed| {
+        compare(&[(1..8, OLD, 0..80, 0), (0..1, OLD, 0..60, 200), (0..1, NEW, 62..80, failed)])
+            .certainty()
+    };
+    assert_eq!(after(200), Certainty::Alike);
+    assert_eq!(after(900), Certainty::Worse);
+    let beside = |failed| {
+        compare(&[(2..8, OLD, 0..20, 0), (0..1, NEW, 0..20, 900), (1..2, NEW, 0..20, failed)])
+            .certainty()
+    };
+    assert_eq!(beside(0), Certainty::Suspect);
+    assert_eq!(beside(100), Certainty::Worse);
+}
+
+#[test]
+fn an_outage_that_the_last_old_server_has_had_too_is_no_rise() {
+    let after = |failed| {
+        compare(&[(0..2, OLD, 0..60, 0), (0..2, OLD, 60..62, failed), (0..2, NEW, 62..80, 500)])
+            .alone
+            .certainty
+    };
+    assert_eq!(after(0), Certainty::Worse);
+    assert_eq!(after(500), Certainty::Alike);
+}
+
+#[test]
+fn connections_that_a_restart_ends_count_for_neither_release_and_a_reload_adds_nothing() {
+    let (mut history, node) = (RequestHistory::default(), NodeId([0; 32]));
+    let readings = [
+        (OLD, true, of(0, 100)),
+        (OLD, true, of(0, 110)),
+        (OLD, false, of(0, 110)),
+        (NEW, false, of(20, 130)),
+        (NEW, false, of(30, 140)),
+        (NEW, true, of(40, 150)),
+        (NEW, true, of(41, 160)),
+        (NEW, true, of(0, 3)),
+        (NEW, true, of(1, 13)),
+    ];
+    for (second, (release, sends, count)) in (0..).zip(readings) {
+        let service = ServiceReport::new(
+            Some(release),
+            if sends { Condition::Available } else { Condition::moving("", 0) },
+        );
+        let server = Server { sends, requests: Some(count), ..Server::up() };
+        history.read(
+            second,
+            CounterId { watcher: node, node, slot: Slot::First },
+            &server,
+            Some((&service, Ports::default())),
+        );
+    }
+    assert_eq!(
+        Vec::from_iter(history.totals(0)),
+        [((node, OLD), of(0, 10)), ((node, NEW), of(2, 20))]
+    );
+}
+
+#[test]
+fn a_rollout_of_a_day_keeps_every_request_in_a_bounded_timeline() {
+    let mut history = RequestHistory::default();
+    history.timeline.follow(0, Some(RolloutId(LogIndex(1))));
+    (0..86_400).for_each(|second| history.add(second, (NodeId([0; 32]), NEW), of(1, 2)));
+    history.tidy(86_400);
+    assert_eq!(history.timeline.total(NEW), of(86_400, 172_800));
+    assert!((30..=60).contains(&history.timeline.releases[&NEW].len()));
+    assert_eq!(history.series(0, |_, _| true).len(), 300);
+}

@@ -1,0 +1,65 @@
+//! Care of the services, with or without a rollout: the word on shared failures, alarms, and servers that have missed a rollback.
+
+use core::time::Duration;
+
+use super::alarms::Checkup;
+use super::{Coordinator, Output};
+use crate::fleet::Fleet;
+use crate::fleet::command::Command;
+use crate::id::NodeId;
+use crate::level::Level;
+use crate::time::{Instant, UnixTime};
+
+/// Pause between two checkups of the services. Each adds at most two entries for a group to the log.
+const CHECKUP_EVERY: Duration = Duration::from_millis(1_900);
+
+impl Coordinator {
+    /// Tells each failing server whether its failure is shared: at once, and again in each round, as a message may be lost.
+    pub(super) fn tell_failing(&mut self, now: Instant, fleet: &Fleet) {
+        self.evidence.follow_outages(now, fleet);
+        let before = core::mem::take(&mut self.words);
+        for name in fleet.groups().keys() {
+            // A new leader that has not heard most servers yet must not take back the word of the last one.
+            let outage = self
+                .evidence
+                .outage(name)
+                .filter(|it| it.is_shared || self.evidence.has_listened(now));
+            let Some(outage) = outage else { continue };
+            let word = (outage.is_shared, self.evidence.round());
+            for key in outage.running.iter().map(|node| (*node, name.clone())) {
+                if before.get(&key) != Some(&word) {
+                    self.outputs.push_back(Output::SharedFailure(
+                        key.0,
+                        name.clone(),
+                        outage.is_shared,
+                    ));
+                }
+                self.words.insert(key, word);
+            }
+        }
+    }
+
+    /// Records crashes and alarms, and starts a rollout for a server that has missed a rollback and answers again.
+    pub(super) fn check_services(&mut self, (now, wall): (Instant, UnixTime), fleet: &Fleet) {
+        if fleet.level() < Level::FOURTH
+            || now < self.checkup_at
+            || !self.evidence.has_listened(now)
+        {
+            return;
+        }
+        self.checkup_at = now.after(CHECKUP_EVERY);
+        self.evidence.tidy_requests(now, fleet);
+        let evidence = &self.evidence;
+        for (name, group) in fleet.groups() {
+            let news = Checkup { now, wall, fleet, evidence, name, group }
+                .news()
+                .map(Command::RecordHealth);
+            let is_back = |node: NodeId| {
+                evidence.fresh(now, fleet, node).is_some() && !fleet.is_in_maintenance(node)
+            };
+            let may_begin = group.left_behind().any(is_back) && group.planned_limit().is_ok();
+            let catch_up = may_begin.then(|| Command::CatchUp(name.clone()));
+            self.outputs.extend(news.into_iter().chain(catch_up).map(Output::Propose));
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Evidence about what the users get: requests that the balancers count, and probes that fail.
+
+use super::errors::history::{CounterId, RequestHistory, second};
+use super::evidence::Evidence;
+use super::outage::Outage;
+use super::traffic::server_name;
+use crate::agent::balancer::{BalancerStatus, Server};
+use crate::agent::report::ServiceReport;
+use crate::fleet::Fleet;
+use crate::fleet::group::{Group, Ports, Standing};
+use crate::fleet::rollout::RolloutPhase;
+use crate::id::{GroupName, NodeId};
+use crate::time::Instant;
+
+impl Evidence {
+    /// Returns the recent requests of a group, if a balancer counts them.
+    pub fn requests(&self, name: &GroupName) -> Option<&RequestHistory> {
+        self.requests.get(name).filter(|it| it.is_counted())
+    }
+
+    /// Returns the failed probes of a group.
+    pub fn outage(&self, name: &GroupName) -> Option<&Outage> {
+        self.outages.get(name)
+    }
+
+    /// Whether a repair of the service takes nothing away that works: it serves nobody, or is kept in despite its probe.
+    pub fn is_repairable(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        name: &GroupName,
+        node: NodeId,
+    ) -> bool {
+        self.serves_nobody(now, fleet, name, node)
+            || self.outage(name).is_some_and(|it| it.keeps_in(node))
+    }
+
+    /// Whether a balancer of the group asks the service itself, so that baton cannot keep a failing server in it.
+    pub fn has_http_check(&self, now: Instant, fleet: &Fleet, name: &GroupName) -> bool {
+        self.readings(now, fleet, name)
+            .any(|(_, servers)| servers.values().any(|it| it.has_http_check))
+    }
+
+    /// Returns the members that get users with another release than the group's last rollout has ended on.
+    pub fn stale(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        (name, group): (&GroupName, &Group),
+    ) -> Vec<NodeId> {
+        let has_ended = group.rollouts.last().is_some_and(|it| {
+            matches!(it.phase, RolloutPhase::Done | RolloutPhase::RolledBack { .. })
+        });
+        let is_stale = |node: &NodeId| {
+            self.service(now, fleet, name, *node).is_some_and(|it| it.release != group.stable)
+                && self.is_available(now, fleet, name, *node)
+        };
+        let installed =
+            group.members.iter().filter(|(_, it)| has_ended && it.standing != Standing::New);
+        installed.map(|(node, _)| *node).filter(is_stale).collect()
+    }
+
+    /// Returns the group's servers in the balancer of `watcher`, each with the fresh report of its service.
+    pub fn balanced<'a>(
+        &'a self,
+        now: Instant,
+        fleet: &'a Fleet,
+        (name, group): (&'a GroupName, &'a Group),
+        watcher: NodeId,
+    ) -> impl Iterator<Item = (CounterId, &'a Server, Option<(&'a ServiceReport, Ports)>)> {
+        let reading = self.fresh(now, fleet, watcher).and_then(|it| it.balancers.get(name));
+        let slots = group
+            .members
+            .iter()
+            .flat_map(|(node, it)| it.ports.balanced().map(|slot| (*node, it.ports, slot)));
+        slots.filter_map(move |(node, ports, slot)| {
+            let BalancerStatus::Seen(servers) = &reading?.status else { return None };
+            let server = servers.get(&server_name(fleet, name, node, slot)?)?;
+            let service = self.service(now, fleet, name, node).map(|it| (it, ports));
+            Some((CounterId { watcher, node, slot }, server, service))
+        })
+    }
+
+    /// Counts the requests in the last report of `watcher`.
+    pub(super) fn count_requests(&mut self, now: Instant, fleet: &Fleet, watcher: NodeId) {
+        for (name, group) in fleet.groups().iter().filter(|(_, it)| it.watchers.contains(&watcher))
+        {
+            let mut history = self.requests.remove(name).unwrap_or_default();
+            history.timeline.follow(second(now), group.active().map(|it| it.id));
+            for (id, server, service) in self.balanced(now, fleet, (name, group), watcher) {
+                history.read(second(now), id, server, service);
+            }
+            self.requests.insert(name.clone(), history);
+        }
+    }
+
+    pub(super) fn tidy_requests(&mut self, now: Instant, fleet: &Fleet) {
+        self.requests
+            .retain(|name, _| fleet.groups().get(name).is_some_and(|it| !it.watchers.is_empty()));
+        self.requests.values_mut().for_each(|history| history.tidy(second(now)));
+    }
+
+    pub(super) fn follow_outages(&mut self, now: Instant, fleet: &Fleet) {
+        let mut before = core::mem::take(&mut self.outages);
+        for (name, group) in fleet.groups() {
+            let mut outage = before.remove(name).unwrap_or_else(|| Outage::recorded(group));
+            let reports = self.fresh_of(now, fleet, group.counted());
+            let services: Vec<_> =
+                reports.filter_map(|(node, it)| Some((node, it?.services.get(name)?))).collect();
+            outage.follow(now, group, &services, self.has_listened(now));
+            self.outages.insert(name.clone(), outage);
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Findings of the leader about a rollout, and what follows from them: whether a correction may replace it.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::agent::requests::RequestCount;
+use crate::fleet::Fleet;
+use crate::fleet::group::Group;
+use crate::fleet::health::AlarmKind;
+use crate::fleet::rollout::{Rollout, RolloutPhase};
+use crate::fleet::task::{Task, TaskOutcome};
+use crate::id::{LogIndex, NodeId, ReleaseId};
+use crate::level::Level;
+use crate::mutant::{self, Mutant};
+
+/// Findings that come with a decision, and stay with its rollout.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Findings {
+    /// Requests so far, if the error guard watches the rollout.
+    pub errors: Option<ErrorRecord>,
+    /// Whether the rollout is paused because something has failed, and not for an approval or a freeze window.
+    pub has_failed: bool,
+    /// Silent servers without which a rollback has ended.
+    pub left_behind: BTreeSet<NodeId>,
+}
+
+/// Requests by which the error guard judges a release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ErrorRecord {
+    /// Requests to the group in the minutes before the rollout.
+    pub before: RequestCount,
+    /// Requests to the previous release during the rollout.
+    pub previous: RequestCount,
+    /// Requests to the release.
+    pub release: RequestCount,
+    /// Judgment so far.
+    pub result: GuardResult,
+}
+
+/// Judgment of the error guard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum GuardResult {
+    /// No balancer counts the requests.
+    Uncounted,
+    /// With so few requests, the guard would not have noticed a release that fails all of them.
+    TooFewRequests,
+    /// The release does not clearly fail more requests than the previous one.
+    Passed,
+    /// The release fails clearly more requests.
+    Failed,
+}
+
+impl Rollout {
+    /// Records the findings of a decision. On the way back, they have no record of errors, and the last one stays.
+    pub(super) fn take_findings(&mut self, findings: &Findings) {
+        self.findings =
+            Findings { errors: findings.errors.or(self.findings.errors), ..findings.clone() };
+    }
+
+    /// Returns the entry after which crashes count against the release.
+    pub fn attempt_began(&self) -> LogIndex {
+        self.id.0.max(self.resumed_at)
+    }
+}
+
+impl Fleet {
+    /// Returns whether the rollout under way has failed or has never got ready, so that a correction may replace it.
+    pub fn awaits_correction(&self, group: &Group) -> bool {
+        let Some(rollout) = group.active().filter(|_| self.level >= Level::FOURTH) else {
+            return false;
+        };
+        // Nobody knows the state of the database then.
+        let is_unknown = |task: &Task| matches!(task.outcome, Some(TaskOutcome::Unknown { .. }));
+        if self.task_permit(&rollout.group).is_some() || rollout.tasks.iter().any(is_unknown) {
+            return false;
+        }
+        match rollout.phase {
+            _ if mutant::active(Mutant::AnyRolloutReplaced) => true,
+            RolloutPhase::Paused { ordered: false, .. } => {
+                rollout.findings.has_failed || rollout.tasks.iter().any(Task::is_unsettled)
+            }
+            RolloutPhase::Blocked { .. } => {
+                group.stable.is_none()
+                    || group.health.alarms.contains_key(&AlarmKind::SharedFailure)
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the rollout that stands in the way of one of `release`; `None` stands for any new release.
+    pub fn rollout_in_the_way<'a>(
+        &self,
+        group: &'a Group,
+        release: Option<ReleaseId>,
+    ) -> Option<&'a Rollout> {
+        group.active().filter(|it| Some(it.release) == release || !self.awaits_correction(group))
+    }
+}

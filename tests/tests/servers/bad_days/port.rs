@@ -1,0 +1,49 @@
+//! Programs of the server that have the port of a group.
+
+use baton_tests::lab::Lab;
+
+/// Release that binds its port only after the first probes.
+const SLOW: &str = r#"
+service = "shop"
+[run]
+command = ["sh", "-c", "sleep 4; exec python3 -m http.server ${port}"]
+[ready]
+http = "http://127.0.0.1:${port}/"
+deadline = "15s"
+"#;
+
+#[test]
+fn a_release_is_not_done_while_another_program_answers_at_its_port() {
+    let Some(lab) = Lab::start(["web1"]) else { return };
+    let web = &lab["web1"];
+    lab.install_baton();
+    web.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = '8000' }\n");
+    web.put_file("/srv/old/index.html", "old");
+    web.output("systemd-run --unit old busybox httpd -f -p 8000 -h /srv/old && baton init acme");
+    web.wait_for("baton group set web --allow-downtime --min-healthy 1s");
+    let deploy = |version: &str, release: &str, code| {
+        web.put_file("/root/build/baton.toml", release);
+        web.put_file("/root/build/index.html", version);
+        web.shell(&format!("baton deploy ./build --version {version} 2>&1")).code(code).stdout
+    };
+    let idle = SLOW.replace("exec python3 -m http.server ${port}", "exec sleep 600");
+    let said = deploy("v1", &idle, 4);
+    assert!(said.contains("port 8000 belongs to busybox (process"), "{said}");
+    assert!(said.contains("old.service"), "{said}");
+
+    // The correction replaces the rollout that has never got ready.
+    web.output("systemctl stop old");
+    deploy("v2", SLOW, 0);
+    assert_eq!(web.output("curl -s localhost:8000"), "v2");
+
+    // A daemon that finds the service running must not take it out of use.
+    web.output("sed -i s/8000/8001/ /etc/baton/node.toml");
+    web.output("systemd-run --unit front busybox httpd -f -p 8001 -h /srv/old");
+    web.output("systemctl restart baton");
+    web.wait_for("baton status | grep 'port 8001 belongs to busybox'");
+    assert!(web.output("baton status").contains("1/1"));
+
+    web.output("echo \"port_owner = 'front'\" >>/etc/baton/node.toml && systemctl restart baton");
+    web.wait_for("baton group show web");
+    assert!(!deploy("v3", &idle, 0).contains("belongs to"));
+}
