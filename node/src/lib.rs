@@ -28,6 +28,7 @@ pub mod service;
 pub mod source;
 pub mod store;
 pub mod succession;
+mod text;
 pub mod wall_clock;
 pub mod web;
 

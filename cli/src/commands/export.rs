@@ -1,6 +1,6 @@
 //! `baton export`: writes the mesh to an archive.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use baton_node::api::export::Export;
@@ -8,6 +8,7 @@ use baton_node::api::request::FetchRequest;
 use baton_node::api::view::ReleaseView;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::succession::archive::Writer;
+use baton_node::succession::destination::Destination;
 use serde_json::json;
 
 use crate::context::Shared;
@@ -19,13 +20,13 @@ const ARRIVES_WITHIN: Duration = Duration::from_secs(30);
 
 /// Write the groups, policies, history, audit log and kept releases of the mesh to one archive.
 ///
-/// This is the backup of a mesh: `baton import` founds a new one from it. The archive has no keys, and no file of /etc. It has all
-/// files of your releases, so keep it as safe as those.
+/// This is the backup of a mesh: `baton import` founds a new one from it. The archive has no keys, no file of /etc, and no uploads or
+/// databases. It has all files of your releases, so keep it as safe as those.
 ///
 ///   baton export /var/backups/acme.tar
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// File to write. An earlier one is replaced when the new one is written.
+    /// File to write, or - for standard output. An earlier file is replaced when the new one is written.
     file: PathBuf,
 }
 
@@ -34,15 +35,11 @@ pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
     if export.index.nodes.is_empty() {
         return Err(Failed::refused("this server is in no mesh yet"));
     }
-    let directory = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let cannot_write = |error: std::io::Error| {
         Failed::refused(format!("cannot write {}: {error}", file.display()))
     };
-    let partial = tempfile::Builder::new()
-        .prefix(".baton-export-")
-        .tempfile_in(directory)
-        .map_err(cannot_write)?;
-    let handle = partial.reopen().map_err(cannot_write)?;
+    let destination = Destination::open(&file).map_err(cannot_write)?;
+    let handle = destination.handle().map_err(cannot_write)?;
     let mut writer = Writer::begin(handle, &file, &export).map_err(Failed::error)?;
     let here = shared.client().transfers().await?;
     let is_kept = |it: &&ReleaseView| {
@@ -75,30 +72,34 @@ pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
             }
             Err(failed) => {
                 return Err(Failed {
-                    message: format!("{name}: {}. No archive was written", failed.message),
+                    message: format!("{name}: {}. No whole archive was written", failed.message),
                     ..failed
                 });
             }
         }
     }
     writer.finish().map_err(Failed::error)?;
-    let earlier = PathBuf::from(format!("{}.earlier", file.display()));
-    if !missing.is_empty() && file.exists() && !earlier.exists() {
-        std::fs::copy(&file, &earlier).map_err(cannot_write)?;
+    let is_output = destination.is_output();
+    if let Some(earlier) = destination.finish(!missing.is_empty()).map_err(cannot_write)? {
         tell_line(&format!(
             "the earlier archive may have those files, and stays as {}",
             earlier.display()
         ));
     }
-    partial.persist(&file).map_err(|it| cannot_write(it.error))?;
-    std::fs::File::open(directory).and_then(|it| it.sync_all()).map_err(cannot_write)?;
     let (groups, audit) = (export.index.groups.len(), export.index.audit.len());
     let words = format!(
         "{}: groups: {groups}, releases: {}, entries of the audit log: {audit}",
         file.display(),
         included.len()
     );
-    done(shared.output, json!({"file": file, "releases": included, "missing": missing}), &words);
+    match is_output {
+        true => tell_line(&words),
+        false => done(
+            shared.output,
+            json!({"file": file, "releases": included, "missing": missing}),
+            &words,
+        ),
+    }
     Ok(Exit::Done)
 }
 

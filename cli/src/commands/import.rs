@@ -75,7 +75,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         tell_line(&format!("Start the daemon: {}", daemon::BY_HAND));
     }
     tell_line(&format!(
-        "Next, let the other servers follow: baton init {} --with HOST --witness HOST\nCI systems need new keys: baton key new",
+        "The archive has no uploads, databases or files of /etc. First restore the paths of `persist`, node.toml, secrets and adopted units on each server\nNext, let the other servers follow: baton init {} --with HOST --witness HOST\nCI systems need new keys: baton key new",
         archive.name
     ));
     Ok(Exit::Done)

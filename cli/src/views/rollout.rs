@@ -35,6 +35,8 @@ pub struct Report {
     /// Results of gates that were reported last, by gate and server.
     gates: BTreeMap<(String, String), GateState>,
     traffic_told_at: Instant,
+    /// Notes on users' files that were reported.
+    notes: BTreeSet<String>,
 }
 
 impl Report {
@@ -47,6 +49,7 @@ impl Report {
             left_open: BTreeMap::new(),
             gates: BTreeMap::new(),
             traffic_told_at: Instant::now(),
+            notes: BTreeSet::new(),
         }
     }
 
@@ -62,6 +65,13 @@ impl Report {
         }
         self.traffic_told_at = Instant::now();
         Vec::from_iter(traffic(view))
+    }
+
+    fn new_notes(&mut self, view: &RolloutView) -> Vec<String> {
+        let notes = view.nodes.iter().flat_map(|node| {
+            node.notes.iter().map(|note| format!("note: on {}, {}", node.name, first_line(note)))
+        });
+        notes.filter(|note| self.notes.insert(note.clone())).collect()
     }
 
     fn newly_left_open(&mut self, view: &RolloutView) -> Vec<String> {
@@ -87,7 +97,8 @@ impl Report {
 
 impl RolloutReport for Report {
     fn update(&mut self, view: &RolloutView) {
-        let remarks = [self.newly_left_open(view), self.due_traffic(view)].concat();
+        let remarks =
+            [self.new_notes(view), self.newly_left_open(view), self.due_traffic(view)].concat();
         if let Some(bar) = &self.bar {
             remarks.iter().for_each(|line| bar.suspend(|| print_line(line)));
             bar.set_length(view.nodes.len() as u64);
@@ -334,6 +345,7 @@ mod tests {
             failure: None,
             left_open: None,
             foreign_port: None,
+            notes: Vec::new(),
             ready_in: None,
             prepared: false,
             instances: Vec::new(),

@@ -1,6 +1,7 @@
-//! End of an adoption: the service goes back to its own unit and its own directory.
+//! End of an adoption: the service goes back to its own unit and its own directory. The directory of a release of files becomes a plain one.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use baton_protocol::fleet::policy::PolicyChange;
 use baton_protocol::id::GroupName;
@@ -11,21 +12,37 @@ use crate::caller::{Caller, person};
 use crate::config::{GroupConfig, UnitConfig, edit};
 use crate::exit::{Exit, Failed, Outcome};
 use crate::service::adopted::{OwnFiles, WORKERS_LINK, changes, files};
-use crate::service::directory::Directory;
+use crate::service::directory::{Directory, Notes, persist};
 use crate::service::kind::ServiceKind;
+use crate::service::leaving::Leaving;
+use crate::service::supervisor::files::reload;
 use crate::service::systemd::{Systemd, drop_in, unit_file};
 use crate::store::{SERVICE_FILE, current_link, release_of_tree};
+
+/// Time for which the views outlive the link to them.
+const VIEWS_STAY_FOR: Duration = Duration::from_secs(2);
 
 /// Ends the adoption on this server. With `last`, its service restarts although no other server of the group is left.
 pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &Path) -> Outcome {
     let config = load(config_file)?;
+    let state = config.run_dir.join(group.as_str());
+    let current = current_link(&config.data_dir, group);
+    let shows_files = |it: &&GroupConfig| {
+        let is_link = Directory::new(&it.unit.directory, &it.unit.persist).is_link();
+        !it.unit.is_adopted() && current.exists() && (is_link || Leaving::has_begun(&state))
+    };
+    if let Some(settings) = config.groups.get(group).filter(shows_files) {
+        return give_directory_back(caller, (group, settings), config_file, &current, &state).await;
+    }
     let settings = config.groups.get(group).filter(|it| match ServiceKind::under_systemd(it) {
         ServiceKind::Adopted | ServiceKind::Container => true,
         ServiceKind::Shim | ServiceKind::Process => false,
     });
     let settings @ GroupConfig { unit, .. } = settings.ok_or_else(|| {
-        let text =
-            format!("{} names no unit for {group}; nothing was changed", config_file.display());
+        let text = format!(
+            "{} names no unit for {group}, and its release has no [files]; nothing was changed",
+            config_file.display()
+        );
         Failed::refused(text)
     })?;
     if settings.second.is_some() {
@@ -35,8 +52,7 @@ pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &P
             config_file.display()
         )));
     }
-    let state = config.run_dir.join(group.as_str());
-    let current = current_link(&config.data_dir, group);
+    let mut leaving = None;
     // Before the first deployment, the service runs from its own files.
     if ServiceKind::under_systemd(settings) == ServiceKind::Adopted && current.exists() {
         check_last(caller, group, last).await?;
@@ -55,14 +71,15 @@ pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &P
         let directory = Directory::new(&unit.directory, &unit.persist);
         let has_views = directory.has_views()
             && (!is_shared || (settings.show_release && directory.is_taken_over()));
+        let mark = Leaving::begin(&state).map_err(Failed::error)?;
         let exit = give_back(caller, group, unit, has_views, &current, &state).await?;
         if exit != Exit::Done {
-            return Ok(exit);
+            return mark.end().map(|()| exit).map_err(Failed::error);
         }
+        leaving = Some(mark);
     }
-    let text = std::fs::read_to_string(config_file).map_err(Failed::error)?;
-    let text = edit::without_group(&text, group).map_err(Failed::error)?;
-    leave(caller, group, config_file, &text).await?;
+    leave_group(caller, group, config_file).await?;
+    leaving.map_or(Ok(()), Leaving::end).map_err(Failed::error)?;
     clean_up(settings, &current, &state).await?;
     if last {
         allow_downtime(caller, group, false).await?;
@@ -75,6 +92,63 @@ pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &P
         Some(_) => "the container runs without baton, as before".to_owned(),
     });
     Ok(Exit::Done)
+}
+
+async fn leave_group(caller: &Caller, group: &GroupName, config_file: &Path) -> Result<(), Failed> {
+    let text = std::fs::read_to_string(config_file).map_err(Failed::error)?;
+    let text = edit::without_group(&text, group).map_err(Failed::error)?;
+    leave(caller, group, config_file, &text).await
+}
+
+/// Makes the directory of a release of files a plain one. Nothing restarts, so this needs no permit.
+async fn give_directory_back(
+    caller: &Caller,
+    (group, settings): (&GroupName, &GroupConfig),
+    config_file: &Path,
+    current: &Path,
+    state: &Path,
+) -> Outcome {
+    let status = caller.client.status().await?;
+    if status.group(group).and_then(|it| it.last_rollout.as_ref()).is_some_and(|it| !it.over)
+        && !Leaving::has_begun(state)
+    {
+        return Err(Failed::refused(format!(
+            "a rollout of {group} is under way, and would change the directory. To wait for its end: baton rollout show -g {group} --wait"
+        )));
+    }
+    let (unit, notes) = (&settings.unit, Notes::default());
+    let directory = Directory::new(&unit.directory, &unit.persist).with_notes(&notes);
+    let failed = interrupted(unit, group);
+    let leaving = Leaving::begin(state).map_err(&failed)?;
+    directory.make_plain().map_err(&failed)?;
+    for name in &settings.reload {
+        reload(name).await.map_err(|error| failed(std::io::Error::other(error)))?;
+    }
+    // Requests that have begun in a view go on reading it.
+    tokio::time::sleep(VIEWS_STAY_FOR).await;
+    directory.delete_views(&current.canonicalize().map_err(&failed)?).map_err(&failed)?;
+    notes.take().iter().for_each(|note| caller.console.print(note));
+    leave_group(caller, group, config_file).await?;
+    std::fs::remove_file(current).and_then(|()| leaving.end()).map_err(Failed::error)?;
+    let place = unit.directory.display();
+    caller.console.print(&format!(
+        "{place} is a plain directory, with the present release and the paths of `persist`"
+    ));
+    for home in directory.data_paths().iter().filter(|it| **it != unit.directory) {
+        caller
+            .console
+            .print(&format!("the files that made way for releases are in {}", home.display()));
+    }
+    Ok(Exit::Done)
+}
+
+fn interrupted(unit: &UnitConfig, group: &GroupName) -> impl Fn(std::io::Error) -> Failed {
+    move |error| {
+        let directory = unit.directory.display();
+        Failed::error(format!(
+            "{directory}: {error}. No file is lost. To go on: baton unadopt -g {group}"
+        ))
+    }
 }
 
 /// Checks whether another server of the group is there while this one restarts. baton does not know the servers that were
@@ -114,16 +188,12 @@ async fn give_back(
     let release =
         release.ok_or_else(|| Failed::error(format!("{} is not a release", tree.display())))?;
     let replaced = unused(&unit.directory);
-    let failed = |error: std::io::Error| {
-        let directory = unit.directory.display();
-        Failed::error(format!(
-            "{directory}: {error}. No file is lost. To go on: baton unadopt -g {group}"
-        ))
-    };
+    let failed = interrupted(unit, group);
     if has_views {
-        dissolve_views(unit, current, &replaced).map_err(failed)?;
+        let notes = dissolve_views(unit, current, &replaced).map_err(&failed)?;
+        notes.iter().for_each(|note| caller.console.print(note));
     }
-    files::renew(&unit.directory, current, &unit.persist, &replaced).map_err(failed)?;
+    files::renew(&unit.directory, current, &persist::paths(unit), &replaced).map_err(&failed)?;
     caller
         .console
         .print(&format!("{} has the files of the present release", unit.directory.display()));
@@ -143,13 +213,16 @@ async fn give_back(
 }
 
 /// Replaces the links to the views by the files of the release in `tree`. The files that these replace move to `replaced`.
-fn dissolve_views(unit: &UnitConfig, tree: &Path, replaced: &Path) -> std::io::Result<()> {
+fn dissolve_views(unit: &UnitConfig, tree: &Path, replaced: &Path) -> std::io::Result<Vec<String>> {
     // No view has a `baton.toml`, so the one in the directory has never moved.
-    let except = [unit.persist.as_slice(), &[SERVICE_FILE.into()]].concat();
-    Directory::new(&unit.directory, &unit.persist).dissolve(
-        |plain, owner| files::renew_as(plain, tree, &except, replaced, owner).map(drop),
-        || files::make_like(replaced, &unit.directory.metadata()?).map(|()| replaced.to_owned()),
-    )
+    let (except, notes) =
+        ([persist::paths(unit), vec![SERVICE_FILE.into()]].concat(), Notes::default());
+    Directory::new(&unit.directory, &unit.persist)
+        .with_notes(&notes)
+        .dissolve(&tree.canonicalize()?, |plain, owner| {
+            files::renew_as(plain, tree, &except, replaced, owner).map(drop)
+        })?;
+    Ok(notes.take())
 }
 
 /// Removes what baton has written for the service.

@@ -10,11 +10,12 @@ use baton_protocol::artifact::service::{Probe, Readiness};
 use super::{Request, kept};
 use crate::config::UnitConfig;
 use crate::exit::Failed;
+use crate::host::mounts;
 use crate::service::directory::Directory;
 use crate::service::listener::{self, Family};
 use crate::service::probe::probe;
 use crate::service::secrets::Secrets;
-use crate::service::systemd::{Systemd, UnitSettings, UnitState, mounts};
+use crate::service::systemd::{Systemd, UnitSettings, UnitState};
 
 /// Paths at which services usually say whether they are ready.
 const READY_PATHS: [&str; 4] = ["/ready", "/health", "/healthz", "/"];
@@ -169,8 +170,8 @@ fn private_because(request: &Request, unit: &UnitConfig) -> Result<Option<String
             reason = Some(format!("the group {name} uses the same files"));
         }
     }
-    let is_mounted =
-        mounts::mounted_at(std::process::id(), &unit.directory).is_ok_and(|it| it.is_some());
+    let is_mounted = mounts::points()
+        .is_ok_and(|all| unit.directory.canonicalize().is_ok_and(|it| all.contains(&it)));
     let is_apart = is_mounted || !Directory::new(&unit.directory, &unit.persist).can_have_views();
     Ok(reason.or(is_apart.then(|| "the directory is on another mount than its parent".to_owned())))
 }

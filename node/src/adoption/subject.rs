@@ -11,6 +11,7 @@ use crate::config::edit;
 use crate::exit::Failed;
 use crate::service::adopted::changes::in_words;
 use crate::service::adopted::files;
+use crate::service::directory::persist;
 use crate::service::systemd::drop_in;
 use crate::source::image;
 use crate::store::SERVICE_FILE;
@@ -93,7 +94,7 @@ impl Subject {
             Self::Unit(it) => {
                 let directory = &it.unit.directory;
                 let unpacked = it.archives.iter().map(PathBuf::from);
-                let except: Vec<_> = it.unit.persist.iter().cloned().chain(unpacked).collect();
+                let except: Vec<_> = persist::paths(&it.unit).into_iter().chain(unpacked).collect();
                 let all = files::compare(directory, tree, &except).map_err(Failed::error)?;
                 Ok((!all.is_empty()).then(|| {
                     format!(

@@ -1,23 +1,27 @@
-//! Files of a directory that its service will not see: those that `exclude` leaves out, and those that `persist` covers.
+//! Files of a directory that its service will not see: those that `exclude` leaves out, those that `persist` covers, and those
+//! of a running site that its first release lacks.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 use baton_protocol::artifact::service::Probe;
 use baton_protocol::id::GroupName;
 
 use crate::caller::Caller;
+use crate::config::UnitConfig;
 use crate::service::adopted::changes::config_here;
-use crate::service::directory::persist;
+use crate::service::directory::{Directory, persist};
 use crate::source::contents::{Contents, named};
 use crate::source::definition;
+use crate::store::current_link;
+use crate::text;
 
 /// Names these files, and a probe that is missing. `persist` is a setting of each server, so only that of this machine is known.
 pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path) {
     let contents = Contents::of(directory);
     contents.left_out().into_iter().for_each(|line| caller.tell(|| line));
-    if definition::spec_of(directory)
-        .is_some_and(|spec| matches!(spec.ready.probe, Probe::Nothing(())))
-    {
+    let spec = definition::spec_of(directory);
+    if spec.as_ref().is_some_and(|spec| matches!(spec.ready.probe, Probe::Nothing(()))) {
         caller.console.warn(
             "warning: baton.toml has [files] and no [ready], so a broken release reaches every server, and counts as done. Name a page \
              of the site under [ready]: baton config example baton.toml",
@@ -27,6 +31,10 @@ pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path) {
     else {
         return;
     };
+    let is_first = !current_link(&caller.data_dir, group).exists() && !settings.unit.is_adopted();
+    if let Some(spec) = spec.filter(|it| it.container.is_none() && (it.is_files || is_first)) {
+        tell_dropped(caller, &settings.unit, &contents.files, spec.is_files);
+    }
     let hidden = persist::hidden(&settings.unit, contents.files.into_iter());
     if !hidden.is_empty() {
         caller.console.warn(&format!(
@@ -34,6 +42,34 @@ pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path) {
              each server, or move them in your sources",
             named(&hidden),
             settings.unit.directory.display()
+        ));
+    }
+}
+
+/// Names the files of a running site that would no longer be served. A release of files replaces the `whole` directory, and any other
+/// one only the entries that it has.
+fn tell_dropped(caller: &Caller, unit: &UnitConfig, released: &[PathBuf], whole: bool) {
+    let directory = Directory::new(&unit.directory, &unit.persist);
+    if directory.shown().is_some() {
+        return;
+    }
+    let (kept, tops) = (
+        persist::paths(unit),
+        BTreeSet::from_iter(released.iter().filter_map(|it| it.iter().next())),
+    );
+    let released = BTreeSet::from_iter(released);
+    let mut dropped = Contents::all_of(&unit.directory).files;
+    dropped.retain(|path| {
+        let is_replaced = whole || path.iter().next().is_some_and(|top| tops.contains(top));
+        is_replaced && !released.contains(path) && !kept.iter().any(|it| path.starts_with(it))
+    });
+    if !dropped.is_empty() {
+        caller.console.warn(&format!(
+            "warning: these files in {} are not in the release, and will no longer be served: {}. baton keeps them in {}. To go on \
+             serving uploads and the like, first add their directory to `persist` in node.toml on each server",
+            unit.directory.display(),
+            text::named(&dropped),
+            directory.home_path().display()
         ));
     }
 }

@@ -1,13 +1,16 @@
 //! Comparison of files, and the replacement of a configuration file. After a crash, the file has either the old or the new text.
 
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::{self, Read as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::fs::{File, Permissions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 /// Bytes that are compared at a time.
 const BLOCK_BYTES: usize = 64 * 1024;
+
+/// Links that one path may lead through, as in the kernel.
+pub(crate) const LINKS_MAX: u32 = 40;
 
 /// Returns whether two files have the same content.
 pub(crate) fn has_same_bytes(a: &Path, b: &Path) -> io::Result<bool> {
@@ -16,8 +19,8 @@ pub(crate) fn has_same_bytes(a: &Path, b: &Path) -> io::Result<bool> {
     loop {
         of_a.clear();
         of_b.clear();
-        a.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut of_a)?;
-        b.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut of_b)?;
+        (&mut a).take(BLOCK_BYTES as u64).read_to_end(&mut of_a)?;
+        (&mut b).take(BLOCK_BYTES as u64).read_to_end(&mut of_b)?;
         if of_a != of_b {
             return Ok(false);
         }
@@ -27,31 +30,63 @@ pub(crate) fn has_same_bytes(a: &Path, b: &Path) -> io::Result<bool> {
     }
 }
 
-/// Writes the new text of `file` beside it, durably and with the same owner and permissions. Returns the path of the new file, which
-/// the caller renames or removes.
-pub fn prepare(file: &Path, text: &str) -> io::Result<PathBuf> {
-    let mut new = OsString::from(file);
-    new.push(".baton-new");
-    let new = PathBuf::from(new);
-    std::fs::write(&new, text)?;
-    if let Ok(old) = std::fs::metadata(file) {
-        // A service may read its file by its group. Only root can give a file away, so for other users this is an attempt.
-        let _ = std::os::unix::fs::chown(&new, Some(old.uid()), Some(old.gid()));
-        std::fs::set_permissions(&new, old.permissions())?;
+/// Returns the path to which the links at `path` lead, also if no file is there yet. Another user's link could lead root to replace any file.
+pub(crate) fn follow_links(path: &Path) -> io::Result<PathBuf> {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        let Ok(target) = std::fs::read_link(&path) else { return Ok(path) };
+        if ![0, rustix::process::geteuid().as_raw()].contains(&path.symlink_metadata()?.uid()) {
+            return Err(io::Error::other(format!(
+                "{} is a link of another user. Name the file itself",
+                path.display()
+            )));
+        }
+        path = path.with_file_name("").join(target);
     }
-    File::open(&new)?.sync_all()?;
-    Ok(new)
+    Err(rustix::io::Errno::LOOP.into())
+}
+
+/// Makes a file that only its owner can read, from its first byte on, and syncs it. Whatever had its name is removed, so that no link
+/// is followed.
+pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(bytes)?;
+    file.sync_all().map(|()| file)
+}
+
+/// Writes the new text of `file` beside it, durably and with the same owner and permissions. Returns the path of the new file, which
+/// the caller gives to [`commit`] or removes.
+pub fn prepare(file: &Path, text: &str) -> io::Result<PathBuf> {
+    let mut path = OsString::from(file);
+    path.push(".baton-new");
+    let new = write_private(path.as_ref(), text.as_bytes())?;
+    let old = std::fs::metadata(file).ok();
+    if let Some(old) = &old {
+        // A service may read its file by its group. Only root can give a file away, so for other users this is an attempt.
+        let _ = std::os::unix::fs::fchown(&new, Some(old.uid()), Some(old.gid()));
+    }
+    new.set_permissions(old.map_or(Permissions::from_mode(0o644), |it| it.permissions()))?;
+    new.sync_all().map(|()| path.into())
+}
+
+/// Puts a prepared file in the place of `file`, durably.
+pub fn commit(new: &Path, file: &Path) -> io::Result<()> {
+    std::fs::rename(new, file)?;
+    let directory = file.parent().filter(|it| *it != Path::new(""));
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 /// Replaces the text of `file`, or creates it.
 pub fn replace(file: &Path, text: &str) -> io::Result<()> {
-    std::fs::rename(prepare(file, text)?, file)
+    commit(&prepare(file, text)?, file)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     #[test]
@@ -59,8 +94,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("node.toml");
         replace(&file, "old").unwrap();
-        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
+        std::fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
+        let other = tempfile::NamedTempFile::new().unwrap();
+        std::os::unix::fs::symlink(other.path(), dir.path().join("node.toml.baton-new")).unwrap();
         replace(&file, "new").unwrap();
+        assert_eq!(std::fs::read_to_string(other.path()).unwrap(), "", "no link is followed");
         assert_eq!(std::fs::read_to_string(&file).unwrap(), "new");
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "nothing else is left");

@@ -13,6 +13,7 @@ use baton_protocol::id::{GroupName, PermitId, ReleaseId, TaskName, Version};
 use baton_protocol::slot::{InstanceName, Slot};
 
 use super::container::Container;
+use super::directory::Notes;
 use super::kind::ServiceKind;
 use super::preparation::Sharing;
 use super::secrets::Secrets;
@@ -30,6 +31,7 @@ pub(crate) struct Launcher {
     pub(crate) store: Arc<Store>,
     pub(crate) secrets: Secrets,
     pub(crate) sharing: Sharing,
+    pub(crate) notes: Notes,
 }
 
 /// Clients that may reach an instance.

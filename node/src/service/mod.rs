@@ -21,6 +21,7 @@ pub(crate) mod hooks;
 pub(crate) mod instance;
 pub mod kind;
 pub(crate) mod launch;
+pub(crate) mod leaving;
 pub(crate) mod listener;
 pub mod logs;
 pub mod memory;

@@ -59,6 +59,7 @@ impl Sharing {
 impl Launcher {
     pub(crate) fn directory(&self) -> Directory {
         Directory::new(&self.config.unit.directory, &self.config.unit.persist)
+            .with_notes(&self.notes)
     }
 
     /// Returns the user of the units that baton writes; `None` if it writes none.
@@ -89,12 +90,27 @@ impl Launcher {
     /// Refuses a release that does not fit the settings of this server. Must be called before the group's link points at it.
     ///
     /// A group that begins with this release gets a directory that shows its releases. One that has run here before keeps its
-    /// directory as it is, also if it shares that with another group.
+    /// directory as it is if that has files, also if it shares it with another group.
     pub(crate) fn admit(&self, launch: &Launch) -> Result<(), String> {
         self.check_kind(launch)?;
-        if self.has_run(&self.group) || self.kind.start() == Start::DropIn {
-            return Ok(());
+        let (directory, is_new) = (self.directory(), !self.has_run(&self.group));
+        if is_new && self.kind.start() != Start::DropIn {
+            self.check_sharing()?;
         }
+        let can_show = self.kind.start() == Start::WrittenUnit && launch.container.is_none();
+        let is_free = is_new || (directory.is_empty() && self.sharing.covering.is_empty());
+        if can_show && is_free && self.has_directory() && self.sharing.covered.is_none() {
+            directory.claim().map_err(directory.failed())?;
+        }
+        if launch.spec.is_files || self.shows_releases(launch) {
+            directory
+                .check(launch.release, &launch.tree, linking(launch))
+                .map_err(directory.failed())?;
+        }
+        Ok(())
+    }
+
+    fn check_sharing(&self) -> Result<(), String> {
         if let Some((other, path)) = self.sharing.persist.iter().find(|(it, _)| self.has_run(it)) {
             return Err(format!(
                 "{} is in `persist` of the group {other}, too. Give each group a directory of its own in node.toml. To share the \
@@ -110,10 +126,6 @@ impl Launcher {
                 self.config.unit.directory.display()
             ));
         }
-        let can_show = self.kind.start() == Start::WrittenUnit && launch.container.is_none();
-        if can_show && self.has_directory() && self.sharing.covered.is_none() {
-            self.directory().claim().map_err(self.directory().failed())?;
-        }
         Ok(())
     }
 
@@ -128,8 +140,7 @@ impl Launcher {
             };
         }
         let directory = self.directory();
-        let lacks_kept =
-            config.unit.persist.iter().any(|kept| !directory.own().join(kept).exists());
+        let lacks_kept = config.unit.persist.iter().any(|kept| !directory.has(kept));
         let remedy = match (&config.unit.origin, &self.sharing.covered) {
             (UnitOrigin::Adopted, _) => format!("names a unit. End that first: baton unadopt -g {group}"),
             _ if !self.has_directory() => "needs the directory that the web server reads, such as directory = \"/var/www/shop\"".to_owned(),
@@ -161,6 +172,26 @@ impl Launcher {
             make_home(&home, owner).map_err(|error| format!("{}: {error}", home.display()))?;
         }
         user.map_or(Ok(()), |user| self.give_to(launch, &user))
+    }
+
+    /// Gives each database a directory of its own, and returns those that a process has open. Blocks.
+    pub(crate) fn separate_databases(&self) -> Result<Vec<PathBuf>, String> {
+        self.directory().separate_databases(self.user().and_then(|it| Owner::named(&it).ok()))
+    }
+
+    /// Returns the tree that a unit mounts for a release. The first call for a release blocks.
+    pub(crate) fn mountable(&self, launch: &Launch) -> Result<PathBuf, String> {
+        if launch.container.is_some() {
+            return Ok(launch.tree.clone());
+        }
+        let places = persist::places(&self.directory())?;
+        self.store.mountable(launch.release, &self.group, &places).map_err(|it| it.to_string())
+    }
+
+    /// Points a link of the store at the tree that a unit mounts for a release. Blocks.
+    pub(crate) fn link_mountable(&self, link: &str, release: ReleaseId) -> Result<(), String> {
+        let tree = self.mountable(&self.load(release)?)?;
+        self.store.set_current_in(link, release, &tree).map_err(|it| it.to_string())
     }
 
     /// Gives the files of a release that not everybody may read to the service's user. Blocks.
@@ -206,7 +237,18 @@ impl Launcher {
         anew: bool,
     ) -> Option<impl FnOnce() -> Result<(), String> + Send + use<>> {
         let (directory, release, tree) = (self.directory(), launch.release, launch.tree.clone());
-        let linking = if launch.spec.is_files { Linking::Whole } else { Linking::Entries };
+        let linking = linking(launch);
+        self.shows_releases(launch).then_some(move || {
+            let shown = match anew || !directory.shows(release) {
+                true => directory.show(release, &tree, linking),
+                false => directory.link(linking),
+            };
+            shown.map_err(directory.failed())
+        })
+    }
+
+    fn shows_releases(&self, launch: &Launch) -> bool {
+        let directory = self.directory();
         let is_ours = match self.kind.start() {
             // A slot without a link runs from the directory itself, which must stay as it is until another slot gets the users.
             Start::DropIn => {
@@ -217,14 +259,12 @@ impl Launcher {
             }
             Start::Shim | Start::WrittenUnit => launch.container.is_none(),
         };
-        (is_ours && directory.has_views()).then_some(move || {
-            let shown = match anew || directory.shown() != Some(release) {
-                true => directory.show(release, &tree, linking),
-                false => directory.link(linking),
-            };
-            shown.map_err(directory.failed())
-        })
+        is_ours && directory.has_views()
     }
+}
+
+fn linking(launch: &Launch) -> Linking {
+    if launch.spec.is_files { Linking::Whole } else { Linking::Entries }
 }
 
 fn make_home(home: &Path, owner: Owner) -> io::Result<()> {

@@ -45,7 +45,8 @@ impl Removal<'_> {
             self.stop_under_shim(&dir).await?;
         }
         if let Some(directory) = &self.directory {
-            directory.vacate().map_err(directory.failed())?;
+            let tree = self.store.current_link(self.group.as_str()).canonicalize().ok();
+            directory.vacate(tree.as_deref()).map_err(directory.failed())?;
         }
         for link in instances.iter().map(slot_link).chain([self.group.to_string()]) {
             self.store.remove_current(&link).map_err(|it| it.to_string())?;

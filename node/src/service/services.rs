@@ -14,6 +14,7 @@ use baton_protocol::slot::{InstanceName, Slot};
 use tokio::sync::mpsc;
 
 use super::attempts::Attempts;
+use super::directory::Notes;
 use super::environment::{ServiceEnvironment, environment};
 use super::hooks::Hooks;
 use super::instance::Instance;
@@ -60,6 +61,8 @@ pub(crate) struct Services {
     agent_check: Option<Arc<AgentCheck>>,
     secrets: Secrets,
     settings_key: SettingsKey,
+    /// Notes of each group, to which its instances and its tasks add.
+    notes: BTreeMap<GroupName, Notes>,
     pub(crate) shutdown: Shutdown,
 }
 
@@ -74,6 +77,7 @@ impl Services {
         seed: [u8; 32],
     ) -> Self {
         Self {
+            notes: groups.keys().map(|name| (name.clone(), Notes::default())).collect(),
             groups,
             node: config.name.clone(),
             run_dir: config.run_dir.clone(),
@@ -238,7 +242,8 @@ impl Services {
         let (store, secrets) = (Arc::clone(&self.store), self.secrets.clone());
         let others = self.groups.iter().filter(|(name, _)| **name != group);
         let sharing = Sharing::of(&config, others.map(|(name, (_, other))| (name, other)));
-        Some(Launcher { group, slot, kind, config, store, secrets, sharing })
+        let notes = self.notes.get(&group)?.clone();
+        Some(Launcher { group, slot, kind, config, store, secrets, sharing, notes })
     }
 }
 

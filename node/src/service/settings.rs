@@ -32,6 +32,8 @@ pub(crate) struct SettingsFiles {
     pub(crate) credentials: BTreeMap<String, PathBuf>,
     /// Options that the server's configuration gives to a container.
     pub(crate) container: Vec<String>,
+    /// Directory at which the process has its release, if the configuration names another one.
+    pub(crate) former_directory: Option<PathBuf>,
 }
 
 /// Keyed hash of each setting, by its name.
@@ -59,6 +61,9 @@ impl Settings {
         }
         if !files.container.is_empty() {
             add("container", &codec::encode(&files.container));
+        }
+        if files.former_directory.is_some() {
+            add("directory", b"");
         }
         Self(hashes)
     }
@@ -142,6 +147,7 @@ mod tests {
         let (env, key) = (dir.path().join("shop.env"), dir.path().join("tls.key"));
         let files = SettingsFiles {
             container: Vec::new(),
+            former_directory: None,
             variables: vec![env.clone(), dir.path().join("missing")],
             credentials: [("tls.key".to_owned(), key.clone())].into(),
         };

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use super::git;
 use crate::exit::Failed;
 use crate::store::{Exclusions, HISTORY};
+use crate::text::{self, first_of};
 
 /// First words of a pointer, and the sizes that pointers have (git-lfs, `docs/spec.md`). Only files of such a size are opened.
 const POINTER: &[u8] = b"version https://git-lfs.github.com/spec/v1";
@@ -18,7 +19,6 @@ const ENTRIES_MAX: usize = 1_000_000;
 
 /// Paths that a message names.
 const NAMED_MAX: usize = 3;
-const EXCLUDED_NAMED_MAX: usize = 10;
 
 /// Endings of files that show which variables to set, and hold no values.
 const TEMPLATES: [&str; 5] = ["example", "sample", "template", "dist", "defaults"];
@@ -42,8 +42,16 @@ pub struct Contents {
 impl Contents {
     /// Looks through a directory. Packing names a path that cannot be read and a wrong pattern, so this skips them.
     pub fn of(directory: &Path) -> Self {
+        Self::without(directory, &Exclusions::of(directory).unwrap_or_default())
+    }
+
+    /// Like [`Self::of`], whatever a `baton.toml` there excludes.
+    pub(crate) fn all_of(directory: &Path) -> Self {
+        Self::without(directory, &Exclusions::default())
+    }
+
+    fn without(directory: &Path, exclusions: &Exclusions) -> Self {
         let (mut found, mut open, mut room) = (Self::default(), vec![PathBuf::new()], ENTRIES_MAX);
-        let exclusions = Exclusions::of(directory).unwrap_or_default();
         while let Some(parent) = open.pop() {
             let entries = fs::read_dir(directory.join(&parent)).into_iter().flatten().flatten();
             for entry in entries.take(room) {
@@ -69,9 +77,7 @@ impl Contents {
 
     /// Names the paths that `exclude` leaves out, if there are any. Those at the top come first.
     pub fn left_out(&self) -> Option<String> {
-        let mut paths = self.excluded.clone();
-        paths.sort_by_key(|path| (path.iter().count(), path.clone()));
-        (!paths.is_empty()).then(|| format!("left out: {}", first_of(&paths, EXCLUDED_NAMED_MAX)))
+        (!self.excluded.is_empty()).then(|| format!("left out: {}", text::named(&self.excluded)))
     }
 }
 
@@ -139,12 +145,4 @@ pub fn named(paths: &[PathBuf]) -> String {
     let mut paths = paths.to_vec();
     paths.sort();
     first_of(&paths, NAMED_MAX)
-}
-
-fn first_of(paths: &[PathBuf], most: usize) -> String {
-    let names: Vec<_> = paths.iter().map(|path| path.display().to_string()).collect();
-    match names.split_at_checked(most) {
-        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
-        _ => names.join(", "),
-    }
 }

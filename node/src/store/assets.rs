@@ -29,7 +29,8 @@ impl Store {
         let manifest = self.manifest(new)?;
         let directories = manifest.service().map(|spec| spec.assets.as_slice()).unwrap_or_default();
         self.link_assets(directories, old, new)?;
-        self.link_assets(directories, new, old)
+        self.link_assets(directories, new, old)?;
+        [old, new].into_iter().try_for_each(|release| self.refresh_mountable(release))
     }
 
     /// Links only files of the manifest. Otherwise each release would pass on those of all earlier ones.

@@ -60,6 +60,7 @@ impl Store {
         for (entry, aside) in damaged(&to.join(TREE), manifest).into_iter().zip(unused) {
             replace(from, to, entry, &aside)?;
         }
+        super::mountable::refresh(to)?;
         self.discard(from)
     }
 }

@@ -7,12 +7,17 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::ReleaseId;
 
 use super::error::At;
-use super::layout::Layout;
+use super::layout::{Layout, TREE};
 use super::{Store, StoreError, disk};
 
 /// Returns the release whose files lie in `tree`, which may be a path on another mount of the file system.
 pub fn release_of_tree(tree: &Path) -> Option<ReleaseId> {
     Layout::release_of_link(tree)
+}
+
+/// Returns the stored files of another release of the service that has a release in `tree`.
+pub(crate) fn tree_beside(tree: &Path, release: ReleaseId) -> Option<PathBuf> {
+    Some(tree.parent()?.with_file_name(release.to_string()).join(TREE))
 }
 
 impl Store {
@@ -21,6 +26,16 @@ impl Store {
     /// # Errors
     /// The release is not staged, or the link cannot be replaced. The link is then unchanged.
     pub fn set_current(&self, name: &str, release: ReleaseId) -> Result<(), StoreError> {
+        self.set_current_in(name, release, Path::new(TREE))
+    }
+
+    /// Like [`Self::set_current`], for a [mountable](Self::mountable) `tree` of the release.
+    pub(crate) fn set_current_in(
+        &self,
+        name: &str,
+        release: ReleaseId,
+        tree: &Path,
+    ) -> Result<(), StoreError> {
         let staged = self.state().staged.get(&release).cloned();
         let staged = staged.ok_or(StoreError::Unknown(release))?;
         let (link, currents) = (self.layout.current(name), self.layout.currents());
@@ -29,7 +44,8 @@ impl Store {
         if new.symlink_metadata().is_ok() {
             disk::remove_file(&new)?;
         }
-        disk::make_link(&new, &Layout::link(&staged.service, release))?;
+        let target = Layout::link(&staged.service, release);
+        disk::make_link(&new, &target.with_file_name(tree.file_name().unwrap_or_default()))?;
         disk::rename(&new, &link)?;
         disk::sync_dir(&currents)
     }

@@ -128,6 +128,11 @@ pub enum SourceError {
     /// The directory has no files.
     #[error("is empty: there is nothing to release")]
     Empty,
+    /// A release of files has none but its definition.
+    #[error(
+        "has [files], and no file but baton.toml: this release would empty the site. Has the build failed?"
+    )]
+    NoFiles,
     /// A name is not UTF-8 text, which not every host would show alike.
     #[error("has a name that is not UTF-8")]
     NotUtf8,

@@ -6,6 +6,7 @@
 //! releases/<service>/<release>/manifest   the manifest's frame
 //! releases/<service>/<release>/tree/      the files; what is here is whole and synced
 //! releases/<service>/<release>/damaged/   files that a repair has replaced
+//! releases/<service>/<release>/for-<group>-<n>/   links to the files, with the places of a group's `persist`
 //! staging/<release>/                      the same, not whole yet
 //! staging/<release>/manifest.part         a manifest that is not whole yet
 //! staging/pack-<n>/                       a release that is being made of a directory

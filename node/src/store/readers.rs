@@ -30,6 +30,14 @@ pub(super) fn add(path: &Path, mode: u32, user: u32) -> io::Result<()> {
     Ok(lsetxattr(path, ATTRIBUTE, &encode(mode, &users), XattrFlags::empty())?)
 }
 
+/// Gives `to` the list of `from`, if that has one.
+pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    let mut list = [0_u8; LIST_BYTES_MAX];
+    let length = lgetxattr(from, ATTRIBUTE, list.as_mut_slice()).ok();
+    let Some(list) = length.and_then(|length| list.get(..length)) else { return Ok(()) };
+    Ok(lsetxattr(to, ATTRIBUTE, list, XattrFlags::empty())?)
+}
+
 /// Returns the mode that a file shows once it has readers. The bits of the group are then the limit for all of them.
 pub(super) fn shown_mode(mode: u32) -> u32 {
     mode | ((mode & 0o500) >> 3)

@@ -12,7 +12,7 @@ use baton_protocol::limits::SERVICE_FILE_BYTES_MAX;
 
 use super::error::At;
 use super::walk::walk;
-use super::{Exclusions, SourceError, StoreError, image};
+use super::{Exclusions, HISTORY, SourceError, StoreError, entries, image};
 
 /// Name of the service definition at the root of a release.
 pub const SERVICE_FILE: &str = "baton.toml";
@@ -37,6 +37,9 @@ pub fn check_runnable(source: &Path, has_unit: bool) -> Result<Option<ServiceNam
             .then_some(file.service)
             .ok_or_else(|| StoreError::source(source, SourceError::NoImage));
     }
+    if spec.is_files && !has_content(source, Path::new(""), &Exclusions::of(source)?)? {
+        return Err(StoreError::source(source, SourceError::NoFiles));
+    }
     let jobs = spec.jobs.iter().map(|job| &job.command);
     let tasks = spec.tasks.iter().map(|task| &task.command).chain(jobs);
     let mut programs =
@@ -44,6 +47,21 @@ pub fn check_runnable(source: &Path, has_unit: bool) -> Result<Option<ServiceNam
     let exclusions = Exclusions::of(source)?;
     programs.try_for_each(|program| check_program(source, program, &exclusions))?;
     Ok(file.service)
+}
+
+/// Returns whether a release of `source` would have anything below `parent` but directories and its definition.
+fn has_content(source: &Path, parent: &Path, exclusions: &Exclusions) -> Result<bool, StoreError> {
+    for entry in entries(&source.join(parent))? {
+        let path = parent.join(entry.file_name().unwrap_or_default());
+        let is_directory = entry.symlink_metadata().is_ok_and(|it| it.is_dir());
+        let is_left_out = path == Path::new(SERVICE_FILE)
+            || path.ends_with(HISTORY)
+            || exclusions.covers(&path, is_directory);
+        if !is_left_out && (!is_directory || has_content(source, &path, exclusions)?) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Refuses a release that does not say how its service is run.
@@ -163,5 +181,16 @@ mod tests {
         let task = "[[task]]\nname = 'migrate'\ncommand = ['./migrate']\n";
         write(dir.path(), "baton.toml", format!("{text}{task}").as_bytes(), 0o644);
         assert!(refused().contains("migrate: is missing"), "{}", refused());
+    }
+
+    #[test]
+    fn a_release_of_files_without_any_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), "baton.toml", b"exclude = ['*.log']\n[files]", 0o644);
+        write(dir.path(), "assets/build.log", b"failed", 0o644);
+        let refusal = check_runnable(dir.path(), false).unwrap_err().to_string();
+        assert!(refusal.contains("would empty the site"), "{refusal}");
+        write(dir.path(), "assets/app.css", b"", 0o644);
+        check_runnable(dir.path(), false).unwrap();
     }
 }

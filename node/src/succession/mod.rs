@@ -7,6 +7,7 @@
 //! meanwhile, which the lock of the store makes sure of. Each step can be repeated after a crash.
 
 pub mod archive;
+pub mod destination;
 pub mod first_format;
 pub mod import;
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::agent::balancer::{BalancerReading, BalancerStatus};
 use crate::agent::gates::GateReadings;
 use crate::codec::Field;
-use crate::id::{GroupName, Incarnation, PermitId, ReleaseId, Round};
+use crate::id::{GroupName, Incarnation, PermitId, ReleaseId, RolloutId, Round};
 use crate::slot::Slot;
 
 /// Answer to the leader's question. Also sent unasked when something changes.
@@ -38,6 +38,7 @@ impl Report {
     pub(super) fn lower(&mut self) {
         for service in self.services.values_mut() {
             (service.failing, service.crashes, service.foreign_port) = (None, None, None);
+            (service.notes, service.is_half_given_back) = (None, false);
         }
         for reading in self.balancers.values_mut() {
             if let BalancerStatus::Seen(servers) = &mut reading.status {
@@ -85,7 +86,16 @@ pub struct ServiceReport {
     /// Warning that another program has the port of the service.
     #[serde(with = "Field::<4>")]
     pub foreign_port: Option<String>,
+    /// Notes on users' files, with the rollout in which they were made.
+    #[serde(with = "Field::<4>")]
+    pub notes: Option<(RolloutId, Vec<String>)>,
+    /// Whether a `baton unadopt` has been interrupted.
+    #[serde(with = "Field::<4>")]
+    pub is_half_given_back: bool,
 }
+
+/// Notes that a service reports for one rollout. Its daemon's log has all of them.
+pub const NOTES_MAX: usize = 6;
 
 /// Way in which a service fails its probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,6 +131,8 @@ impl ServiceReport {
             failing: None,
             crashes: None,
             foreign_port: None,
+            notes: None,
+            is_half_given_back: false,
         }
     }
 

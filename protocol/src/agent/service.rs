@@ -82,6 +82,10 @@ pub enum ServiceEvent {
     },
     /// Another program has the port of the running process, whose probes count nevertheless. The text names that program.
     ForeignPort(String),
+    /// The server has moved or kept files of its users. The text says which, and where they are.
+    Note(String),
+    /// Whether a `baton unadopt` has been interrupted.
+    HalfGivenBack(bool),
 }
 
 /// Count of the established connections to a service.
@@ -168,6 +172,8 @@ impl Process {
             | ServiceEvent::Memory(_)
             | ServiceEvent::Crashed { .. }
             | ServiceEvent::ForeignPort(_)
+            | ServiceEvent::Note(_)
+            | ServiceEvent::HalfGivenBack(_)
             | ServiceEvent::Workers(_)
             | ServiceEvent::AssetsShared(..)
             | ServiceEvent::HookEnded(_) => {}

@@ -77,10 +77,11 @@ pub struct Arguments {
     config: PathBuf,
 }
 
-/// Give an adopted service back to its unit.
+/// Give an adopted service back to its unit, or make the directory of a site a plain one.
 ///
 /// The files of the present release go to the directory of the service. After one restart under a permit, the service
-/// runs without baton. A container needs no restart: it runs on in the unit that baton has written.
+/// runs without baton. A container needs no restart: it runs on in the unit that baton has written. Neither does a
+/// release with files only: its directory keeps the release and the paths of `persist`.
 ///
 /// Example:  baton unadopt -g web
 #[derive(Debug, clap::Args)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use baton_node::api::request::GroupRequest;
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::service::directory::persist;
 use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
 use baton_protocol::id::{GateName, GroupName, ServiceName};
@@ -36,7 +37,7 @@ pub enum Command {
     Set(Box<SetArguments>),
     /// List the groups.
     List,
-    /// Show one group with its policy.
+    /// Show one group with its policy, and where this server keeps its users' data.
     Show {
         /// Group to show [default: the only group of the mesh].
         group: Option<GroupName>,
@@ -128,7 +129,11 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
                 ))
             };
             show(shared.output, &found.ok_or_else(unknown)?, |it| {
-                groups_table(std::slice::from_ref(it))
+                let paths = persist::to_back_up(&shared.data_dir, &group);
+                let data = paths.iter().map(|it| {
+                    format!("\nusers' data on this server, for backups: {}", it.display())
+                });
+                groups_table(std::slice::from_ref(it)) + &data.collect::<String>()
             });
             return Ok(Exit::Done);
         }

@@ -241,6 +241,9 @@ pub struct GroupView {
     /// Servers on which another program has the port of the service, each with the warning; known to the leader alone.
     #[serde(default)]
     pub foreign_ports: BTreeMap<String, String>,
+    /// Servers on which `baton unadopt` was interrupted; known to the leader alone.
+    #[serde(default)]
+    pub half_given_back: Vec<String>,
     /// Whether a balancer has an HTTP check of its own; known to the leader alone.
     #[serde(default)]
     pub has_http_check: bool,
@@ -440,6 +443,11 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             let warning = evidence?.service(now, fleet, group_name, *node)?.foreign_port.clone()?;
             Some((fleet.called(*node), warning))
         });
+        let half_given_back = group.members.keys().filter(|node| {
+            evidence
+                .and_then(|it| it.service(now, fleet, group_name, **node))
+                .is_some_and(|it| it.is_half_given_back)
+        });
         let unavailable = evidence.map(|it| {
             let out = it.unavailable(now, fleet, group_name, group).into_iter();
             let reason = |node| it.reason_for_absence(now, fleet, group_name, node);
@@ -490,6 +498,7 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
                 .filter(|_| counted > 0)
                 .map(str::to_owned),
             foreign_ports: foreign_ports.collect(),
+            half_given_back: half_given_back.map(|node| fleet.called(*node)).collect(),
             has_http_check: evidence.is_some_and(|it| it.has_http_check(now, fleet, group_name)),
             stale: evidence
                 .into_iter()

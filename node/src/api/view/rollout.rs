@@ -277,6 +277,9 @@ pub struct RolloutNode {
     /// Warning that another program has the port of the service; known to the leader alone.
     #[serde(default)]
     pub foreign_port: Option<String>,
+    /// Notes on users' files that the node has moved or kept in this rollout; known to the leader alone.
+    #[serde(default)]
+    pub notes: Vec<String>,
     /// Slot whose instance passes its probe and is meant to get requests; known to the leader alone.
     #[serde(default)]
     pub ready_in: Option<Slot>,
@@ -427,6 +430,11 @@ pub fn rollout(
                 .coordinator()
                 .and_then(|leader| leader.left_open().of(group_name, rollout.id, *node)),
             foreign_port: service.and_then(|it| it.foreign_port.clone()),
+            notes: service
+                .and_then(|it| it.notes.clone())
+                .filter(|(of, _)| *of == rollout.id)
+                .unwrap_or_default()
+                .1,
             ready_in: service
                 .filter(|it| matches!(it.condition, Condition::Available | Condition::Settling))
                 .map(|it| it.slot),

@@ -1,9 +1,10 @@
 //! Writes a group's backend in HAProxy's configuration language.
 
+use super::additions::{Additions, DEFAULTS, UNWATCHED};
 use super::health_check::HealthCheck;
 use crate::api::view::{BalancerServer, BalancerView};
 
-/// Returns the backend `name` with the group's servers.
+/// Returns the backend `name` with the group's servers, and with all that a person has added to it.
 ///
 /// Where no node reads HAProxy, a drain waits until the service has no connections. HAProxy would keep a connection
 /// to a server for as long as the client that last used it stays. `http-server-close` closes it after each answer.
@@ -17,20 +18,19 @@ use crate::api::view::{BalancerServer, BalancerView};
 /// # Errors
 /// Fails if a member does not say where its service is.
 pub fn text(name: &str, view: &BalancerView, check: &HealthCheck<'_>) -> Result<String, String> {
-    let mut lines = vec![format!("backend {name}"), "    balance roundrobin".to_owned()];
-    lines.push("    option redispatch 1".to_owned());
+    let added = Additions::of(&check.present, view);
+    let mut lines = vec![format!("backend {name}")];
+    lines.extend(DEFAULTS.iter().filter(|it| !added.replaces(it)).map(|it| format!("    {it}")));
     lines.extend(check.lines().iter().map(|line| format!("    {line}")));
     if !view.watched {
-        lines.push("    # no node of the mesh reads this HAProxy".to_owned());
-        lines.push("    option http-server-close".to_owned());
+        lines.extend(UNWATCHED.map(|it| format!("    {it}")));
     }
-    lines.push(check.with_options(
-        "    default-server weight 100 inter 1s fall 3 rise 2 agent-inter 1s init-addr last,libc,none"
-            .to_owned(),
-    ));
+    lines.extend(added.settings());
+    lines.extend(added.default_servers());
     for server in &view.servers {
-        lines.push(check.with_options(line(server, &view.group)?));
+        lines.push(added.with_options(line(server, &view.group)?));
     }
+    lines.extend(added.servers());
     Ok(lines.join("\n") + "\n")
 }
 
@@ -77,6 +77,39 @@ mod tests {
         assert!(!text.contains("http"), "{text}");
         let line = "    server web1 10.0.0.1:8080 check agent-check agent-port 7401 agent-send \"web\\n\"\n";
         assert!(text.ends_with(line), "{text}");
+    }
+
+    fn rewritten(present: &str, view: &BalancerView) -> String {
+        let check = HealthCheck { present: present.lines().collect(), ..HealthCheck::default() };
+        text("web", view, &check).unwrap()
+    }
+
+    #[test]
+    fn what_a_person_has_added_stays_and_a_new_server_gets_the_same_options() {
+        let mut view = view(Some(8080), Some(7401));
+        let edited = rewritten("", &view)
+            .replace("roundrobin", "leastconn")
+            .replace("    default-server", "    mode tcp # for gRPC\n    timeout server 1h\n    default-server")
+            .replace("libc,none", "libc,none fall 5 maxconn 20")
+            .replace("\\n\"\n", "\\n\" proto h2 cookie one addr 10.0.1.1 # the first\n    server sorry 10.0.0.9:80 backup\n");
+        let again = rewritten(&edited, &view);
+        let sorted =
+            |text: &str| std::collections::BTreeSet::from_iter(text.lines().map(str::to_owned));
+        assert_eq!(sorted(&again), sorted(&edited));
+        assert_eq!(rewritten(&again, &view), again);
+
+        view.servers[0].name = "web2".to_owned();
+        let moved = rewritten(&again, &view);
+        assert!(!moved.contains("web1") && moved.contains("server sorry"), "{moved}");
+        assert!(moved.contains("agent-send \"web\\n\" proto h2 cookie web2\n"), "{moved}");
+    }
+
+    #[test]
+    fn lines_of_baton_go_when_they_are_no_longer_needed() {
+        let watched = view(Some(8080), None);
+        let mut unread = BalancerView { watched: false, ..watched.clone() };
+        unread.servers[0].name = "gone".to_owned();
+        assert_eq!(rewritten(&rewritten("", &unread), &watched), rewritten("", &watched));
     }
 
     #[test]

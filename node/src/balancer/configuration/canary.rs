@@ -8,7 +8,7 @@ use super::settings::defaults;
 use crate::api::view::BalancerView;
 
 /// Comment that marks these lines, so that they can be replaced in a backend that somebody else wrote.
-const MARK: &str = " # added by baton";
+pub const MARK: &str = " # added by baton";
 
 /// Keywords with which a backend binds users to servers already.
 const BINDS: [&str; 3] = ["cookie", "stick", "use-server"];

@@ -294,7 +294,7 @@ fn with_words(line: &str, words: &[String]) -> String {
 }
 
 /// Splits a line at the `#` that begins its comment.
-fn split_comment(line: &str) -> (&str, &str) {
+pub fn split_comment(line: &str) -> (&str, &str) {
     let (mut quote, mut is_escaped) = (None, false);
     for (at, sign) in line.char_indices() {
         if core::mem::take(&mut is_escaped) {

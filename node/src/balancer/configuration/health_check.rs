@@ -10,25 +10,6 @@ use super::existing::words;
 const CONNECTS: &str =
     "option tcp-check # only connects: baton's agent says whether the service is ready";
 
-/// Options of a server that belong to its check, and whether each takes a value.
-const SERVER_OPTIONS: [(&str, bool); 15] = [
-    ("addr", true),
-    ("ca-file", true),
-    ("check-alpn", true),
-    ("check-proto", true),
-    ("check-send-proxy", false),
-    ("check-sni", true),
-    ("check-ssl", false),
-    ("downinter", true),
-    ("fall", true),
-    ("fastinter", true),
-    ("inter", true),
-    ("observe", true),
-    ("port", true),
-    ("rise", true),
-    ("verify", true),
-];
-
 /// Sources of the check.
 #[derive(Clone, Debug, Default)]
 pub struct HealthCheck<'a> {
@@ -49,7 +30,7 @@ pub fn chooses_kind(line: &str) -> bool {
         && words.next().is_some_and(|it| it.ends_with("chk") || it.ends_with("-check"))
 }
 
-fn belongs_to_check(line: &str) -> bool {
+pub fn belongs_to_check(line: &str) -> bool {
     let mut words = words(line);
     chooses_kind(line)
         || matches!(
@@ -90,36 +71,6 @@ impl HealthCheck<'_> {
         }
         lines
     }
-
-    /// Returns a line `server` or `default-server` with the options for the check that a person has added to it. A new server gets those
-    /// of the last one.
-    pub fn with_options(&self, mut line: String) -> String {
-        let head: Vec<_> = words(&line).take(2).collect();
-        let alike = || self.present.iter().filter(|it| words(it).next() == head.first().copied());
-        let own = alike().find(|it| words(it).take(2).eq(head.iter().copied()));
-        let is_own = own.is_some() || line.trim_start().starts_with("default-server");
-        let Some(present) = own.or(alike().next_back()) else { return line };
-        let known = options(&line);
-        let fits = |it: &String| !known.contains(it) && (is_own || !it.starts_with("addr "));
-        for option in options(present).into_iter().filter(fits) {
-            line = format!("{line} {option}");
-        }
-        line
-    }
-}
-
-fn options(line: &str) -> Vec<String> {
-    // The name of a server may be that of an option.
-    let skipped = if words(line).next() == Some("server") { 3 } else { 1 };
-    let (mut words, mut found) = (words(line).skip(skipped), Vec::new());
-    while let Some(word) = words.next() {
-        match SERVER_OPTIONS.iter().find(|(name, _)| *name == word) {
-            Some((_, true)) => found.extend(words.next().map(|value| format!("{word} {value}"))),
-            Some((_, false)) => found.push(word.to_owned()),
-            None => {}
-        }
-    }
-    found
 }
 
 #[cfg(test)]
@@ -153,15 +104,5 @@ mod tests {
         assert_eq!(check.lines(), [CONNECTS]);
         (check.present, check.is_inherited) = (vec![CONNECTS], false);
         assert_eq!(check.lines(), [""; 0]);
-    }
-
-    #[test]
-    fn options_of_the_check_stay_with_their_servers() {
-        let present = vec!["default-server inter 1s fall 5", "server a a:80 check addr c port 81"];
-        let check = HealthCheck { present, ..HealthCheck::default() };
-        let with = |line: &str| check.with_options(line.to_owned());
-        assert_eq!(with("default-server inter 1s fall 3"), "default-server inter 1s fall 3 fall 5");
-        assert_eq!(with("server a a:80 check"), "server a a:80 check addr c port 81");
-        assert_eq!(with("server b b:80 check"), "server b b:80 check port 81");
     }
 }

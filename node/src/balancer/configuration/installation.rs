@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use crate::balancer::{processes, program};
 use crate::exit::Failed;
-use crate::host::file::prepare;
+use crate::host::file::{commit, prepare};
 
 /// HAProxy that loads the file which is to be changed.
 #[derive(Debug, Default)]
@@ -86,7 +86,7 @@ impl Installation {
         let failed =
             |error| Failed::error(format!("{} cannot be written: {error}", file.display()));
         let new = prepare(file, text).map_err(failed)?;
-        let done = self.check(&new, text).and_then(|()| fs::rename(&new, file).map_err(failed));
+        let done = self.check(&new, text).and_then(|()| commit(&new, file).map_err(failed));
         if done.is_err() {
             let _ = fs::remove_file(&new); // the error says more
         }

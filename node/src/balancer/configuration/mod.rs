@@ -1,9 +1,10 @@
 //! Configuration of HAProxy: the backend of a group, as the mesh knows it.
 //!
-//! * `backend`, `health_check`, `canary`: lines that baton writes; `section`: their place in the file; `existing`: backends of other people
+//! * `backend`, `health_check`, `canary`: lines that baton writes; `additions`: those of people among them; `section`: their place in the file; `existing`: backends of other people
 //! * `installation`, `settings`, `socket`: what the files of this HAProxy say
 //! * `apply`: changes a running HAProxy, with a `trial`; `reader`: lets the node read it from then on
 
+mod additions;
 mod apply;
 mod backend;
 mod canary;
@@ -166,7 +167,8 @@ impl Request {
             is_inherited: settings::defaults(&lines, place).into_iter().any(chooses_kind),
         };
         let mut text = backend::text(name, view, &check)?;
-        if settings::lacks_http_mode(&empty, name) {
+        let has_mode = text.lines().any(|line| existing::words(line).next() == Some("mode"));
+        if !has_mode && settings::lacks_http_mode(&empty, name) {
             text.insert_str(head.len(), "    mode http\n");
         }
         section::placed(before, name, &text)

@@ -178,6 +178,12 @@ impl Notices {
         for text in &group.switched_off {
             self.symptom("services", &format!("{name}: {text}"), STATUS, &["services"]);
         }
+        for server in &group.half_given_back {
+            let text = format!(
+                "{name}: giving it back was interrupted on {server}, which takes no release. To end that, there: baton unadopt -g {name}"
+            );
+            self.symptom("adoptions", &text, STATUS, &[]);
+        }
         for text in &group.failed_workers {
             let finding =
                 Finding::of("services", name, text, format!("there: baton logs -g {name}"));

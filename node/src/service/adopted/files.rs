@@ -97,7 +97,7 @@ pub(crate) fn renew_as(
 }
 
 /// Makes a directory, unless it exists. It can be read by those who can read the directory that `limits` describes.
-pub(crate) fn make_like(path: &Path, limits: &Metadata) -> io::Result<()> {
+fn make_like(path: &Path, limits: &Metadata) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::ReleaseId;
 
 use crate::config::UnitConfig;
-use crate::service::directory::Directory;
+use crate::service::directory::{Directory, persist};
 use crate::store::write_atomically;
 
 /// End of the name of the link to the release that adopted workers run, after the name of their group.
@@ -61,7 +61,7 @@ impl OwnFiles {
     pub fn changed(dir: &Path, unit: &UnitConfig) -> io::Result<Vec<PathBuf>> {
         let since = dir.join(FILE).metadata()?.modified()?;
         let directory = Directory::new(&unit.directory, &unit.persist);
-        let mut written = files::written_after(&unit.directory, &unit.persist, since)?;
+        let mut written = files::written_after(&unit.directory, &persist::paths(unit), since)?;
         written.retain(|path| !directory.leads_to_view(&unit.directory.join(path)));
         Ok(written)
     }

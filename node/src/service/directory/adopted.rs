@@ -1,21 +1,18 @@
 //! Directory of an adopted service. It holds the service's own files until the first deployment, and again after `baton unadopt`.
 
-use std::fs::{self, DirBuilder, Metadata};
+use std::fs::Metadata;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
-use std::path::{Path, PathBuf};
-
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
 use super::anchor::Anchor;
-use super::{CURRENT, Directory, NEW, clear, entries, numbered};
+use super::home::{Kept, Reason, numbers_before};
+use super::site::Site;
+use super::{Directory, step};
 use crate::store::SERVICE_FILE;
 
 /// File among the views that exists from the first deployment until `baton unadopt` begins. Without it, the daemon makes no link.
 const ADOPTED: &str = "adopted";
-
-/// Beginning of the names of directories with files that were in the place of a link.
-pub(super) const BEFORE: &str = "before-";
 
 impl Directory {
     /// Returns whether the daemon shows the releases of an adopted service here.
@@ -32,88 +29,79 @@ impl Directory {
     /// Lets the daemon show releases here. `change` has the files of the release that the directory holds, and those of the first
     /// one to show. What only the former has moves aside, or a web server would go on serving a page that the release has deleted.
     pub(crate) fn take_over(&self, change: Option<(&Path, &Path)>) -> io::Result<()> {
-        let views = Anchor::own(&self.views)?;
+        let site = self.site()?;
         if let Some(trees) = change {
-            let number = numbered(&views)?.last().map_or(1, |(number, _)| number + 1);
-            let aside = views.join(format!("{BEFORE}{number}"));
-            self.move_dropped(&entries::top(self)?, Path::new(""), trees, &aside)?;
+            let mut moved = Kept::new();
+            let done = site.move_dropped(&site.own()?, Path::new(""), trees, &mut moved);
+            site.tell_kept(Reason::Before, &moved);
+            done?;
         }
-        fs::write(views.join(ADOPTED), "")?;
-        views.sync()
-    }
-
-    fn move_dropped(
-        &self,
-        here: &Anchor,
-        parent: &Path,
-        trees @ (old, new): (&Path, &Path),
-        aside: &Path,
-    ) -> io::Result<()> {
-        let has = |tree: &Path, path: &Path| tree.join(path).symlink_metadata().is_ok();
-        for entry in fs::read_dir(here.path())? {
-            let entry = entry?;
-            let path = parent.join(entry.file_name());
-            if path == Path::new(SERVICE_FILE) || self.persist.contains(&path) {
-                continue;
-            }
-            if self.persist.iter().any(|kept| kept.starts_with(&path)) {
-                if entry.file_type()?.is_dir() {
-                    self.move_dropped(&Anchor::open(&entry.path())?, &path, trees, aside)?;
-                }
-            } else if has(old, &path) && !has(new, &path) {
-                DirBuilder::new().recursive(true).mode(0o700).create(aside.join(parent))?;
-                entries::move_aside(&entry.path(), &aside.join(&path))?;
-            }
-        }
-        Ok(())
+        step::write(&site.views.join(ADOPTED), b"")?;
+        site.views.sync()
     }
 
     /// Puts plain files in the place of each link, and removes the views. No reader finds a file missing meanwhile.
     ///
-    /// `renew` gets the files from before the first view, and the owner for new ones. It must make them equal to the release. So a
-    /// file that no release has changed comes back with its owner, mode and time. Any other file that has moved aside ends in `rest`.
-    /// After an error, the same call goes on.
+    /// `renew` gets the files from before the first view, and the owner for new ones. It must make them equal to the release in `tree`.
+    /// So a file that no release has changed comes back with its owner, mode and time. After an error, the same call goes on.
     pub(crate) fn dissolve(
         &self,
+        tree: &Path,
         renew: impl FnOnce(&Path, &Metadata) -> io::Result<()>,
-        rest: impl FnOnce() -> io::Result<PathBuf>,
     ) -> io::Result<()> {
-        let views = Anchor::own(&self.views)?;
-        clear(&views.join(ADOPTED))?;
-        let number = |name: &str| name.strip_prefix(BEFORE)?.parse::<u64>().ok();
-        let names = fs::read_dir(views.path())?.flatten();
-        let first = names.filter_map(|it| number(it.file_name().to_str()?)).min().unwrap_or(1);
-        let plain = views.join(format!("{BEFORE}{first}"));
-        DirBuilder::new().recursive(true).mode(0o700).create(&plain)?;
-        renew(&plain, &self.path.metadata()?)?;
-        views.sync()?;
-        self.exchange_links(&entries::top(self)?, &Anchor::open(&plain)?)?;
-        let _ = fs::remove_dir(&plain); // only if it is empty
-        views.sync()?;
-        [CURRENT, NEW].iter().try_for_each(|name| clear(&views.join(name)))?;
-        numbered(&views)?.iter().try_for_each(|(_, view)| fs::remove_dir_all(view))?;
-        if fs::remove_dir(&self.views).is_err() {
-            fs::rename(&self.views, rest()?.join(".baton"))?;
-        }
-        Ok(())
+        let site = self.site()?;
+        site.views.clear(ADOPTED)?;
+        let first = numbers_before(&self.home).first().copied().unwrap_or(1);
+        let (plain, own) = (site.shelf(Reason::Before, first)?, site.own()?);
+        renew(&plain.path(), &own.path().metadata()?)?;
+        site.views.sync()?;
+        self.exchange_links(&own, &plain)?;
+        let _ = step::remove_dir(&site.home()?.join(Reason::Before.name(first))); // only if it is empty
+        site.views.sync()?;
+        site.delete_all(Some(tree))
     }
 
     /// Exchanges each link in `here` with the entry of its name in `plain`.
     fn exchange_links(&self, here: &Anchor, plain: &Anchor) -> io::Result<()> {
-        let names = fs::read_dir(here.path())?.map(|entry| entry.map(|it| it.file_name()));
-        for name in names.collect::<io::Result<Vec<_>>>()? {
+        for name in here.names()? {
             let (place, file) = (here.join(&name), plain.join(&name));
             if !self.leads_to_view(&place) {
                 // Such a directory is the parent of a path of `persist`.
                 if let (Ok(here), Ok(plain)) = (Anchor::open(&place), Anchor::open(&file)) {
                     self.exchange_links(&here, &plain)?;
-                    let _ = fs::remove_dir(&file);
+                    let _ = step::remove_dir(&file);
                 }
             } else if file.symlink_metadata().is_ok() {
-                renameat_with(CWD, &file, CWD, &place, RenameFlags::EXCHANGE)?;
-                fs::remove_file(&file)?;
+                step::exchange(&file, &place)?;
+                step::remove_file(&file)?;
             } else {
-                fs::remove_file(&place)?;
+                step::remove_file(&place)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Site<'_> {
+    fn move_dropped(
+        &self,
+        here: &Anchor,
+        parent: &Path,
+        trees @ (old, new): (&Path, &Path),
+        moved: &mut Kept,
+    ) -> io::Result<()> {
+        let has = |tree: &Path, path: &Path| tree.join(path).symlink_metadata().is_ok();
+        for name in here.names()? {
+            let path = parent.join(&name);
+            if path == Path::new(SERVICE_FILE) || self.directory.persist.contains(&path) {
+                continue;
+            }
+            if self.directory.is_parent_of_kept(&path) {
+                if let Ok(inner) = Anchor::open(&here.join(&name)) {
+                    self.move_dropped(&inner, &path, trees, moved)?;
+                }
+            } else if has(old, &path) && !has(new, &path) {
+                self.move_aside(here, &path, self.next_number()?, moved)?;
             }
         }
         Ok(())

@@ -3,43 +3,57 @@
 //! They see a *view*: a copy of the release without its `baton.toml`, with links in the places of `persist`. For `/srv/shop`:
 //!
 //! ```text
-//! /srv/.shop.baton/7-<release>/   a view; the number grows with each switch
-//! /srv/.shop.baton/current        link to the view in service, replaced in one step
-//! /srv/.shop.baton/own/           what /srv/shop was, while that is a link
-//! /srv/.shop.baton/before-7/      files that were in the place of a link
+//! /srv/.shop.baton/7-<release>/     a view; the number grows with each switch
+//! /srv/.shop.baton/7.record         what baton has put into that view
+//! /srv/.shop.baton/7.link           a spare link to it, for a way back without room
+//! /srv/.shop.baton/current          link to the view in service, replaced in one step
+//! /srv/.shop.baton/own              leads to the paths of `persist`, while /srv/shop is a link
+//! /srv/shop.baton-data/files/       these paths
+//! /srv/shop.baton-data/before-7/    files that have made way for a release
+//! /srv/shop.baton-data/edited-7/    files that somebody had written into a view
 //! ```
 //!
-//! * `view`: makes the copy; `entries`: links in the directory of a process; [`persist`]: files that belong to the server
-//! * `adopted`: the first view of an adopted service, and the way back to plain files; `removal`: the way back for a removed group
-//! * `anchor`: directories that other users cannot swap while root writes into them
+//! baton deletes only what a record names, if it is unchanged, and never across a mount.
+//!
+//! * `switch`: from one view to the next; `obstacles`: what forbids that; `view`: makes the copy; `record`, `sweep`: what may be deleted
+//! * `whole`: the directory as a link; `entries`: links in the directory of a process
+//! * `home`: the place of users' files; [`persist`], [`database`]: files that belong to the server
+//! * `adopted`, `removal`: the ways back to plain files
+//! * `anchor`, `site`: directories that other users cannot swap while root writes into them; `step`: single changes; `notes`
 
 mod adopted;
 mod anchor;
+pub(crate) mod database;
 mod entries;
+mod home;
+mod notes;
+mod obstacles;
 pub mod persist;
+mod record;
 mod removal;
+mod site;
+mod step;
+mod sweep;
+mod switch;
 #[cfg(test)]
 mod tests;
 mod view;
+mod whole;
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::id::ReleaseId;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use anchor::Anchor;
+pub(crate) use anchor::Limits;
+pub(crate) use notes::Notes;
 
 const CURRENT: &str = "current";
 const OWN: &str = "own";
 
 /// Name under which a link or a view is made, before it gets its place.
 const NEW: &str = "new";
-
-/// Views that stay on the disk. A long request or a cron job may still read an earlier one.
-const VIEWS_KEPT: usize = 4;
 
 /// Way from the directory to the view in service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,19 +70,37 @@ pub(crate) struct Directory {
     path: PathBuf,
     /// Directory of the views, beside `path`, because a rename cannot leave its file system.
     views: PathBuf,
+    /// Directory of the users' files that are not at `path` itself, beside it for the same reason.
+    home: PathBuf,
     persist: Vec<PathBuf>,
+    notes: Notes,
 }
 
 impl Directory {
     pub(crate) fn new(path: &Path, persist: &[PathBuf]) -> Self {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let views = path.with_file_name(format!(".{name}.baton"));
-        Self { path: path.to_owned(), views, persist: persist.to_vec() }
+        Self {
+            path: path.to_owned(),
+            views: path.with_file_name(format!(".{name}.baton")),
+            home: path.with_file_name(format!("{name}.baton-data")),
+            persist: persist.to_vec(),
+            notes: Notes::default(),
+        }
     }
 
-    /// Returns whether baton shows releases here, or is about to.
+    /// Lets the directory add to these notes.
+    pub(crate) fn with_notes(self, notes: &Notes) -> Self {
+        Self { notes: notes.clone(), ..self }
+    }
+
+    /// Returns whether baton shows releases here, or is about to. Its links also say so after somebody has deleted the views.
     pub(crate) fn has_views(&self) -> bool {
-        self.views.exists()
+        self.views.exists() || self.is_link() || self.holds_link_to_view(&self.path)
+    }
+
+    /// Returns whether the directory has no files that a release could replace.
+    pub(crate) fn is_empty(&self) -> bool {
+        fs::read_dir(&self.path).into_iter().flatten().next().is_none()
     }
 
     /// Returns whether the directory is a link to the view in service.
@@ -81,11 +113,36 @@ impl Directory {
         fs::read_link(link).is_ok_and(|target| target.starts_with(&self.views))
     }
 
+    /// Returns whether `path` is a directory with one of these links.
+    fn holds_link_to_view(&self, path: &Path) -> bool {
+        let mut entries = fs::read_dir(path).into_iter().flatten().flatten();
+        entries.any(|entry| self.leads_to_view(&entry.path()))
+    }
+
     /// Returns the directory with the server's own files.
     pub(crate) fn own(&self) -> PathBuf {
         let aside = self.views.join(OWN);
         let is_link_deleted = self.path.symlink_metadata().is_err() && aside.exists();
         if self.is_link() || is_link_deleted { aside } else { self.path.clone() }
+    }
+
+    /// Returns whether the server has a path of `persist`, also if somebody has deleted the views.
+    pub(crate) fn has(&self, kept: &Path) -> bool {
+        [self.own(), self.home.join(home::FILES)].iter().any(|it| it.join(kept).exists())
+    }
+
+    pub(crate) fn home_path(&self) -> &Path {
+        &self.home
+    }
+
+    /// Returns the directories that a backup needs: those with the paths of `persist`, and with other files of users.
+    pub(crate) fn data_paths(&self) -> Vec<PathBuf> {
+        let real = |path: &Path| path.canonicalize().ok();
+        let home = real(&self.home);
+        let own = real(&self.own()).filter(|own| {
+            !self.persist.is_empty() && home.as_ref().is_none_or(|home| !own.starts_with(home))
+        });
+        own.into_iter().chain(home).collect()
     }
 
     /// Returns the release of the view in service.
@@ -96,122 +153,23 @@ impl Directory {
 
     /// Makes the directory of the views, unless it exists.
     pub(crate) fn claim(&self) -> io::Result<()> {
-        Anchor::own(&self.views).map(drop)
+        self.site().map(drop)
     }
 
-    /// Shows the files in `tree`, durably and in one step. Every call makes a new view.
-    pub(crate) fn show(&self, release: ReleaseId, tree: &Path, linking: Linking) -> io::Result<()> {
-        let views = Anchor::own(&self.views)?;
-        self.restore(&views)?;
-        let mut earlier = numbered(&views)?;
-        let number = earlier.last().map_or(1, |(number, _)| number + 1);
-        let own = match linking {
-            Linking::Whole => self.views.join(OWN),
-            Linking::Entries => self.path.clone(),
-        };
-        let name = format!("{number}-{release}");
-        let previous = if self.shown().is_some() { views.join(CURRENT) } else { self.own() };
-        let sources =
-            view::Sources { tree, previous: &previous, own: &own, persist: &self.persist };
-        clear(&views.join(NEW))?;
-        view::make(&views.join(NEW), &sources, &self.own().metadata()?)?;
-        fs::rename(views.join(NEW), views.join(&name))?;
-        symlink(&name, views.join(NEW))?;
-        fs::rename(views.join(NEW), views.join(CURRENT))?;
-        self.link(linking)?;
-        views.sync()?;
-        earlier.truncate(earlier.len().saturating_sub(VIEWS_KEPT - 1));
-        earlier.iter().try_for_each(|(_, view)| fs::remove_dir_all(view))
+    /// Returns the paths of `persist` that lie in no other one.
+    fn outermost(&self) -> impl Iterator<Item = &PathBuf> {
+        let is_inner =
+            |kept: &Path| self.persist.iter().any(|it| it != kept && kept.starts_with(it));
+        self.persist.iter().filter(move |kept| !is_inner(kept))
     }
 
-    /// Makes the directory lead to the view in service, as far as it does not yet.
-    pub(crate) fn link(&self, linking: Linking) -> io::Result<()> {
-        let views = Anchor::own(&self.views)?;
-        self.restore(&views)?;
-        let number = numbered(&views)?.last().map_or(0, |(number, _)| *number);
-        match linking {
-            Linking::Whole => self.become_link(&views),
-            Linking::Entries => entries::link(self, &views.join(format!("before-{number}"))),
-        }
-    }
-
-    /// Makes a directory that is missing. If somebody has deleted the link, the server's own files come back.
-    fn restore(&self, views: &Anchor) -> io::Result<()> {
-        let own = views.join(OWN);
-        // A crash may have left the link on its way to or from the directory's place.
-        if self.leads_to_view(&own) {
-            fs::remove_file(&own)?;
-        }
-        match (self.path.symlink_metadata().is_ok(), own.symlink_metadata().is_ok()) {
-            (false, false) => anchor::make_public(&self.path),
-            (false, true) => fs::rename(own, &self.path),
-            (true, true) if !self.is_link() => Err(io::Error::other(format!(
-                "somebody has replaced baton's link. The server's own files are in {}: move one of the two away",
-                self.views.join(OWN).display()
-            ))),
-            (true, _) => Ok(()),
-        }
-    }
-
-    /// Puts a link in the place of the directory. No reader finds the path missing meanwhile.
-    fn become_link(&self, views: &Anchor) -> io::Result<()> {
-        if self.is_link() {
-            return Ok(());
-        }
-        // The link of another tool, such as Capistrano's `current`, must lead to the same files from its new place.
-        if self.path.is_symlink() {
-            symlink(self.path.canonicalize()?, views.join(NEW))?;
-            fs::rename(views.join(NEW), &self.path)?;
-        }
-        entries::unlink(self)?;
-        symlink(self.views.join(CURRENT), views.join(OWN))?;
-        self.exchange(views)
-    }
-
-    /// Puts the server's own files back in the place of the link, if the directory is one.
-    pub(crate) fn give_back(&self) -> io::Result<()> {
-        if !self.is_link() {
-            return Ok(());
-        }
-        let views = Anchor::own(&self.views)?;
-        self.exchange(&views)?;
-        // The links of the view lead to the place that the own files have just left.
-        [OWN, CURRENT].iter().try_for_each(|link| fs::remove_file(views.join(link)))?;
-        views.sync()
-    }
-
-    fn exchange(&self, views: &Anchor) -> io::Result<()> {
-        renameat_with(CWD, views.join(OWN), CWD, &self.path, RenameFlags::EXCHANGE).map_err(|error| {
-            io::Error::other(format!(
-                "cannot be exchanged with a link: {error}. If it is a mount point, name a directory below it"
-            ))
-        })
+    /// Returns whether a path of `persist` lies below `path`.
+    fn is_parent_of_kept(&self, path: &Path) -> bool {
+        self.persist.iter().any(|kept| kept != path && kept.starts_with(path))
     }
 
     /// Adds the directory to an error.
     pub(crate) fn failed(&self) -> impl Fn(io::Error) -> String {
         move |error| format!("{}: {error}", self.path.display())
-    }
-}
-
-/// Returns the views, the oldest first.
-fn numbered(views: &Anchor) -> io::Result<Vec<(u64, PathBuf)>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(views.path())? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let number = name.to_str().and_then(|name| name.split_once('-')?.0.parse().ok());
-        found.extend(number.map(|number| (number, entry.path())));
-    }
-    found.sort();
-    Ok(found)
-}
-
-/// Removes what an interrupted step has left at `path`.
-fn clear(path: &Path) -> io::Result<()> {
-    match path.symlink_metadata() {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(_) => Ok(()),
     }
 }

@@ -2,56 +2,93 @@
 
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, lchown, symlink};
+use std::os::unix::fs::{PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
+use baton_protocol::id::GroupName;
 
-use super::anchor::{Anchor, make_public};
-use super::{Directory, Linking, clear, entries};
+use super::anchor::{Anchor, make_directory};
+use super::database::{self, is_database};
+use super::{Directory, Linking, step};
 use crate::config::UnitConfig;
 use crate::host::user::Owner;
+use crate::service::adopted::changes::config_here;
+use crate::store::Place;
 
-/// Place at which a unit sees the server's own directory, if that holds a SQLite database.
+/// Place at which a unit sees the server's own directory, if that holds a database without a directory of its own.
 const DATABASES: &str = "/run/baton-data";
 
-/// Endings of the names of SQLite databases.
-const SQLITE: [&str; 3] = ["sqlite", "sqlite3", "db"];
+/// Name under which a path is made, before it gets its place.
+const STAGING: &str = ".baton-new";
 
-/// Returns whether a path names a SQLite database, which needs its journal beside it.
-pub(crate) fn is_database(path: &Path) -> bool {
-    path.extension().is_some_and(|ending| SQLITE.iter().any(|it| ending == *it))
+/// Returns the paths below a service's directory that belong to the server, with the directories of its databases.
+pub fn paths(unit: &UnitConfig) -> Vec<PathBuf> {
+    let databases = unit.persist.iter().filter(|it| is_database(it));
+    unit.persist.iter().cloned().chain(databases.map(|it| database::directory_of(it))).collect()
 }
 
-/// Returns the lines of a unit file that mount the paths of `persist` into the release.
+/// Returns the lines of a unit file that mount the paths of `persist` into the release. A path inside another one has no mount,
+/// because the service could put a link in its place.
 pub(crate) fn mounts(unit: &UnitConfig) -> String {
-    let own = Directory::new(&unit.directory, &unit.persist).own();
-    let mount = |from: &Path, at: &Path| match from == at {
-        true => format!("BindPaths={}\n", from.display()),
-        false => format!("BindPaths={}:{}\n", from.display(), at.display()),
+    let directory = Directory::new(&unit.directory, &unit.persist);
+    let own = directory.own();
+    let mount = |kept: &PathBuf| {
+        let (from, at) = match directory.databases().any(|it| it == kept) {
+            false => (own.join(kept), unit.directory.join(kept)),
+            true if directory.has_own_directory(kept) => {
+                let inner = database::directory_of(kept);
+                (own.join(&inner), unit.directory.join(inner))
+            }
+            true => (own.clone(), DATABASES.into()),
+        };
+        match from == at {
+            true => format!("BindPaths={}\n", from.display()),
+            false => format!("BindPaths={}:{}\n", from.display(), at.display()),
+        }
     };
-    let kept = unit.persist.iter().map(|kept| mount(&own.join(kept), &unit.directory.join(kept)));
-    let has_database = unit.persist.iter().any(|kept| is_database(kept));
-    kept.chain(has_database.then(|| mount(&own, Path::new(DATABASES)))).collect()
+    directory.outermost().map(mount).collect()
 }
 
-/// Makes each path that the server lacks, for `owner`. It gets the files that the release has there. Without any, a name with a
-/// dot is that of a file, which only the administrator can write.
+/// Returns what a release needs at the paths of `persist`, so that a unit can [mount](mounts) them.
+pub(crate) fn places(directory: &Directory) -> Result<Vec<(PathBuf, Place)>, String> {
+    let mut places = Vec::new();
+    for kept in directory.outermost() {
+        // SQLite follows a link, and makes its journal beside the real file.
+        let place = match check(directory, kept)? {
+            true => Place::Directory,
+            false if !is_database(kept) => Place::File,
+            false if directory.has_own_directory(kept) => {
+                places.push((database::directory_of(kept), Place::Directory));
+                Place::Link(database::link_target(kept))
+            }
+            false => Place::Link(Path::new(DATABASES).join(kept)),
+        };
+        places.push((kept.clone(), place));
+    }
+    Ok(places)
+}
+
+/// Makes each path that the server lacks, for `owner`. It gets the files that were there before baton, or else those of the release.
+/// Without any, a name with a dot is that of a file, which only the administrator can write.
 pub(crate) fn provide(
     directory: &Directory,
     tree: &Path,
     manifest: &Manifest,
     owner: Option<Owner>,
 ) -> Result<(), String> {
-    for kept in &directory.persist {
-        let provided = provide_one(directory, kept, tree, manifest, owner);
-        provided.map_err(|error| format!("{}: {error}", directory.own().join(kept).display()))?;
+    if directory.has_views() {
+        directory.site().and_then(|site| site.restore()).map_err(directory.failed())?;
     }
+    let provided = directory.persist.iter().try_for_each(|kept| {
+        let provided = provide_one(directory, kept, tree, manifest, owner);
+        provided.map_err(|error| format!("{}: {error}", directory.own().join(kept).display()))
+    });
     // A new path may have taken the place of a link, while the previous release still serves.
     if directory.shown().is_some() && directory.own() == directory.path {
         directory.link(Linking::Entries).map_err(directory.failed())?;
     }
-    Ok(())
+    provided
 }
 
 fn provide_one(
@@ -62,25 +99,32 @@ fn provide_one(
     owner: Option<Owner>,
 ) -> io::Result<()> {
     let (own, name) = (directory.own(), kept.file_name().unwrap_or_default());
-    entries::make_way(directory, kept)?;
+    let site = directory.has_views().then(|| directory.site()).transpose()?;
+    site.iter().try_for_each(|site| site.make_way(kept))?;
     // The service can put a link into each directory that it may write.
-    let parent = || {
-        make_public(&own)?;
-        Anchor::open(&own.canonicalize()?)?.descend(kept.parent().unwrap_or(Path::new("")))
-    };
+    let parent = Anchor::make(&own)?.descend(kept.parent().unwrap_or(kept))?;
+    let is_there = || parent.join(name).symlink_metadata().is_ok();
+    let is_outermost = directory.outermost().any(|it| it == kept);
+    if is_there() || site.map_or(Ok(false), |site| site.bring_back(kept, &parent))? {
+        // systemd would mount whatever a link leads to, also what the link's owner cannot reach.
+        return match Anchor::examine(&own.join(kept)) {
+            Err(error) if is_outermost && error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        };
+    }
+    if is_database(kept) && parent.join(database::link_target(kept)).is_file() {
+        return step::symlink(database::link_target(kept), &parent.join(name));
+    }
     // A link of the release would stay on the server for ever, and choose what is mounted.
     let entry = kept.to_str().and_then(|kept| manifest.get(kept));
     let is_released = entry.is_some_and(|it| !matches!(it.kind, EntryKind::Symlink { .. }));
-    let is_file = name.to_string_lossy().contains('.');
-    if own.join(kept).symlink_metadata().is_err() && (is_released || !is_file || is_database(kept))
-    {
-        create(&parent()?, kept, tree, if is_released { manifest.entries() } else { &[] }, owner)?;
+    if is_released || !name.to_string_lossy().contains('.') || is_database(kept) {
+        create(&parent, kept, tree, if is_released { manifest.entries() } else { &[] }, owner)?;
     }
-    // Behind a link of the service, the directory is not baton's business.
-    match (owner, (is_database(kept) && own.join(kept).is_file()).then(parent)) {
-        (Some(owner), Some(Ok(parent))) => allow_journal(&parent, owner),
-        _ => Ok(()),
+    if is_outermost && is_database(kept) && parent.join(name).is_file() {
+        database::separate(&parent, kept)?;
     }
+    Ok(())
 }
 
 /// Makes `kept` in its `parent`, from the entries of a release at that path. It appears whole or not at all.
@@ -91,23 +135,18 @@ fn create(
     entries: &[ManifestEntry],
     owner: Option<Owner>,
 ) -> io::Result<()> {
-    let new = parent.join(".baton-new");
-    clear(&new)?;
-    let staging = Anchor::own(&new)?;
-    fs::set_permissions(staging.path(), Permissions::from_mode(0o700))?;
+    parent.clear(STAGING)?;
+    let staging = parent.own(Path::new(STAGING), 0o700)?;
     let top = staging.join("files");
     let mut made = Vec::new();
     for entry in entries {
         let Ok(below) = Path::new(entry.path.as_str()).strip_prefix(kept) else { continue };
         let to: PathBuf = top.iter().chain(below).collect();
         match &entry.kind {
-            EntryKind::Dir { mode } => {
-                fs::create_dir(&to)?;
-                fs::set_permissions(&to, Permissions::from_mode(mode & 0o755 | 0o700))?;
-            }
-            EntryKind::Symlink { target } => symlink(target, &to)?,
+            EntryKind::Dir { mode } => make_directory(&to, mode & 0o755 | 0o700)?,
+            EntryKind::Symlink { target } => step::symlink(target, &to)?,
             EntryKind::File { mode, .. } => {
-                fs::copy(tree.join(entry.path.as_str()), &to)?;
+                step::copy(&tree.join(entry.path.as_str()), &to)?;
                 fs::set_permissions(&to, Permissions::from_mode(mode & 0o755 | 0o200))?;
             }
         }
@@ -117,7 +156,7 @@ fn create(
         match is_database(kept) {
             // An empty file is an empty database.
             true => File::create_new(&top)?.set_permissions(Permissions::from_mode(0o600))?,
-            false => make_public(&top)?,
+            false => make_directory(&top, 0o755)?,
         }
         made.push(top.clone());
     }
@@ -125,55 +164,17 @@ fn create(
         made.iter().rev().try_for_each(|path| lchown(path, Some(user), Some(group)))?;
     }
     staging.sync()?;
-    fs::rename(top, parent.join(kept.file_name().unwrap_or_default()))?;
-    fs::remove_dir(new)
-}
-
-/// Lets `owner` make files in a directory of root. With the sticky bit, it cannot replace those of others.
-fn allow_journal(directory: &Anchor, owner: Owner) -> io::Result<()> {
-    let found = directory.path().metadata()?;
-    if (found.uid(), found.gid()) != (0, 0) || owner.user == 0 {
-        return Ok(()); // the administrator has chosen who may write here
-    }
-    chown(directory.path(), None, Some(owner.group))?;
-    fs::set_permissions(directory.path(), Permissions::from_mode(found.mode() & 0o7777 | 0o1070))
+    step::rename(&top, &parent.join(kept.file_name().unwrap_or_default()))?;
+    step::remove_dir(&parent.join(STAGING))
 }
 
 /// Refuses a path of `persist` that the server lacks. Returns whether it is a directory.
 pub(crate) fn check(directory: &Directory, kept: &Path) -> Result<bool, String> {
-    let path = directory.own().join(kept);
+    let own = directory.own();
+    let path = own.canonicalize().unwrap_or(own).join(kept);
     let missing =
         |error| format!("{}, which `persist` in node.toml names: {error}", path.display());
     path.metadata().map(|found| found.is_dir()).map_err(missing)
-}
-
-/// Makes the places in a release at which a unit mounts the paths of `persist`.
-pub(crate) fn make_places(directory: &Directory, tree: &Path) -> Result<(), String> {
-    for kept in &directory.persist {
-        let (is_directory, place) = (check(directory, kept)?, tree.join(kept));
-        let database = Path::new(DATABASES).join(kept);
-        let made = match place.symlink_metadata() {
-            Ok(found) if found.is_dir() == is_directory && !found.is_symlink() => continue,
-            Ok(_) if fs::read_link(&place).is_ok_and(|target| target == database) => continue,
-            Ok(_) => {
-                return Err(format!(
-                    "the release has another kind of file at {}, which `persist` in node.toml names",
-                    place.display()
-                ));
-            }
-            Err(_) if is_directory => make_public(&place),
-            Err(_) => make_public(place.parent().unwrap_or(tree)).and_then(|()| {
-                // SQLite follows the link, and makes its journal beside the real file.
-                if is_database(kept) {
-                    symlink(database, &place)
-                } else {
-                    File::create(&place).map(drop)
-                }
-            }),
-        };
-        made.map_err(|error| format!("{}: {error}", place.display()))?;
-    }
-    Ok(())
 }
 
 /// Returns those of a release's `files` that its service will not see on this server, because `persist` covers them.
@@ -183,4 +184,10 @@ pub fn hidden(unit: &UnitConfig, files: impl Iterator<Item = PathBuf>) -> Vec<Pa
         unit.persist.iter().any(|kept| file.starts_with(kept) && own.join(kept).exists())
     };
     files.filter(|file| covers(file) && own.join(file).symlink_metadata().is_err()).collect()
+}
+
+/// Returns the directories of this machine that hold the data of a group's users; none if the machine is not the node with this data directory.
+pub fn to_back_up(data_dir: &Path, group: &GroupName) -> Vec<PathBuf> {
+    let unit = config_here(data_dir).and_then(|mut it| it.groups.remove(group)).map(|it| it.unit);
+    unit.map(|it| Directory::new(&it.directory, &it.persist).data_paths()).unwrap_or_default()
 }

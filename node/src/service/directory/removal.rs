@@ -1,42 +1,96 @@
-//! Directory of a removed group. It gets back the files that it had without baton.
+//! Ways back to a plain directory: with the files that it had without baton, or with the release in service.
 
-use std::fs;
-use std::io;
+use std::io::{self, ErrorKind};
+use std::path::Path;
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use rustix::io::Errno;
-
-use super::adopted::BEFORE;
 use super::anchor::Anchor;
-use super::{CURRENT, Directory, NEW, OWN, clear, entries, numbered};
+use super::home::{Kept, Reason, is_same_file, numbers_before};
+use super::record::Content;
+use super::site::Site;
+use super::{Directory, OWN, step};
 
 impl Directory {
     /// Removes all links and views, and moves back the files that made way for them. Of several files for one place, the oldest
-    /// gets it, and the others stay beside the directory. After an error, the same call goes on.
-    pub(crate) fn vacate(&self) -> io::Result<()> {
+    /// gets it, and the others stay in the home. `tree` is that of any release of the service. After an error, the same call goes on.
+    pub(crate) fn vacate(&self, tree: Option<&Path>) -> io::Result<()> {
         if !self.has_views() {
             return Ok(());
         }
-        let views = Anchor::own(&self.views)?;
-        if self.path.symlink_metadata().is_err() || self.leads_to_view(&views.join(OWN)) {
-            self.restore(&views)?;
+        let site = self.site()?;
+        if self.path.symlink_metadata().is_err()
+            || self.is_link()
+            || self.leads_to_view(&site.views.join(OWN))
+        {
+            site.restore()?;
         }
-        self.give_back()?;
-        entries::unlink(self)?;
-        let number = |name: &str| name.strip_prefix(BEFORE)?.parse::<u64>().ok();
-        let names = fs::read_dir(views.path())?.flatten();
-        let mut numbers: Vec<_> = names.filter_map(|it| number(it.file_name().to_str()?)).collect();
-        numbers.sort_unstable();
-        for aside in numbers.iter().map(|number| views.join(format!("{BEFORE}{number}"))) {
-            move_back(&Anchor::open(&aside)?, &entries::top(self)?)?;
-            let _ = fs::remove_dir(aside); // only if it is empty
+        site.give_back()?;
+        site.unlink_entries()?;
+        site.settle_home(site.next_number()?)?;
+        for number in numbers_before(&self.home) {
+            move_back(&site.shelf(Reason::Before, number)?, &site.own()?)?;
+            let _ = step::remove_dir(&site.home()?.join(Reason::Before.name(number))); // only if it is empty
         }
-        views.sync()?;
-        [CURRENT, NEW].iter().try_for_each(|name| clear(&views.join(name)))?;
-        numbered(&views)?.iter().try_for_each(|(_, view)| fs::remove_dir_all(view))?;
-        if fs::remove_dir(&self.views).is_err() {
-            let (path, beside) = (self.path.display(), self.views.display());
-            tracing::warn!(%path, kept_in = %beside, "some files cannot return to their places");
+        site.views.sync()?;
+        site.delete_all(tree)
+    }
+
+    /// Puts a plain directory in the place of the link, with the files in service and the paths of `persist`. No reader finds a file
+    /// missing meanwhile. After an error, the same call goes on.
+    pub(crate) fn make_plain(&self) -> io::Result<()> {
+        let site = self.site()?;
+        site.restore()?;
+        let Some(view) = site.current().filter(|_| self.is_link()) else { return Ok(()) };
+        let (number, mut moved) = (site.next_number()?, Kept::new());
+        site.take_in_replaced_links(number);
+        let filled =
+            site.fill_own(&site.open(view)?, &site.own()?, (Path::new(""), number), &mut moved);
+        site.tell_kept(Reason::Before, &moved);
+        filled?;
+        site.views.sync()?;
+        site.give_back()
+    }
+
+    /// Deletes the views of a directory that no longer leads to them.
+    pub(crate) fn delete_views(&self, tree: &Path) -> io::Result<()> {
+        self.site()?.delete_all(Some(tree))
+    }
+}
+
+impl Site<'_> {
+    /// Gives each entry of a view a second name among the server's own files.
+    fn fill_own(
+        &self,
+        view: &Anchor,
+        own: &Anchor,
+        (parent, number): (&Path, u64),
+        moved: &mut Kept,
+    ) -> io::Result<()> {
+        for name in view.names()? {
+            let (from, to, path) = (view.join(&name), own.join(&name), parent.join(&name));
+            let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_dir());
+            let leads_to_own = matches!(self.hashes.of(&from)?, Content::Link(target) if Path::new(&target).starts_with(&self.directory.views));
+            if leads_to_own || self.directory.persist.contains(&path) || is_same_file(&from, &to) {
+                continue;
+            }
+            if to.symlink_metadata().is_ok() && !(is_directory(&from) && is_directory(&to)) {
+                if self.directory.is_parent_of_kept(&path) {
+                    return Err(io::Error::other(format!(
+                        "{} is a link on the way to a path of `persist`, and the release has files there. Make it a directory",
+                        path.display()
+                    )));
+                }
+                self.move_aside(own, &path, number, moved)?;
+            }
+            if is_directory(&from) {
+                let (name, is_new) = (Path::new(&name), !is_directory(&to));
+                let (view, own) = (view.below(name)?, own.make_below(name)?);
+                if is_new {
+                    own.set_limits(view.limits()?)?;
+                }
+                self.fill_own(&view, &own, (&path, number), moved)?;
+            } else {
+                step::hard_link(&from, &to)?;
+            }
         }
         Ok(())
     }
@@ -44,15 +98,16 @@ impl Directory {
 
 /// Moves each entry of `aside` to `here`, and replaces nothing there.
 fn move_back(aside: &Anchor, here: &Anchor) -> io::Result<()> {
-    let names = fs::read_dir(aside.path())?.map(|entry| entry.map(|it| it.file_name()));
-    for name in names.collect::<io::Result<Vec<_>>>()? {
+    for name in aside.names()? {
         let (file, place) = (aside.join(&name), here.join(&name));
-        match renameat_with(CWD, &file, CWD, &place, RenameFlags::NOREPLACE) {
+        match step::rename(&file, &place) {
             // The parent of a path of `persist` is on both sides. An entry that is on another file system stays there.
-            Err(Errno::EXIST | Errno::XDEV) => {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::CrossesDevices) =>
+            {
                 if let (Ok(aside), Ok(here)) = (Anchor::open(&file), Anchor::open(&place)) {
                     move_back(&aside, &here)?;
-                    let _ = fs::remove_dir(&file);
+                    let _ = step::remove_dir(&file);
                 }
             }
             moved => moved?,

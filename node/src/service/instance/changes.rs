@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use baton_protocol::agent::service::ServiceEvent;
 
 use super::Service;
+use crate::service::leaving::Leaving;
 use crate::service::memory;
 use crate::service::settings::{SETTINGS_FILE, Settings};
 use crate::service::supervisor::Supervisor;
@@ -42,6 +43,14 @@ impl<S: Supervisor> Service<S> {
         if changed != self.changed {
             self.changed.clone_from(&changed);
             self.tell(ServiceEvent::Outdated(changed)).await;
+        }
+    }
+
+    /// Reports whether `baton unadopt` was interrupted.
+    pub(super) async fn check_leaving(&mut self) {
+        let is_interrupted = Leaving::is_interrupted(&self.setup.dir);
+        if std::mem::replace(&mut self.is_half_given_back, is_interrupted) != is_interrupted {
+            self.tell(ServiceEvent::HalfGivenBack(is_interrupted)).await;
         }
     }
 

@@ -25,6 +25,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::hooks::Hooks;
 use super::launch::{Audience, Launch, Launcher};
+use super::leaving::Leaving;
 use super::settings::{Settings, SettingsKey};
 use super::shim::message::Start;
 use super::shutdown::Shutdown;
@@ -64,6 +65,8 @@ struct Service<S> {
     crash: Option<String>,
     /// Whether the service has been ready since the daemon last started it.
     has_arrived: bool,
+    /// Whether an interrupted `baton unadopt` was reported last.
+    is_half_given_back: bool,
     warm_up: WarmUp,
     port: PortCheck,
     /// Start of this task.
@@ -120,6 +123,7 @@ async fn run<S: Supervisor>(
         changed: None,
         crash: None,
         has_arrived: true,
+        is_half_given_back: false,
         warm_up: WarmUp::default(),
         port: PortCheck::default(),
         began: Instant::now(),
@@ -154,7 +158,7 @@ async fn run<S: Supervisor>(
                 service.probe_at = Instant::now() + service.ask();
             }
             _ = counts.tick(), if service.arrivals.is_some() => service.count().await,
-            _ = comparisons.tick() => { service.compare_settings().await; service.check_memory().await; }
+            _ = comparisons.tick() => { service.compare_settings().await; service.check_memory().await; service.check_leaving().await; }
         }
     }
 }
@@ -302,11 +306,23 @@ impl<S: Supervisor> Service<S> {
 
     /// Shows a release to the other programs of the server. With `anew`, also if they see it already.
     async fn show(&self, launch: &Launch, anew: bool) -> Result<(), String> {
-        let Some(work) = self.setup.launcher.showing(launch, anew) else { return Ok(()) };
-        tokio::task::spawn_blocking(work).await.map_err(|it| it.to_string())?
+        let work = self.setup.launcher.showing(launch, anew);
+        let Some(work) = work.filter(|_| !Leaving::has_begun(&self.setup.dir)) else {
+            return Ok(());
+        };
+        let shown = tokio::task::spawn_blocking(work).await.map_err(|it| it.to_string())?;
+        self.tell_notes().await;
+        shown
+    }
+
+    async fn tell_notes(&self) {
+        for note in self.setup.launcher.notes.take() {
+            self.tell(ServiceEvent::Note(note)).await;
+        }
     }
 
     async fn tell_start(&self, release: ReleaseId, started: Result<(), String>) {
+        self.tell_notes().await;
         self.tell(match started {
             Ok(()) => ServiceEvent::Started { release },
             Err(reason) => ServiceEvent::StartFailed { release, reason },
@@ -457,6 +473,7 @@ mod tests {
             store: Arc::new(Store::open(&dir.path().join("data")).unwrap()),
             secrets: Default::default(),
             sharing: Default::default(),
+            notes: Default::default(),
         };
         let setup = Setup {
             group: group.clone(),

@@ -7,15 +7,15 @@ use baton_protocol::agent::service::WorkerState;
 use baton_protocol::artifact::service::Run;
 use baton_protocol::id::ReleaseId;
 use tokio::process::Command;
-use tokio::task::spawn_blocking;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
-use super::{ProcessState, Supervisor};
+use super::{ProcessState, Supervisor, blocking};
 use crate::host::user::ProcessUser;
 use crate::service::command;
-use crate::service::directory::{Linking, persist};
+use crate::service::directory::{Limits, Linking, persist};
 use crate::service::kind;
 use crate::service::launch::{Audience, Launch, Launcher};
+use crate::service::leaving::Leaving;
 use crate::service::settings::SettingsFiles;
 use crate::service::shim::message::Start;
 use crate::service::systemd::unit_file;
@@ -30,6 +30,10 @@ const RELOADED_WITHIN: Duration = Duration::from_secs(120);
 /// Interval at which the link is looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
+/// Attempts to find a database closed, and the pause between them.
+const SEPARATION_TRIES: u32 = 50;
+const SEPARATION_PAUSE: Duration = Duration::from_millis(20);
+
 /// Supervisor of a group that takes releases of files, and passes all others on. A rollback may lead from one kind to the other.
 pub(crate) struct FilesSupervisor<S> {
     processes: S,
@@ -39,6 +43,8 @@ pub(crate) struct FilesSupervisor<S> {
     /// Files in service.
     shown: Option<Shown>,
     looks: Interval,
+    /// Owner and mode of the directory at the last look.
+    limits: Option<Limits>,
 }
 
 struct Shown {
@@ -51,15 +57,34 @@ impl<S: Supervisor> FilesSupervisor<S> {
     pub(crate) fn new(processes: S, launcher: Launcher, dir: PathBuf) -> Self {
         let mut looks = interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { processes, launcher, dir, shown: None, looks }
+        Self { processes, launcher, dir, shown: None, looks, limits: None }
     }
 
     /// Returns the release to which the directory is a link, unless that is the link of another group.
     fn linked(&self) -> Option<ReleaseId> {
         let directory = self.launcher.directory();
-        directory
-            .shown()
-            .filter(|_| directory.is_link() && self.launcher.has_run(&self.launcher.group))
+        // `baton unadopt` puts plain files in the place of the link.
+        if Leaving::has_begun(&self.dir) {
+            let release = self.launcher.store.current(&self.launcher.link()).ok()??;
+            return self.launcher.load(release).ok()?.spec.is_files.then_some(release);
+        }
+        let is_ours = directory.is_link() && self.launcher.has_run(&self.launcher.group);
+        directory.shown().filter(|it| is_ours && directory.shows(*it))
+    }
+
+    /// Passes a new owner or mode of the directory on to its data.
+    async fn follow_limits(&mut self) {
+        let (directory, group) = (self.launcher.directory(), &self.launcher.group);
+        let limits = directory.limits();
+        if limits == self.limits || !directory.is_link() {
+            return;
+        }
+        if let Err(error) =
+            blocking(move || directory.follow_limits().map_err(directory.failed())).await
+        {
+            tracing::warn!(%group, error, "the owner and mode of the directory do not hold for its data");
+        }
+        self.limits = limits;
     }
 
     fn note_shown(&mut self, release: ReleaseId) {
@@ -69,6 +94,12 @@ impl<S: Supervisor> FilesSupervisor<S> {
 
     async fn switch(&mut self, launch: Launch) -> Result<(), String> {
         let (launcher, release) = (self.launcher.clone(), launch.release);
+        if Leaving::has_begun(&self.dir) {
+            return Err(format!(
+                "its directory is being given back. To end that: baton unadopt -g {}",
+                launcher.group
+            ));
+        }
         let launch = blocking(move || {
             launcher.provide(&launch)?;
             let (directory, kept) = (launcher.directory(), &launcher.config.unit.persist);
@@ -82,9 +113,17 @@ impl<S: Supervisor> FilesSupervisor<S> {
         std::fs::create_dir_all(&self.dir).map_err(|it| format!("{}: {it}", self.dir.display()))?;
         let due = self.dir.join(RELOAD_DUE);
         write_atomically(&due, b"").map_err(|it| it.to_string())?;
-        let directory = self.launcher.directory();
+        let (launcher, directory) = (self.launcher.clone(), self.launcher.directory());
         blocking(move || {
-            directory.show(release, &launch.tree, Linking::Whole).map_err(directory.failed())
+            directory.show(release, &launch.tree, Linking::Whole).map_err(directory.failed())?;
+            // PHP opens a database for each request, so a busy site has it open at times.
+            for _ in 0..SEPARATION_TRIES {
+                if launcher.separate_databases()?.is_empty() {
+                    return Ok(());
+                }
+                std::thread::sleep(SEPARATION_PAUSE);
+            }
+            launcher.separate_databases().map(|in_use| directory.tell_in_use(&in_use))
         })
         .await?;
         self.note_shown(release);
@@ -107,14 +146,8 @@ impl<S: Supervisor> FilesSupervisor<S> {
     }
 }
 
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    spawn_blocking(work).await.map_err(|error| error.to_string())?
-}
-
 /// Reloads a unit, and waits for the end of that. systemd refuses a unit that cannot reload, or does not run.
-async fn reload(unit: &str) -> Result<(), String> {
+pub(crate) async fn reload(unit: &str) -> Result<(), String> {
     let mut systemctl = Command::new("systemctl");
     systemctl.args(["reload", "--", unit]);
     let why = match timeout(RELOADED_WITHIN, command::run(systemctl)).await {
@@ -196,6 +229,7 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
     async fn change(&mut self) -> ProcessState {
         let Some(Shown { release, .. }) = self.shown else { return self.processes.change().await };
         while self.linked() == Some(release) {
+            self.follow_limits().await;
             self.looks.tick().await;
         }
         self.shown = None;

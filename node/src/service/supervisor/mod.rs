@@ -78,3 +78,10 @@ pub(crate) trait Supervisor: Send + Sync + 'static {
     /// Waits for the next change that nobody here has asked for. Can be canceled at any time without loss.
     fn change(&mut self) -> impl Future<Output = ProcessState> + Send;
 }
+
+/// Runs work on a thread that may block.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
+}

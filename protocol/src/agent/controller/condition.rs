@@ -24,6 +24,8 @@ impl ServiceController {
             failing: self.failing(),
             crashes: self.crashes.clone(),
             foreign_port: self.active.foreign_port.clone(),
+            notes: self.notes.clone(),
+            is_half_given_back: self.is_half_given_back,
         }
     }
 

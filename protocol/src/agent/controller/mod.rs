@@ -40,15 +40,17 @@ use std::collections::VecDeque;
 use crate::agent::balancer::TrafficUpdate;
 use crate::agent::journal::Journal;
 use crate::agent::releases::ReleaseManager;
-use crate::agent::report::CrashReport;
+use crate::agent::report::{CrashReport, NOTES_MAX};
 use crate::agent::service::{Process, ServiceEvent};
 use crate::artifact::service::ServiceSpec;
 use crate::failpoint::{self, Failpoint};
 use crate::fleet::command::Command;
 use crate::fleet::group::Standing;
-use crate::id::{GroupName, Incarnation, Nonce, PermitId, ReleaseId, Round};
+use crate::id::{GroupName, Incarnation, Nonce, PermitId, ReleaseId, RolloutId, Round};
+use crate::limits::REASON_BYTES_MAX;
 use crate::mutant::{self, Mutant};
 use crate::slot::Slot;
+use crate::text;
 use crate::time::Instant;
 
 use assets::AssetExchange;
@@ -105,6 +107,9 @@ pub struct ServiceController {
     /// Connections that were still open when the last drain under the present permit ended.
     left_open: u32,
     crashes: Option<CrashReport>,
+    /// Notes on users' files, with the rollout in which they were made.
+    notes: Option<(RolloutId, Vec<String>)>,
+    is_half_given_back: bool,
     /// Number of journals that are not on disk yet.
     writes: u32,
     /// Nonce of the last request to begin.
@@ -147,6 +152,8 @@ impl ServiceController {
             overdue: None,
             left_open: 0,
             crashes: None,
+            notes: None,
+            is_half_given_back: false,
             writes: 0,
             nonce,
             outputs: VecDeque::new(),
@@ -185,6 +192,9 @@ impl ServiceController {
                 .installed_ready_since()
                 .filter(|it| at.now.since(*it) >= self.assignment.min_healthy);
         }
+        if assignment.last_rollout != self.assignment.last_rollout {
+            self.notes = None;
+        }
         self.assignment = assignment;
         self.advance(at);
     }
@@ -196,6 +206,8 @@ impl ServiceController {
             (_, ServiceEvent::AssetsShared(release, result)) => {
                 self.assets_shared(at.now, *release, result)
             }
+            (_, ServiceEvent::Note(note)) => self.note(note),
+            (_, ServiceEvent::HalfGivenBack(is_so)) => self.is_half_given_back = *is_so,
             (_, ServiceEvent::Workers(state)) => {
                 let instance =
                     if slot == self.active.slot { &mut self.active } else { &mut self.spare };
@@ -216,6 +228,15 @@ impl ServiceController {
             }
         }
         self.advance(at);
+    }
+
+    fn note(&mut self, note: &str) {
+        let Some(rollout) = self.assignment.last_rollout else { return };
+        let mut notes = self.notes.take().filter(|(of, _)| *of == rollout).unwrap_or_default().1;
+        if notes.len() < NOTES_MAX {
+            notes.push(text::shorten(note, REASON_BYTES_MAX / 2));
+        }
+        self.notes = Some((rollout, notes));
     }
 
     /// Returns the open permit of the service.

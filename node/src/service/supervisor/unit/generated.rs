@@ -113,7 +113,7 @@ impl UnitSupervisor {
         let title = format!("{} {}", self.launcher.group, launch.version);
         let program = unit_file::Program {
             title,
-            tree: &launch.tree,
+            tree: &self.launcher.mountable(launch)?,
             run,
             user: &self.launcher.user().unwrap_or_default(),
             home: self.launcher.home(),

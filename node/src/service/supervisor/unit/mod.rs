@@ -3,10 +3,11 @@
 //! An adopted unit keeps its own user, limits, environment and log. baton writes the units of all other services. Tasks of
 //! releases run in units of their own (`task`). `slots` has what two instances side by side need. `generated` writes units, and
 //! `workers` replaces the further processes of a release. `together` restarts further adopted units with the service.
-//! `last_lines` quotes a unit that has failed.
+//! `release_files` prepares what a unit mounts. `last_lines` quotes a unit that has failed.
 
 mod generated;
 mod last_lines;
+mod release_files;
 mod slots;
 mod task;
 mod together;
@@ -23,12 +24,11 @@ use baton_protocol::id::ReleaseId;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 
-use super::{ProcessState, Supervisor};
+use super::{ProcessState, Supervisor, blocking};
 use crate::config::{UnitConfig, UnitOrigin};
 use crate::host::user;
 use crate::service::adopted::OwnFiles;
 use crate::service::container::release_of_client;
-use crate::service::directory::persist;
 use crate::service::kind::{self, Sight};
 use crate::service::launch::{Audience, Launch, Launcher};
 use crate::service::settings::{SETTINGS_FILE, SettingsFiles};
@@ -36,7 +36,6 @@ use crate::service::shim::message::Start;
 use crate::service::systemd::{
     JOB_LOOK_EVERY, Systemd, UnitState, drop_in, environment, mounts, unit_file,
 };
-use crate::store::release_of_tree;
 use workers::Workers;
 
 /// Interval at which the unit's state is read. A crash is also noticed by the next probe.
@@ -97,12 +96,22 @@ impl UnitSupervisor {
     /// Returns the release that baton has given to a process; `None` if it has the files or the container from before an adoption.
     fn mounted(&self, process: u32) -> Result<Option<ReleaseId>, String> {
         let failed = |error| format!("the files of process {process}: {error}");
-        match mounts::mounted_at(process, &self.unit.directory).map_err(failed)? {
+        match mounts::release_of(process, &self.unit.directory).map_err(failed)? {
             None if self.launcher.kind.sight() == Sight::MountOrImage => {
                 release_of_client(process).map_err(failed)
             }
-            mounted => Ok(mounted.as_deref().and_then(release_of_tree)),
+            mounted => Ok(mounted.map(|(release, _)| release)),
         }
+    }
+
+    /// Returns the directory at which the process that runs has its release, if `node.toml` names another one now.
+    fn former_directory(&self) -> Option<PathBuf> {
+        let directory = &self.unit.directory;
+        let (_, place) = mounts::release_of(self.process()?, directory).ok()??;
+        // systemd mounts at the place to which a link leads, such as Capistrano's `current`. The default directory is such a link.
+        let is_default = [directory, &place].iter().all(|it| it.starts_with(&self.data_dir));
+        let is_same = place == *directory || directory.canonicalize().is_ok_and(|it| it == place);
+        (!is_same && !is_default).then_some(place)
     }
 
     /// Returns the release whose files a process sees. Until the first deployment after an adoption, these are the
@@ -227,6 +236,15 @@ impl UnitSupervisor {
     async fn show(&mut self, release: Option<ReleaseId>) -> Result<(), String> {
         let changed = match (&self.unit.origin, release) {
             (UnitOrigin::Adopted, _) => {
+                if let Some(release) = release {
+                    let launcher = self.launcher.clone();
+                    // The start has made the tree before. After a change of `persist`, a running service must still be found.
+                    if let Err(error) =
+                        blocking(move || launcher.link_mountable(&launcher.link(), release)).await
+                    {
+                        tracing::warn!(group = %self.launcher.group, error, "the unit's next start may fail");
+                    }
+                }
                 let link = self.launcher.store.current_link(&self.launcher.link());
                 let text = drop_in::text(&self.unit, release.map(|_| link.as_path()));
                 let changed = drop_in::put(&self.unit, Some(&text));
@@ -257,6 +275,7 @@ impl UnitSupervisor {
         }
         let launch = self.launcher.load(start.release)?;
         self.prepare_files(&launch).await?;
+        self.prepare_mounts(&launch).await?;
         self.stop_other_container(&self.unit.clone(), launch.container.as_ref()).await?;
         self.show(Some(start.release)).await
     }
@@ -268,30 +287,7 @@ impl UnitSupervisor {
             return Ok(());
         }
         let (launcher, own) = (self.launcher.clone(), own.map(|own| own.release));
-        let taken = tokio::task::spawn_blocking(move || launcher.take_over(release, own));
-        taken.await.map_err(|it| it.to_string())?
-    }
-
-    /// Makes the files of a release usable for the service's user, or for the engine.
-    async fn prepare_files(&mut self, launch: &Launch) -> Result<(), String> {
-        if launch.container.is_some() {
-            return launch.load_image().await;
-        }
-        let own_user = match self.has_drop_in() {
-            true => Some(
-                self.systemd.settings(&self.unit.name).await.map_err(|it| it.to_string())?.user,
-            ),
-            false => None,
-        };
-        let (launcher, launch) = (self.launcher.clone(), launch.clone());
-        let prepared = tokio::task::spawn_blocking(move || {
-            match own_user {
-                Some(user) => launcher.give_to(&launch, &user)?,
-                None => launcher.provide(&launch)?,
-            }
-            persist::make_places(&launcher.directory(), &launch.tree)
-        });
-        prepared.await.map_err(|it| it.to_string())?
+        blocking(move || launcher.take_over(release, own)).await
     }
 }
 
@@ -362,6 +358,7 @@ impl Supervisor for UnitSupervisor {
             variables: variables.into_iter().collect(),
             credentials: settings.credentials.clone(),
             container: self.launcher.config.container.iter().flat_map(|it| it.options()).collect(),
+            former_directory: self.former_directory(),
         })
     }
 

@@ -166,8 +166,9 @@ impl UnitSupervisor {
         let inherited = inherited.map_err(|error| format!("{service}: {error}"))?;
         if self.has_drop_in() {
             let inherited = inherited.ok_or_else(|| format!("systemd cannot load {service}"))?;
-            let tree = launch.map(|launch| launch.tree.as_path());
-            let (directory, ours) = (unit.directory.display(), drop_in::settings(&unit, tree));
+            let tree = launch.map(|launch| self.launcher.mountable(launch)).transpose()?;
+            let (directory, ours) =
+                (unit.directory.display(), drop_in::settings(&unit, tree.as_deref()));
             return Ok(format!("WorkingDirectory={directory}\n{inherited}{ours}{deletion}"));
         }
         let launch = launch.ok_or("no release is installed on this server yet")?;
@@ -175,7 +176,7 @@ impl UnitSupervisor {
         self.write_variables(launch, &launch.spec.run, &variables)?;
         let program = unit_file::Program {
             title: String::new(),
-            tree: &launch.tree,
+            tree: &self.launcher.mountable(launch)?,
             run: &launch.spec.run,
             user: &self.launcher.user().unwrap_or_default(),
             home: self.launcher.home(),

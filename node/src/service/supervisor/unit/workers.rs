@@ -102,7 +102,7 @@ impl UnitSupervisor {
         let (store, name) =
             (&self.launcher.store, format!("{}{WORKERS_LINK}", self.launcher.group));
         if !units.is_empty() {
-            store.set_current(&name, launch.release).map_err(|it| it.to_string())?;
+            self.launcher.link_mountable(&name, launch.release)?;
         }
         let link = store.current_link(&name);
         let stays = !OwnFiles::load(&self.dir).is_some_and(|own| own.leaves);

@@ -1,9 +1,13 @@
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+pub(super) mod faults;
+mod sequences;
+
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 
 use baton_protocol::artifact::chunker::Params;
 use baton_protocol::artifact::manifest::Manifest;
 use tempfile::TempDir;
 
+use super::switch::VIEWS_KEPT;
 use super::*;
 
 struct Server {
@@ -71,10 +75,7 @@ fn a_changed_file_is_newer_on_every_way_and_others_keep_their_time() {
             assert_eq!(server.time("shop/logo"), logo);
         }
         assert!(server.root.path().join("shop/only-v1").symlink_metadata().is_err());
-        assert_eq!(
-            numbered(&Anchor::own(&server.directory.views).unwrap()).unwrap().len(),
-            VIEWS_KEPT
-        );
+        assert_eq!(server.directory.site().unwrap().list().unwrap().len(), VIEWS_KEPT);
     }
 }
 
@@ -84,9 +85,8 @@ fn nothing_that_was_in_the_directory_is_lost_when_the_kind_of_release_changes() 
     server.show(1, Linking::Whole);
     server.write("shop/public/uploads/dog", "dog");
     server.directory.give_back().unwrap();
-    assert_eq!(server.read("shop/index").unwrap(), "v0");
     server.show(2, Linking::Entries);
-    assert_eq!(server.read(".shop.baton/before-2/index").unwrap(), "v0");
+    assert_eq!(server.read("shop.baton-data/before-1/index").unwrap(), "v0");
     server.show(3, Linking::Whole);
     assert_eq!(server.read("shop/public/uploads/dog").unwrap(), "dog");
 }
@@ -175,7 +175,7 @@ fn a_removed_group_leaves_the_directory_with_its_own_files() {
         server.show(1, linking);
         server.show(2, linking);
         for _ in 0..2 {
-            server.directory.vacate().unwrap();
+            server.directory.vacate(None).unwrap();
             assert_eq!(server.read("shop/index").unwrap(), "v0");
             assert_eq!(server.read("shop/public/app.css").unwrap(), "v0");
             assert_eq!(server.read("shop/public/uploads/cat").unwrap(), "cat");
@@ -183,4 +183,119 @@ fn a_removed_group_leaves_the_directory_with_its_own_files() {
             assert!(!server.directory.has_views(), "{linking:?}");
         }
     }
+}
+
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+#[test]
+fn users_files_have_a_plain_home_that_outlives_the_views() {
+    let server = Server::new();
+    server.write("shared/font", "font");
+    symlink("../../../shared", server.root.path().join("shop/public/uploads/shared")).unwrap();
+    symlink("../shared", server.root.path().join("shop/fonts")).unwrap();
+    let mut server = server;
+    server.directory.persist.push("fonts".into());
+    server.show(1, Linking::Whole);
+    let notes = server.directory.notes.take().join("\n");
+    assert!(
+        notes.contains("before-1: index") && notes.contains("Let your backups follow"),
+        "{notes}"
+    );
+    assert_eq!(server.directory.data_paths(), [server.root.path().join("shop.baton-data")]);
+    assert_eq!(server.read("shop.baton-data/files/public/uploads/cat").unwrap(), "cat");
+    assert_eq!(server.read(".shop.baton/own/public/uploads/cat").unwrap(), "cat");
+    assert_eq!(server.read("shop.baton-data/files/index"), None);
+    fs::remove_dir_all(&server.directory.views).unwrap();
+    server.show(1, Linking::Whole);
+    assert_eq!(server.read("shop/fonts/font").unwrap(), "font");
+}
+
+#[test]
+fn what_was_written_into_a_view_is_named_once_and_kept() {
+    for linking in [Linking::Whole, Linking::Entries] {
+        let server = Server::new();
+        server.write("shop/logo", "logo");
+        server.show(1, linking);
+        server.show(2, linking);
+        server.write("shop/logo", "new logo");
+        server.write("shop/public/app.css", "red");
+        server.directory.notes.take();
+        server.show(3, linking);
+        let notes = server.directory.notes.take();
+        assert!(notes.iter().all(|it| it.contains("edited-3")), "{notes:?}");
+        assert!(notes.iter().any(|it| it.ends_with("logo, public/app.css")), "{notes:?}");
+        (4..9).for_each(|number| server.show(number, linking));
+        assert_eq!(server.directory.notes.take(), [""; 0]);
+        assert_eq!(server.read("shop/logo").unwrap(), "logo");
+        assert_eq!(server.read("shop.baton-data/edited-3/logo").unwrap(), "new logo");
+        assert_eq!(server.read("shop.baton-data/before-1/logo").unwrap(), "logo");
+    }
+}
+
+#[test]
+fn a_file_that_has_replaced_a_link_of_persist_stays_in_service() {
+    let mut server = Server::new();
+    server.write("shop/.env", "first");
+    server.directory.persist.push(".env".into());
+    server.show(1, Linking::Whole);
+    fs::remove_file(server.directory.path.join(".env")).unwrap();
+    server.write("shop/.env", "second");
+    server.show(2, Linking::Whole);
+    assert_eq!(server.read("shop/.env").unwrap(), "second");
+    assert_eq!(server.read("shop.baton-data/edited-2/.env").unwrap(), "first");
+}
+
+#[test]
+fn a_new_mode_of_the_directory_outlives_each_switch_and_protects_the_data() {
+    let server = Server::new();
+    server.show(1, Linking::Whole);
+    fs::set_permissions(&server.directory.path, fs::Permissions::from_mode(0o2770)).unwrap();
+    server.show(2, Linking::Whole);
+    server.show(1, Linking::Whole);
+    for path in ["shop", "shop.baton-data/files"] {
+        assert_eq!(server.root.path().join(path).metadata().unwrap().mode() & 0o7777, 0o2770);
+    }
+}
+
+#[test]
+fn the_link_of_another_user_leads_only_to_what_that_user_owns() {
+    if !is_root() {
+        return; // nobody else can make a link for another user
+    }
+    let server = Server::new();
+    let (shop, other) = (&server.directory.path, server.root.path().join("other"));
+    fs::rename(shop, &other).unwrap();
+    symlink("other", shop).unwrap();
+    lchown(shop, Some(1234), None).unwrap();
+    server.write("v1/index", "v1");
+    let (tree, empty) =
+        (server.root.path().join("v1"), Manifest::new(Params::SMALL, None, Vec::new()).unwrap());
+    let refusal = persist::provide(&server.directory, &tree, &empty, None).unwrap_err();
+    assert!(refusal.contains("shop is a link of another user"), "{refusal}");
+    for linking in [Linking::Entries, Linking::Whole] {
+        assert!(server.directory.show(ReleaseId([1; 32]), &tree, linking).is_err());
+    }
+    assert_eq!(server.read("other/index").unwrap(), "v0");
+    lchown(&other, Some(1234), None).unwrap();
+    server.directory.show(ReleaseId([1; 32]), &tree, Linking::Entries).unwrap();
+    assert_eq!(server.read("shop/index").unwrap(), "v1");
+}
+
+#[test]
+fn a_database_moves_with_its_journal_once_no_process_has_it_open() {
+    let mut server = Server::new();
+    server.directory.persist.push("db.sqlite3".into());
+    server.write("shop/db.sqlite3", "pages");
+    server.write("shop/db.sqlite3-wal", "last writes");
+    let open = fs::File::open(server.directory.path.join("db.sqlite3")).unwrap();
+    assert_eq!(server.directory.separate_databases(None).unwrap(), [Path::new("db.sqlite3")]);
+    drop(open);
+    // A process that another test starts has the file open until its exec.
+    assert!((0..1000).any(|_| server.directory.separate_databases(None).unwrap().is_empty()));
+    server.show(1, Linking::Whole);
+    let real = server.directory.path.join("db.sqlite3").canonicalize().unwrap();
+    assert_eq!(real, server.root.path().join("shop.baton-data/files/db.sqlite3.d/db.sqlite3"));
+    assert_eq!(fs::read_to_string(real.with_extension("sqlite3-wal")).unwrap(), "last writes");
 }

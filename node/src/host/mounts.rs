@@ -1,0 +1,70 @@
+//! Mounts that a process sees (proc(5)).
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::PathBuf;
+
+/// One line of a `mountinfo` file.
+pub(crate) struct Mount {
+    /// Directory that is mounted, as a path on its own file system.
+    pub(crate) source: PathBuf,
+    /// Place at which it is seen.
+    pub(crate) point: PathBuf,
+}
+
+/// Returns the mounts of a process, or of `self`. Of several at the same place, the last one is visible.
+pub(crate) fn of(process: impl std::fmt::Display) -> io::Result<Vec<Mount>> {
+    Ok(parse(&fs::read(format!("/proc/{process}/mountinfo"))?))
+}
+
+/// Returns the mount points of this process.
+pub(crate) fn points() -> io::Result<Vec<PathBuf>> {
+    Ok(of("self")?.into_iter().map(|it| it.point).collect())
+}
+
+/// Returns the number of the mount on which an open file lies.
+pub(crate) fn id_of(file: &File) -> io::Result<u64> {
+    let facts = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
+    let id = facts.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
+    id.ok_or_else(|| io::Error::other("the kernel does not name the mount of a file"))
+}
+
+fn parse(text: &[u8]) -> Vec<Mount> {
+    let mount = |line: &[u8]| {
+        let mut fields = line.split(|it| *it == b' ').skip(3).map(unescaped);
+        Some(Mount { source: fields.next()?, point: fields.next()? })
+    };
+    text.split(|it| *it == b'\n').filter_map(mount).collect()
+}
+
+/// Replaces the octal codes that stand for spaces, tabs, line ends and backslashes.
+fn unescaped(mut field: &[u8]) -> PathBuf {
+    let mut bytes = Vec::new();
+    loop {
+        let byte;
+        (byte, field) = match field {
+            [b'\\', a @ b'0'..=b'3', b @ b'0'..=b'7', c @ b'0'..=b'7', rest @ ..] => {
+                ((a - b'0') << 6 | (b - b'0') << 3 | (c - b'0'), rest)
+            }
+            [byte, rest @ ..] => (*byte, rest),
+            [] => return OsString::from_vec(bytes).into(),
+        };
+        bytes.push(byte);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_has_its_source_and_its_point_as_people_write_them() {
+        let mounts = parse(b"90 22 0:21 /var/lib/tree /srv/my\\040shop ro - overlay overlay rw\n");
+        let paths: Vec<_> =
+            mounts.iter().map(|it| (it.source.to_str(), it.point.to_str())).collect();
+        assert_eq!(paths, [(Some("/var/lib/tree"), Some("/srv/my shop"))]);
+    }
+}

@@ -1,0 +1,172 @@
+//! SQLite databases in `persist`. SQLite makes its journal beside the real file, so each gets a directory of its own:
+//! `db.sqlite3` becomes a link to `db.sqlite3.d/db.sqlite3`. The service can then write neither the directory around it, nor a
+//! link in the place of another path that systemd mounts.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags, open};
+
+use super::anchor::{Anchor, Limits, make_directory};
+use super::{Directory, step};
+use crate::host::user::Owner;
+
+/// Endings of the names of SQLite databases.
+const ENDINGS: [&str; 3] = ["sqlite", "sqlite3", "db"];
+
+/// Endings that SQLite adds for the files beside a database.
+const JOURNALS: [&str; 3] = ["-journal", "-wal", "-shm"];
+
+/// Ending of the directory of a database.
+const DIRECTORY: &str = ".d";
+
+/// Bits that commit f9360787 added to the mode of the directory around a database.
+const SHARED: u32 = 0o1070;
+
+/// Returns whether a path names a SQLite database.
+pub(crate) fn is_database(path: &Path) -> bool {
+    path.extension().is_some_and(|ending| ENDINGS.iter().any(|it| ending == *it))
+}
+
+fn with(name: impl AsRef<OsStr>, ending: &str) -> OsString {
+    OsString::from_iter([name.as_ref(), ending.as_ref()])
+}
+
+/// Returns whether `name` is that of a kept file, of its journal, or of its directory.
+pub(super) fn belongs_to(name: &OsStr, kept: &OsStr) -> bool {
+    ["", DIRECTORY].iter().chain(&JOURNALS).any(|ending| with(kept, ending) == name)
+}
+
+/// Returns the directory of a database.
+pub(super) fn directory_of(kept: &Path) -> PathBuf {
+    with(kept, DIRECTORY).into()
+}
+
+/// Returns the target of the link that stands in the place of a database.
+pub(super) fn link_target(kept: &Path) -> PathBuf {
+    let name = Path::new(kept.file_name().unwrap_or_default());
+    directory_of(name).join(name)
+}
+
+impl Directory {
+    /// Returns the databases in `persist` whose journals would lie outside of it.
+    pub(super) fn databases(&self) -> impl Iterator<Item = &PathBuf> {
+        self.outermost().filter(|kept| is_database(kept) && !self.own().join(kept).is_dir())
+    }
+
+    pub(super) fn has_own_directory(&self, kept: &Path) -> bool {
+        fs::read_link(self.own().join(kept)).is_ok_and(|target| target == link_target(kept))
+    }
+
+    /// Gives each database a directory of its own. Returns those that a process has open, which cannot move. `owner` is the service's user.
+    pub(crate) fn separate_databases(&self, owner: Option<Owner>) -> Result<Vec<PathBuf>, String> {
+        let mut in_use = Vec::new();
+        for kept in self.databases() {
+            let failed = |error| format!("{}: {error}", self.path.join(kept).display());
+            // A link of the administrator leads to a place that is not baton's business.
+            if !self.own().join(kept).symlink_metadata().is_ok_and(|it| it.is_file()) {
+                continue;
+            }
+            let parent =
+                Anchor::reach(&self.own().join(kept.parent().unwrap_or(kept))).map_err(failed)?;
+            if !separate(&parent, kept).map_err(failed)? {
+                in_use.push(kept.clone());
+                continue;
+            }
+            let (link, place) = (self.path.join(kept), parent.real_path().map_err(failed)?);
+            self.notes.add(format!(
+                "{} is now a link to {}, where SQLite can write its journal. A backup needs that directory",
+                link.display(),
+                place.join(link_target(kept)).display()
+            ));
+        }
+        if let Some(owner) = owner.filter(|_| in_use.is_empty()) {
+            self.databases()
+                .filter(|it| self.has_own_directory(it))
+                .try_for_each(|kept| self.close_parent(kept, owner))
+                .map_err(self.failed())?;
+        }
+        Ok(in_use)
+    }
+
+    /// Says that these databases keep their old place.
+    pub(crate) fn tell_in_use(&self, databases: &[PathBuf]) {
+        for kept in databases {
+            self.notes.add(format!(
+                "{} cannot get a directory of its own while a process has it open, so writes need the right to write beside it. The next deployment tries again",
+                self.path.join(kept).display()
+            ));
+        }
+    }
+
+    /// Takes back the right to write beside a database, which commit f9360787 gave to the service's group.
+    fn close_parent(&self, kept: &Path, owner: Owner) -> io::Result<()> {
+        let parent = Anchor::reach(&self.own().join(kept.parent().unwrap_or(kept)))?;
+        match parent.limits()? {
+            Limits { user: 0, group, mode } if group == owner.group && mode & SHARED == SHARED => {
+                parent.set_limits(Limits { user: 0, group: 0, mode: mode & !0o1020 })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Moves a database of `parent` into a directory of its own, unless a process has it open: that would go on with its old journal.
+pub(super) fn separate(parent: &Anchor, kept: &Path) -> io::Result<bool> {
+    let name = kept.file_name().unwrap_or_default();
+    let (old, place) = (parent.join(name), parent.join(with(name, DIRECTORY)));
+    let file = File::from(open(
+        &old,
+        OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?);
+    if !lease(&file) {
+        return Ok(false);
+    }
+    make_directory(&place, 0o700)?;
+    let (home, found, target) = (Anchor::open(&place)?, file.metadata()?, link_target(kept));
+    let new = home.join(name);
+    if new.symlink_metadata().is_ok() && fs::read_link(&new).ok().as_ref() != Some(&target) {
+        return Err(io::Error::other(format!(
+            "has replaced the link to {}, which holds a database, too. Move the right one there, and the other one away. Then make the link again",
+            target.display()
+        )));
+    }
+    // Whoever can read or write the file can do so in its directory.
+    let mode = found.mode() & 0o664 | (found.mode() & 0o444) >> 2;
+    home.set_limits(Limits { mode, ..Limits::of(&found) })?;
+    let journals = JOURNALS.map(|ending| with(name, ending));
+    for journal in &journals {
+        home.clear(journal)?; // of an interrupted move
+        if parent.join(journal).symlink_metadata().is_ok() {
+            step::hard_link(&parent.join(journal), &home.join(journal))?;
+        }
+    }
+    home.clear(name)?;
+    step::symlink(&target, &new)?;
+    home.sync()?;
+    if !lease(&file) {
+        return Ok(false);
+    }
+    step::exchange(&old, &new)?;
+    journals.iter().try_for_each(|journal| parent.clear(journal))?;
+    home.sync().map(|()| true)
+}
+
+/// Returns whether nobody else has a file open or waits to open it. Until the file is closed here, the kernel then lets others wait.
+#[allow(unsafe_code)] // rustix has no leases
+fn lease(file: &File) -> bool {
+    /// Command that libc lacks for some systems (fcntl(2)).
+    const F_SETSIG: libc::c_int = 10;
+    let descriptor = file.as_raw_fd();
+    // SAFETY: the descriptor is open as long as `file` is borrowed, and no memory is passed.
+    unsafe {
+        // The kernel announces a process that waits with SIGIO, which would end the daemon. SIGURG is ignored.
+        libc::fcntl(descriptor, F_SETSIG, libc::SIGURG) == 0
+            && libc::fcntl(descriptor, libc::F_SETLEASE, libc::F_WRLCK) == 0
+    }
+}

@@ -1,0 +1,264 @@
+//! Random sequences of deployments, writes by users and failures. No byte that a user has written is lost.
+
+use std::collections::BTreeSet;
+use std::io::Write as _;
+
+use proptest::prelude::*;
+
+use super::faults::{self, Fault};
+use super::*;
+
+/// Paths that users write. The releases have the first four.
+const PATHS: [&str; 9] = [
+    "index",
+    "logo",
+    "public/app.css",
+    "docs/manual",
+    "public/uploads/cat",
+    "docs/mine",
+    "cache/a/b",
+    ".env",
+    "db.sqlite3",
+];
+
+/// Paths that come into `persist`, and leave it.
+const KEPT: [&str; 5] = ["public/uploads", ".env", "db.sqlite3", "docs", "cache/a"];
+
+#[derive(Clone, Debug)]
+enum Step {
+    /// Deployment of a release, or a rollback to it.
+    Deploy(u8, Option<Fault>),
+    /// The next releases have a process if the last ones had none, and the other way round.
+    ChangeKind,
+    Persist(&'static str),
+    /// Start of the daemon.
+    Restart(Option<Fault>),
+    Append(&'static str),
+    /// `sed -i`: a new file takes the place of the old one, or of a link.
+    Replace(&'static str),
+    Move(&'static str, &'static str),
+    Chmod(&'static str, u32),
+    Unadopt(Option<Fault>),
+    RemoveGroup(Option<Fault>),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let path = || prop::sample::select(&PATHS[..]);
+    let fault = || {
+        prop::option::of(prop_oneof![
+            (0..70_u32).prop_map(Fault::Full),
+            (0..70_u32).prop_map(Fault::Kill)
+        ])
+    };
+    prop_oneof![
+        12 => (1..4_u8, fault()).prop_map(|(release, fault)| Step::Deploy(release, fault)),
+        1 => Just(Step::ChangeKind),
+        2 => prop::sample::select(&KEPT[..]).prop_map(Step::Persist),
+        1 => fault().prop_map(Step::Restart),
+        4 => path().prop_map(Step::Append),
+        4 => path().prop_map(Step::Replace),
+        2 => (path(), path()).prop_map(|(from, to)| Step::Move(from, to)),
+        1 => (prop::sample::select(&["", "index", "public"][..]), prop::sample::select(&[0o700, 0o750][..]))
+            .prop_map(|(path, mode)| Step::Chmod(path, mode)),
+        1 => fault().prop_map(Step::Unadopt),
+        1 => fault().prop_map(Step::RemoveGroup),
+    ]
+}
+
+struct Run {
+    root: TempDir,
+    directory: Directory,
+    linking: Linking,
+    /// Lines that users have written. Each is different.
+    written: Vec<String>,
+}
+
+impl Run {
+    /// Begins with a site that runs, and has a file at each path.
+    fn new(linking: Linking) -> Self {
+        let root = tempfile::tempdir().unwrap();
+        let persist = KEPT.map(PathBuf::from);
+        let directory = Directory::new(&root.path().join("www/shop"), &persist[..3]);
+        let mut run = Self { root, directory, linking, written: Vec::new() };
+        for (number, path) in
+            (1..4).flat_map(|number| PATHS[..4].iter().map(move |it| (number, it)))
+        {
+            let file = run.tree(number).join(path);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(
+                file,
+                if *path == "logo" { "logo\n".to_owned() } else { format!("v{number}\n") },
+            )
+            .unwrap();
+        }
+        PATHS.iter().for_each(|path| run.take(&Step::Append(path)));
+        run
+    }
+
+    fn tree(&self, number: u8) -> PathBuf {
+        self.root.path().join(format!("store/{}/tree", ReleaseId([number; 32])))
+    }
+
+    /// Takes the steps of the daemon.
+    fn deploy(&self, number: u8) -> Result<(), String> {
+        let (directory, release, tree) =
+            (&self.directory, ReleaseId([number; 32]), self.tree(number));
+        directory.check(release, &tree, self.linking).map_err(directory.failed())?;
+        if self.linking == Linking::Entries {
+            directory.give_back().map_err(directory.failed())?;
+        }
+        persist::provide(
+            directory,
+            &tree,
+            &Manifest::new(Params::SMALL, None, Vec::new()).unwrap(),
+            None,
+        )?;
+        directory.show(release, &tree, self.linking).map_err(directory.failed())?;
+        directory.separate_databases(None).map(drop)
+    }
+
+    fn take(&mut self, step: &Step) {
+        let (directory, line) = (&self.directory, format!("written {}\n", self.written.len()));
+        let at = |path: &str| directory.path.join(path);
+        let make_parent = |path: &str| fs::create_dir_all(at(path).parent().unwrap());
+        let has_written = match *step {
+            Step::Append(path) => make_parent(path)
+                .and_then(|()| fs::File::options().create(true).append(true).open(at(path)))
+                .and_then(|mut file| file.write_all(line.as_bytes()))
+                .is_ok(),
+            // A person who replaces the link to a database has two of them, and is asked which one counts.
+            Step::Replace(path) if !database::is_database(path.as_ref()) => {
+                let new = at(path).with_extension("sed");
+                let text = fs::read_to_string(at(path)).unwrap_or_default() + &line;
+                fs::write(&new, text).and_then(|()| fs::rename(&new, at(path))).is_ok()
+            }
+            _ => false,
+        };
+        match *step {
+            Step::Deploy(number, fault) => {
+                let (done, has_struck) = faults::with(fault, || self.deploy(number));
+                if !has_struck {
+                    done.unwrap();
+                    assert_eq!(fs::read_to_string(at("index")).unwrap(), format!("v{number}\n"));
+                }
+            }
+            Step::Restart(fault)
+                if directory.shown().is_some()
+                    && directory.is_link() == (self.linking == Linking::Whole) =>
+            {
+                let _ = faults::with(fault, || directory.link(self.linking));
+            }
+            Step::Unadopt(fault) if directory.is_link() => {
+                let _ = faults::with(fault, || {
+                    directory.make_plain().and_then(|()| directory.delete_views(&self.tree(1)))
+                });
+            }
+            Step::RemoveGroup(fault) => {
+                drop(faults::with(fault, || directory.vacate(Some(&self.tree(1)))))
+            }
+            Step::Move(from, to)
+                if at(to).symlink_metadata().is_err()
+                    && !at(from).is_symlink()
+                    && !database::is_database(to.as_ref()) =>
+            {
+                let _ = fs::rename(at(from), at(to));
+            }
+            Step::Chmod(path, mode) => {
+                drop(fs::set_permissions(at(path), fs::Permissions::from_mode(mode)))
+            }
+            Step::ChangeKind if self.linking == Linking::Whole => self.linking = Linking::Entries,
+            Step::ChangeKind => self.linking = Linking::Whole,
+            Step::Persist(path) => {
+                match directory.persist.iter().position(|it| it == Path::new(path)) {
+                    Some(place) => drop(self.directory.persist.remove(place)),
+                    None => self.directory.persist.push(path.into()),
+                }
+            }
+            _ => {}
+        }
+        self.written.extend(has_written.then(|| line.trim().to_owned()));
+    }
+
+    /// Asserts that each line of the users is in a file below these paths.
+    #[track_caller]
+    fn assert_all_in(&self, paths: &[&Path]) {
+        let (mut open, mut found) =
+            (Vec::from_iter(paths.iter().map(|it| it.to_path_buf())), BTreeSet::new());
+        while let Some(path) = open.pop() {
+            match path.symlink_metadata() {
+                Ok(it) if it.is_dir() => {
+                    open.extend(fs::read_dir(path).unwrap().map(|it| it.unwrap().path()))
+                }
+                Ok(it) if it.is_file() => {
+                    found.extend(fs::read_to_string(path).unwrap().lines().map(str::to_owned))
+                }
+                _ => {}
+            }
+        }
+        let lost = Vec::from_iter(self.written.iter().filter(|it| !found.contains(*it)));
+        assert!(lost.is_empty(), "lost: {lost:?}");
+    }
+
+    /// Deploys until all earlier views are gone. Then all data must be where a backup looks.
+    fn finish(mut self) {
+        for number in [1, 2, 3, 1, 2] {
+            self.take(&Step::Deploy(number, None));
+        }
+        assert_eq!(self.directory.site().unwrap().list().unwrap().len(), VIEWS_KEPT);
+        self.assert_all_in(&[&self.directory.path, &self.directory.home]);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 100, max_shrink_iters: 300, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn no_byte_that_a_user_has_written_is_lost(is_files: bool, steps in prop::collection::vec(step(), 1..25)) {
+        let mut run = Run::new(if is_files { Linking::Whole } else { Linking::Entries });
+        for step in &steps {
+            run.take(step);
+            run.assert_all_in(&[&run.root.path().join("www")]);
+        }
+        run.finish();
+    }
+}
+
+/// The first deployment moves the uploads into the home, and the database into its directory.
+#[test]
+fn the_data_stays_in_service_whichever_step_of_its_move_fails() {
+    for fault in [Fault::Full, Fault::Kill] {
+        for steps in 0.. {
+            let run = Run::new(Linking::Whole);
+            let served = || {
+                ["public/uploads/cat", ".env", "db.sqlite3"]
+                    .map(|it| fs::read_to_string(run.directory.path.join(it)).ok())
+            };
+            let before = served();
+            let (_, has_struck) = faults::with(Some(fault(steps)), || run.deploy(1));
+            assert_eq!(served(), before, "{:?}", fault(steps));
+            run.deploy(1).unwrap();
+            assert_eq!(served(), before, "{:?}", fault(steps));
+            assert!(run.directory.home.join("files/db.sqlite3.d/db.sqlite3").is_file());
+            run.assert_all_in(&[&run.directory.home]);
+            if !has_struck {
+                assert!(steps > 20, "the move has only {steps} steps");
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn the_way_back_needs_no_room_for_a_copy() {
+    let mut run = Run::new(Linking::Whole);
+    [1, 2].iter().for_each(|number| run.take(&Step::Deploy(*number, None)));
+    let index = run.directory.path.join("index");
+    let before = index.metadata().unwrap().mtime();
+    faults::with(Some(Fault::Full(0)), || {
+        run.directory.show(ReleaseId([1; 32]), &run.tree(1), Linking::Whole)
+    })
+    .0
+    .unwrap();
+    assert_eq!(fs::read_to_string(&index).unwrap(), "v1\n");
+    assert!(index.metadata().unwrap().mtime() > before);
+}

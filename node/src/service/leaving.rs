@@ -1,0 +1,45 @@
+//! Mark of a `baton unadopt` that has begun. The command holds a lock on it, so the daemon can tell whether it still runs.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::adopted::OwnFiles;
+use crate::host::private;
+
+/// Name of the mark, in the directory with the state of the service.
+const FILE: &str = "leaving";
+
+/// Mark that this process holds. It stays on the disk until [`Self::end`].
+pub(crate) struct Leaving {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl Leaving {
+    /// Sets the mark, or takes over that of an interrupted command.
+    pub(crate) fn begin(state: &Path) -> io::Result<Self> {
+        fs::create_dir_all(state)?;
+        let path = state.join(FILE);
+        let file = private::open(&path)?;
+        file.lock()?;
+        File::open(state)?.sync_all()?;
+        Ok(Self { path, _lock: file })
+    }
+
+    pub(crate) fn end(self) -> io::Result<()> {
+        fs::remove_file(self.path)
+    }
+
+    pub(crate) fn has_begun(state: &Path) -> bool {
+        state.join(FILE).exists()
+    }
+
+    /// Returns whether a command has begun, and has ended before its work was done. An older baton sets no mark.
+    pub(crate) fn is_interrupted(state: &Path) -> bool {
+        match File::open(state.join(FILE)) {
+            Ok(mark) => !matches!(mark.try_lock_shared(), Err(TryLockError::WouldBlock)),
+            Err(_) => OwnFiles::load(state).is_some_and(|it| it.leaves),
+        }
+    }
+}

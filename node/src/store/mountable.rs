@@ -1,0 +1,137 @@
+//! Trees that a unit can mount together with the paths of `persist`.
+//!
+//! Each such path needs a place in the release. The stored files are never changed for that, so that every version of baton can start
+//! them. A second tree beside them has the places, and a hard link to each file.
+
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use baton_protocol::id::{GroupName, ReleaseId};
+
+use super::error::At;
+use super::layout::TREE;
+use super::{Store, StoreError, disk, entries};
+
+/// Beginning of the name of each such tree.
+const PREFIX: &str = "for-";
+
+/// Entry that a tree has in the place of whatever the release has there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    Directory,
+    File,
+    Link(PathBuf),
+}
+
+impl Place {
+    fn is_at(&self, path: &Path) -> bool {
+        match self {
+            Self::Directory => path.symlink_metadata().is_ok_and(|it| it.is_dir()),
+            Self::File => path.symlink_metadata().is_ok_and(|it| it.is_file()),
+            Self::Link(target) => fs::read_link(path).is_ok_and(|it| it == *target),
+        }
+    }
+
+    fn make(&self, path: &Path) -> io::Result<()> {
+        match path.symlink_metadata() {
+            Ok(_) if self.is_at(path) => return Ok(()),
+            Ok(found) if found.is_dir() => fs::remove_dir_all(path)?,
+            Ok(_) => fs::remove_file(path)?,
+            Err(_) => path.parent().map_or(Ok(()), make_public)?,
+        }
+        match self {
+            Self::Directory => make_public(path),
+            Self::File => File::create_new(path).map(drop),
+            Self::Link(target) => symlink(target, path),
+        }
+    }
+}
+
+impl Store {
+    /// Returns a tree with the files of a release and these places, and makes it first if necessary. Other places get another tree, so
+    /// that none changes under a process that runs.
+    pub(crate) fn mountable(
+        &self,
+        release: ReleaseId,
+        group: &GroupName,
+        places: &[(PathBuf, Place)],
+    ) -> Result<PathBuf, StoreError> {
+        let tree = self.tree(release)?;
+        if places.iter().all(|(path, place)| place.is_at(&tree.join(path))) {
+            return Ok(tree);
+        }
+        let hash = blake3::hash(format!("{places:?}").as_bytes()).to_hex();
+        let mountable = tree.with_file_name(format!("{PREFIX}{group}-{hash:.8}"));
+        if mountable.exists() {
+            return Ok(mountable);
+        }
+        // The next start of the daemon removes what a crash leaves under such a name.
+        let new = self.layout.staging().join(format!("pack-{}", self.next_number()));
+        let made = mirror(&tree, &new, &|_| false)
+            .and_then(|()| places.iter().try_for_each(|(path, place)| place.make(&new.join(path))))
+            .at("make the places of `persist` for", &tree)
+            .and_then(|()| disk::sync_all(&new))
+            .and_then(|()| disk::rename(&new, &mountable));
+        if let Err(error) = made {
+            let _ = disk::remove_tree(&new); // the first error says more
+            // A task may have made the same tree meanwhile.
+            return if mountable.exists() { Ok(mountable) } else { Err(error) };
+        }
+        disk::sync_dir(&tree.with_file_name("")).map(|()| mountable)
+    }
+
+    /// Brings the mountable trees of a release up to date with its stored files: after a repair, a new owner or shared assets.
+    pub(crate) fn refresh_mountable(&self, release: ReleaseId) -> Result<(), StoreError> {
+        refresh(&self.release_dir(release)?)
+    }
+}
+
+/// Like [`Store::refresh_mountable`], for the release in `dir`.
+pub(super) fn refresh(dir: &Path) -> Result<(), StoreError> {
+    let is_mountable =
+        |it: &PathBuf| it.file_name().is_some_and(|it| it.to_string_lossy().starts_with(PREFIX));
+    // Removing a mount point would take the mount from a process that runs.
+    let is_place = |found: &Metadata| found.is_file() && found.len() == 0 && found.nlink() == 1;
+    let mut trees = entries(dir)?.into_iter().filter(is_mountable);
+    trees.try_for_each(|tree| mirror(&dir.join(TREE), &tree, &is_place).at("update", &tree))
+}
+
+/// Gives `to` each entry of `from`. An entry of another kind stays, as it is a place.
+fn mirror(from: &Path, to: &Path, is_place: &dyn Fn(&Metadata) -> bool) -> io::Result<()> {
+    let (source, present) = (from.symlink_metadata()?, to.symlink_metadata().ok());
+    match present {
+        Some(it) if it.file_type() != source.file_type() || it.is_symlink() || is_place(&it) => {
+            return Ok(());
+        }
+        Some(it) if it.ino() == source.ino() || it.is_dir() => {}
+        Some(_) => {
+            let new = to.with_file_name(".baton-new");
+            let _ = fs::remove_file(&new); // of a crash
+            fs::hard_link(from, &new).and_then(|()| fs::rename(&new, to))?;
+        }
+        None if source.is_dir() => fs::create_dir(to)?,
+        None => fs::hard_link(from, to)?,
+    }
+    if !source.is_dir() {
+        return Ok(());
+    }
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        mirror(&from.join(&name), &to.join(&name), is_place)?;
+    }
+    lchown(to, Some(source.uid()), Some(source.gid()))?;
+    fs::set_permissions(to, source.permissions())?;
+    super::readers::copy(from, to)
+}
+
+/// Makes a directory and its parents, which everybody may read whatever the daemon's umask is.
+fn make_public(path: &Path) -> io::Result<()> {
+    if path.symlink_metadata().is_ok() {
+        return Ok(());
+    }
+    path.parent().map_or(Ok(()), make_public)?;
+    fs::create_dir(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o755))
+}

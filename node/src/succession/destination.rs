@@ -1,0 +1,140 @@
+//! Place to which an archive is written: a file, also behind a link, or a pipe.
+
+use std::fs::{self, File};
+use std::io::{self, IsTerminal as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use tempfile::NamedTempFile;
+
+use crate::host::file::follow_links;
+
+/// Destination of one archive. The archive grows in a file of its own, so an export that fails has damaged nothing.
+pub struct Destination {
+    partial: NamedTempFile,
+    target: Target,
+}
+
+enum Target {
+    /// File that the archive replaces in one step.
+    File(PathBuf),
+    /// Pipe or device.
+    Stream(File),
+    /// Standard output of this process.
+    Output,
+}
+
+impl Destination {
+    /// Opens the destination that a person has named. `-` is the standard output.
+    ///
+    /// # Errors
+    /// Nothing can be written there.
+    pub fn open(named: &Path) -> io::Result<Self> {
+        let found = named.metadata().ok();
+        let output = File::from(io::stdout().as_fd().try_clone_to_owned()?).metadata()?;
+        let is_output = |it: &fs::Metadata| (it.dev(), it.ino()) == (output.dev(), output.ino());
+        let target = match found {
+            _ if named == Path::new("-") => Target::Output,
+            Some(found) if is_output(&found) => Target::Output,
+            Some(found) if !found.is_file() => Target::Stream(
+                File::options().write(true).open(follow_links(named).map(|_| named)?)?,
+            ),
+            _ => Target::File(follow_links(named)?),
+        };
+        let directory = match &target {
+            Target::Output if io::stdout().is_terminal() => {
+                return Err(io::Error::other("it is a terminal. Name a file, or add a pipe"));
+            }
+            Target::File(file) => directory_of(file).to_owned(),
+            // A tar file is written with jumps back, and /tmp may be in memory.
+            Target::Stream(_) | Target::Output => {
+                std::env::var_os("TMPDIR").map_or("/var/tmp".into(), PathBuf::from)
+            }
+        };
+        let partial = tempfile::Builder::new().prefix(".baton-export-").tempfile_in(directory)?;
+        Ok(Self { partial, target })
+    }
+
+    /// Returns the file into which the archive is written.
+    ///
+    /// # Errors
+    /// It cannot be opened.
+    pub fn handle(&self) -> io::Result<File> {
+        self.partial.reopen()
+    }
+
+    /// Returns whether the archive goes to the standard output, which then must get nothing else.
+    pub fn is_output(&self) -> bool {
+        matches!(self.target, Target::Output)
+    }
+
+    /// Delivers the whole archive. With `keeps_earlier`, the file that it replaces gets a second name, which is returned.
+    ///
+    /// # Errors
+    /// The disk fails, or the reader of a pipe has ended.
+    pub fn finish(self, keeps_earlier: bool) -> io::Result<Option<PathBuf>> {
+        let file = match self.target {
+            Target::File(file) => file,
+            Target::Stream(mut stream) => {
+                return io::copy(&mut self.partial.reopen()?, &mut stream).map(|_| None);
+            }
+            Target::Output => {
+                let mut output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+                return io::copy(&mut self.partial.reopen()?, &mut output).map(|_| None);
+            }
+        };
+        let earlier = PathBuf::from(format!("{}.earlier", file.display()));
+        let earlier = (keeps_earlier && file.exists() && !earlier.exists()).then_some(earlier);
+        if let Some(earlier) = &earlier {
+            // A copy could be cut short by a full disk. Where there are no hard links, the archive moves.
+            fs::hard_link(&file, earlier).or_else(|_| fs::rename(&file, earlier))?;
+        }
+        self.partial.persist(&file)?;
+        File::open(directory_of(&file))?.sync_all().map(|()| earlier)
+    }
+}
+
+fn directory_of(file: &Path) -> &Path {
+    file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    fn export(named: &Path, text: &str, keeps_earlier: bool) -> Option<PathBuf> {
+        let destination = Destination::open(named).unwrap();
+        destination.handle().unwrap().write_all(text.as_bytes()).unwrap();
+        destination.finish(keeps_earlier).unwrap()
+    }
+
+    #[test]
+    fn an_archive_arrives_behind_a_link_and_the_earlier_one_stays_whole() {
+        let dir = tempfile::tempdir().unwrap();
+        let (link, storage) = (dir.path().join("acme.tar"), dir.path().join("storage"));
+        fs::create_dir(&storage).unwrap();
+        std::os::unix::fs::symlink("storage/acme.tar", &link).unwrap();
+        assert_eq!(export(&link, "first", true), None);
+        drop(Destination::open(&link).unwrap());
+        let earlier = export(&link, "second", true).unwrap();
+        assert_eq!(export(&link, "third", true), None);
+        assert!(link.is_symlink());
+        assert_eq!([&link, &earlier].map(|it| fs::read_to_string(it).unwrap()), ["third", "first"]);
+        assert_eq!(fs::read_dir(storage).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn an_archive_arrives_in_a_pipe() {
+        let (reader, writer) = io::pipe().unwrap();
+        export(
+            Path::new(&format!("/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&writer))),
+            "whole",
+            false,
+        );
+        drop(writer);
+        assert_eq!(io::read_to_string(reader).unwrap(), "whole");
+    }
+}

@@ -1,0 +1,26 @@
+//! Lists of paths in messages.
+
+use std::path::PathBuf;
+
+/// Paths that a message names.
+const NAMED_MAX: usize = 10;
+
+/// Names the first paths, and counts the others. Those at the top of their directory come first.
+pub(crate) fn named(paths: &[PathBuf]) -> String {
+    let mut paths = paths.to_vec();
+    paths.sort_by_key(|path| (path.iter().count(), path.clone()));
+    first_of(&paths, NAMED_MAX)
+}
+
+/// Names the first `most` paths, and counts the others. Anybody may have chosen a name, so its control characters are escaped.
+pub(crate) fn first_of(paths: &[PathBuf], most: usize) -> String {
+    let escape = |sign: char| {
+        if sign.is_control() { sign.escape_default().to_string() } else { sign.to_string() }
+    };
+    let name = |path: &PathBuf| path.to_string_lossy().chars().map(escape).collect();
+    let names: Vec<String> = paths.iter().map(name).collect();
+    match names.split_at_checked(most) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
