@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
-/// One line of a `mountinfo` file.
+/// Line of a `mountinfo` file.
 pub(crate) struct Mount {
     /// Directory that is mounted, as a path on its own file system.
     pub(crate) source: PathBuf,

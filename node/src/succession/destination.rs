@@ -85,6 +85,15 @@ impl Destination {
             }
         };
         let earlier = PathBuf::from(format!("{}.earlier", file.display()));
+        if !keeps_earlier && earlier.exists() {
+            // The name must be free for this archive, if the next one lacks a release.
+            let mut names = (1..u16::MAX)
+                .map(|number| PathBuf::from(format!("{}-{number}", earlier.display())));
+            fs::rename(
+                &earlier,
+                names.find(|it| !it.exists()).ok_or(io::ErrorKind::AlreadyExists)?,
+            )?;
+        }
         let earlier = (keeps_earlier && file.exists() && !earlier.exists()).then_some(earlier);
         if let Some(earlier) = &earlier {
             // A copy could be cut short by a full disk. Where there are no hard links, the archive moves.
@@ -123,7 +132,10 @@ mod tests {
         assert_eq!(export(&link, "third", true), None);
         assert!(link.is_symlink());
         assert_eq!([&link, &earlier].map(|it| fs::read_to_string(it).unwrap()), ["third", "first"]);
-        assert_eq!(fs::read_dir(storage).unwrap().count(), 2);
+        export(&link, "whole again", false);
+        export(&link, "lacks a release", true);
+        assert_eq!(fs::read_to_string(earlier).unwrap(), "whole again");
+        assert_eq!(fs::read_dir(storage).unwrap().count(), 3);
     }
 
     #[test]

@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
+};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use crate::host::file::has_same_bytes;
+use crate::service::directory::{Anchor, Limits};
 use crate::store::{HISTORY, SERVICE_FILE};
 
 /// Directories that are the same for nobody: Python writes the time of its sources into them.
@@ -73,36 +76,48 @@ pub(crate) fn renew_as(
     owner: &Metadata,
 ) -> io::Result<usize> {
     let differences = compare(directory, tree, except)?;
-    let mut moved = 0;
+    // The service runs meanwhile, and its user could put a link in the place of any directory.
+    let (top, mut moved) = (Anchor::reach(directory)?, 0);
     for difference in &differences {
         let (Difference::Changed(path) | Difference::Added(path)) = difference else { continue };
-        let (from, to) = (directory.join(path), replaced.join(path));
         // A directory that moved has taken its content with it. One that holds persistent files must stay.
         let holds_kept = except.iter().any(|kept| kept.starts_with(path));
-        if from.symlink_metadata().is_err() || holds_kept {
+        if directory.join(path).symlink_metadata().is_err() || holds_kept {
             continue;
         }
-        make_like(replaced, owner)?;
-        fs::create_dir_all(to.parent().unwrap_or(replaced))?;
-        fs::rename(&from, &to)?;
+        let (parent, name) = split(path);
+        let (from, to) = (top.below(parent)?, make_like(replaced, owner)?.make_below(parent)?);
+        fs::rename(from.join(name), to.join(name))?;
         moved += 1;
     }
     for path in paths(tree, except)? {
-        let (from, to) = (tree.join(&path), directory.join(&path));
-        if to.symlink_metadata().is_err() {
-            copy(&from, &to, owner)?;
+        if directory.join(&path).symlink_metadata().is_err() {
+            let (parent, name) = split(&path);
+            copy(&tree.join(&path), &top.below(parent)?, name, owner)?;
         }
     }
     Ok(moved)
 }
 
-/// Makes a directory, unless it exists. It can be read by those who can read the directory that `limits` describes.
-fn make_like(path: &Path, limits: &Metadata) -> io::Result<()> {
-    if path.exists() {
-        return Ok(());
+fn split(path: &Path) -> (&Path, &Path) {
+    (path.parent().unwrap_or(path), Path::new(path.file_name().unwrap_or_default()))
+}
+
+/// Opens a directory, and makes it first if necessary. It can be read by those who can read the directory that `limits` describes.
+fn make_like(path: &Path, limits: &Metadata) -> io::Result<Anchor> {
+    let (parent, name) = split(path);
+    let parent = Anchor::reach(parent)?;
+    match parent.join(name).symlink_metadata() {
+        Ok(_) => parent.below(name),
+        Err(_) => make_directory(&parent, name, limits, limits.mode() & 0o755),
     }
-    fs::DirBuilder::new().mode(limits.mode() & 0o755).create(path)?;
-    std::os::unix::fs::lchown(path, Some(limits.uid()), Some(limits.gid()))
+}
+
+fn make_directory(parent: &Anchor, name: &Path, owner: &Metadata, mode: u32) -> io::Result<Anchor> {
+    fs::DirBuilder::new().mode(0o700).create(parent.join(name))?;
+    let (made, mut limits) = (parent.below(name)?, Limits::of(owner));
+    limits.mode = mode;
+    made.set_limits(limits).map(|()| made)
 }
 
 /// Returns the files in a service's own `directory` that were written after `since`, except for the paths in `except`.
@@ -159,21 +174,20 @@ fn is_same(a: &Path, b: &Path) -> io::Result<bool> {
 }
 
 /// Copies one entry of a release. It gets the owner of the service's own directory.
-fn copy(from: &Path, to: &Path, owner: &Metadata) -> io::Result<()> {
-    let metadata = from.symlink_metadata()?;
+fn copy(from: &Path, parent: &Anchor, name: &Path, owner: &Metadata) -> io::Result<()> {
+    let (metadata, to) = (from.symlink_metadata()?, parent.join(name));
     if metadata.is_symlink() {
-        std::os::unix::fs::symlink(fs::read_link(from)?, to)?;
-    } else if metadata.is_dir() {
-        fs::create_dir(to)?;
-    } else {
-        fs::copy(from, to)?;
-        File::open(to)?.sync_all()?;
+        std::os::unix::fs::symlink(fs::read_link(from)?, &to)?;
+        return std::os::unix::fs::lchown(to, Some(owner.uid()), Some(owner.gid()));
     }
-    std::os::unix::fs::lchown(to, Some(owner.uid()), Some(owner.gid()))?;
-    if metadata.is_symlink() {
-        return Ok(());
+    if metadata.is_dir() {
+        return make_directory(parent, name, owner, metadata.mode() & 0o777).map(drop);
     }
-    fs::set_permissions(to, fs::Permissions::from_mode(metadata.mode() & 0o777))
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(to)?;
+    io::copy(&mut File::open(from)?, &mut file)?;
+    std::os::unix::fs::fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
+    file.set_permissions(fs::Permissions::from_mode(metadata.mode() & 0o777))?;
+    file.sync_all()
 }
 
 #[cfg(test)]

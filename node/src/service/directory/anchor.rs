@@ -18,14 +18,14 @@ use crate::host::file::LINKS_MAX;
 use crate::host::mounts;
 
 /// Directory that stays the same one, whatever happens to its name.
-pub(super) struct Anchor(File);
+pub(crate) struct Anchor(File);
 
 /// Owner and mode of a directory, which say who can reach the files in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Limits {
     pub(super) user: u32,
     pub(super) group: u32,
-    pub(super) mode: u32,
+    pub(crate) mode: u32,
 }
 
 impl Limits {
@@ -55,7 +55,7 @@ impl Anchor {
     }
 
     /// Opens the directory at a full path, through no link by which a user could gain anything.
-    pub(super) fn reach(path: &Path) -> io::Result<Self> {
+    pub(crate) fn reach(path: &Path) -> io::Result<Self> {
         Self::root()?.follow(path, Missing::Fail)
     }
 
@@ -84,7 +84,7 @@ impl Anchor {
     }
 
     /// Opens a directory below this one, through no link and no mount.
-    pub(super) fn below(&self, path: &Path) -> io::Result<Self> {
+    pub(crate) fn below(&self, path: &Path) -> io::Result<Self> {
         path.iter().try_fold(Self(self.0.try_clone()?), |parent, name| {
             let child = Self::open(&parent.join(name))?;
             match child.is_on_mount_of(&parent)? {
@@ -95,7 +95,7 @@ impl Anchor {
     }
 
     /// Like [`Self::below`], and makes what is missing.
-    pub(super) fn make_below(&self, path: &Path) -> io::Result<Self> {
+    pub(crate) fn make_below(&self, path: &Path) -> io::Result<Self> {
         path.iter().try_fold(Self(self.0.try_clone()?), |parent, name| {
             make_directory(&parent.join(name), 0o755)?;
             parent.below(Path::new(name))
@@ -120,7 +120,7 @@ impl Anchor {
         path_of(&self.0)
     }
 
-    pub(super) fn join(&self, name: impl AsRef<Path>) -> PathBuf {
+    pub(crate) fn join(&self, name: impl AsRef<Path>) -> PathBuf {
         self.path().join(name)
     }
 
@@ -137,11 +137,11 @@ impl Anchor {
         Ok(names)
     }
 
-    pub(super) fn limits(&self) -> io::Result<Limits> {
+    pub(crate) fn limits(&self) -> io::Result<Limits> {
         Ok(Limits::of(&self.0.metadata()?))
     }
 
-    pub(super) fn set_limits(&self, limits: Limits) -> io::Result<()> {
+    pub(crate) fn set_limits(&self, limits: Limits) -> io::Result<()> {
         step::take()?;
         fchown(&self.0, Some(limits.user), Some(limits.group))?;
         self.0.set_permissions(Permissions::from_mode(limits.mode))

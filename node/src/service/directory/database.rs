@@ -73,7 +73,7 @@ impl Directory {
             }
             let parent =
                 Anchor::reach(&self.own().join(kept.parent().unwrap_or(kept))).map_err(failed)?;
-            if !separate(&parent, kept).map_err(failed)? {
+            if !separate(&parent, kept, false).map_err(failed)? {
                 in_use.push(kept.clone());
                 continue;
             }
@@ -97,7 +97,7 @@ impl Directory {
     pub(crate) fn tell_in_use(&self, databases: &[PathBuf]) {
         for kept in databases {
             self.notes.add(format!(
-                "{} cannot get a directory of its own while a process has it open, so writes need the right to write beside it. The next deployment tries again",
+                "{} cannot get a directory of its own while a process has it open, or on NFS. So writes need the right to write beside it. The next deployment tries again",
                 self.path.join(kept).display()
             ));
         }
@@ -116,7 +116,8 @@ impl Directory {
 }
 
 /// Moves a database of `parent` into a directory of its own, unless a process has it open: that would go on with its old journal.
-pub(super) fn separate(parent: &Anchor, kept: &Path) -> io::Result<bool> {
+/// No process knows of a database that `is_new`.
+pub(super) fn separate(parent: &Anchor, kept: &Path, is_new: bool) -> io::Result<bool> {
     let name = kept.file_name().unwrap_or_default();
     let (old, place) = (parent.join(name), parent.join(with(name, DIRECTORY)));
     let file = File::from(open(
@@ -124,17 +125,28 @@ pub(super) fn separate(parent: &Anchor, kept: &Path) -> io::Result<bool> {
         OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC,
         Mode::empty(),
     )?);
-    if !lease(&file) {
+    let is_closed = || is_new || lease(&file);
+    if !is_closed() {
         return Ok(false);
     }
+    let (found, target) = (file.metadata()?, link_target(kept));
+    let is_unused = |home: &Anchor| {
+        let is_left_over =
+            |it: &OsString| belongs_to(it, name) && (it != name || home.join(it).is_symlink());
+        home.names().is_ok_and(|names| names.iter().all(is_left_over))
+    };
+    // A backup may have been restored over the link. The earlier database then stays beside it.
+    if place.symlink_metadata().is_ok() && !Anchor::open(&place).is_ok_and(|it| is_unused(&it)) {
+        let mut names = (1..u16::MAX).map(|number| with(&place, &format!(".before-{number}")));
+        let free = names.find(|it| Path::new(it).symlink_metadata().is_err());
+        step::rename(&place, free.ok_or(io::ErrorKind::AlreadyExists)?.as_ref())?;
+    }
     make_directory(&place, 0o700)?;
-    let (home, found, target) = (Anchor::open(&place)?, file.metadata()?, link_target(kept));
+    let home = Anchor::open(&place)?;
     let new = home.join(name);
-    if new.symlink_metadata().is_ok() && fs::read_link(&new).ok().as_ref() != Some(&target) {
-        return Err(io::Error::other(format!(
-            "has replaced the link to {}, which holds a database, too. Move the right one there, and the other one away. Then make the link again",
-            target.display()
-        )));
+    // Its owner may have put another directory there meanwhile, which root must not give away.
+    if !is_unused(&home) {
+        return Err(io::ErrorKind::DirectoryNotEmpty.into());
     }
     // Whoever can read or write the file can do so in its directory.
     let mode = found.mode() & 0o664 | (found.mode() & 0o444) >> 2;
@@ -149,7 +161,7 @@ pub(super) fn separate(parent: &Anchor, kept: &Path) -> io::Result<bool> {
     home.clear(name)?;
     step::symlink(&target, &new)?;
     home.sync()?;
-    if !lease(&file) {
+    if !is_closed() {
         return Ok(false);
     }
     step::exchange(&old, &new)?;

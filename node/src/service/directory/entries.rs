@@ -14,9 +14,9 @@ use super::{CURRENT, step};
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wanted {
     None,
-    /// One for each entry of the view whose place is free. Outside of a switch, a file that a person has put there stays.
+    /// A link for each entry of the view whose place is free. Outside of a switch, a file that a person has put there stays.
     Missing,
-    /// One for each entry of the view. Files in their places move into the home, with this number.
+    /// A link for each entry of the view. Files in their places move into the home, with this number.
     All(u64),
 }
 

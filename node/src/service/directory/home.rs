@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::anchor::Anchor;
+use super::record::{content_of, walk};
 use super::site::Site;
 use super::{Directory, OWN, step};
 use crate::text::named;
@@ -21,7 +22,7 @@ const TRIES_MAX: u64 = 1_000;
 /// Reason for which a file is in the home.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
-    /// It has made way for a release.
+    /// The file has made way for a release.
     Before,
     /// Somebody has written it into a view.
     Edited,
@@ -131,6 +132,19 @@ impl Site<'_> {
         let ended = Command::new("cp").arg("-aT").args(paths).output()?;
         if !ended.status.success() {
             return Err(io::Error::other(String::from_utf8_lossy(&ended.stderr).trim().to_owned()));
+        }
+        let is_copied = |place: &Path, path: PathBuf| match content_of(place)?
+            == content_of(&private.join(&path))?
+        {
+            true => Ok(()),
+            false => Err(io::Error::other(format!(
+                "{} was written while baton copied it",
+                path.display()
+            ))),
+        };
+        match here.below(name) {
+            Ok(inner) => walk(&inner, name, &mut { is_copied })?,
+            Err(_) => is_copied(&here.join(name), name.to_owned())?,
         }
         step::rename(&private.join(name), to)?;
         home.sync()?;

@@ -46,7 +46,7 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::ReleaseId;
 
-pub(crate) use anchor::Limits;
+pub(crate) use anchor::{Anchor, Limits};
 pub(crate) use notes::Notes;
 
 const CURRENT: &str = "current";

@@ -1,4 +1,4 @@
-//! Reasons to refuse a switch. They are looked for before a service stops, too.
+//! Reasons to refuse a switch. They are looked for before a release starts, too.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -33,29 +33,29 @@ pub fn paths(unit: &UnitConfig) -> Vec<PathBuf> {
 pub(crate) fn mounts(unit: &UnitConfig) -> String {
     let directory = Directory::new(&unit.directory, &unit.persist);
     let own = directory.own();
-    let mount = |kept: &PathBuf| {
-        let (from, at) = match directory.databases().any(|it| it == kept) {
-            false => (own.join(kept), unit.directory.join(kept)),
-            true if directory.has_own_directory(kept) => {
-                let inner = database::directory_of(kept);
-                (own.join(&inner), unit.directory.join(inner))
-            }
-            true => (own.clone(), DATABASES.into()),
-        };
-        match from == at {
-            true => format!("BindPaths={}\n", from.display()),
-            false => format!("BindPaths={}:{}\n", from.display(), at.display()),
-        }
+    let line = |from: &Path, at: &Path| match from == at {
+        true => format!("BindPaths={}\n", from.display()),
+        false => format!("BindPaths={}:{}\n", from.display(), at.display()),
     };
-    directory.outermost().map(mount).collect()
+    let mount = |kept: &Path| line(&own.join(kept), &unit.directory.join(kept));
+    let lines = |kept: &PathBuf| match directory.databases().any(|it| it == kept) {
+        false => mount(kept),
+        true if directory.has_own_directory(kept) => mount(&database::directory_of(kept)),
+        // The package's removal takes the paths that it must spare from these lines, so the database has its own, too.
+        true => mount(kept) + &line(&own, Path::new(DATABASES)),
+    };
+    directory.outermost().map(lines).collect()
 }
 
 /// Returns what a release needs at the paths of `persist`, so that a unit can [mount](mounts) them.
 pub(crate) fn places(directory: &Directory) -> Result<Vec<(PathBuf, Place)>, String> {
     let mut places = Vec::new();
     for kept in directory.outermost() {
+        // systemd would mount whatever a link leads to, also what the link's owner cannot reach.
+        let is_directory = check(directory, kept)?;
+        Anchor::examine(&directory.own().join(kept)).map_err(directory.failed())?;
         // SQLite follows a link, and makes its journal beside the real file.
-        let place = match check(directory, kept)? {
+        let place = match is_directory {
             true => Place::Directory,
             false if !is_database(kept) => Place::File,
             false if directory.has_own_directory(kept) => {
@@ -106,11 +106,7 @@ fn provide_one(
     let is_there = || parent.join(name).symlink_metadata().is_ok();
     let is_outermost = directory.outermost().any(|it| it == kept);
     if is_there() || site.map_or(Ok(false), |site| site.bring_back(kept, &parent))? {
-        // systemd would mount whatever a link leads to, also what the link's owner cannot reach.
-        return match Anchor::examine(&own.join(kept)) {
-            Err(error) if is_outermost && error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        };
+        return Ok(());
     }
     if is_database(kept) && parent.join(database::link_target(kept)).is_file() {
         return step::symlink(database::link_target(kept), &parent.join(name));
@@ -122,7 +118,7 @@ fn provide_one(
         create(&parent, kept, tree, if is_released { manifest.entries() } else { &[] }, owner)?;
     }
     if is_outermost && is_database(kept) && parent.join(name).is_file() {
-        database::separate(&parent, kept)?;
+        database::separate(&parent, kept, true)?;
     }
     Ok(())
 }

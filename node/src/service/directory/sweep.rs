@@ -72,16 +72,16 @@ impl Site<'_> {
         walk(&top, Path::new(""), &mut |place, path| {
             let content = self.hashes.of(place)?;
             if !self.may_go(&record, &path, &content) {
-                edited.insert((
-                    self.keep(
-                        Reason::Edited,
-                        number,
-                        &path,
-                        |to| step::hard_link(place, to),
-                        Some(place),
-                    )?,
-                    path.clone(),
-                ));
+                // A directory that has become a plain one has the file already.
+                if self.current().is_some()
+                    || !is_same_file(place, &self.directory.path.join(&path))
+                {
+                    let put = |to: &Path| step::hard_link(place, to);
+                    edited.insert((
+                        self.keep(Reason::Edited, number, &path, put, Some(place))?,
+                        path.clone(),
+                    ));
+                }
                 record.kept.insert(key(&path), content);
                 has_changed = true;
             }

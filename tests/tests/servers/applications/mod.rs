@@ -6,6 +6,7 @@ mod haproxy;
 mod secrets;
 mod stopping;
 mod streams;
+mod users_files;
 
 use baton_tests::lab::{Lab, Server};
 

@@ -6,7 +6,7 @@ use std::io;
 /// Failure after a number of steps that succeed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
-    /// One step finds the disk full.
+    /// A single step finds the disk full.
     Full(u32),
     /// No further step has an effect, not even one that cleans up.
     Kill(u32),

@@ -126,8 +126,7 @@ impl Run {
                 .and_then(|()| fs::File::options().create(true).append(true).open(at(path)))
                 .and_then(|mut file| file.write_all(line.as_bytes()))
                 .is_ok(),
-            // A person who replaces the link to a database has two of them, and is asked which one counts.
-            Step::Replace(path) if !database::is_database(path.as_ref()) => {
+            Step::Replace(path) => {
                 let new = at(path).with_extension("sed");
                 let text = fs::read_to_string(at(path)).unwrap_or_default() + &line;
                 fs::write(&new, text).and_then(|()| fs::rename(&new, at(path))).is_ok()

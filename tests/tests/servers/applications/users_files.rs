@@ -1,0 +1,172 @@
+//! baton as root among the files of others: links, mounts, a full disk, and changes of `node.toml`.
+
+use baton_tests::lab::Server;
+
+use super::{allow_quick_restarts, deploy, mesh_of};
+
+const FILES: &str = "service = 'shop'\n[files]\n[ready]\ncommand = ['sh', '-c', '! grep bad VERSION']\ndeadline = '2s'\n";
+
+const PROCESS: &str = r#"
+service = "shop"
+[run]
+command = ["python3", "-m", "http.server", "${port}"]
+[ready]
+http = "http://127.0.0.1:8000/VERSION"
+"#;
+
+const SCHEMA: &str = include_str!("../../../../docs/reference/node-toml.schema.json");
+
+/// Settings of a group that has run with none but its port. Together they have each key.
+const CHANGES: [&str; 17] = [
+    "directory = '/srv/shop'",
+    "directory = '/srv/shop'\npersist = ['uploads', 'db.sqlite3']",
+    "user = 'www-data'",
+    "env_file = '/etc/hostname'",
+    "env_command = ['true']",
+    "credentials = { key = '/etc/hostname' }",
+    "hooks = { before_drain = ['true'] }",
+    "port_owner = 'nginx'",
+    "reload = ['ssh.service']",
+    "container = { engine = 'docker' }",
+    "vars = { port = '8001' }",
+    "second_port = 8001",
+    "second_port = 8001\nsocket = true",
+    "unit = 'other.service'\ndirectory = '/srv/other'",
+    "units = ['other.service', 'worker.service']\ndirectory = '/srv/other'",
+    "unit = 'other.service'\ndirectory = '/srv/other'\ntogether = ['worker.service']",
+    "unit = 'other.service'\ndirectory = '/srv/other'\nshow_release = true",
+];
+
+/// Returns the keys of the table that has `second_port`.
+fn keys_of_a_group(schema: &serde_json::Value) -> Option<Vec<String>> {
+    let fields = schema.as_object()?;
+    match fields.contains_key("second_port") {
+        true => Some(fields.keys().cloned().collect()),
+        false => fields.values().find_map(keys_of_a_group),
+    }
+}
+
+/// Restarts the daemon with these settings, and waits until it has looked at the service.
+fn configure(server: &Server, settings: &str) {
+    let port = if settings.contains("vars") { "" } else { "vars = { port = '8000' }" };
+    server.put_file("/etc/baton/node.toml", format!("[groups.web]\n{port}\n{settings}\n"));
+    server.output("systemctl reset-failed baton && systemctl restart baton");
+    server.wait_for("baton rollout show -g web -o json | grep '\"condition\":\"' | grep -v -e silent -e 'not looked'");
+}
+
+#[test]
+fn no_change_of_node_toml_restarts_a_service_without_a_permit() {
+    for key in keys_of_a_group(&serde_json::from_str(SCHEMA).unwrap()).unwrap() {
+        assert!(
+            CHANGES.iter().any(|it| it.lines().any(|line| line.starts_with(&format!("{key} =")))),
+            "{key}"
+        );
+    }
+    let Some(lab) = mesh_of(&["web1"], "") else { return };
+    let web = &lab["web1"];
+    allow_quick_restarts(web);
+    web.put_file("/root/build/baton.toml", PROCESS);
+    deploy(web, "v1", 0);
+    let process = || {
+        web.output("systemctl show --value --property MainPID baton-web && curl -sf localhost:8000/VERSION")
+    };
+    let before = process();
+    for change in CHANGES {
+        configure(web, change);
+        // A restart that must not happen would follow the first look at once.
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        assert_eq!(process(), before, "{change}");
+    }
+
+    configure(web, CHANGES[0]);
+    web.wait_for("baton status | grep -w directory");
+    web.output("baton restart -g web && grep v1 /srv/shop/VERSION");
+    let before = process();
+    for change in ["directory = '/srv/store'", ""] {
+        configure(web, change);
+        web.wait_for("baton status | grep -w directory");
+        assert_eq!(process(), before, "{change}");
+    }
+}
+
+#[test]
+fn the_owner_of_a_site_cannot_lead_root_to_another_directory() {
+    let settings =
+        "directory = '/home/shop/site'\nuser = 'shop'\npersist = ['uploads', 'db.sqlite3']\n";
+    let Some(lab) = mesh_of(&["web1"], settings) else { return };
+    let web = &lab["web1"];
+    web.output("useradd --create-home shop && mkdir -p /srv/other /home/shop/site/photos && touch /home/shop/site/photos/cat.jpg");
+    allow_quick_restarts(web);
+    web.put_file("/root/build/baton.toml", FILES);
+    let said = deploy(web, "v1", 0);
+    assert!(said.contains("will no longer be served: photos/cat.jpg"), "{said}");
+    assert!(said.contains("backups follow: they need /home/shop/site.baton-data"), "{said}");
+
+    web.output(
+        "chown root:www-data /home/shop/site && chmod 750 /home/shop/site && chmod 755 /home/shop",
+    );
+    web.wait_for("! sudo -u nobody ls /home/shop/site.baton-data/files/uploads");
+    deploy(web, "v2", 0);
+    assert_eq!(web.output("stat -Lc '%a %G' /home/shop/site"), "750 www-data");
+
+    web.output("sudo -u shop ln -sfn /srv/other /home/shop/site");
+    web.wait_for("baton rollout show -g web | grep \"replaced baton's link\"");
+    assert_eq!(web.output("stat -c '%a %U %G' /srv/other; ls -A /srv/other"), "755 root root");
+}
+
+#[test]
+fn a_service_with_a_database_cannot_choose_what_is_mounted_for_it() {
+    let Some(lab) =
+        mesh_of(&["web1"], "directory = '/srv/shop'\npersist = ['media', 'db.sqlite3']\n")
+    else {
+        return;
+    };
+    let web = &lab["web1"];
+    web.output("install -d -m 700 /srv/closed && mkdir /srv/closed/inner && echo secret >/srv/closed/inner/key");
+    allow_quick_restarts(web);
+    web.put_file("/root/build/baton.toml", PROCESS);
+    deploy(web, "v1", 0);
+    let write = "import sqlite3; sqlite3.connect('db.sqlite3').execute('create table visits (at)')";
+    web.output(&format!("baton run -g web -- python3 -c \"{write}\""));
+    for place in ["/run/baton-data", "/srv/shop", "/srv/shop/db.sqlite3.d/.."] {
+        let swap = format!("cd {place} && mv media old && ln -s /srv/closed/inner media");
+        assert_ne!(web.shell(&format!("baton run -g web -- sh -c '{swap}'")).code, 0);
+    }
+    web.output(
+        "! sudo -u baton-web mv /srv/shop/media /srv/shop/old && systemctl restart baton-web",
+    );
+    web.wait_for("curl -sf localhost:8000/VERSION");
+    web.output("! curl -sf localhost:8000/media/key && ! ls /var/lib/baton/releases/shop/*/tree/{media,db.sqlite3}");
+    assert_eq!(web.output("stat -c '%a %U %G' /srv/shop"), "755 root root");
+
+    // The views can be made again.
+    web.output("rm -rf /srv/.shop.baton");
+    deploy(web, "v2", 0);
+    web.output("grep v2 /srv/shop/VERSION && grep visits /srv/shop/db.sqlite3");
+}
+
+#[test]
+fn a_full_disk_keeps_no_rollback_from_its_end_and_no_switch_hides_a_mount() {
+    let Some(lab) = mesh_of(&["web1"], "directory = '/srv/small/shop'\n") else { return };
+    let web = &lab["web1"];
+    web.output(
+        "mkdir -p /srv/small build/uploads && mount -t tmpfs -o size=20M,mode=755 small /srv/small",
+    );
+    allow_quick_restarts(web);
+    web.put_file("/root/build/baton.toml", FILES);
+    let served = || web.output("cat /srv/small/shop/VERSION");
+    for (version, megabytes, code) in [("v1", 8, 0), ("bad", 8, 3), ("large", 15, 3)] {
+        web.output(&format!("head -c {megabytes}M /dev/urandom >build/video"));
+        deploy(web, version, code);
+        assert_eq!(served(), "v1");
+    }
+    web.output("rm build/video");
+    deploy(web, "v2", 0);
+    web.output("cat /dev/zero >/srv/small/rest; baton rollback -g web && rm /srv/small/rest");
+    assert_eq!(served(), "v1");
+
+    web.output("mkdir /srv/storage && touch /srv/storage/cat.jpg && mount --bind /srv/storage /srv/small/shop/uploads");
+    let said = deploy(web, "v3", 3);
+    assert!(said.contains("would hide what is mounted at /srv/small/shop/uploads"), "{said}");
+    web.output("test -e /srv/small/shop/uploads/cat.jpg");
+}
