@@ -66,6 +66,8 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::ConnectionsNotKept => return scenario!("connections-kept.toml"),
         Mutant::ForeignPortBelieved => return scenario!("port-taken.toml"),
         Mutant::WatchSkipped => return scenario!("release-crashes-under-watch.toml"),
+        Mutant::RefusalsIgnored => return scenario!("site-vanishes.toml"),
+        Mutant::ShutdownBlamed => return scenario!("holders-shut-down.toml"),
         Mutant::ErrorsIgnored => return scenario!("release-errs.toml"),
         Mutant::SharedErrorsBlamed | Mutant::AlarmLeftOut => {
             return scenario!("errors-everywhere.toml");
@@ -83,7 +85,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 73] = [
+pub const MUTANTS: [Mutant; 75] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -156,5 +158,7 @@ pub const MUTANTS: [Mutant; 73] = [
     Mutant::AnyRolloutReplaced,
     Mutant::AlarmLeftOut,
     Mutant::ForeignPortBelieved,
+    Mutant::RefusalsIgnored,
+    Mutant::ShutdownBlamed,
     Mutant::WatchSkipped,
 ];

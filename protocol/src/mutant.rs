@@ -148,6 +148,10 @@ pub enum Mutant {
     LastServerTaken,
     /// A deployment replaces any rollout that is under way.
     AnyRolloutReplaced,
+    /// A release that refuses most requests counts as one that serves them.
+    RefusalsIgnored,
+    /// A holder whose machine shuts down reports that its release has failed.
+    ShutdownBlamed,
     /// Failed requests outside of a rollout raise no alarm.
     AlarmLeftOut,
     /// A probe counts although another program answers it.

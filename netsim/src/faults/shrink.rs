@@ -13,7 +13,7 @@ impl Failure {
     pub fn replay(&self) -> String {
         let Options { hosts, faults, two_slots, upgrades, jobs, mutant, without, story, .. } =
             &*self.options;
-        let mut words = vec!["cargo run --profile dist -p baton-netsim --".to_owned()];
+        let mut words = vec!["cargo run --release -p baton-netsim --".to_owned()];
         match story {
             Some(story) => {
                 words.push(format!("run {} --seed {}", story.file().display(), self.seed))
@@ -101,7 +101,7 @@ mod tests {
             plan: Vec::new(),
             picture: None,
         };
-        let command = "cargo run --profile dist -p baton-netsim -- replay 17 --hosts 7 --mutant CapIgnored \
+        let command = "cargo run --release -p baton-netsim -- replay 17 --hosts 7 --mutant CapIgnored \
                        --without 1.2,3.1";
         assert_eq!(failure.replay(), command);
     }

@@ -42,6 +42,8 @@ pub(crate) enum Moment {
     JobAssigned(NodeId),
     /// A host has started a run of the job. This is not in the log either.
     JobStarted(Host),
+    /// The service of a holder has got ready, and is not proven yet.
+    Ready(Host),
 }
 
 /// Kind of event that triggers an action.
@@ -60,6 +62,7 @@ pub(crate) enum Trigger {
     TaskStarted,
     JobAssigned,
     JobStarted,
+    Ready,
 }
 
 /// Action to carry out.
@@ -137,6 +140,7 @@ impl Trigger {
             Self::LevelRaised => "at a rise of the level",
             Self::TaskStarted => "at a task's start",
             Self::JobAssigned => "at a job's assignment",
+            Self::Ready => "when a holder is ready",
             Self::JobStarted => "at a job's start",
         }
     }
@@ -182,6 +186,7 @@ impl TriggeredAction {
             Moment::LevelRaised => Trigger::LevelRaised,
             Moment::TaskStarted(_) => Trigger::TaskStarted,
             Moment::JobAssigned(_) => Trigger::JobAssigned,
+            Moment::Ready(_) => Trigger::Ready,
             Moment::JobStarted(_) => Trigger::JobStarted,
         };
         self.trigger == trigger
@@ -223,7 +228,9 @@ impl World {
             Moment::Switched | Moment::LevelRaised => {
                 Some(self.rng.below(self.hosts.len() as u64) as Host)
             }
-            Moment::TaskStarted(host) | Moment::JobStarted(host) => Some(host),
+            Moment::TaskStarted(host) | Moment::JobStarted(host) | Moment::Ready(host) => {
+                Some(host)
+            }
         };
         node.unwrap_or_default()
     }

@@ -298,9 +298,10 @@ impl World {
                 &mut balancer.traits.rng,
             );
             self.judge.users.note(self.now, served);
-            let failed = u64::from(served != Served::Well);
+            let refused = u64::from(served == Served::FailedByRelease && load.refuses);
+            let failed = u64::from(served != Served::Well) - refused;
             balancer.servers.entry((host, slot)).or_default().requests +=
-                RequestCount { served: 1 - failed, failed };
+                RequestCount { served: 1 - failed, failed, refused };
         }
     }
 

@@ -10,6 +10,7 @@ use baton_protocol::slot::Slot;
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host, Step};
 use crate::engine::world::World;
+use crate::faults::triggered_actions::Moment;
 use crate::host::service::{Follow, Process};
 use crate::host::store::ReleaseBehavior;
 use crate::report::tally::count;
@@ -146,6 +147,11 @@ impl World {
             && self.hosts[host].shutdown.is_none()
         {
             self.feed(host, Input::Service(slot.of(&group()), event));
+        }
+        if step == Step::Ready
+            && self.judge.newest().permit_of(self.hosts[host].config.node).is_some()
+        {
+            self.spring(Moment::Ready(host));
         }
     }
 

@@ -26,6 +26,8 @@ pub(crate) struct Load {
     pub(crate) errors: u64,
     /// Further share that fails with a release that errs.
     pub(crate) release_errors: u64,
+    /// Whether that release answers them with 404, as a site does that has vanished.
+    pub(crate) refuses: bool,
     /// Host on which a further share fails with any release, and that share.
     pub(crate) bad_server: Option<(Host, u64)>,
     /// Time for which the first release serves before the next one is seeded.
@@ -39,6 +41,7 @@ impl Default for Load {
             rate: 50,
             errors: 0,
             release_errors: 1_000,
+            refuses: false,
             bad_server: None,
             before: Duration::ZERO,
         }

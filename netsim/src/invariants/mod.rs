@@ -186,6 +186,9 @@ impl Judge {
             let result = durable::asks(host, machine, &step.group, *permit);
             self.check(result);
         }
+        if let Command::Fail { reason, .. } = command {
+            self.check(shutdown::check_failure(host, reason));
+        }
         if let Command::Close { permit, incarnation, proof } = command {
             let result = proofs::check(self, now, machine, host, *permit, proof);
             self.check(result);

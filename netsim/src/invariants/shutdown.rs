@@ -3,6 +3,8 @@
 
 use core::time::Duration;
 
+use baton_protocol::agent::shutdown::REASON;
+
 use super::Judge;
 use crate::engine::event::Host;
 use crate::run::mesh::DRAIN_TIMEOUT;
@@ -27,5 +29,15 @@ impl Judge {
             (false, false) => return,
         };
         self.fail(&format!("rule Shutdown: host {host} stops after {after:?}, and {harm}"));
+    }
+}
+
+/// Checks that a holder does not put the shutdown of its machine down to its release.
+pub(super) fn check_failure(host: Host, reason: &str) -> Result<(), String> {
+    match reason.contains(REASON) {
+        true => Err(format!(
+            "rule Shutdown: host {host} reports its shutdown as a failure of its release"
+        )),
+        false => Ok(()),
     }
 }

@@ -174,19 +174,13 @@ fn keeps_in_for_release(world: &World, group: &Group) -> bool {
     behaves(world, group, ReleaseBehavior::Hangs) && world.hosts.iter().any(hangs)
 }
 
-/// `baton status` has further rules, so it says "All is well" at most when this function finds no trouble.
+/// `baton status` says "All is well" only if `Evidence::trouble` finds none.
 fn overlooks_errors(world: &World, _: &Group) -> bool {
     let sees_no_trouble = || {
         let machine = &world.hosts[world.leader()?];
         let (daemon, now, name) = (machine.daemon.as_ref()?, machine.local(world.now), group());
         let (fleet, group) = (daemon.fleet(), daemon.fleet().groups().get(&name)?);
-        let unavailable = daemon.coordinator()?.evidence().unavailable(now, fleet, &name, group);
-        Some(
-            group.health.alarms.is_empty()
-                && unavailable.is_subset(&fleet.disrupted(&name, group))
-                && !group.is_going_back()
-                && group.active().is_none_or(|it| it.phase == RolloutPhase::Forward),
-        )
+        Some(daemon.coordinator()?.evidence().trouble(now, fleet, (&name, group)).is_none())
     };
     world.judge.users.exceed(3, |it| it != Served::Well) && sees_no_trouble() == Some(true)
 }

@@ -46,6 +46,8 @@ fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
         (Mutant::ForeignPortBelieved, "rule Port"),
         (Mutant::WatchSkipped, "rule Watch"),
         (Mutant::ErrorsIgnored, "its release fails many requests"),
+        (Mutant::RefusalsIgnored, "its release fails many requests"),
+        (Mutant::ShutdownBlamed, "reports its shutdown as a failure"),
         (Mutant::SharedErrorsBlamed, "a good release is taken back"),
         (Mutant::AlarmLeftOut, "rule All is well"),
         (Mutant::SharedFailureTakesOut, "because the database is down"),

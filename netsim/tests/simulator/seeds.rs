@@ -136,6 +136,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::JobMissedSilently
         | Mutant::ConnectionsNotKept
         | Mutant::ErrorsIgnored
+        | Mutant::RefusalsIgnored
+        | Mutant::ShutdownBlamed
         | Mutant::SharedErrorsBlamed
         | Mutant::SharedFailureTakesOut
         | Mutant::ReleaseFailureShared

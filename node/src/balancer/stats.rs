@@ -101,9 +101,11 @@ impl Columns {
                 .iter()
                 .try_fold(0, |sum: u64, place| sum.checked_add(field((*place)?)?.parse().ok()?))
         };
+        let [.., refused] = self.served;
         let requests = sum(&self.served)
             .zip(sum(&self.failed))
-            .map(|(served, failed)| RequestCount { served, failed });
+            .zip(sum(&[refused]))
+            .map(|((served, failed), refused)| RequestCount { served, failed, refused });
         Some((
             name,
             Server {

@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use baton_protocol::agent::report::ServiceReport;
+use baton_protocol::agent::requests::RequestCount;
 use baton_protocol::id::GroupName;
 use baton_protocol::monitor::event::EventKind;
 use baton_protocol::node::Node;
@@ -245,6 +246,29 @@ impl Metrics {
             "group_alarms",
             "Alarms about failed requests, a crash loop or a shared failure.",
             |it| Some(it.alarms.len()),
+        )?;
+        let versions = |name, help, value: fn(RequestCount) -> u64| {
+            let all =
+                groups.iter().flat_map(|group| group.traffic.iter().map(move |it| (group, it)));
+            let samples = all.filter_map(|(group, it)| {
+                Some(([group.name.clone(), it.version.clone()], value(it.requests?) as f64))
+            });
+            self.gauges((name, help), ["group", "version"], samples)
+        };
+        versions(
+            "version_recent_requests",
+            "Requests that the balancers have sent to a version in the last minute. Only on the leader.",
+            RequestCount::total,
+        )?;
+        versions(
+            "version_recent_failed_requests",
+            "Those of them that got a status from 500 on, or no answer.",
+            |it| it.failed,
+        )?;
+        versions(
+            "version_recent_refused_requests",
+            "Those of them that got a status from 400 to 499.",
+            |it| it.refused,
         )?;
         each("group_permits", "Open permits in the group.", |it| Some(it.permits))?;
         each(

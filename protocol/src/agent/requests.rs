@@ -14,9 +14,30 @@ pub struct RequestCount {
     pub served: u64,
     /// Requests that were answered with a status from 500 on, or whose connection to the service broke.
     pub failed: u64,
+    /// Served requests that got a status from 400 to 499. HAProxy counts 403 and 404 only together with the others.
+    pub refused: u64,
 }
 
 impl RequestCount {
+    /// Returns a count without refused requests.
+    pub const fn new(served: u64, failed: u64) -> Self {
+        Self { served, failed, refused: 0 }
+    }
+
+    /// Returns the same requests, with the refused ones as failures.
+    #[must_use]
+    pub fn strict(self) -> Self {
+        Self::new(
+            self.served.saturating_sub(self.refused),
+            self.failed.saturating_add(self.refused),
+        )
+    }
+
+    /// Returns whether these requests show a site that has vanished: most are refused, while few of the `usual` ones are.
+    pub fn has_vanished(self, usual: Self) -> bool {
+        self.refused > self.total() / 2 && usual.refused <= usual.total() / 4
+    }
+
     /// Returns the number of all requests.
     pub fn total(self) -> u64 {
         self.served.saturating_add(self.failed)
@@ -30,7 +51,8 @@ impl RequestCount {
     /// Returns the requests that `part` does not contain; `None` if it is no part of these, as after a reset of a counter.
     pub fn without(self, part: Self) -> Option<Self> {
         let served = self.served.checked_sub(part.served)?;
-        Some(Self { served, failed: self.failed.checked_sub(part.failed)? })
+        let refused = self.refused.checked_sub(part.refused)?;
+        Some(Self { served, failed: self.failed.checked_sub(part.failed)?, refused })
     }
 }
 
@@ -39,7 +61,8 @@ impl Add for RequestCount {
 
     fn add(self, other: Self) -> Self {
         let served = self.served.saturating_add(other.served);
-        Self { served, failed: self.failed.saturating_add(other.failed) }
+        let refused = self.refused.saturating_add(other.refused);
+        Self { served, failed: self.failed.saturating_add(other.failed), refused }
     }
 }
 

@@ -19,7 +19,7 @@ use crate::time::{Instant, UnixTime};
 /// Seconds after the end of a rollout in which a rise of errors is put down to its release.
 const BLAMED_FOR: u64 = 1_800;
 /// Measure of a service that is well whatever it was before. Twice this share is many errors: 20 %.
-const TOLERABLE: RequestCount = RequestCount { served: 900_000, failed: 100_000 };
+const TOLERABLE: RequestCount = RequestCount::new(900_000, 100_000);
 /// Number of the latest seconds with requests that are judged. An alarm ends that long after its cause at most.
 const PERIODS: usize = 60;
 /// Maximum bytes of a service's own words in a finding.
@@ -59,7 +59,10 @@ impl Checkup<'_> {
             }
         }
         // In a shared failure, the errors are no news.
-        let users = self.shared_failure().or_else(|| self.errors(&running));
+        let users = self
+            .shared_failure()
+            .or_else(|| self.errors(&running))
+            .or_else(|| self.vanished(&running));
         let alarms: BTreeMap<_, _> = users.into_iter().chain(self.crash_loop(&running)).collect();
         let is_news = !crashes.is_empty() || !alarms.keys().eq(health.alarms.keys());
         is_news.then(|| HealthRecord { group: self.name.clone(), alarms, crashes })
@@ -135,6 +138,26 @@ impl Checkup<'_> {
             kind,
             format!("{} requests have failed on {}", found.tried, self.fleet.called(worst.0)),
         ))
+    }
+
+    /// Finds that the release in service refuses most requests, which its predecessor did not.
+    fn vanished(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<(AlarmKind, String)> {
+        let history =
+            self.evidence.requests(self.name).filter(|_| !self.group.policy.error_guard_off)?;
+        let (rollout, before) = self.suspect_rollout()?;
+        let from = second(self.now).saturating_sub(PERIODS as u64);
+        let all = history
+            .series(from, |node, it| it == rollout.release && running.get(&node) == Some(&it));
+        all.values().copied().sum::<RequestCount>().has_vanished(before).then_some(())?;
+        let found =
+            self.judge(AlarmKind::ErrorRise, all.values().map(|it| it.strict()), before.strict())?;
+        let version = self.fleet.version_of(rollout.release);
+        let finding = format!(
+            "{} requests have got answers such as 403 and 404 with {version}, and {} before its rollout",
+            found.tried,
+            before.strict()
+        );
+        Some((AlarmKind::ErrorRise, finding))
     }
 
     /// Returns the rollout that has brought the release in service, and the requests before it, if a rise would be put down to it.

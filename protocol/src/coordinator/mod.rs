@@ -19,7 +19,7 @@ pub mod outage;
 mod returns;
 mod services;
 pub mod traffic;
-mod users;
+pub mod users;
 pub mod voters;
 mod weights;
 

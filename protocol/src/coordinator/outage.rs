@@ -56,9 +56,15 @@ impl Outage {
             let ready = services.iter().filter(|(_, it)| passes(it)).count();
             !is_complete || (!self.running.is_empty() && 2 * ready < services.len())
         } else {
+            // A server that is being restarted has no probe that could fail. Of two servers, the other one must not leave for that.
+            let is_away = |it: &ServiceReport| {
+                matches!(it.condition, Condition::Moving { .. }) && it.failing.is_none()
+            };
+            let (counted, away) =
+                (group.counted().count(), services.iter().filter(|(_, it)| is_away(it)).count());
+            let is_last = away > 0 && self.failing.len() + away == counted;
             !self.running.is_empty()
-                && self.failing.len() >= 2
-                && 2 * self.failing.len() > group.counted().count()
+                && (is_last || (self.failing.len() >= 2 && 2 * self.failing.len() > counted))
                 && !spares_proven_release(group, services)
         };
         if self.is_shared {

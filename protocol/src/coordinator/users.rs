@@ -1,5 +1,8 @@
 //! Evidence about what the users get: requests that the balancers count, and probes that fail.
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
 use super::errors::history::{CounterId, RequestHistory, second};
 use super::evidence::Evidence;
 use super::outage::Outage;
@@ -12,7 +15,43 @@ use crate::fleet::rollout::RolloutPhase;
 use crate::id::{GroupName, NodeId};
 use crate::time::Instant;
 
+/// Reason why baton must not say that all is well with a group (rule All is well of `docs/safety.md`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Trouble {
+    /// Requests or probes fail, or the service crashes.
+    Alarm,
+    /// A server without a permit is not known to serve.
+    Unavailable,
+    /// The rollout is paused.
+    Paused,
+    /// Servers go to a release that the group has had before.
+    GoingBack,
+}
+
 impl Evidence {
+    /// Returns why the users of a group may not be served; `None` if the leader sees no such reason.
+    pub fn trouble(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        (name, group): (&GroupName, &Group),
+    ) -> Option<Trouble> {
+        let troubles = [
+            (!group.health.alarms.is_empty(), Trouble::Alarm),
+            (
+                !self.unavailable(now, fleet, name, group).is_subset(&fleet.disrupted(name, group)),
+                Trouble::Unavailable,
+            ),
+            (
+                group.active().is_some_and(|it| matches!(it.phase, RolloutPhase::Paused { .. })),
+                Trouble::Paused,
+            ),
+            (group.is_going_back(), Trouble::GoingBack),
+        ];
+        troubles.into_iter().find_map(|(is_so, trouble)| is_so.then_some(trouble))
+    }
+
     /// Returns the recent requests of a group, if a balancer counts them.
     pub fn requests(&self, name: &GroupName) -> Option<&RequestHistory> {
         self.requests.get(name).filter(|it| it.is_counted())

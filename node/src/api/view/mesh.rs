@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use baton_protocol::agent::report::Condition;
 use baton_protocol::artifact::origin::Origin;
+use baton_protocol::coordinator::users::Trouble;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::freeze::FreezeWindow;
 use baton_protocol::fleet::group::{Group, Standing};
@@ -241,6 +242,9 @@ pub struct GroupView {
     /// Servers on which another program has the port of the service, each with the warning; known to the leader alone.
     #[serde(default)]
     pub foreign_ports: BTreeMap<String, String>,
+    /// Reason why the users may not be served; known to the leader alone.
+    #[serde(default)]
+    pub trouble: Option<Trouble>,
     /// Servers on which `baton unadopt` was interrupted; known to the leader alone.
     #[serde(default)]
     pub half_given_back: Vec<String>,
@@ -498,6 +502,7 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
                 .filter(|_| counted > 0)
                 .map(str::to_owned),
             foreign_ports: foreign_ports.collect(),
+            trouble: evidence.and_then(|it| it.trouble(now, fleet, (group_name, group))),
             half_given_back: half_given_back.map(|node| fleet.called(*node)).collect(),
             has_http_check: evidence.is_some_and(|it| it.has_http_check(now, fleet, group_name)),
             stale: evidence

@@ -1,5 +1,6 @@
 //! Notices: what is wrong, what is happening, and what a person should know. The rules are in `monitor/rules/`.
 
+use baton_protocol::coordinator::users::Trouble;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -46,11 +47,16 @@ impl Status {
     /// Says whether all is well.
     pub fn verdict(&self) -> String {
         let rollouts = || self.groups.iter().flat_map(|it| &it.last_rollout);
+        let troubles = || self.groups.iter().filter_map(|it| it.trouble);
         match self.notices_of(Level::Problem).count() {
             0 if rollouts().any(|it| it.goes_back) => "A rollback is under way".to_owned(),
             0 if rollouts().any(|it| it.awaits_approval) => {
                 "A rollout awaits your approval".to_owned()
             }
+            0 if troubles().any(|it| it != Trouble::GoingBack) => {
+                "Not every server is known to serve".to_owned()
+            }
+            0 if troubles().next().is_some() => "A rollout is under way".to_owned(),
             0 if self.caveats().next().is_some() => {
                 "All is well, as far as baton can see".to_owned()
             }

@@ -109,7 +109,7 @@ impl ServiceController {
     }
 
     pub(super) fn failing(&self) -> Option<Failing> {
-        if self.usage != Usage::InUse || !self.state.is_to_run() {
+        if self.usage != Usage::InUse || !self.state.is_to_run() || self.is_shutting_down {
             return None;
         }
         match (&self.active.process, self.active.ailment) {

@@ -42,6 +42,7 @@ use crate::agent::journal::Journal;
 use crate::agent::releases::ReleaseManager;
 use crate::agent::report::{CrashReport, NOTES_MAX};
 use crate::agent::service::{Process, ServiceEvent};
+use crate::agent::shutdown;
 use crate::artifact::service::ServiceSpec;
 use crate::failpoint::{self, Failpoint};
 use crate::fleet::command::Command;
@@ -110,6 +111,8 @@ pub struct ServiceController {
     /// Notes on users' files, with the rollout in which they were made.
     notes: Option<(RolloutId, Vec<String>)>,
     is_half_given_back: bool,
+    /// Whether the machine shuts down. No step succeeds then, and no release is to blame for that.
+    is_shutting_down: bool,
     /// Number of journals that are not on disk yet.
     writes: u32,
     /// Nonce of the last request to begin.
@@ -154,6 +157,7 @@ impl ServiceController {
             crashes: None,
             notes: None,
             is_half_given_back: false,
+            is_shutting_down: false,
             writes: 0,
             nonce,
             outputs: VecDeque::new(),
@@ -202,6 +206,8 @@ impl ServiceController {
     /// Handles an event of the runtime.
     pub fn observe(&mut self, at: Context<'_>, slot: Slot, event: &ServiceEvent) {
         self.suspect(at);
+        self.is_shutting_down |= matches!(event, ServiceEvent::Probed(Err(why)) if why == shutdown::REASON)
+            && !mutant::active(Mutant::ShutdownBlamed);
         match (&mut self.state, event) {
             (_, ServiceEvent::AssetsShared(release, result)) => {
                 self.assets_shared(at.now, *release, result)

@@ -152,7 +152,10 @@ impl ServiceController {
             self.move_on(at); // an operator has resumed the rollout
         } else if let Some(incarnation) = at.incarnation.filter(|_| self.repeat_due(at.now)) {
             let (permit, release) = (held.id, held.release);
-            self.propose(Command::Fail { permit, incarnation, release, reason });
+            // After the boot, the holder goes on under the same permit.
+            if !self.is_shutting_down {
+                self.propose(Command::Fail { permit, incarnation, release, reason });
+            }
         }
     }
 }

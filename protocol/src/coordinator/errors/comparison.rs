@@ -35,6 +35,8 @@ pub struct Compared {
     pub alone: Assessment,
     /// Whether a release that fails every request would have been noticed.
     pub is_enough: bool,
+    /// Whether refused requests count as failed, because the site has vanished.
+    pub has_vanished: bool,
 }
 
 impl Compared {
@@ -47,6 +49,34 @@ impl Compared {
 impl Comparison<'_> {
     /// Compares the releases.
     pub fn run(self) -> Compared {
+        let found = self.by_failures();
+        let total = |release, from| -> RequestCount {
+            self.history
+                .totals(from)
+                .filter(|((_, it), _)| *it == release)
+                .map(|(_, count)| count)
+                .sum()
+        };
+        // A few more 404s are no fault. And the old servers get their part of a scanner's requests.
+        let has_vanished = total(self.release, self.from)
+            .has_vanished(self.before + total(self.previous, self.from));
+        if found.certainty() == Certainty::Worse
+            || !has_vanished
+            || mutant::active(Mutant::RefusalsIgnored)
+        {
+            return found;
+        }
+        let strict =
+            Comparison { history: &self.history.strict(), before: self.before.strict(), ..self }
+                .by_failures();
+        if strict.certainty() > found.certainty() {
+            Compared { has_vanished, ..strict }
+        } else {
+            found
+        }
+    }
+
+    fn by_failures(self) -> Compared {
         let old = self.history.series(0, |_, release| release == self.previous);
         let tried = self
             .history
@@ -84,7 +114,7 @@ impl Comparison<'_> {
         let beside = paired(new.into_iter(), |second, _| {
             let others = old.get(&second).copied().unwrap_or_default();
             match mutant::active(Mutant::SharedErrorsBlamed) {
-                true => RequestCount { served: others.total(), failed: 0 },
+                true => RequestCount::new(others.total(), 0),
                 false => others,
             }
         });
@@ -102,6 +132,7 @@ impl Comparison<'_> {
             beside: assess(&beside, Measure::Others),
             alone: assess(&alone, earlier),
             is_enough: is_enough(&beside, Measure::Others) || is_enough(&alone, earlier),
+            has_vanished: false,
         }
     }
 

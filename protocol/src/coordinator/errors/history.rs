@@ -92,6 +92,15 @@ impl RequestHistory {
         self.timeline.add(now, instance.1, count);
     }
 
+    /// Returns the requests of each instance, with the refused ones as failures.
+    pub(super) fn strict(&self) -> Self {
+        let strict = |series: &VecDeque<(Second, RequestCount)>| {
+            series.iter().map(|(second, it)| (*second, it.strict())).collect()
+        };
+        let instances = self.instances.iter().map(|(instance, series)| (*instance, strict(series)));
+        Self { instances: instances.collect(), ..Self::default() }
+    }
+
     /// Forgets what is too old.
     pub fn tidy(&mut self, now: Second) {
         let is_old = |second: Second| second + HISTORY_SECONDS < now;

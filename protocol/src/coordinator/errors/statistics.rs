@@ -59,9 +59,11 @@ pub struct Assessment {
 
 impl Measure {
     /// Returns the highest score of one period. Failures come in clusters, as when one process dies with all its requests. So a
-    /// difference must show in 4 periods, and in 10 if no other servers tell a bad moment from a bad release.
-    fn score_max(self) -> f64 {
+    /// difference must show in 4 periods, and in 10 if no other servers tell a bad moment from a bad release. If every request
+    /// fails, users pay most for each further period, and 3 are enough.
+    fn score_max(self, period: Period) -> f64 {
         match self {
+            Self::Others if period.tried.served == 0 => CERTAIN / 2.99,
             Self::Others => CERTAIN / 3.99,
             Self::Earlier(_) => CERTAIN / 9.99,
         }
@@ -101,7 +103,7 @@ pub fn assess(periods: &[Period], measure: Measure) -> Assessment {
         sum = Period { tried: sum.tried + period.tried, others: sum.others + period.others };
         for ((whole, capped), factor) in scores.iter_mut().zip(FACTORS) {
             let score = measure.score(*period, factor);
-            (*whole, *capped) = (*whole + score, *capped + score.min(measure.score_max()));
+            (*whole, *capped) = (*whole + score, *capped + score.min(measure.score_max(*period)));
         }
         let compared = match measure {
             Measure::Others => sum.others,
@@ -122,7 +124,6 @@ pub fn assess(periods: &[Period], measure: Measure) -> Assessment {
 
 /// Returns whether [`assess`] would have noticed it if all judged requests had failed.
 pub fn is_enough(periods: &[Period], measure: Measure) -> bool {
-    let fail =
-        |it: &Period| Period { tried: RequestCount { served: 0, failed: it.tried.total() }, ..*it };
+    let fail = |it: &Period| Period { tried: RequestCount::new(0, it.tried.total()), ..*it };
     assess(&periods.iter().map(fail).collect::<Vec<_>>(), measure).certainty == Certainty::Worse
 }

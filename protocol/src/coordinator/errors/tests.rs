@@ -1,5 +1,7 @@
 //! Tests of the count of requests and of their comparison. The simulator runs them in whole rollouts.
 
+mod false_alarms;
+
 use core::ops::Range;
 
 use super::comparison::{Compared, Comparison};
@@ -16,7 +18,7 @@ const OLD: ReleaseId = ReleaseId([1; 32]);
 const NEW: ReleaseId = ReleaseId([2; 32]);
 
 fn of(failed: u64, total: u64) -> RequestCount {
-    RequestCount { served: total - failed, failed }
+    RequestCount::new(total - failed, failed)
 }
 
 /// Servers, their release, the seconds, and how many of each server's 1,000 requests fail in each second.
@@ -40,12 +42,37 @@ fn a_difference_must_last_and_matter() {
     let first = |seconds, new, old| {
         compare(&[(1..8, OLD, 0..seconds, old), (0..1, NEW, 0..seconds, new)]).certainty()
     };
-    assert_eq!(first(3, 1_000, 0), Certainty::Suspect);
-    assert_eq!(first(4, 1_000, 0), Certainty::Worse);
+    assert_eq!(first(2, 1_000, 0), Certainty::Suspect);
+    assert_eq!(first(3, 1_000, 0), Certainty::Worse);
+    assert_eq!(first(3, 900, 0), Certainty::Suspect);
+    assert_eq!(first(4, 900, 0), Certainty::Worse);
     assert_eq!(first(200, 9, 0), Certainty::Alike);
     assert_eq!(first(200, 11, 0), Certainty::Worse);
     assert_eq!(first(200, 190, 100), Certainty::Alike);
     assert_eq!(first(200, 1_000, 600), Certainty::Worse);
+}
+
+#[test]
+fn refused_requests_count_only_if_they_are_most_and_were_rare() {
+    let judged = |new, old| {
+        let (mut history, refusing) =
+            (RequestHistory::default(), |refused| RequestCount { refused, ..of(0, 100) });
+        for second in 0..20 {
+            history.add(second, (NodeId([0; 32]), NEW), refusing(new));
+            history.add(second, (NodeId([1; 32]), OLD), refusing(old));
+        }
+        Comparison {
+            history: &history,
+            release: NEW,
+            previous: OLD,
+            before: refusing(old),
+            from: 0,
+        }
+        .run()
+        .certainty()
+    };
+    assert_eq!([judged(100, 0), judged(60, 10)], [Certainty::Worse; 2]);
+    assert_eq!([judged(40, 0), judged(100, 40), judged(90, 90)], [Certainty::Alike; 3]);
 }
 
 #[test]

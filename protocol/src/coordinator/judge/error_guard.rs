@@ -6,7 +6,7 @@ use core::time::Duration;
 use super::{RolloutEvaluation, RolloutProgress};
 use crate::agent::requests::RequestCount;
 use crate::coordinator::errors::comparison::{Compared, Comparison};
-use crate::coordinator::errors::history::{Second, second};
+use crate::coordinator::errors::history::second;
 use crate::coordinator::errors::statistics::Certainty;
 use crate::fleet::command::Verdict;
 use crate::fleet::findings::{ErrorRecord, GuardResult};
@@ -17,10 +17,13 @@ use crate::time::Instant;
 /// Seconds for which a suspicion holds up the rollout. A release that is not clearly worse by then goes on.
 const HOLD_SECONDS_MAX: u32 = 30;
 
+/// Pause between two looks at a release that is suspect. Its users get errors meanwhile.
+const SUSPECT_LOOK_EVERY: Duration = Duration::from_millis(200);
+
 /// State of the guard in one attempt of a rollout.
 #[derive(Debug, Default)]
 pub(super) struct ErrorGuard {
-    looked_at: Option<Second>,
+    looked_at: Option<Instant>,
     compared: Compared,
     pub(super) record: Option<ErrorRecord>,
     /// Seconds for which the release has been suspect without a break.
@@ -37,7 +40,7 @@ impl ErrorGuard {
 }
 
 impl RolloutEvaluation<'_> {
-    /// Compares the requests of both releases, once a second.
+    /// Compares the requests of both releases, once a second, and more often while the new one is suspect.
     pub(super) fn compare_requests(self, progress: &mut RolloutProgress) {
         let Self { now, group, rollout, .. } = self;
         let (from, guard) = (second(progress.since), &mut progress.guard);
@@ -47,9 +50,13 @@ impl RolloutEvaluation<'_> {
         let Some(previous) = rollout.previous.filter(|_| is_on && !group.is_going_back()) else {
             return *guard = ErrorGuard::default();
         };
-        if guard.looked_at.replace(second(now)) == Some(second(now)) {
+        let is_new_second = guard.looked_at.is_none_or(|at| second(at) != second(now));
+        let is_urgent =
+            guard.holds() && guard.looked_at.is_some_and(|at| now.since(at) >= SUSPECT_LOOK_EVERY);
+        if !is_new_second && !is_urgent {
             return;
         }
+        guard.looked_at = Some(now);
         let none = RequestCount::default();
         let empty = ErrorRecord {
             before: none,
@@ -97,13 +104,16 @@ impl RolloutEvaluation<'_> {
             }
             _ => GuardResult::TooFewRequests,
         };
-        guard.suspect_for =
-            if certainty == Certainty::Alike { 0 } else { guard.suspect_for.saturating_add(1) };
+        guard.suspect_for = if certainty == Certainty::Alike {
+            0
+        } else {
+            guard.suspect_for.saturating_add(is_new_second.into())
+        };
     }
 
     /// Returns the verdict on a release that fails clearly more requests.
     pub(super) fn too_many_errors(self, progress: &RolloutProgress) -> Option<Verdict> {
-        let Compared { beside, alone, .. } = progress.guard.compared;
+        let Compared { beside, alone, has_vanished, .. } = progress.guard.compared;
         if progress.guard.compared.certainty() < Certainty::Worse {
             return None;
         }
@@ -122,7 +132,12 @@ impl RolloutEvaluation<'_> {
                 alone.tried, alone.measure
             ),
         };
-        let name = self.name;
+        let refusals = if has_vanished {
+            ", counting answers such as 403 and 404, which most users get"
+        } else {
+            ""
+        };
+        let (name, finding) = (self.name, finding + refusals);
         let verdict = self.turn_back(format!(
             "{finding}\nFor the cause, on a server that had {new}: baton logs -g {name}. If these answers are intended, deploy with --no-error-guard"
         ));

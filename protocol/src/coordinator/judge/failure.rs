@@ -46,7 +46,18 @@ impl RolloutEvaluation<'_> {
     pub(super) fn turn_back(self, reason: String) -> Verdict {
         let goes_back =
             self.group.policy.on_failure == OnFailure::Rollback && self.rollout.previous.is_some();
-        if goes_back { Verdict::Rollback { reason } } else { Verdict::Pause { reason } }
+        if goes_back {
+            return Verdict::Rollback { reason };
+        }
+        let name = self.name;
+        let back = self
+            .rollout
+            .previous
+            .map(|_| format!(". To go back: baton rollback -g {name}"))
+            .unwrap_or_default();
+        Verdict::Pause {
+            reason: format!("{reason}\nTo try again: baton rollout resume -g {name}{back}"),
+        }
     }
 
     /// Returns the servers that had proved ready on a new release and fail their probe now, each with the time since.
