@@ -17,7 +17,7 @@ const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables
 
 /// Packages of the servers for the applications of the guide. Only `./check full` needs them.
 const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,git,haproxy,openssh-server,sudo,\
-                            nginx-light,php-fpm,dokuwiki,sqlite3-doc,python3-venv,redis-server,nodejs,puma,\
+                            nginx-light,php-fpm,php-sqlite3,dokuwiki,sqlite3-doc,python3-venv,redis-server,nodejs,puma,\
                             ruby-sinatra,default-jdk-headless,tomcat10,libtomcat10-embed-java";
 
 /// Software on the servers of a lab.

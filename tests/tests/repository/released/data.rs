@@ -22,7 +22,7 @@ use baton_protocol::trust;
 use baton_protocol::trust::credential::Signer;
 use baton_protocol::trust::token::{JoinToken, TokenError};
 use baton_tests::programs::{Ended, baton, run};
-use baton_tests::released::{FIRST, Frozen, SECOND};
+use baton_tests::released::{FIRST, Frozen, SECOND, THIRD};
 
 fn text(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap()
@@ -95,14 +95,20 @@ fn assert_whole(frozen: &Frozen, fleet: &Fleet) {
         assert_eq!(store.header(*id).unwrap(), release.signed);
         trust::release::verify(&release.signed, mesh, fleet.credentials()).unwrap();
         assert_eq!(store.check(*id).unwrap(), Vec::<std::path::PathBuf>::new());
-        assert!(store.manifest(*id).unwrap().service().is_some());
-        assert!(text(&store.tree(*id).unwrap().join("static/numbers")).ends_with("\n20000\n"));
+        let is_site = store.manifest(*id).unwrap().service().unwrap().is_files;
+        assert!(
+            is_site
+                || text(&store.tree(*id).unwrap().join("static/numbers")).ends_with("\n20000\n")
+        );
     }
 }
 
 #[test]
-fn data_of_the_second_format_opens_whole() {
-    let frozen = Frozen::of(SECOND);
+fn data_of_the_second_and_third_format_opens_whole() {
+    [SECOND, THIRD].map(Frozen::of).iter().for_each(opens_whole);
+}
+
+fn opens_whole(frozen: &Frozen) {
     for server in ["web1", "web2", "lb1"] {
         let dir = frozen.data_dir(server);
         Node::check_disk(&read_state(&dir.join(STATE_FILE)).unwrap()).unwrap();
@@ -110,7 +116,7 @@ fn data_of_the_second_format_opens_whole() {
             keys::load_signer(&dir, mesh_file(&dir).mesh).unwrap().is_some(),
             server != "lb1"
         );
-        assert_whole(&frozen, &stored_fleet(&dir));
+        assert_whole(frozen, &stored_fleet(&dir));
     }
     let fleet = stored_fleet(&frozen.data_dir("web1"));
     let mesh = fleet.mesh().unwrap().0;
@@ -122,10 +128,14 @@ fn data_of_the_second_format_opens_whole() {
     Store::open(&frozen.data_dir("lb1")).unwrap().import(file, &[], true).unwrap();
 }
 
-/// This pins the rules of the lowest level, down to the words of the audit log.
+/// This pins the rules of each released level, down to the words of the audit log.
 #[test]
-fn the_log_of_the_second_format_gives_the_same_state_byte_for_byte() {
-    let frozen = Frozen::of(SECOND);
+fn the_log_of_each_released_level_gives_the_same_state_byte_for_byte() {
+    replay(&Frozen::of(SECOND), Level::LOWEST);
+    replay(&Frozen::of(THIRD), Level::THIRD);
+}
+
+fn replay(frozen: &Frozen, level: Level) {
     let disk = read_state(&frozen.data_dir("web1").join(STATE_FILE)).unwrap();
     let saved: Fleet = codec::decode_large(&disk[&Key::Fleet]).unwrap();
     let config = VoterConfig::with_tail(1, LOG_TAIL_ENTRIES);
@@ -142,9 +152,11 @@ fn the_log_of_the_second_format_gives_the_same_state_byte_for_byte() {
     }
     // A voter stores that an entry is committed only with the next one.
     let last = saved.applied();
-    let entry: LogEntry = codec::decode(&disk[&Key::Entry(last)]).unwrap();
-    fleet.apply(last, &CommittedEntry::Command(entry.command().unwrap().to_vec()));
-    assert_eq!(fleet.level(), Level::LOWEST);
+    if fleet.applied() < last {
+        let entry: LogEntry = codec::decode(&disk[&Key::Entry(last)]).unwrap();
+        fleet.apply(last, &CommittedEntry::Command(entry.command().unwrap().to_vec()));
+    }
+    assert_eq!(fleet.level(), level);
     assert_eq!(codec::encode(&fleet), &*disk[&Key::Fleet]);
 }
 
@@ -187,7 +199,7 @@ fn an_interrupted_migration_can_be_repeated() {
 
 #[test]
 fn a_damaged_or_newer_state_is_named_and_left_as_it_is() {
-    for (commit, command) in [(FIRST, "migrate"), (SECOND, "node")] {
+    for (commit, command) in [(FIRST, "migrate"), (SECOND, "node"), (THIRD, "node")] {
         let frozen = Frozen::of(commit);
         let dir = frozen.data_dir("web1");
         let (path, disk) = (dir.join(STATE_FILE), read_state(&dir.join(STATE_FILE)).unwrap());

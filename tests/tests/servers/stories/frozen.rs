@@ -3,7 +3,7 @@
 use baton_tests::guide::command;
 use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
-use baton_tests::released::{FIRST, Frozen, SECOND, assert_kept};
+use baton_tests::released::{FIRST, Frozen, SECOND, THIRD, assert_kept};
 use serde_json::Value;
 
 use super::{UPGRADES, json};
@@ -64,6 +64,23 @@ fn servers_of_the_second_format_go_on() {
     go_on(&lab, &frozen);
     assert_eq!(json(&lab["web1"], "level")["mesh"], 2);
     lab["web1"].output("baton seed shop-v4.release");
+}
+
+#[test]
+fn servers_of_the_third_format_go_on_with_their_uploads() {
+    let Some(lab) = restore(THIRD) else { return };
+    lab.servers().iter().for_each(|it| _ = it.output("systemctl start baton"));
+    lab.servers()[..2].iter().for_each(|it| _ = it.output("systemctl start shop"));
+    go_on(&lab, &Frozen::of(THIRD));
+    assert_eq!(json(&lab["web1"], "level")["mesh"], 3);
+    lab["web1"].output("baton rollback -g site");
+    for server in &lab.servers()[..2] {
+        assert_eq!(
+            server.output("cd /var/www/site && cat index.html uploads/* | xargs"),
+            "s1 cat dog"
+        );
+        server.output("grep before /var/www/site.baton-data/before-*/index.html && grep notes /var/www/site/site.db");
+    }
 }
 
 #[test]

@@ -48,9 +48,9 @@ fn assert_served(lab: &Lab, version: &str) {
         .for_each(|it| assert_eq!(it.output("curl -sf 127.0.0.1:8000"), version));
 }
 
-/// Returns the servers whose daemons know of levels.
+/// Returns the servers that have the present program.
 fn upgraded(lab: &Lab) -> Vec<&str> {
-    let is_upgraded = |it: &&Server| json(it, "status")["level"].is_object();
+    let is_upgraded = |it: &&Server| it.output("baton level highest") == "4";
     lab.servers().iter().filter(is_upgraded).map(|it| it.name.as_str()).collect()
 }
 
@@ -110,7 +110,7 @@ fn five_servers_go_to_the_new_package_back_and_to_its_level_without_a_failed_req
     let refusal = web.shell("baton upgrade old.deb").code(2).stderr;
     assert!(refusal.contains("too old"), "{refusal}");
     follower.output("apt-get install --yes --reinstall --allow-downgrades ./old.deb");
-    follower.wait_for("journalctl -u baton | grep -q 'format version 3'");
+    follower.wait_for("journalctl -u baton | grep -q 'format version 4'");
     // With a disk from before the rise, the old daemon starts.
     follower.output("systemctl stop baton && mv /var/lib/baton/state.redb risen && cp -a state.redb /var/lib/baton && systemctl start baton");
     web.wait_for(&format!("baton status | grep -q 'the upgrade is needed on {}'", follower.name));

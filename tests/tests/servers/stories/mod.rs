@@ -7,6 +7,7 @@ mod bad_evening;
 mod frozen;
 mod levels;
 mod upgrade;
+mod users_data;
 
 use baton_tests::client::Client;
 use baton_tests::github::Github;
