@@ -1,6 +1,6 @@
 //! Cost of one event for a swarm with many chunks, against one with few, in the same run.
 //!
-//! `cargo bench --profile dist -p baton-protocol`. A machine that scans all chunks at each event costs sixteen times as
+//! `cargo bench -p baton-protocol`. A machine that scans all chunks at each event costs sixteen times as
 //! much with sixteen times the chunks; one that does not, little more.
 
 #![allow(clippy::disallowed_types, reason = "a benchmark reads the clock")]

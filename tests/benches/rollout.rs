@@ -1,4 +1,4 @@
-//! Measures how much longer a rollout takes than the restarts in it: `cargo bench --profile dist -p baton-tests --bench rollout`.
+//! Measures how much longer a rollout takes than the restarts in it: `cargo bench -p baton-tests --bench rollout`.
 //! The result is only printed.
 //!
 //! A restart lasts as long as the leader lists its permit. It is first timed alone, in the first stage of a

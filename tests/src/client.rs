@@ -18,18 +18,21 @@ impl Client {
     }
 
     /// Starts to request the page `/` of any web service. Half of the requests have a new connection, and every
-    /// fifth is a POST. Each status from 500 on is a failure.
+    /// fifth is a POST. Each status from 400 on is a failure.
     pub fn browse(front: SocketAddr, per_second: u32) -> Self {
-        Self::send(front, per_second, of_a_browser)
+        Self::browse_at(front, "/", per_second)
     }
 
-    /// Like [`Client::browse`], for a page that exists, so that a status from 400 on fails a GET.
+    /// Like [`Client::browse`], for another page. A page that refuses a POST now may go on doing so, with the same status.
     pub fn browse_at(front: SocketAddr, path: &'static str, per_second: u32) -> Self {
-        Self::send(front, per_second, move |to, number| {
-            let request = of_a_browser(to, number);
-            // Many pages refuse a POST.
-            let expects = if request.body.is_some() { Expected::Page } else { Expected::Content };
-            Request { path: path.to_owned(), expects, ..request }
+        let request =
+            move |to, number| Request { path: path.to_owned(), ..of_a_browser(to, number) };
+        let refusal = request(front, 0).status().ok().filter(|status| (400..500).contains(status));
+        Self::send(front, per_second, move |to, number| match (request(to, number), refusal) {
+            (post @ Request { body: Some(_), .. }, Some(status)) => {
+                Request { expects: Expected::PageOr(status), ..post }
+            }
+            (other, _) => other,
         })
     }
 
@@ -45,6 +48,12 @@ impl Client {
     /// Returns how many requests have ended so far.
     pub fn requests(&self) -> u64 {
         self.0.requests()
+    }
+
+    /// Like [`Client::finish`], once this many requests have ended. A fast machine may have done the work of the test before.
+    pub fn finish_after(self, requests: u64) -> Served {
+        crate::mesh::wait("enough requests", || (self.requests() >= requests).then_some(()));
+        self.finish()
     }
 
     /// Starts no more requests, waits for those in progress, and returns the results.

@@ -1,6 +1,6 @@
 //! Instructions in the README and the guide, which tests follow word for word.
 //!
-//! Each command that runs is appended to the file that `BATON_FOLLOWED` names. `./check full` compares that file with the guide.
+//! Each command that runs is appended to the file that `BATON_FOLLOWED` names. Each part of `./check` compares that file with its pages.
 
 use std::io::Write as _;
 

@@ -495,7 +495,8 @@ impl Mesh {
         std::fs::create_dir_all(&source).unwrap();
         let testd = service();
         // A busy machine must not make a good release late.
-        let deadline = if ["", "calm", "drained", "errors"].contains(&mode) { "15s" } else { "4s" };
+        let deadline =
+            if ["", "calm", "drained", "errors", "slow"].contains(&mode) { "15s" } else { "4s" };
         let spec = format!(
             "service = \"web\"\n[run]\ncommand = [\"{}\", \"${{port}}\"]\nstop_timeout = \"2s\"\n\
              [ready]\nhttp = \"http://127.0.0.1:${{port}}/ready\"\ndeadline = \"{deadline}\"\n{}{}",

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use baton_users::probe::{self, Probe, ask};
 
-/// Time for a service to say which version it is. A busy machine may take long, and the version is the question.
+/// Time for a service to answer. A busy machine may take long, and a slow answer is no outage.
 const SAID_WITHIN: Duration = Duration::from_secs(5);
 
 /// Returns the body of a 200 from `/ready`; `None` if the service is down.
@@ -70,17 +70,18 @@ impl Prober {
     pub fn start_at(addresses: &[SocketAddr]) -> Self {
         let (log, begun) = (Arc::new(Mutex::new(Vec::new())), Instant::now());
         let (changes, mut up) = (Arc::clone(&log), true);
-        let probes = probe::Prober::start(addresses, move |Probe { index, began, answer }| {
-            if answer.is_ok() != up {
-                up = answer.is_ok();
-                changes.lock().unwrap().push(Change {
-                    at: began,
-                    seen: Instant::now(),
-                    port: index,
-                    up,
-                });
-            }
-        });
+        let probes =
+            probe::Prober::start(addresses, SAID_WITHIN, move |Probe { index, began, answer }| {
+                if answer.is_ok() != up {
+                    up = answer.is_ok();
+                    changes.lock().unwrap().push(Change {
+                        at: began,
+                        seen: Instant::now(),
+                        port: index,
+                        up,
+                    });
+                }
+            });
         Self { probes, log, ports: addresses.iter().map(SocketAddr::port).collect(), begun }
     }
 

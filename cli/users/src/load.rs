@@ -66,16 +66,26 @@ pub enum Expected {
     Ok,
     /// Status 200, with the body of the request.
     Echo,
-    /// Any status below 500. As a browser does, the client tries once more if the server has just closed a kept connection.
+    /// Any status below 400. As a browser does, the client tries once more if the server has just closed a kept connection.
     Page,
-    /// Like `Page`, for a page that exists: each status from 400 on is a failure.
-    Content,
+    /// Like `Page`, or this status, with which the page is known to refuse the request.
+    PageOr(u16),
 }
 
 impl Request {
     /// Returns a GET request over a new connection.
     pub fn get(to: SocketAddr, path: &str) -> Self {
         Self { to, path: path.to_owned(), body: None, keep: false, expects: Expected::Ok }
+    }
+
+    /// Sends the request once, and returns the status of the answer.
+    ///
+    /// # Errors
+    /// There is no whole answer.
+    pub fn status(&self) -> io::Result<u16> {
+        let stream = TcpStream::connect_timeout(&self.to, WITHIN)?;
+        stream.set_read_timeout(Some(WITHIN))?;
+        Ok(exchange(&mut BufReader::new(stream), &self.bytes())?.status)
     }
 
     fn method(&self) -> &'static str {
@@ -97,7 +107,8 @@ impl Request {
             (Expected::Echo, 200) if self.body.as_ref() != Some(&answer.body) => {
                 Err("another body came back".to_owned())
             }
-            (Expected::Page, ..500) | (Expected::Content, ..400) | (_, 200) => Ok(()),
+            (Expected::PageOr(known), status) if status == known => Ok(()),
+            (Expected::Page | Expected::PageOr(_), ..400) | (_, 200) => Ok(()),
             (_, status) => Err(format!("status {status}")),
         }
     }
@@ -268,7 +279,7 @@ impl Shared {
         let mut answer = exchange(&mut connection, &request.bytes());
         // A server may close an idle connection at the moment at which a request is sent, and HAProxy does so at each reload
         // (configuration manual, "idle-close-on-response"). Browsers then use a new connection.
-        let is_browser = matches!(request.expects, Expected::Page | Expected::Content);
+        let is_browser = matches!(request.expects, Expected::Page | Expected::PageOr(_));
         if is_kept && is_browser && answer.as_ref().is_err_and(is_closed) {
             self.repeated.fetch_add(1, Relaxed);
             connection = self.connect(request.to)?;
@@ -329,7 +340,9 @@ mod tests {
         };
         assert!(passes(Expected::Echo, 200, b"sent") && !passes(Expected::Echo, 200, b"other"));
         assert!(passes(Expected::Ok, 200, b"") && !passes(Expected::Ok, 404, b""));
-        assert!(passes(Expected::Page, 404, b"") && !passes(Expected::Page, 503, b""));
-        assert!(passes(Expected::Content, 302, b"") && !passes(Expected::Content, 403, b""));
+        assert!(passes(Expected::Page, 302, b"") && !passes(Expected::Page, 404, b""));
+        assert!(
+            passes(Expected::PageOr(405), 405, b"") && !passes(Expected::PageOr(405), 403, b"")
+        );
     }
 }

@@ -1,5 +1,5 @@
 //! Measures how long files take from a seed to all receivers, with baton and with other tools:
-//! `cargo bench --profile dist -p baton-tests --bench distribution`, as root. The results are only printed.
+//! `cargo bench -p baton-tests --bench distribution`, as root. The results are only printed.
 //!
 //! The clock starts when the files lie on the seed, so it includes cutting and hashing. Daemons run already. Each copy is
 //! compared with the files afterwards.

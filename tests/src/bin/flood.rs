@@ -1,4 +1,4 @@
-//! `cargo run --profile dist --bin flood`: floods the mesh ports of three nodes on this machine, and restarts one of
+//! `cargo run --release --bin flood`: floods the mesh ports of three nodes on this machine, and restarts one of
 //! them. Fails if a member is disconnected, comes back late, or needs too much memory.
 
 use std::time::Duration;

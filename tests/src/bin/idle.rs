@@ -1,4 +1,4 @@
-//! `cargo run --profile dist --bin idle`: measures the resident memory of the daemons of an idle mesh, and their
+//! `cargo run --release --bin idle`: measures the resident memory of the daemons of an idle mesh, and their
 //! processor time over a minute. Exits with 0 only if each needs at most 22 MiB and 0.5 % of a core, the leader 0.8 %.
 //! Most of the memory is the program itself, so the profile must be that of the package.
 

@@ -1,4 +1,4 @@
-//! `cargo run --profile dist --bin page`: measures the processor time of a daemon that serves its web page, in a mesh of 500 real
+//! `cargo run --release --bin page`: measures the processor time of a daemon that serves its web page, in a mesh of 500 real
 //! daemons whose services keep changing between ready and not ready. Exits with 0 only if that is below 10 % of a core.
 //!
 //! Two cores cannot carry 500 daemons. So some members are stopped after they have joined, and only the first seven can be reached,

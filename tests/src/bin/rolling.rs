@@ -1,4 +1,4 @@
-//! `cargo run --profile dist --bin rolling`: rollouts of a mesh behind HAProxy, under load. Exits with 0 only if no
+//! `cargo run --release --bin rolling`: rollouts of a mesh behind HAProxy, under load. Exits with 0 only if no
 //! request failed, the cap held, and each switch of blue-green was in time.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]

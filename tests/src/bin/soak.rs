@@ -1,4 +1,4 @@
-//! `cargo run --profile dist --bin soak -- --rollouts 200`: rollouts under load, with a random fault in each. Exits with
+//! `cargo run --release --bin soak -- --rollouts 200`: rollouts under load, with a random fault in each. Exits with
 //! 0 only if all checks pass.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]

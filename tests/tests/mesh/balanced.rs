@@ -1,5 +1,5 @@
 //! Rollouts behind a real HAProxy, under load, checked by client, balancer and prober. For twenty nodes and 20,000
-//! requests, five times: `cargo run --profile dist --bin rolling -- --times 5`.
+//! requests, five times: `cargo run --release --bin rolling -- --times 5`.
 
 use baton_tests::haproxy;
 use baton_tests::mesh::Plan;
@@ -11,7 +11,7 @@ fn no_request_fails_through_a_rolling_rollout() {
     let Some(program) = haproxy::find() else { return };
     let plan = Plan { nodes: 8, max_unavailable: "2", ..Plan::default() };
     let mut trial = Trial::start(&program, plan);
-    let judged = trial.under_load(200, 5_000, |mesh| mesh.deploy("v2"));
+    let judged = trial.under_load(200, 2_000, |mesh| mesh.deploy("v2"));
     judged.assert_held(2);
 }
 

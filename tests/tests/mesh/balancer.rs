@@ -103,7 +103,9 @@ fn a_server_that_the_balancer_lacks_gets_no_permit_until_the_named_command_has_a
 
 #[test]
 fn without_the_node_beside_the_balancer_no_permit_closes() {
-    let Some((mesh, mut balancer)) = mesh_behind(3, "1", |text| text) else { return };
+    // HAProxy hears late of the drain and of the return, so that the permit stays open until the kill.
+    let slow = |text: String| text.replace("agent-inter 1s", "agent-inter 5s");
+    let Some((mesh, mut balancer)) = mesh_behind(3, "1", slow) else { return };
     roll_out(&mesh, "v2");
     let holder = wait("a permit that has begun", || {
         let permits = mesh.json(0, "permits")?;

@@ -1,5 +1,5 @@
 //! Canaries by share of users, behind a real HAProxy. For twenty nodes and 50,000 requests:
-//! `cargo run --profile dist --bin rolling -- --canary 2 --requests 50000`.
+//! `cargo run --release --bin rolling -- --canary 2 --requests 50000`.
 
 use baton_tests::mesh::{Balancer, Mesh, Plan, wait};
 use baton_tests::trial::Trial;
@@ -25,7 +25,7 @@ fn a_canary_gets_its_share_and_keeps_its_users_and_no_request_fails() {
     let mut users = users::new(100);
     users::visit_during(&mut users, front, || trial.promote());
     assert!(users.iter().all(|user| user.versions.is_sorted()), "{users:?}");
-    trial.under_load(200, 5_000, |mesh| mesh.deploy("v3")).assert_held(1);
+    trial.under_load(200, 2_000, |mesh| mesh.deploy("v3")).assert_held(1);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Attackers that flood the mesh port. `cargo run --profile dist --bin flood` does so for a minute.
+//! Attackers that flood the mesh port. `cargo run --release --bin flood` does so for a minute.
 
 use std::time::Duration;
 

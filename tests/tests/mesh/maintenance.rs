@@ -112,7 +112,6 @@ fn no_request_fails_while_a_command_restarts_the_service() {
     let script = format!("kill -9 {}; sleep 1", mesh.service_pid(1));
     run(&mut guard(&mesh, 1, &script)).code(0);
     assert_eq!(balancer.haproxy.state("n2"), "UP 100");
-    let served = client.finish();
-    assert!(served.requests > 200, "{served:?} is no load");
+    let served = client.finish_after(200);
     assert_eq!(served.failed, 0, "{served:?}");
 }

@@ -51,8 +51,8 @@ fn deploy(mesh: &Mesh, version: &str) {
 fn assert_no_request_fails(mesh: &Mesh, front: u16) {
     let client = Client::browse(([127, 0, 0, 1], front).into(), 100);
     deploy(mesh, "v2");
-    let served = client.finish();
-    assert!(served.requests > 1_000 && served.failed == 0, "{served:?}");
+    let served = client.finish_after(1_000);
+    assert_eq!(served.failed, 0, "{served:?}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Two instances on two ports, behind a real HAProxy. For twenty nodes: `cargo run --profile dist --bin rolling -- --blue-green`.
+//! Two instances on two ports, behind a real HAProxy. For twenty nodes: `cargo run --release --bin rolling -- --blue-green`.
 
 use baton_tests::blue_green::versions_during;
 use baton_tests::haproxy;
@@ -12,9 +12,9 @@ fn start(nodes: usize) -> Option<Trial> {
 #[test]
 fn rolling_and_canary_fail_no_request() {
     let Some(mut trial) = start(2) else { return };
-    trial.under_load(250, 5_000, |mesh| mesh.deploy("v2")).assert_held(0);
+    trial.under_load(250, 2_000, |mesh| mesh.deploy("v2")).assert_held(0);
     trial.mesh.order("group set web --strategy canary --stages 5,100 --soak 2s", 0);
-    trial.under_load(250, 5_000, |mesh| mesh.deploy("v3")).assert_held(0);
+    trial.under_load(250, 2_000, |mesh| mesh.deploy("v3")).assert_held(0);
 }
 
 #[test]

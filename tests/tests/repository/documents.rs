@@ -45,24 +45,3 @@ fn each_file_that_a_document_names_exists() {
     }
     assert!(faults.is_empty(), "these files do not exist:\n{}", faults.join("\n"));
 }
-
-#[test]
-#[ignore = "./check full runs it after all other tests"]
-fn a_test_has_run_each_command_of_the_guide() {
-    let record = std::env::var_os("BATON_FOLLOWED").expect("./check full names the record");
-    let followed = std::fs::read_to_string(record).unwrap();
-    let is_host = |word: &str| word.chars().all(|it| it.is_ascii_alphanumeric() || it == '-');
-    let is_command = |line: &str| {
-        line.split_once("$ ").is_some_and(|(host, _)| !host.is_empty() && is_host(host))
-    };
-    let mut faults = Vec::new();
-    for (path, text) in files(".md").iter().filter(|(path, _)| path.starts_with("docs/guide/")) {
-        for (index, line) in text.lines().map(str::trim).enumerate() {
-            if is_command(line) && !followed.lines().any(|it| it == line) {
-                faults.push(format!("{path}:{}: {line}", index + 1));
-            }
-        }
-    }
-    let advice = "see \"Commands of the guide\" in docs/testing.md";
-    assert!(faults.is_empty(), "no test runs these commands; {advice}:\n{}", faults.join("\n"));
-}

@@ -5,6 +5,7 @@
 mod dependencies;
 mod documents;
 mod imports;
+mod parts;
 mod reference;
 mod released;
 mod scripts;

@@ -56,6 +56,5 @@ fn chef_drives_a_mesh() {
 
 #[test]
 fn the_decoders_withstand_a_minute_of_fuzzing_each() {
-    // The fuzzer has a build of its own, and this test has one processor.
-    passes(&["c++"], "CARGO_BUILD_JOBS=1 protocol/fuzz/run 60");
+    passes(&["c++"], "protocol/fuzz/run 60");
 }

@@ -106,8 +106,8 @@ fn a_service_gets_a_user_and_secrets_and_a_changed_secret_fails_no_request() {
     });
     restart.follow(&lab, 0);
     assert_eq!(web.map(page), [(); 2].map(|()| "baton-web d b c ['current']".to_owned()));
-    let served = client.finish();
-    assert!(served.requests > 200 && served.failed == 0, "{served:?}");
+    let served = client.finish_after(200);
+    assert_eq!(served.failed, 0, "{served:?}");
     step("a secret has changed");
 
     let searches = std::thread::scope(|scope| {

@@ -48,9 +48,8 @@ fn the_setup_leads_three_new_servers_to_a_rollback_without_a_failed_request() {
     lab["web1"].shell("dpkg --install /root/baton_*.deb && dpkg --purge baton").code(0);
     assert_eq!(process(), before, "an update or the removal of baton has touched the service");
     lab["web1"].shell("! ls /var/lib/baton/*.key").code(0);
-    let served = reader.client.expect("a deployment").finish();
+    let served = reader.client.expect("a deployment").finish_after(500);
     eprintln!("{:.1} s: {served:?}", begun.elapsed().as_secs_f32());
-    assert!(served.requests > 500, "{served:?} is no load");
     assert_eq!(served.failed, 0, "{served:?}");
 }
 

@@ -147,10 +147,7 @@ fn a_socket_lets_one_server_deploy_without_a_failed_request() {
     for (version, code) in [("v2", 0), ("bad", 3), ("v3", 0)] {
         deploy(web, version, code);
     }
-    for requests in [5_000, 10_000] {
-        wait("enough requests", || (client.requests() >= requests).then_some(()));
-    }
-    let served = client.finish();
+    let served = client.finish_after(2_000);
     eprintln!("{served:?}");
     assert_eq!(served.failed, 0, "{served:?}");
     web.shell("systemctl disable baton").code(0);

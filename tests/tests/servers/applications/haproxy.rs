@@ -77,9 +77,9 @@ fn django_stays_up_through_apply_and_a_check_that_takes_it_down_is_taken_back() 
         "sed -i '/httpchk/d; /http-check/d' {CONFIG} && systemctl reload haproxy"
     ));
     assert_up(balancer, "");
-    let served = client.finish();
+    let served = client.finish_after(100);
     eprintln!("{served:?}");
-    assert!(served.requests > 100 && served.failed == 0, "{served:?}");
+    assert_eq!(served.failed, 0, "{served:?}");
 
     let before = balancer.output(&format!("cat {CONFIG}"));
     let why = balancer.shell(&format!("{APPLY} --httpchk /healthz")).code(2).stderr;

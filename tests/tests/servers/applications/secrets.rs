@@ -36,8 +36,11 @@ fn no_report_quotes_a_secret() {
     server.put_file("/root/build/leak", LEAK);
     server.put_file("/root/build/errors.py", ERRORS);
     let fails = |version: &str, script: &str, more: &str, code: i32, expected: &[&str]| {
-        let ready =
-            "[ready]\nhttp = 'http://127.0.0.1:${port}/'\ninterval = '200ms'\ndeadline = '5s'";
+        // Only the release that never gets ready must wait for its deadline.
+        let deadline = if version == "probe" { "10s" } else { "60s" };
+        let ready = format!(
+            "[ready]\nhttp = 'http://127.0.0.1:${{port}}/'\ninterval = '200ms'\ndeadline = '{deadline}'"
+        );
         let text =
             format!("service = 'shop'\n[run]\ncommand = ['sh', '-c', '{script}']\n{ready}\n{more}");
         server.put_file("/root/build/baton.toml", text);

@@ -78,6 +78,9 @@ fn a_service_with_websockets_is_deployed_restarted_and_rolled_back_without_a_fai
 
     let client = Client::browse((balancer.address, 80).into(), 20);
     web1.put_file("/root/build/VERSION", "v2");
+    // The running release says how long a drain takes, so the first rollout still has the default.
+    web1.put_file("/root/build/baton.toml", format!("{RELEASE}[drain]\ntimeout = '2s'\n"));
+    web1.output("baton group set web --min-healthy 2s");
     let said = command(GUIDE, "baton deploy").run(&lab).code(0).stdout;
     for words in ["is draining: open connections get up to 30s", "still open after drain.timeout"] {
         assert!(said.contains(words) && GUIDE.contains(words), "{said}");
@@ -87,8 +90,8 @@ fn a_service_with_websockets_is_deployed_restarted_and_rolled_back_without_a_fai
     all_hear("v2");
     eprintln!("{}", web1.output("baton rollback -g web"));
     all_hear("v1");
-    let served = client.finish();
+    let served = client.finish_after(500);
     eprintln!("{served:?}");
-    assert!(served.requests > 2_000 && served.failed == 0, "{served:?}");
+    assert_eq!(served.failed, 0, "{served:?}");
     assert_eq!(balancer.output("cat /tmp/failures"), "");
 }

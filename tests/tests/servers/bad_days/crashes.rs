@@ -5,7 +5,7 @@ use baton_tests::receiver::Receiver;
 use super::{EIGHT, Shop, THREE, within};
 
 #[test]
-fn services_that_crash_a_minute_after_their_start_are_a_problem_and_a_notification() {
+fn services_that_crash_half_a_minute_after_their_start_are_a_problem_and_a_notification() {
     let mut chat = None;
     let config = |lab: &baton_tests::lab::Lab| {
         let address = &chat.insert(Receiver::start(lab.host_address().into())).address;
@@ -13,7 +13,7 @@ fn services_that_crash_a_minute_after_their_start_are_a_problem_and_a_notificati
     };
     let Some(shop) = Shop::open(&EIGHT, "", config) else { return };
     let (chat, users) = (chat.unwrap(), shop.users());
-    shop.deploy("v2", "CRASHES_AFTER = 60", "--no-wait", 0);
+    shop.deploy("v2", "CRASHES_AFTER = 30", "--no-wait", 0);
     let began = std::time::Instant::now();
     let (mut is_problem, mut is_told) = (false, false);
     within(120, "a problem and a notification", || {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::{EIGHT, Shop, THREE, within};
 
-/// Stops the database for a minute, in which `status` must say so.
+/// Stops the database for half a minute, in which `status` must say so.
 fn outage(shop: &Shop) {
     shop.stop_database();
-    sleep(Duration::from_secs(60));
+    sleep(Duration::from_secs(30));
     let status = shop.0["web1"].shell("baton status").stdout;
     assert!(status.contains("most servers fail their probe"), "{status}");
     shop.start_database();

@@ -2,11 +2,14 @@
 
 use std::thread::scope;
 
-use super::{EIGHT, Shop, THREE, within};
+use baton_tests::client::Client;
+use baton_tests::lab::{Lab, System};
+
+use super::{FOUR, Shop, THREE, within};
 
 #[test]
-fn a_release_that_fails_requests_goes_back_from_the_first_of_eight_servers() {
-    let Some(shop) = Shop::of(&EIGHT) else { return };
+fn a_release_that_fails_requests_goes_back_from_the_first_of_four_servers() {
+    let Some(shop) = Shop::of(&FOUR) else { return };
     let starts = || {
         let ask = "systemctl show --property InvocationID baton-web.service";
         Vec::from_iter(shop.webs().map(|it| it.output(ask)))
@@ -25,8 +28,42 @@ fn a_release_that_fails_requests_goes_back_from_the_first_of_eight_servers() {
 }
 
 #[test]
+fn a_site_without_its_first_page_goes_back_from_the_first_of_four_servers() {
+    let Some(lab) = Lab::start_with(System::Applications, FOUR) else { return };
+    lab.install_baton();
+    let shop = Shop(lab);
+    for server in shop.webs() {
+        server.put_file(
+            "/etc/baton/node.toml",
+            "[groups.web]\nvars = { port = '80' }\ndirectory = '/var/www/html'\n",
+        );
+        server.output("systemctl start nginx");
+    }
+    shop.0.form_mesh();
+    let web1 = &shop.0["web1"];
+    web1.wait_for("baton group show web -o json | grep '\"members\":4'");
+    web1.put_file("/root/site/baton.toml", "service = 'site'\n[files]\n");
+    web1.output("echo v1 | tee site/index.html site/about.html");
+    shop.baton("deploy ./site --version v1", 0);
+    shop.0.start_balancer();
+    web1.wait_for("baton status | grep '^All is well ('");
+
+    let users = Client::browse((shop.0["lb1"].address, 80).into(), 50);
+    web1.output("rm site/index.html");
+    let said = shop.baton("deploy ./site --version v2", 3);
+    let served = users.finish();
+    println!("{} of {} requests failed", served.failed, served.requests);
+    assert!(said.contains("v2 has failed") && said.contains("403 and 404"), "{said}");
+    assert!((1..=60).contains(&served.failed), "{served:?}");
+    let has_switched =
+        |it: &&baton_tests::lab::Server| it.shell("ls -d /var/www/.html.baton/2-*").code == 0;
+    assert_eq!(shop.webs().filter(has_switched).count(), 1);
+    assert_eq!(web1.output("curl -sf 'web[1-4]' | xargs"), "v1 v1 v1 v1");
+}
+
+#[test]
 fn usual_errors_stop_no_release_and_without_users_nothing_is_judged() {
-    let Some(shop) = Shop::open(&EIGHT, "FAILS = 0.02", |_| String::new()) else { return };
+    let Some(shop) = Shop::open(&FOUR, "FAILS = 0.02", |_| String::new()) else { return };
     let said = shop.deploy("v2", "FAILS = 0.02", "", 0);
     assert!(said.contains("errors not judged: 0 requests"), "{said}");
 
@@ -51,6 +88,12 @@ fn the_error_guard_stops_a_release_unless_its_errors_are_intended() {
     let status = || shop.0["web1"].shell("baton status").stdout;
     within(60, "status names the errors", || status().contains("To go back to v1"));
     assert!(!status().contains("All is well"));
+    let failures =
+        "curl -s localhost:7403/metrics | grep 'version_recent_failed_requests.*closed\"} [1-9]'";
+    assert!(
+        shop.0.servers().iter().any(|it| it.shell(failures).code == 0),
+        "the leader's metrics have them"
+    );
     users.finish();
 }
 

@@ -13,6 +13,7 @@ use baton_tests::client::Client;
 use baton_tests::lab::{Lab, Server};
 
 const EIGHT: [&str; 9] = ["web1", "web2", "web3", "web4", "web5", "web6", "web7", "web8", "lb1"];
+const FOUR: [&str; 5] = ["web1", "web2", "web3", "web4", "lb1"];
 const THREE: [&str; 4] = ["web1", "web2", "web3", "lb1"];
 
 const RELEASE: &str = r#"

@@ -5,13 +5,16 @@ use std::time::{Duration, Instant};
 
 use super::{EIGHT, Shop, within};
 
-/// Time for each server beside its drain and its start.
-const STEP_MAX: Duration = Duration::from_secs(6);
+/// Default of `--min-healthy`, for which a rollback must not wait.
+const MIN_HEALTHY: Duration = Duration::from_secs(10);
 
 #[test]
 fn a_rollback_ends_past_one_dead_server_and_past_three() {
     let Some(shop) = Shop::of(&EIGHT) else { return };
+    shop.baton("group set web --min-healthy 1s", 0);
     shop.deploy("v2", "", "", 0);
+    shop.baton("group set web --min-healthy 10s", 0);
+    shop.0["web1"].wait_for("baton status | grep '^All is well ('");
     let users = shop.users();
     let servers: serde_json::Value =
         serde_json::from_str(&shop.baton("server list -o json", 0)).unwrap();
@@ -24,9 +27,16 @@ fn a_rollback_ends_past_one_dead_server_and_past_three() {
         let began = Instant::now();
         let said = shop.baton(&format!("rollback --to {version}"), 0);
         let (took, living) = (began.elapsed(), shop.webs().count());
-        println!("{living} living servers went back in {took:.1?}");
-        // Without long requests, a drain and the start of gunicorn take less than this.
-        assert!(took < (STEP_MAX + Duration::from_secs(2)) * living as u32, "{took:?}");
+        let start = "systemctl show --value --property ExecMainStartTimestampMonotonic baton-web";
+        let mut starts = Vec::from_iter(
+            shop.webs().map(|it| Duration::from_micros(it.output(start).parse().unwrap())),
+        );
+        starts.sort();
+        let steps = Vec::from_iter(starts.windows(2).map(|it| it[1] - it[0]));
+        println!(
+            "{living} living servers went back in {took:.1?}; from start to start: {steps:.1?}"
+        );
+        assert!(steps.iter().any(|it| *it < MIN_HEALTHY), "{steps:?}");
         assert!(said.contains(&dead[0].name) || version == "v2", "{said}");
         shop.assert_all_run(version);
     }

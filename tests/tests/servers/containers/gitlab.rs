@@ -48,8 +48,8 @@ pub fn deploy_commits_and_go_back(lab: &mut Lab) {
     let log = runner.deploy(&first).code(0).stdout;
     assert!(log.contains(&format!("web runs {first}")), "{log}");
     assert_version(lab, "c1");
-    let served = client.finish();
-    assert!(served.requests > 50 && served.failed == 0, "{served:?}");
+    let served = client.finish_after(50);
+    assert_eq!(served.failed, 0, "{served:?}");
 }
 
 /// Opens `web1` for deployments from outside, and starts the balancer.

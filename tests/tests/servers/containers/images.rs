@@ -1,7 +1,5 @@
 //! Images from their source to every server, and their removal.
 
-use std::sync::Mutex;
-
 use baton_tests::client::Client;
 use baton_tests::guide::steps;
 use baton_tests::lab::Server;
@@ -11,9 +9,6 @@ use super::{CONTAINERS, assert_version, gitlab, start, webs};
 const LAYER_BYTES: u64 = 200 * 1024 * 1024;
 
 const RELEASE: &str = "service = 'shop'\n[container]\n[run]\nenv = { PORT = '${port}' }\n[ready]\nhttp = 'http://127.0.0.1:${port}/'\n";
-
-/// Right to fill a lab with large images. Its disks are in memory.
-static MEMORY: Mutex<()> = Mutex::new(());
 
 fn config(engine: &str) -> String {
     format!(
@@ -31,7 +26,6 @@ fn received(server: &Server) -> u64 {
 }
 
 fn deploy_update_and_roll_back(engine: &str) {
-    let _memory = MEMORY.lock();
     let Some(lab) = start(&["web1", "web2", "web3", "web4", "web5", "lb1"], &config(engine)) else {
         return;
     };

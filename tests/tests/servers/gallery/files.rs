@@ -33,7 +33,7 @@ fn a_static_site_fails_no_request() {
     }
     .goes_through_its_page(&lab);
     let web2 = &lab["web2"];
-    web2.output("grep before /var/www/.shop.baton/own/index.html");
+    web2.output("grep before /var/www/shop.baton-data/before-1/index.html");
     web2.output("! curl -f web2/baton.toml && ! curl -f web2/.env && systemctl disable baton");
     web2.reboot();
     web2.wait_for("curl -sf web2/version.txt | grep v1");
@@ -99,9 +99,9 @@ fn a_reload_of_php_fpm_ends_the_old_code_and_fails_no_request_of_another_site() 
         web1.output(&format!("baton deploy ./shop -g web --version {version}"));
         assert_eq!(web1.output("curl -sf 'web1:81/index.php?[1-9]'"), version.repeat(9));
     }
-    let served = client.finish();
+    let served = client.finish_after(50);
     eprintln!("{served:?}");
-    assert!(served.requests > 50 && served.failed == 0, "{served:?}");
+    assert_eq!(served.failed, 0, "{served:?}");
 
     let refusal = web1
         .shell(&format!("baton adopt {unit} -g blog --directory /var/www/blog --port 80"))

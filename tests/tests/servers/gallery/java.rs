@@ -66,13 +66,9 @@ fn a_jar_fails_no_request() {
     web1.put_file("/root/Shop.java", MAIN);
     web1.output("mkdir classes shop && cd classes && for jar in embed-core annotations-api; do jar xf /usr/share/java/tomcat10-$jar.jar; done");
     web1.output("rm -f classes/module-info.class && javac -cp classes -d classes Shop.java");
-    // `deadline` on the page is for a slow start, and would only prolong the bad release here.
     let edit = |server: &Server, version: &str| {
         server.put_file("/root/classes/version.txt", format!("shop {version}"));
         server.output("jar cfe shop/app.jar Shop -C classes .");
-        if version == BAD {
-            server.output("sed -i 's/\"3m\"/\"30s\"/' shop/baton.toml");
-        }
     };
     Application {
         guide: include_str!("../../../../docs/guide/applications/jar.md"),

@@ -1,4 +1,4 @@
-//! The pages in `docs/guide/applications`, word for word and with default settings, each with software that others have written.
+//! The pages in `docs/guide/applications`, word for word, each with software that others have written.
 
 mod files;
 mod java;
@@ -14,6 +14,9 @@ use baton_tests::programs::run;
 
 /// Version whose pages fail with status 500, or are missing.
 const BAD: &str = "xx";
+
+/// Lets the bad version wait less long for its probe to pass, and puts the page's file aside.
+const SHORT_DEADLINE: &str = r#"cp shop/baton.toml . && sed -i '/^deadline/d; s/^\[ready\]/&\ndeadline = "25s"/' shop/baton.toml"#;
 
 /// Application, whose sources are in `/root/shop` on `web1`. All its versions have names of the same length, so that a cache cannot
 /// tell their files apart by size.
@@ -59,6 +62,10 @@ impl Application {
         (self.edit)(web1, "v1");
         steps(self.guide, "Set it up").iter().for_each(|step| step.follow(lab, 0));
         web1.wait_for("baton group list -o json | grep '\"members\":2'");
+        // Files meet users until their probe has failed, and the share of these requests depends on the default times.
+        if self.is_drained {
+            web1.output("baton group set web --min-healthy 2s");
+        }
         let [deploy, roll_back] = exact_steps(self.guide, "Deploy");
         deploy.follow(lab, 0);
         lab.start_balancer();
@@ -70,8 +77,13 @@ impl Application {
         let load = || Client::browse_at((lab["lb1"].address, 80).into(), self.page, 20);
         let client = load();
         (self.edit)(web1, BAD);
+        if self.is_drained {
+            web1.output(SHORT_DEADLINE);
+        }
         let said = deploy.run(lab).code(3).stdout;
-        assert!(said.contains("status ") && !said.contains("<html"), "{said}");
+        web1.output("! test -e baton.toml || mv baton.toml shop");
+        let status = if self.page == "/" && !self.is_drained { "status 403" } else { "status 500" };
+        assert!(said.contains(status) && !said.contains("<html"), "{said}");
         self.assert_version(lab, "v1");
         let bad = client.finish();
 
@@ -79,15 +91,14 @@ impl Application {
         (self.edit)(web1, "v2");
         deploy.follow(lab, 0);
         self.assert_version(lab, "v2");
-        let update = client.finish();
+        let update = client.finish_after(200);
 
         let client = load();
         roll_back.follow(lab, 0);
         self.assert_version(lab, "v1");
-        let back = client.finish();
+        let back = client.finish_after(200);
 
         eprintln!("update: {update:?}\nbad release: {bad:?}\nrollback: {back:?}");
-        assert!(update.requests > 200 && back.requests > 200);
         assert_eq!((update.failed, back.failed), (0, 0));
         assert!(
             bad.failures.iter().all(|it| !self.is_drained && it.contains("status ")),

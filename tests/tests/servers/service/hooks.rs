@@ -19,7 +19,7 @@ fn hooks_run_at_each_step_and_one_that_fails_holds_up_its_step() {
     let hooks = ["before_drain", "before_start", "after_ready"]
         .map(|hook| format!("{hook} = ['sh', '-c', '{script}']\n"));
     server
-        .put_file("/tmp/hooks", format!("[groups.web.hooks]\ntimeout = '2s'\n{}", hooks.concat()));
+        .put_file("/tmp/hooks", format!("[groups.web.hooks]\ntimeout = '10s'\n{}", hooks.concat()));
     server.output("cat /tmp/hooks >>/etc/baton/node.toml && systemctl restart baton");
     server.wait_for(&format!("test -e {NOTES}/calls"));
     let set = |hook: &str, script: &str| server.put_file(&format!("{NOTES}/{hook}"), script);
@@ -46,7 +46,7 @@ fn hooks_run_at_each_step_and_one_that_fails_holds_up_its_step() {
     let process = page(server, "/pid");
     set("before_drain", "sleep 60");
     let said = deploy(&lab, "v4", DRAIN, 3);
-    assert!(said.contains("the hook before_drain failed: killed after 2s"), "{said}");
+    assert!(said.contains("the hook before_drain failed: killed after 10s"), "{said}");
     assert_eq!(page(server, "/pid"), process, "the service was stopped");
     assert_version(&lab, "v2");
 }

@@ -12,8 +12,8 @@ fn the_permit_for_a_reboot_closes_when_the_service_is_back() {
     // A shell would hang while the server shuts down.
     server.output("systemd-run baton guard --reboot");
     let permits = || Some(json(&lab["web1"], "permits")?.as_array()?.len());
-    wait("a permit", || permits().filter(|count| *count == 1));
+    wait("the reboot", || server.boot().filter(|boot| Some(*boot) != before));
     wait("the permit closes", || permits().filter(|count| *count == 0));
-    assert_ne!(server.boot(), before);
+    lab["web1"].output("baton audit | grep reboot");
     assert_version(&lab, "v1");
 }
