@@ -238,7 +238,12 @@ impl Server {
     /// Writes a file, with its directories. Works on a server that is off, too.
     #[track_caller]
     pub fn put_file(&self, path: &str, contents: impl AsRef<[u8]>) {
-        std::fs::write(self.prepare(path), contents).unwrap();
+        let path = self.prepare(path);
+        // From here, an absolute link would lead to a file of this host.
+        if path.is_symlink() {
+            std::fs::remove_file(&path).unwrap();
+        }
+        std::fs::write(path, contents).unwrap();
     }
 
     /// Copies a file of this host, with its permissions. Replaces a program even while it runs.

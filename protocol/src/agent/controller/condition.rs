@@ -1,6 +1,7 @@
 //! Status of the service, as the node reports it to the leader.
 
 use crate::agent::report::{Condition, ServiceReport};
+use crate::agent::service::Process;
 use crate::time::Instant;
 
 use super::ServiceController;
@@ -33,6 +34,12 @@ impl ServiceController {
         let moving = |step: &str| Condition::moving(step, self.left_open);
         if self.usage != Usage::InUse {
             return self.withdrawal_condition();
+        }
+        // The step of a holder would hide that only a person can bring its service back.
+        if let (Process::SwitchedOff { reason }, Some(_)) =
+            (&self.active.process, self.moving_under())
+        {
+            return Condition::SwitchedOff { reason: reason.clone() };
         }
         match &self.state {
             ServiceState::Steady | ServiceState::Asking { .. } if self.is_out() => {

@@ -9,10 +9,10 @@ const CONFIG: &str = "/etc/haproxy/haproxy.cfg";
 const APPLY: &str = "baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg";
 const DIFF: &str = "baton lb haproxy -g web --diff /etc/haproxy/haproxy.cfg";
 
-/// Django answers 400 to a request without one of these two names.
+/// Django answers 400 to a request without one of these names. The load client sends the last one.
 const DJANGO: &str = r#"set -e
 mkdir -p build && cd build && python3 -m django startproject shop .
-printf 'DEBUG = False\nALLOWED_HOSTS = ["shop.example", "127.0.0.1"]\n' >>shop/settings.py
+printf 'DEBUG = False\nALLOWED_HOSTS = ["shop.example", "127.0.0.1", "test"]\n' >>shop/settings.py
 printf 'from django.http import HttpResponse\nurlpatterns += [path(it, lambda _: HttpResponse("shop")) for it in ("", "healthz")]\n' >>shop/urls.py
 "#;
 

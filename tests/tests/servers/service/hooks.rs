@@ -4,7 +4,7 @@ use baton_tests::mesh::wait;
 
 use super::{NOTES, assert_version, baton, build, deploy, json, page, start};
 
-const DRAIN: &str = "[drain]\ntimeout = '4s'\n";
+const DRAIN: &str = "[drain]\ntimeout = '20s'\n";
 
 #[test]
 fn hooks_run_at_each_step_and_one_that_fails_holds_up_its_step() {
