@@ -78,7 +78,13 @@ impl Site<'_> {
         }
         self.unlink_entries()?;
         step::symlink(self.directory.views.join(CURRENT), &self.views.join(OWN))?;
-        step::exchange(&self.views.join(OWN), &self.place())
+        step::exchange(&self.views.join(OWN), &self.place()).map_err(|error| match error.kind() {
+            io::ErrorKind::CrossesDevices => io::Error::other(format!(
+                "cannot become a link, because it lies in the image below an overlay file system. Make it anew: mv {0} {0}.new && mv {0}.new {0}",
+                self.directory.path.display()
+            )),
+            _ => error,
+        })
     }
 
     /// Replaces a link by one with another target. It keeps its owner, who would otherwise gain a link of root.

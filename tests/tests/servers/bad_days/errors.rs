@@ -35,9 +35,9 @@ fn a_site_without_its_first_page_goes_back_from_the_first_of_four_servers() {
     for server in shop.webs() {
         server.put_file(
             "/etc/baton/node.toml",
-            "[groups.web]\nvars = { port = '80' }\ndirectory = '/var/www/html'\n",
+            "[groups.web]\nvars = { port = '80' }\ndirectory = '/var/www/site'\n",
         );
-        server.output("systemctl start nginx");
+        server.output("sed -i s,/www/html,/www/site, /etc/nginx/sites-available/default && systemctl start nginx");
     }
     shop.0.form_mesh();
     let web1 = &shop.0["web1"];
@@ -56,7 +56,7 @@ fn a_site_without_its_first_page_goes_back_from_the_first_of_four_servers() {
     assert!(said.contains("v2 has failed") && said.contains("403 and 404"), "{said}");
     assert!((1..=60).contains(&served.failed), "{served:?}");
     let has_switched =
-        |it: &&baton_tests::lab::Server| it.shell("ls -d /var/www/.html.baton/2-*").code == 0;
+        |it: &&baton_tests::lab::Server| it.shell("ls -d /var/www/.site.baton/2-*").code == 0;
     assert_eq!(shop.webs().filter(has_switched).count(), 1);
     assert_eq!(web1.output("curl -sf 'web[1-4]' | xargs"), "v1 v1 v1 v1");
 }
