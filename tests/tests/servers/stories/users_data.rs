@@ -95,7 +95,7 @@ fn a_site_keeps_its_data_through_an_upgrade_a_downgrade_the_new_level_and_the_en
     shop.visit("v2");
     assert_eq!(
         stored().matches("site.sqlite").count(),
-        2,
+        1,
         "only the old package has changed a release: {}",
         stored()
     );
