@@ -23,7 +23,7 @@ pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path) {
     let spec = definition::spec_of(directory);
     if spec.as_ref().is_some_and(|spec| matches!(spec.ready.probe, Probe::Nothing(()))) {
         caller.console.warn(
-            "warning: baton.toml has [files] and no [ready], so a broken release reaches every server, and counts as done. Name a page \
+            "warning: baton.toml has [files] and no [ready], so a broken release reaches every server, and counts as done, unless a balancer sees its errors. Name a page \
              of the site under [ready]: baton config example baton.toml",
         );
     }

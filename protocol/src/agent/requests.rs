@@ -15,6 +15,7 @@ pub struct RequestCount {
     /// Requests that were answered with a status from 500 on, or whose connection to the service broke.
     pub failed: u64,
     /// Served requests that got a status from 400 to 499. HAProxy counts 403 and 404 only together with the others.
+    #[serde(default)]
     pub refused: u64,
 }
 

@@ -149,6 +149,9 @@ impl Checkup<'_> {
         let all = history
             .series(from, |node, it| it == rollout.release && running.get(&node) == Some(&it));
         all.values().copied().sum::<RequestCount>().has_vanished(before).then_some(())?;
+        // The history forgets the previous release, and the alarm must outlast that.
+        let has_lost_users = history.has_lost_users((rollout.release, from), rollout.previous?);
+        (has_lost_users || self.is_on(AlarmKind::ErrorRise)).then_some(())?;
         let found =
             self.judge(AlarmKind::ErrorRise, all.values().map(|it| it.strict()), before.strict())?;
         let version = self.fleet.version_of(rollout.release);

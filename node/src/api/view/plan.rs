@@ -363,8 +363,8 @@ fn obstacles(
             obstacles.extend(fleet.blue_green_obstacle(name, group));
         }
     }
-    let goes_back =
-        fleet.level() >= Level::FOURTH && release.is_some_and(|it| group.completed.contains(&it));
+    let goes_back = fleet.level() >= Level::FOURTH
+        && release.is_some_and(|it| group.completed.contains(&it) && group.stable != Some(it));
     obstacles.extend(silent(this, now, group).filter(|_| !goes_back));
     obstacles.extend(balancer_obstacle(this, now, name, group));
     obstacles.extend(unmeasurable_gate(this, now, name, group));

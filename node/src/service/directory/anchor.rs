@@ -172,11 +172,6 @@ impl Anchor {
         }
     }
 
-    /// Waits until no other anchor holds the directory, and holds it for the life of this one. NFS has no such locks.
-    pub(super) fn lock(&self) {
-        let _ = self.0.lock();
-    }
-
     /// Syncs the file system of the directory. A sync of each file would take far longer.
     pub(super) fn sync(&self) -> io::Result<()> {
         // Tests make thousands of switches, on the file system of a whole machine.

@@ -66,27 +66,37 @@ impl Directory {
     pub(crate) fn separate_databases(&self, owner: Option<Owner>) -> Result<Vec<PathBuf>, String> {
         let mut in_use = Vec::new();
         for kept in self.databases() {
-            let failed = |error| format!("{}: {error}", self.path.join(kept).display());
             // A link of the administrator leads to a place that is not baton's business.
             if !self.own().join(kept).symlink_metadata().is_ok_and(|it| it.is_file()) {
                 continue;
             }
-            let parent =
-                Anchor::reach(&self.own().join(kept.parent().unwrap_or(kept))).map_err(failed)?;
-            if !separate(&parent, kept, false).map_err(failed)? {
-                in_use.push(kept.clone());
-                continue;
-            }
-            let (link, place) = (self.path.join(kept), parent.real_path().map_err(failed)?);
+            let link = self.path.join(kept);
+            let moved =
+                Anchor::reach(&self.own().join(kept.parent().unwrap_or(kept))).and_then(|parent| {
+                    separate(&parent, kept, false)?.then(|| parent.real_path()).transpose()
+                });
+            let place = match moved {
+                Ok(Some(place)) => place,
+                Ok(None) => {
+                    in_use.push(kept.clone());
+                    continue;
+                }
+                // It works in its old place, too, and a full disk must not hold up a rollback.
+                Err(error) => {
+                    self.notes
+                        .add(format!("{} gets no directory of its own: {error}", link.display()));
+                    continue;
+                }
+            };
             self.notes.add(format!(
                 "{} is now a link to {}, where SQLite can write its journal. A backup needs that directory",
                 link.display(),
                 place.join(link_target(kept)).display()
             ));
         }
-        if let Some(owner) = owner.filter(|_| in_use.is_empty()) {
+        if let Some(owner) = owner.filter(|_| self.databases().all(|it| self.has_own_directory(it)))
+        {
             self.databases()
-                .filter(|it| self.has_own_directory(it))
                 .try_for_each(|kept| self.close_parent(kept, owner))
                 .map_err(self.failed())?;
         }

@@ -10,7 +10,7 @@ use std::process::Command;
 use super::anchor::Anchor;
 use super::record::{content_of, walk};
 use super::site::Site;
-use super::{Directory, OWN, step};
+use super::{Directory, OWN, database, step};
 use crate::text::named;
 
 /// Name of the directory with the paths of `persist`, while the group's directory is a link.
@@ -177,7 +177,9 @@ impl Site<'_> {
             if from.join(name).symlink_metadata().is_ok() {
                 // The journal of a database may hold its last writes. It comes first, so that no crash leaves it behind.
                 let names = from.names()?.into_iter().rev();
-                for name in names.filter(|it| super::database::belongs_to(it, name)) {
+                for name in names.filter(|it| {
+                    it == name || (database::is_database(kept) && database::belongs_to(it, name))
+                }) {
                     step::rename(&from.join(&name), &parent.join(&name))?;
                 }
                 let shelf = self.directory.home.join(Reason::Before.name(number));
@@ -273,7 +275,7 @@ impl Site<'_> {
             let path = parent.join(&name);
             let is_needed = |it: &PathBuf| {
                 it.parent() == Some(parent)
-                    && super::database::belongs_to(&name, it.file_name().unwrap_or_default())
+                    && database::belongs_to(&name, it.file_name().unwrap_or_default())
             };
             if needed.iter().any(is_needed) {
                 continue;

@@ -9,9 +9,13 @@ use baton_protocol::id::ReleaseId;
 use super::anchor::Anchor;
 use super::record::{Hashes, Record};
 use super::{CURRENT, Directory, step};
+use crate::host::private;
 
 /// Name under which a record is written, before it gets its place.
 pub(super) const NEW_RECORD: &str = "new.record";
+
+/// File that is locked during the work. Any user could lock the directory itself, and so hold up a rollback.
+pub(super) const LOCK: &str = "lock";
 
 /// Open directory of a group, with its views.
 pub(super) struct Site<'a> {
@@ -19,6 +23,7 @@ pub(super) struct Site<'a> {
     pub(super) parent: Anchor,
     pub(super) views: Anchor,
     pub(super) hashes: Hashes,
+    _lock: fs::File,
 }
 
 /// Copy of a release among the views.
@@ -52,8 +57,9 @@ impl Directory {
     pub(super) fn site(&self) -> io::Result<Site<'_>> {
         let parent = Anchor::make(self.path.parent().unwrap_or(&self.path))?;
         let views = parent.own(&self.views, 0o755)?;
-        views.lock();
-        Ok(Site { directory: self, parent, views, hashes: Hashes::default() })
+        let lock = private::open(&views.join(LOCK))?;
+        lock.lock()?;
+        Ok(Site { directory: self, parent, views, hashes: Hashes::default(), _lock: lock })
     }
 }
 

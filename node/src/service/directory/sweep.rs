@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::anchor::Anchor;
 use super::home::{Reason, is_same_file};
 use super::record::{Content, Record, content_of, key, walk};
-use super::site::{NEW_RECORD, Site, View};
+use super::site::{LOCK, NEW_RECORD, Site, View};
 use super::switch::LINKING;
 use super::{CURRENT, NEW, OWN, database, step};
 use crate::store::tree_beside;
@@ -43,6 +43,7 @@ impl Site<'_> {
             self.warn(&format!("the earlier copy {} stays", view.number), done);
         }
         self.tell_kept(Reason::Edited, &edited);
+        self.views.clear(LOCK)?;
         // Each of the two goes only if it is empty.
         for path in [&self.directory.views, &self.directory.home] {
             let _ = step::remove_dir(&self.parent.join(path.file_name().unwrap_or_default()));

@@ -46,8 +46,9 @@ impl Site<'_> {
         if directory.leads_home(&own) && !has_files {
             step::remove_file(&own)?;
         }
-        // Somebody has deleted the views, and perhaps the link.
-        if !exists(&own) && (directory.is_link() || (has_files && !exists(&place))) {
+        // Somebody has deleted the views, or has restored the home on a new server.
+        if !exists(&own) && (directory.is_link() || has_files) {
+            let _ = step::remove_dir(&place); // only if it is empty
             if has_files { step::symlink(&files, &own)? } else { make_directory(&own, 0o755)? }
         }
         match (exists(&place), exists(&own)) {

@@ -57,9 +57,10 @@ impl Comparison<'_> {
                 .map(|(_, count)| count)
                 .sum()
         };
-        // A few more 404s are no fault. And the old servers get their part of a scanner's requests.
+        // A few more 404s are no fault.
         let has_vanished = total(self.release, self.from)
-            .has_vanished(self.before + total(self.previous, self.from));
+            .has_vanished(self.before + total(self.previous, self.from))
+            && self.history.has_lost_users((self.release, self.from), self.previous);
         if found.certainty() == Certainty::Worse
             || !has_vanished
             || mutant::active(Mutant::RefusalsIgnored)

@@ -92,6 +92,24 @@ impl RequestHistory {
         self.timeline.add(now, instance.1, count);
     }
 
+    /// Returns whether the instances of `release` serve less than half as many users from the second `from` on as those of `previous`
+    /// did. A scanner only adds refused requests, also where a balancer sends all of them to one server.
+    pub fn has_lost_users(
+        &self,
+        (release, from): (ReleaseId, Second),
+        previous: ReleaseId,
+    ) -> bool {
+        let rate = |release, from| {
+            let instances = self.instances.keys().filter(|(_, it)| *it == release);
+            let served =
+                instances.flat_map(|it| self.seconds(*it, from)).map(|(_, it)| it.strict().served);
+            let (sum, seconds) = served
+                .fold((0_u64, 0_u64), |(sum, seconds), it| (sum.saturating_add(it), seconds + 1));
+            sum as f64 / seconds.max(1) as f64
+        };
+        2.0 * rate(release, from) < rate(previous, 0)
+    }
+
     /// Returns the requests of each instance, with the refused ones as failures.
     pub(super) fn strict(&self) -> Self {
         let strict = |series: &VecDeque<(Second, RequestCount)>| {

@@ -76,6 +76,19 @@ fn refused_requests_count_only_if_they_are_most_and_were_rare() {
 }
 
 #[test]
+fn a_scanner_on_the_first_server_takes_no_release_back() {
+    let mut history = RequestHistory::default();
+    for second in 0..20 {
+        history.add(second, (NodeId([0; 32]), NEW), RequestCount { refused: 100, ..of(0, 105) });
+        history.add(second, (NodeId([1; 32]), OLD), of(0, 5));
+    }
+    let compared =
+        Comparison { history: &history, release: NEW, previous: OLD, before: of(0, 500), from: 0 }
+            .run();
+    assert_eq!(compared.certainty(), Certainty::Alike);
+}
+
+#[test]
 fn errors_that_begin_late_are_not_diluted_by_the_time_before() {
     let late =
         compare(&[(1..8, OLD, 0..204, 0), (0..1, NEW, 0..200, 0), (0..1, NEW, 200..204, 50)]);

@@ -210,6 +210,12 @@ fn users_files_have_a_plain_home_that_outlives_the_views() {
     fs::remove_dir_all(&server.directory.views).unwrap();
     server.show(1, Linking::Whole);
     assert_eq!(server.read("shop/fonts/font").unwrap(), "font");
+
+    // A new server has the home from a backup, and an empty directory.
+    fs::remove_dir_all(&server.directory.views).unwrap();
+    fs::remove_file(&server.directory.path).unwrap();
+    fs::create_dir(&server.directory.path).unwrap();
+    server.show(2, Linking::Whole);
 }
 
 #[test]

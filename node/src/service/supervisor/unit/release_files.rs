@@ -3,7 +3,7 @@
 use super::UnitSupervisor;
 use crate::service::launch::{Launch, Launcher};
 use crate::service::settings::SETTINGS_FILE;
-use crate::service::supervisor::blocking;
+use crate::service::supervisor::{Supervisor as _, blocking};
 use crate::service::systemd::SystemdError;
 
 impl UnitSupervisor {
@@ -38,6 +38,7 @@ impl UnitSupervisor {
         if launch.container.is_some() {
             return Ok(());
         }
+        let before = self.process().and_then(|it| self.mounted(it).ok()?);
         let separate = |launcher: Launcher| blocking(move || launcher.separate_databases());
         let mut in_use = separate(self.launcher.clone()).await?;
         // Other units may depend on an adopted one, and with two slots the other instance serves.
@@ -48,6 +49,10 @@ impl UnitSupervisor {
         self.launcher.directory().tell_in_use(&in_use);
         let (launcher, launch) = (self.launcher.clone(), launch.clone());
         blocking(move || {
+            // The way back must find its tree, because the disk may be full by then. A failure shows again if it is needed.
+            if let Some(before) = before.and_then(|it| launcher.load(it).ok()) {
+                let _ = launcher.mountable(&before);
+            }
             launcher.store.refresh_mountable(launch.release).map_err(|it| it.to_string())?;
             launcher.mountable(&launch).map(drop)
         })
