@@ -10,6 +10,7 @@ use baton_protocol::fleet::group::Group;
 use baton_protocol::fleet::signed_command::VerifiedCommand;
 use baton_protocol::fleet::{Applied, Fleet};
 use baton_protocol::id::{LogIndex, NodeId, NodeName};
+use baton_protocol::level::Level;
 use baton_protocol::node::{Answer, Failure, Operation};
 
 /// Committed request, with its result.
@@ -64,7 +65,9 @@ impl Ledger {
         answer: &Result<Answer, Failure>,
     ) {
         let open = matches!(answer, Err(Failure::NoQuorum(_) | Failure::Busy) | Ok(Answer::CutOff));
-        let is_refused_here = is_unknown(replica, operation) || removes_voter(replica, operation);
+        let is_refused_here = is_unknown(replica, operation)
+            || removes_voter(replica, operation)
+            || needs_level(replica, answer);
         if open || (answer.is_err() && is_refused_here) {
             return;
         }
@@ -108,6 +111,13 @@ impl Ledger {
             given.by, given.operation, given.answer
         ))
     }
+}
+
+/// Whether the answer rightly says that the mesh, as the node knows it, is below the level of the order.
+fn needs_level(replica: &Fleet, answer: &Result<Answer, Failure>) -> bool {
+    let (needed, present) = (Level::HIGHEST, replica.level());
+    let refusal = Failure::Refused(Refusal::NeedsLevel { needed, present }.to_string());
+    replica.mesh().is_some() && present < needed && *answer == Err(refusal)
 }
 
 fn is_of(fleet: &Fleet, command: &Command, operation: &Operation) -> bool {

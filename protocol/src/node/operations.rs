@@ -37,7 +37,13 @@ impl Node {
             && command.new_level().is_none()
             && !mutant::active(Mutant::NewFormTooEarly)
         {
-            let failure = Failure::Refused(refusal.to_string());
+            // A node that has just started without a saved state knows no level.
+            let failure = match self.fleet().mesh() {
+                Some(_) => Failure::Refused(refusal.to_string()),
+                None => {
+                    Failure::NoQuorum("this node has not got the log of its mesh yet".to_owned())
+                }
+            };
             return self.outputs.push_back(Output::Answer(id, Err(failure)));
         }
         if let Command::Remove { node, .. } = command
