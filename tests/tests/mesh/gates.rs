@@ -96,7 +96,8 @@ fn a_release_that_is_ready_and_answers_with_errors_reaches_only_its_share() {
     let requests = count("sessions", "server=~'${servers}'");
     mesh.add_config(2, &gate("errors", &prometheus.address(), &query, &requests));
     command(GUIDE, "baton group set").run_in(mesh).code(0);
-    mesh.cli(0, &["group", "set", "web", "--soak", "3s"]).code(0);
+    // The error guard would stop these releases before the gate does.
+    mesh.cli(0, &["group", "set", "web", "--soak", "3s", "--error-guard", "off"]).code(0);
 
     let deploy = |version: &str, mode: &str| {
         let source = mesh.release(version, mode);
