@@ -20,6 +20,14 @@ use crate::time::Instant;
 use crate::trust::credential::Signer;
 
 impl Node {
+    /// Returns the answer to an order that needs a higher level. A node that has just started without a saved state knows no level.
+    fn below_level(&self, refusal: &Refusal) -> Failure {
+        match self.fleet().mesh() {
+            Some(_) => Failure::Refused(refusal.to_string()),
+            None => Failure::NoQuorum("this node has not got the log of its mesh yet".to_owned()),
+        }
+    }
+
     pub(super) fn operate(&mut self, now: Instant, id: RequestId, operation: Operation) {
         let operation = match operation {
             Operation::TakeOver { takeover, as_is, person } => {
@@ -37,13 +45,7 @@ impl Node {
             && command.new_level().is_none()
             && !mutant::active(Mutant::NewFormTooEarly)
         {
-            // A node that has just started without a saved state knows no level.
-            let failure = match self.fleet().mesh() {
-                Some(_) => Failure::Refused(refusal.to_string()),
-                None => {
-                    Failure::NoQuorum("this node has not got the log of its mesh yet".to_owned())
-                }
-            };
+            let failure = self.below_level(&refusal);
             return self.outputs.push_back(Output::Answer(id, Err(failure)));
         }
         if let Command::Remove { node, .. } = command
@@ -68,9 +70,7 @@ impl Node {
             Operation::Register { header } => {
                 let (needed, present) = (Level::of_frame(&header.bytes), self.fleet().level());
                 if needed > present {
-                    return Err(Failure::Refused(
-                        Refusal::NeedsLevel { needed, present }.to_string(),
-                    ));
+                    return Err(self.below_level(&Refusal::NeedsLevel { needed, present }));
                 }
                 Command::Register { header }
             }
