@@ -77,6 +77,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         }
         Mutant::ReleaseFailureShared => return scenario!("release-hangs.toml"),
         Mutant::RollbackWaitsForDead => return scenario!("rollback-past-the-dead.toml"),
+        Mutant::MovingServerCounted => return scenario!("database-down-with-two-servers.toml"),
         Mutant::LastServerTaken => return scenario!("rollback-of-the-last.toml"),
         Mutant::AnyRolloutReplaced => (5, false),
         _ => (20, false),
@@ -85,7 +86,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 75] = [
+pub const MUTANTS: [Mutant; 76] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -161,4 +162,5 @@ pub const MUTANTS: [Mutant; 75] = [
     Mutant::RefusalsIgnored,
     Mutant::ShutdownBlamed,
     Mutant::WatchSkipped,
+    Mutant::MovingServerCounted,
 ];

@@ -138,6 +138,8 @@ pub enum Mutant {
     SharedErrorsBlamed,
     /// Servers leave the balancer although most of them fail alike.
     SharedFailureTakesOut,
+    /// The last serving server leaves the balancer for a failed probe while the others are being restarted.
+    MovingServerCounted,
     /// A failure counts as shared although only the servers with the new release have it.
     ReleaseFailureShared,
     /// A service that has never got ready gets users in a shared failure.

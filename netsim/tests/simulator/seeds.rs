@@ -147,6 +147,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::AnyRolloutReplaced
         | Mutant::AlarmLeftOut
         | Mutant::WatchSkipped
+        | Mutant::MovingServerCounted
         | Mutant::ForeignPortBelieved
         | Mutant::VoterIdReused => 10,
         // A third of all seeds catch the first one, and by chance none of the first thirteen.

@@ -11,6 +11,7 @@ mod config;
 mod election;
 mod entry;
 mod event;
+mod farewell;
 mod lead;
 mod message;
 mod message_streams;
@@ -35,6 +36,7 @@ pub use entry::LogEntry;
 pub use event::{
     CommittedEntry, Dropped, Input, Output, Rejection, ReplicationProgress, VoterRole,
 };
+pub use farewell::Farewell;
 pub use message::{SnapshotMeta, VoterMessage, VoterPromise};
 pub use stored::{Kept, RestoreError};
 pub use takeover::TakeoverStart;

@@ -15,8 +15,10 @@ use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
 use crate::fleet::permit::{Permit, PermitKind, PermitPhase, Purpose};
 use crate::fleet::rollout::{Rollout, RolloutPhase};
+use crate::codec;
 use crate::id::{GroupName, LogIndex, NodeId, PermitId, ReleaseId, RolloutId, TaskName};
 use crate::limits::REASON_BYTES_MAX;
+use crate::level::Level;
 use crate::mutant::{self, Mutant};
 use crate::text;
 
@@ -115,9 +117,14 @@ impl Rollout {
             _ => return,
         };
         let place = server.map(|server| format!("\nThe task ran on {server}.")).unwrap_or_default();
+        let has_failed = matches!(task.outcome, Some(TaskOutcome::Failed { .. }));
+        let correction = match has_failed && codec::readable() >= Level::FOURTH {
+            true => format!("To replace the release: baton deploy -g {group} with a corrected one"),
+            false => format!("To deploy a corrected release instead: baton rollout abort -g {group}"),
+        };
         let reason = format!(
             "the task {name} {problem}{place}\nTo run it again: baton task again {name} -g {group}\nIf its work is done: \
-             baton task done {name} -g {group}\nTo deploy a corrected release instead: baton rollout abort -g {group}"
+             baton task done {name} -g {group}\n{correction}"
         );
         self.pause(&reason, false);
     }

@@ -112,6 +112,8 @@ pub struct Node {
     voter: Option<Voter>,
     /// Voter that has failed, and must not be started again in this incarnation.
     failed_voter: Option<VoterId>,
+    /// Last voter of this node that the log has removed.
+    farewell: Option<consensus::Farewell>,
     coordinator: Option<Coordinator>,
     requests: Requests,
     leader: Option<NodeId>,

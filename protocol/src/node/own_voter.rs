@@ -21,6 +21,7 @@ impl Node {
             // about the voter, so the voter must not be stopped.
             let told = |voter: &Voter| self.fleet().applied().0 >= voter.id().0;
             if self.voter.as_ref().is_some_and(told) {
+                self.farewell = self.voter.take().map(Voter::farewell);
                 self.retire(now);
             }
             return;

@@ -265,6 +265,7 @@ impl Node {
             ),
             voter: None,
             failed_voter: None,
+            farewell: None,
             coordinator: None,
             // Above every number of earlier incarnations, so that no old answer is taken for a new one.
             requests: Requests::new(incarnation.earlier().0),

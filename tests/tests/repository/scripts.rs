@@ -22,6 +22,12 @@ fn passes(needed: &[&str], line: &str) {
     assert!(shell.status().unwrap().success(), "{line}");
 }
 
+/// The fuzzer has a lock file of its own, which a new dependency of `protocol` outdates.
+#[test]
+fn the_lock_file_of_the_fuzzer_is_current() {
+    passes(&[], "cargo update --quiet --workspace --locked --manifest-path protocol/fuzz/Cargo.toml");
+}
+
 #[test]
 fn ci_systems_report_each_way_in_which_baton_can_end() {
     passes(&CI_TOOLS, "integrations/test");

@@ -63,6 +63,25 @@ fn the_last_voter_needs_no_removed_one_after_a_crash() {
 }
 
 #[test]
+fn voters_that_stay_elect_a_leader_although_only_the_removed_ones_know_of_their_removal() {
+    let mut world = World::grown(4, 5, CALM);
+    let leader = world.leader().unwrap();
+    let others: Vec<_> = world.ids().into_iter().filter(|id| *id != leader).collect();
+    let (staying, removed) = others.split_at(2);
+    let is_over = |world: &World, id| world.voter(id).membership().node(removed[0]).is_none();
+    world.input(leader, Input::ReplaceVoters { promote: vec![], remove: removed.to_vec() });
+    world.run_until("the leader has removed them", |world| is_over(world, leader));
+    world.cut.extend(staying.iter().map(|id| (node_of(leader), node_of(*id))));
+    world.run_until("they know it", |world| removed.iter().all(|id| is_over(world, *id)));
+    assert!(staying.iter().all(|id| !is_over(&world, *id)));
+
+    removed.iter().for_each(|id| world.retire(*id));
+    world.crash(leader);
+    world.commit(1);
+    assert_eq!(world.members().voters.len(), 3);
+}
+
+#[test]
 fn a_lost_voter_is_replaced_in_one_joint_step() {
     let mut world = World::grown(4, 3, CALM);
     let leader = world.leader().unwrap();

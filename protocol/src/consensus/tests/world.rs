@@ -63,6 +63,7 @@ impl State {
 pub struct Host {
     pub node: NodeId,
     pub voter: Option<Voter>,
+    farewell: Option<Farewell>,
     pub disk: BTreeMap<Key, Value>,
     unsynced: VecDeque<Batch>,
     daemon_run: u64,
@@ -160,6 +161,7 @@ impl World {
         let host = self.hosts.entry(id).or_insert_with(|| Host {
             node: node_of(id),
             voter: None,
+            farewell: None,
             disk: BTreeMap::new(),
             unsynced: VecDeque::new(),
             daemon_run,
@@ -335,7 +337,11 @@ impl World {
                 self.input(voter, Input::Timeout);
             }
             Event::Deliver { from, to, message } if !self.cut.contains(&(from, node_of(to))) => {
-                self.input(to, Input::Message { from, message });
+                let farewell = self.hosts.get_mut(&to).and_then(|host| host.farewell.as_mut());
+                match farewell.and_then(|it| it.answer(from, &message)) {
+                    Some(answer) => self.send(to, from, answer),
+                    None => self.input(to, Input::Message { from, message }),
+                }
             }
             Event::Synced { voter, daemon_run } if self.lives(voter, daemon_run) => {
                 self.synced(voter)
@@ -482,6 +488,12 @@ impl World {
             self.input(one, Input::PeerLost(node_of(other)));
             self.input(one, Input::PeerConnected(node_of(other)));
         }
+    }
+
+    /// Ends a removed voter, as its node would.
+    pub fn retire(&mut self, id: VoterId) {
+        let host = self.hosts.get_mut(&id).unwrap();
+        host.farewell = host.voter.take().map(Voter::farewell);
     }
 
     pub fn isolate(&mut self, id: VoterId) {
