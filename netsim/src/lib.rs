@@ -79,6 +79,12 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::RollbackWaitsForDead => return scenario!("rollback-past-the-dead.toml"),
         Mutant::MovingServerCounted => return scenario!("database-down-with-two-servers.toml"),
         Mutant::LastServerTaken => return scenario!("rollback-of-the-last.toml"),
+        Mutant::GroupsCoupled
+        | Mutant::SwitchOfProcess
+        | Mutant::FilesDrained
+        | Mutant::TaskServerSkipped => {
+            return Options { hosts: 5, site: true, ..Options::default() };
+        }
         Mutant::AnyRolloutReplaced => (5, false),
         _ => (20, false),
     };
@@ -86,7 +92,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 76] = [
+pub const MUTANTS: [Mutant; 80] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -163,4 +169,8 @@ pub const MUTANTS: [Mutant; 76] = [
     Mutant::ShutdownBlamed,
     Mutant::WatchSkipped,
     Mutant::MovingServerCounted,
+    Mutant::GroupsCoupled,
+    Mutant::SwitchOfProcess,
+    Mutant::FilesDrained,
+    Mutant::TaskServerSkipped,
 ];

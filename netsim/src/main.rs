@@ -39,6 +39,9 @@ struct Args {
     /// Give the releases a job that is due each minute.
     #[arg(long, global = true, conflicts_with = "upgrades")]
     jobs: bool,
+    /// Deploy a site of files on the same hosts, in a group of its own.
+    #[arg(long, global = true, conflicts_with_all = ["upgrades", "two_slots"])]
+    site: bool,
     /// Seeds to run in parallel, or threads for a large mesh. Defaults to the number of processors.
     #[arg(long, global = true)]
     threads: Option<usize>,
@@ -152,6 +155,7 @@ fn main() -> anyhow::Result<()> {
         two_slots: args.two_slots,
         upgrades: args.upgrades,
         jobs: args.jobs,
+        site: args.site,
         ..Options::default()
     };
     let processors = || std::thread::available_parallelism().map_or(1, usize::from);
@@ -378,7 +382,14 @@ fn mutants(
         let options = match best.story {
             // A scenario names its own mesh.
             Some(_) => Options { mutant: Some(mutant), ..best },
-            None => Options { mutant: Some(mutant), hosts, two_slots, upgrades, ..options.clone() },
+            None => Options {
+                mutant: Some(mutant),
+                hosts,
+                two_slots,
+                upgrades,
+                site: options.site || best.site,
+                ..options.clone()
+            },
         };
         let sound = Options { mutant: None, ..options.clone() };
         // A seed that also fails without the mistake has caught something else.

@@ -51,13 +51,17 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 8] = [
+const FEATURES: [(Level, &str); 9] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
         "baton.toml can have [files], drain.on_timeout, and probes with host, headers, status, socket or https",
     ),
-    (Level::FOURTH, "baton.toml can have scheduled jobs"),
+    (
+        Level::FOURTH,
+        "baton.toml can have scheduled jobs, writable, tasks on each server, and workers beside [files]",
+    ),
+    (Level::FOURTH, "a switch of files needs no server that could stand in"),
     (Level::FOURTH, "groups on the same servers do not wait for each other"),
     (Level::FOURTH, "a group can be removed, or given another service"),
     (Level::FOURTH, "failed requests and crashes are noticed, and stop a rollout"),

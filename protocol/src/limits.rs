@@ -88,6 +88,9 @@ pub const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(3);
 /// Workers of one release. Each has a unit, whose state is read at every probe.
 pub const WORKERS_MAX: usize = 16;
 
+/// Directories in `writable` of one release.
+pub const WRITABLE_MAX: usize = 16;
+
 /// Maximum number of scheduled jobs that a release brings. Each is in the release's header.
 pub const JOBS_MAX: usize = 64;
 

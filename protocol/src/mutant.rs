@@ -160,6 +160,14 @@ pub enum Mutant {
     ForeignPortBelieved,
     /// A rollout ends with its last server although the group has a watch.
     WatchSkipped,
+    /// A permit for one group counts in all groups of its server.
+    GroupsCoupled,
+    /// A server whose process must restart reports that it only switches files.
+    SwitchOfProcess,
+    /// A server leaves its balancers for a switch of files.
+    FilesDrained,
+    /// A task for each server counts as done after the first one.
+    TaskServerSkipped,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no
     /// bug to detect, but a lie that must do no harm.
     AuthorsUnchecked,

@@ -48,6 +48,10 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 /// Says where else to look, or what to do about an error in the `output`.
 fn advice(shared: &Shared, group: &GroupName, output: &str) -> Option<&'static str> {
     match definition::spec_in_service(&shared.data_dir, group) {
+        Some(spec) if spec.is_files && !spec.workers.is_empty() => read_only_hint(output).or(Some(
+            "The release has [files], so only its workers write here. The errors of its pages are in the log of the program that reads the \
+             files, such as /var/log/nginx/error.log or /var/log/apache2/error.log",
+        )),
         Some(spec) if spec.is_files => Some(
             "The release has [files], so no process writes here. Its errors are in the log of the program that reads the files, such as \
              /var/log/nginx/error.log or /var/log/apache2/error.log",

@@ -30,8 +30,9 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         let row = |it: &PermitView| {
             let dash = || "-".to_owned();
             let (group, version, kind, state) = match &it.purpose {
-                PurposeView::Rollout { group, version, kind } => {
-                    (group.clone(), version.clone(), kind.to_string(), or_dash(it.failure.as_ref()))
+                PurposeView::Rollout { group, version, kind, is_switch } => {
+                    let kind = if *is_switch { "switch".to_owned() } else { kind.to_string() };
+                    (group.clone(), version.clone(), kind, or_dash(it.failure.as_ref()))
                 }
                 PurposeView::Task { group, version, task } => {
                     (group.clone(), version.clone(), format!("task {task}"), dash())

@@ -15,7 +15,7 @@ use crate::engine::outputs::confirms_early;
 use crate::engine::world::World;
 use crate::network::bulk::Transfer;
 use crate::network::link::ConnId;
-use crate::run::mesh::group;
+use crate::run::mesh::{group, site};
 
 /// News for a daemon, which is ignored after the run of the daemon that `daemon_run` names.
 #[derive(Clone, Debug)]
@@ -42,6 +42,8 @@ pub(crate) enum News {
     Written { daemon_run: u64, from: NodeId, object: ObjectId, index: u32 },
     /// The runtime reports an event of the service.
     Seen { daemon_run: u64, slot: Slot, event: ServiceEvent },
+    /// The runtime reports an event of the site.
+    Site { daemon_run: u64, event: ServiceEvent },
 }
 
 impl World {
@@ -66,6 +68,9 @@ impl World {
             News::Written { daemon_run, from, object, index } => {
                 self.written(host, daemon_run, from, object, index)
             }
+            News::Site { daemon_run, event } => self
+                .in_daemon_run(host, daemon_run)
+                .then(|| Input::Service(Slot::First.of(&site()), event)),
             News::Seen { daemon_run, slot, event } => {
                 if let ServiceEvent::AssetsShared(release, _) = event {
                     self.hosts[host].assets.insert(release);

@@ -12,6 +12,7 @@ use baton_protocol::swarm::TransferCommand;
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
+use crate::run::mesh::site;
 
 impl World {
     /// Carries out an output of the daemon of `host`.
@@ -40,6 +41,9 @@ impl World {
                         Event::News(host, News::Store { daemon_run, event: Box::new(event) }),
                     );
                 }
+            }
+            Output::Service(instance, action) if instance.name == site() => {
+                self.act_on_site(host, &action)
             }
             Output::Service(instance, action) => self.act(host, instance.slot, &action),
             Output::Task(action) => self.task_action(host, action),

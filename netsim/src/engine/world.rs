@@ -55,6 +55,8 @@ pub(crate) struct World {
     pub(crate) followers: BTreeMap<Host, FollowerProcess>,
     /// Time until which the mesh's gates find no data.
     pub(crate) metrics_from: Instant,
+    /// Time until which the site fails its probe on all hosts.
+    pub(crate) site_up_from: Instant,
     pub(crate) queue: Queue,
     pub(crate) bulk: Bulk,
     pub(crate) shape: Shape,
@@ -110,6 +112,7 @@ impl World {
             source: Source::default(),
             followers: BTreeMap::new(),
             metrics_from: Instant::ZERO,
+            site_up_from: Instant::ZERO,
             queue: Queue::default(),
             bulk: Bulk::default(),
             shape: shape.clone(),

@@ -11,8 +11,9 @@ const RUNS_MAX: u32 = 80;
 impl Failure {
     /// Returns the command that reproduces the failure in a checkout.
     pub fn replay(&self) -> String {
-        let Options { hosts, faults, two_slots, upgrades, jobs, mutant, without, story, .. } =
-            &*self.options;
+        let Options {
+            hosts, faults, two_slots, upgrades, jobs, site, mutant, without, story, ..
+        } = &*self.options;
         let mut words = vec!["cargo run --release -p baton-netsim --".to_owned()];
         match story {
             Some(story) => {
@@ -27,6 +28,7 @@ impl Failure {
                 words.extend(two_slots.then(|| "--two-slots".to_owned()));
                 words.extend(upgrades.then(|| "--upgrades".to_owned()));
                 words.extend(jobs.then(|| "--jobs".to_owned()));
+                words.extend(site.then(|| "--site".to_owned()));
             }
         }
         words.extend(mutant.map(|mutant| format!("--mutant {mutant:?}")));

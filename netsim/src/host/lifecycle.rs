@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::agent::warm_up::WarmUp;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::NodeId;
@@ -17,7 +18,7 @@ use crate::host::service::{AgentAnswer, Process, Service};
 use crate::host::service_steps::PROBE_EVERY;
 use crate::host::shared_socket::SocketStart;
 use crate::host::simulated_host::{Asker, SimulatedHost};
-use crate::run::mesh::{Voters, mesh_name, name};
+use crate::run::mesh::{Voters, mesh_name, name, site};
 
 /// Maximum number of inputs that wait for a suspended daemon: more than the kernel's queues hold.
 const WAITING_MAX: usize = 100_000;
@@ -75,6 +76,9 @@ impl World {
         for slot in self.hosts[host].slots() {
             let event = self.hosts[host].instance(slot).found();
             self.after(delay, Event::News(host, News::Seen { daemon_run, slot, event }));
+        }
+        if self.hosts[host].config.groups.contains_key(&site()) {
+            self.tell_of_site(host, ServiceEvent::Found { running: self.hosts[host].site });
         }
         // A daemon probes the service that it has found at once; the answer takes some time.
         let probe = self.within(PROBE_EVERY);

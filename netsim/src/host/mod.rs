@@ -18,6 +18,7 @@ pub mod service_steps;
 pub mod shared_socket;
 pub mod shutdown;
 pub mod simulated_host;
+mod site;
 pub mod store;
 pub mod tasks;
 pub mod users;

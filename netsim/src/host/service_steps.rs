@@ -167,6 +167,7 @@ impl World {
         if let Some(input) = self.probed(host, daemon_run) {
             self.feed(host, input);
         }
+        self.probe_site(host);
         if let Some(event) = self.hosts[host].probe(self.now, Slot::Second) {
             self.feed(host, Input::Service(Slot::Second.of(&group()), event));
         }

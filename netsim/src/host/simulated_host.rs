@@ -69,6 +69,8 @@ pub(crate) struct SimulatedHost {
     pub(crate) service: Service,
     /// Instance in the other slot.
     pub(crate) spare: Service,
+    /// Release of the site that the web server reads.
+    pub(crate) site: Option<ReleaseId>,
     /// Releases whose static files the service has got.
     pub(crate) assets: BTreeSet<ReleaseId>,
     /// Tasks that were started since the machine's last boot.
@@ -113,6 +115,7 @@ impl SimulatedHost {
             store: Store::default(),
             service: Service::new(Slot::First, 0),
             spare: Service::new(Slot::Second, 0),
+            site: None,
             assets: BTreeSet::new(),
             tasks: BTreeMap::new(),
             run: None,

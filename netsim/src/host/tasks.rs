@@ -10,6 +10,7 @@ use baton_protocol::node::Input;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::faults::triggered_actions::Moment;
+use crate::run::mesh::site;
 
 /// Longest time that a task takes.
 const TASK_MAX: Duration = Duration::from_secs(12);
@@ -32,7 +33,9 @@ impl World {
         match action {
             TaskAction::Start(permit, run) => {
                 self.tally.happened("task started");
-                self.judge.task_starts(host, permit, &run);
+                if run.group != site() {
+                    self.judge.task_starts(host, permit, &run);
+                }
                 self.hosts[host].tasks.insert(permit, HostTask { run, outcome: None });
                 let length = self.within(TASK_MAX);
                 self.after(length, Event::TaskEnds { host, permit });
@@ -56,7 +59,11 @@ impl World {
         };
         task.outcome = Some(outcome.clone());
         let run = task.run.clone();
-        self.judge.task_ends(&run, &outcome);
+        if run.group != site() {
+            self.judge.task_ends(&run, &outcome);
+        } else if !fails {
+            self.judge.site.migrated.insert((run.release, self.hosts[host].config.node));
+        }
         self.note(&format!("host {host} task under {permit} has {outcome}"));
         self.feed(host, Input::TaskEnded(permit, outcome));
     }

@@ -26,7 +26,9 @@ pub(super) fn check(
     let Some(machine) = hosts.get(host).filter(|machine| machine.service.serves()) else {
         return Ok(());
     };
-    let Some(permit) = judge.newest.permit_of(machine.config.node) else { return Ok(()) };
+    let Some(permit) = super::site::service_permit(&judge.newest, machine.config.node) else {
+        return Ok(());
+    };
     if permit.step().is_some_and(|step| step.kind == PermitKind::Repair) {
         return Ok(()); // its service was down already
     }

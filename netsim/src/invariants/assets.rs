@@ -35,7 +35,9 @@ pub(super) fn check(
         return Ok(());
     };
     let is_in_use = |node: NodeId| {
-        known.counts(node) && !unavailable.contains(&node) && before.permit_of(node).is_none()
+        known.counts(node)
+            && !unavailable.contains(&node)
+            && super::site::service_permit(before, node).is_none()
     };
     match hosts.iter().position(|it| is_in_use(it.config.node) && !it.assets.contains(&release)) {
         Some(host) => Err(format!(

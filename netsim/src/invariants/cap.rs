@@ -21,6 +21,7 @@ pub(crate) fn open(fleet: &Fleet) -> usize {
 pub(super) fn takes_place(fleet: &Fleet, permit: &Permit) -> bool {
     match &permit.purpose {
         Purpose::Rollout(step) => step.group == group(),
+        Purpose::Task(run) if run.group != group() => false,
         Purpose::Maintenance(_) | Purpose::Task(_) => {
             let group_now = fleet.groups().get(&group());
             let member = group_now.and_then(|group| group.members.get(&permit.node));
@@ -108,7 +109,7 @@ pub(super) fn ground_truth(
     for host in &taken {
         let Some(machine) = hosts.get(*host) else { continue };
         let fenced = fenced.contains(&machine.config.node);
-        if fleet.permit_of(machine.config.node).is_none() && !fenced {
+        if super::site::service_permit(fleet, machine.config.node).is_none() && !fenced {
             return Err(format!(
                 "rule Cap (services): the service of host {host} was taken down by its agent, \
                  and no permit is open for it"

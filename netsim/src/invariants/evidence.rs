@@ -42,7 +42,7 @@ pub(super) fn check(
         let open = open.filter(|permit| takes_place(fleet, permit));
         open.map(|permit| permit.node).collect()
     };
-    for permit in fleet.permits().values() {
+    for permit in fleet.permits().values().filter(|it| super::site::is_for_service(it)) {
         let old = before.permits().get(&permit.id);
         if old.is_none() {
             let out = holders(&|it| it.id.granted_at <= permit.id.granted_at);

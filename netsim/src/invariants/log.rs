@@ -14,7 +14,7 @@ use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 
 use super::{
-    Judge, assets, cap, closing, evidence, first, freeze, maintenance, operators, way_back,
+    Judge, assets, cap, closing, evidence, first, freeze, maintenance, operators, site, way_back,
 };
 use crate::engine::event::Host;
 use crate::faults::triggered_actions::Moment;
@@ -182,6 +182,8 @@ impl Judge {
             let result = self.tasks.follow(before, &self.newest, &entry.verified.command);
             self.check(result);
         }
+        let switched = self.site.follow(before, &self.newest);
+        self.check(switched);
         let accounted = self.runs.follow(before, &self.newest);
         self.check(accounted);
         let gated = self.gates.follow(now, before, &self.newest);
@@ -203,7 +205,9 @@ impl Judge {
                 self.overridden.insert(permit.id);
                 self.fenced.extend(fenced.then_some(permit.node));
             }
-            results.push(closing::check(self, hosts, permit, entry));
+            if site::is_for_service(permit) {
+                results.push(closing::check(self, hosts, permit, entry));
+            }
         }
         results.push(cap::voters_stay(before, &self.newest));
         results.push(cap::ground_truth(&self.newest, hosts, &self.fenced));

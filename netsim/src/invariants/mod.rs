@@ -31,6 +31,7 @@ mod proofs;
 mod publishers;
 mod seats;
 pub(crate) mod shutdown;
+mod site;
 mod steps;
 mod switch;
 mod tasks;
@@ -110,6 +111,7 @@ pub(crate) struct Judge {
     /// Permits under which people have begun to work on servers.
     works: BTreeSet<PermitId>,
     tasks: tasks::Tasks,
+    pub(crate) site: site::Site,
     runs: jobs::Runs,
     gates: gates::Gates,
     weights: canary::Weights,
@@ -177,6 +179,11 @@ impl Judge {
 
     /// Checks a command that `host` proposes to the leader, which may be itself.
     fn proposed(&mut self, now: Instant, machine: &SimulatedHost, host: Host, command: &Command) {
+        if let Command::Begin { permit, .. } | Command::Close { permit, .. } = command
+            && self.site.permits.contains(permit)
+        {
+            return;
+        }
         self.steps.asked(machine.local(now), machine.config.node, command);
         if let Command::Begin { permit, .. } = command
             && let Some(held) = self.newest.permits().get(permit)
@@ -379,7 +386,7 @@ impl Judge {
         self.check(hooks::check_action(host, machine, action));
         let admitted = admission::check(self, now, hosts, host);
         self.check(admitted);
-        if let Some(permit) = self.newest.permit_of(machine.config.node) {
+        if let Some(permit) = site::service_permit(&self.newest, machine.config.node) {
             let result = durable::moves(host, machine, permit);
             self.moved.insert(permit.id);
             self.check(result);

@@ -106,7 +106,7 @@ pub(super) fn check(
         return Ok(());
     }
     // Use the permit as the holder knows it, as it may have been overridden meanwhile.
-    let permit = daemon.fleet().permit_of(node).map(|permit| permit.id);
+    let permit = super::site::service_permit(daemon.fleet(), node).map(|permit| permit.id);
     let begun = permit.and_then(|permit| {
         let one = (host, machine.daemon_run, permit);
         Some((one, *judge.steps.begun.get(&one)?))

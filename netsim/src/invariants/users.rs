@@ -90,6 +90,7 @@ pub(crate) fn check(world: &mut World, is_calm: bool) {
     let forward = fleet
         .permits()
         .values()
+        .filter(|it| super::site::is_for_service(it))
         .filter(|it| it.step().is_some_and(|it| !group.completed.contains(&it.release)));
     world.judge.users.reached.extend(forward.map(|it| it.node));
     let stopped = group
@@ -162,7 +163,7 @@ fn takes_out_for_database(world: &World, _: &Group) -> bool {
     let is_out = |it: &SimulatedHost| {
         it.service.listens()
             && it.service.answer == AgentAnswer::Down
-            && world.judge.newest.permit_of(it.config.node).is_none()
+            && super::site::service_permit(&world.judge.newest, it.config.node).is_none()
     };
     world.now < world.around.database_from && world.hosts.iter().any(is_out)
 }

@@ -110,7 +110,7 @@ pub(super) fn is_stuck(world: &World, _: &Group) -> bool {
     let is_read =
         world.shape.balancer.as_ref().is_some_and(|it| world.hosts[it.host].daemon.is_some());
     is_read
-        && fleet.permits().is_empty()
+        && !fleet.permits().values().any(super::site::is_for_service)
         && serving().count() > 1
         && serving().any(|it| it.service.release() != rollout.target())
 }
@@ -129,8 +129,9 @@ pub(super) fn check_correction(before: &Fleet, after: &Fleet) -> Result<(), Stri
         old.phase,
         RolloutPhase::Blocked { .. } | RolloutPhase::Paused { ordered: false, .. }
     );
-    let has_open_task = before.permits().values().any(|it| it.task().is_some())
-        || old.tasks.iter().any(|it| matches!(it.outcome, Some(TaskOutcome::Unknown { .. })));
+    let has_open_task =
+        before.permits().values().any(|it| it.task().is_some_and(|run| run.group == group()))
+            || old.tasks.iter().any(|it| matches!(it.outcome, Some(TaskOutcome::Unknown { .. })));
     match stands_still && !has_open_task {
         true => Ok(()),
         false => Err(format!("rule Correction: a deployment replaces {old:?}")),

@@ -155,11 +155,14 @@ impl Mesh {
                         ..Ports::default()
                     },
                 )]
-                .into()
+                .into_iter()
+                .chain(shape.has_site.then(|| (site(), Ports::default())))
+                .collect()
             },
             watches: if shape.watches(host) { vec![group()] } else { Vec::new() },
             gates: [gate()].into(),
             hooks: shape.hooks.then(group).into_iter().collect(),
+            persist: BTreeMap::new(),
             seed: rng.next_u64(),
             log_tail: shape.log_tail,
             pace: shape.pace,
@@ -215,6 +218,39 @@ impl Mesh {
         self.sign(sequence, ReleaseBehavior::Good, own.collect(), nothing, Duration::ZERO)
     }
 
+    /// Creates a signed release of the site.
+    pub(crate) fn site_release(
+        &self,
+        sequence: u64,
+        behavior: ReleaseBehavior,
+        tasks: Vec<TaskTitle>,
+    ) -> Made {
+        let [manifest, chunks] =
+            ["manifest", "page"].map(|it| vec![chunk(format!("site's {it} {sequence}"), 4096)]);
+        let header = Header {
+            service: name("www"),
+            version: name(&format!("s{sequence}")),
+            sequence: Sequence(sequence),
+            expires: None,
+            manifest: manifest.clone(),
+            size_bytes: 4096,
+            files: 1,
+            ready_path: None,
+            has_assets: false,
+            tasks,
+            origin: None,
+            jobs: Vec::new(),
+        };
+        let mut service = ServiceSpec {
+            run: Run::by_unit(),
+            is_files: true,
+            ..spec(Duration::ZERO, OnTimeout::Stop)
+        };
+        (service.drain.listen, service.ready.deadline) = (None, Duration::from_secs(10));
+        let contents = Contents { chunks: chunks.into(), service: Some(service) };
+        Made { signed: self.signer.sign(&header), manifest: manifest.into(), contents, behavior }
+    }
+
     fn sign(
         &self,
         sequence: u64,
@@ -261,7 +297,12 @@ pub(crate) fn mesh_name() -> MeshName {
     name("sim")
 }
 
-/// Returns the name of the only group.
+/// Returns the name of the group of files that some meshes have on the same hosts.
+pub(crate) fn site() -> GroupName {
+    name("www")
+}
+
+/// Returns the name of the service's group.
 pub(crate) fn group() -> GroupName {
     name("web")
 }
@@ -298,5 +339,7 @@ fn spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
         container: None,
         is_files: false,
         jobs: Vec::new(),
+        writable: Vec::new(),
+        has_workers_beside_files: false,
     }
 }

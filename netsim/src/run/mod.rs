@@ -3,7 +3,7 @@
 //! * `seed`: runs a seed; `stages`: the stages of each run; `story`: scenarios that people write
 //! * `shape`: properties of a seed's mesh; `mesh`: its keys, tokens and releases
 //! * `operators`: actions of people; `requests`: what they ask a daemon for; `maintenance`: their work on servers
-//! * `source`: pushes that followers deploy; `settled`: the required end
+//! * `source`: pushes that followers deploy; `site`: deployments of a second group; `settled`: the required end
 
 pub mod guard_trial;
 mod maintenance;
@@ -13,6 +13,7 @@ pub mod requests;
 pub mod seed;
 pub mod settled;
 pub mod shape;
+mod site;
 pub mod source;
 pub mod stages;
 pub mod story;

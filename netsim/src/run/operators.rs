@@ -168,7 +168,9 @@ impl Director {
         let bad = |release: &ReleaseId| {
             world.catalog.get(release).is_none_or(|it| it.behavior != ReleaseBehavior::Good)
         };
-        let stuck = |step: &RolloutStep| step.failure.is_some() && bad(&step.release);
+        let stuck = |step: &RolloutStep| {
+            step.group == group() && step.failure.is_some() && bad(&step.release)
+        };
         let stuck = fleet.permits().values().filter_map(Permit::step).any(stuck);
         let (Some(release), None, true) = (group_now.stable, group_now.active(), stuck) else {
             return;

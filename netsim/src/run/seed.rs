@@ -40,6 +40,8 @@ pub struct Options {
     pub upgrades: bool,
     /// Whether releases have a job that is due each minute.
     pub jobs: bool,
+    /// Whether a site of files is deployed on the same hosts.
+    pub site: bool,
     /// Deliberate mistake to make.
     pub mutant: Option<Mutant>,
     /// Items of the fault plan to leave out.
@@ -60,6 +62,7 @@ impl Default for Options {
             two_slots: false,
             upgrades: false,
             jobs: false,
+            site: false,
             mutant: None,
             without: BTreeSet::new(),
             story: None,
@@ -151,6 +154,7 @@ fn run_to_end(seed: u64, options: &Options) -> Result<Summary, Failure> {
     if options.jobs {
         shape.job_timeout = Some(JOB_TIMEOUT);
     }
+    shape.has_site = options.site;
     let mut world = World::new(rng, &shape, options.loud);
     world.mesh.assets = shape.assets;
     world.mesh.job_timeout = shape.job_timeout;
@@ -158,6 +162,7 @@ fn run_to_end(seed: u64, options: &Options) -> Result<Summary, Failure> {
     world.timeline = options.picture.then(Timeline::default);
     world.note(&format!("seed {seed}: {shape:?}"));
     let mut director = Director::new(options.clone(), shape, plan);
+    director.owners.are_negligent = seed % 3 == 1;
     director.open(&mut world);
     while director.stage != Stage::Over && world.judge.broken().is_none() {
         let Some(event) = world.pop() else { break };

@@ -25,6 +25,9 @@ impl Director {
         if let Some(permit) = fleet.permits().values().next() {
             return Some(format!("a permit is open: {permit:?}"));
         }
+        if let Some(reason) = super::site::unsettled(world) {
+            return Some(reason);
+        }
         let last = fleet.groups().get(&group()).and_then(|group| group.rollouts.last());
         let ended = last.map(|rollout| &rollout.phase);
         let even = matches!(ended, Some(RolloutPhase::Done | RolloutPhase::RolledBack { .. }));

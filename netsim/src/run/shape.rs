@@ -56,6 +56,8 @@ pub(crate) struct Shape {
     pub(crate) side_by_side: Vec<Option<SideBySide>>,
     /// Whether releases have static files.
     pub(crate) assets: bool,
+    /// Whether the hosts also have a site of files, in a group of its own.
+    pub(crate) has_site: bool,
     /// Timeout of the job that releases have, if they have one.
     pub(crate) job_timeout: Option<Duration>,
     /// Level of the daemons that the hosts begin with.
@@ -85,6 +87,7 @@ impl Shape {
             streams: Vec::new(),
             side_by_side: Vec::new(),
             assets: false,
+            has_site: false,
             job_timeout: None,
             level: Level::HIGHEST,
             has_short_week: false,
@@ -127,6 +130,7 @@ impl Shape {
             streams: Vec::new(),
             side_by_side: Vec::new(),
             assets: false,
+            has_site: false,
             job_timeout: None,
             level: Level::HIGHEST,
             has_short_week: false,

@@ -26,6 +26,7 @@ use crate::run::operators::{ask, deploy_of, set_group};
 use crate::run::seed::{Options, Summary};
 use crate::run::settled::ends;
 use crate::run::shape::Shape;
+use crate::run::site::SiteOwners;
 use crate::run::story::{Story, Trap};
 
 /// Time in which the traps of a scenario must spring.
@@ -84,6 +85,7 @@ pub(crate) struct Director {
     pub(crate) mended_at: Instant,
     /// Ends of the work that people do on servers in maintenance.
     pub(crate) works: BTreeMap<PermitId, Instant>,
+    pub(super) owners: SiteOwners,
 }
 
 /// Describes running nodes that know no leader, with their position in the log.
@@ -102,7 +104,7 @@ fn tasks(rng: &mut Rng) -> Vec<TaskTitle> {
     let all = [("migrate", TaskTime::Before), ("clean", TaskTime::After)];
     let has_any = rng.chance(1, 3);
     let drawn = all.into_iter().filter(|_| has_any && rng.chance(3, 4));
-    drawn.map(|(title, when)| TaskTitle { name: name(title), when }).collect()
+    drawn.map(|(title, when)| TaskTitle { name: name(title), when, each_server: false }).collect()
 }
 
 impl Director {
@@ -121,6 +123,7 @@ impl Director {
             rollouts: [Duration::ZERO; 2],
             mended_at: Instant::ZERO,
             works: BTreeMap::new(),
+            owners: SiteOwners::default(),
         }
     }
 
@@ -164,6 +167,7 @@ impl Director {
         let is_calm = !self.is_drawn() || world.now.since(self.plan.last) > CALM_AFTER;
         users::check(world, is_calm && self.stage != Stage::Joining);
         self.work(world);
+        self.tend_site(world);
         if world.now > self.plan.last {
             self.mend(world);
         }
@@ -410,6 +414,9 @@ impl Director {
         };
         // A run of the job may have just begun.
         let within = SETTLE_WITHIN + self.shape.job_timeout.unwrap_or_default();
+        // So may a rollout of the site, with its task on each server.
+        let within = within
+            + if self.shape.has_site { self.rollouts_within(world, 1) } else { Duration::ZERO };
         if world.now.since(self.since) > within {
             let text = format!("progress: not settled after {within:?}: {reason}");
             world.judge.fail(&text);

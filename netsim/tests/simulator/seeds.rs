@@ -63,6 +63,13 @@ fn every_property_holds_under_faults_with_a_job_each_minute() {
     }
 }
 
+#[test]
+fn every_property_holds_under_faults_with_a_site_of_files_on_the_same_hosts() {
+    for hosts in [3, 7] {
+        hold_with(&Options { hosts, site: true, ..Options::default() }, 1..=SEEDS / 3);
+    }
+}
+
 /// `netsim false-alarms` runs 5,000 of them.
 #[test]
 fn errors_with_other_causes_take_no_good_release_back() {
@@ -148,6 +155,10 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::AlarmLeftOut
         | Mutant::WatchSkipped
         | Mutant::MovingServerCounted
+        | Mutant::GroupsCoupled
+        | Mutant::SwitchOfProcess
+        | Mutant::FilesDrained
+        | Mutant::TaskServerSkipped
         | Mutant::ForeignPortBelieved
         | Mutant::VoterIdReused => 10,
         // A third of all seeds catch the first one, and by chance none of the first thirteen.

@@ -15,8 +15,10 @@ use crate::service::adopted::{OwnFiles, WORKERS_LINK, changes, files};
 use crate::service::directory::{Directory, Notes, persist};
 use crate::service::kind::ServiceKind;
 use crate::service::leaving::Leaving;
+use crate::service::removal;
 use crate::service::supervisor::files::reload;
 use crate::service::systemd::{Systemd, drop_in, unit_file};
+use crate::source::definition;
 use crate::store::{SERVICE_FILE, current_link, release_of_tree};
 
 /// Time for which the views outlive the link to them.
@@ -36,7 +38,7 @@ pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &P
     }
     let settings = config.groups.get(group).filter(|it| match ServiceKind::under_systemd(it) {
         ServiceKind::Adopted | ServiceKind::Container => true,
-        ServiceKind::Shim | ServiceKind::Process => false,
+        ServiceKind::Shim | ServiceKind::Process | ServiceKind::Files(_) => false,
     });
     let settings @ GroupConfig { unit, .. } = settings.ok_or_else(|| {
         let text = format!(
@@ -128,7 +130,17 @@ async fn give_directory_back(
     tokio::time::sleep(VIEWS_STAY_FOR).await;
     directory.delete_views(&current.canonicalize().map_err(&failed)?).map_err(&failed)?;
     notes.take().iter().for_each(|note| caller.console.print(note));
+    let workers = definition::spec_in_service(&caller.data_dir, group)
+        .map(|it| it.workers)
+        .unwrap_or_default();
     leave_group(caller, group, config_file).await?;
+    if !workers.is_empty() {
+        removal::remove_units(group).await.map_err(|error| failed(std::io::Error::other(error)))?;
+        let names = Vec::from_iter(workers.keys().map(|it| it.as_str())).join(", ");
+        caller.console.print(&format!(
+            "warning: these workers have stopped, and need units of your own now: {names}"
+        ));
+    }
     std::fs::remove_file(current).and_then(|()| leaving.end()).map_err(Failed::error)?;
     let place = unit.directory.display();
     caller.console.print(&format!(

@@ -60,6 +60,7 @@ impl Founder {
             watches,
             gates: Default::default(),
             hooks: Default::default(),
+            persist: Default::default(),
             seed: 4,
             log_tail: LOG_TAIL_ENTRIES,
             pace: Pace::default(),

@@ -44,9 +44,8 @@ pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed>
                 is_complete(caller, request, source).await?.then(|| source.path.clone());
         }
     }
-    let mut plan = caller.client.plan(&question).await?;
-    plan.is_files |=
-        source.as_ref().and_then(|it| definition::spec_of(&it.path)).is_some_and(|it| it.is_files);
+    let spec = source.as_ref().and_then(|it| definition::spec_of(&it.path));
+    let mut plan = caller.client.plan(&question).await?.for_release(spec.map(|it| it.is_files));
     plan.blocked = plan.blocked.or_else(|| changes::obstacle(&caller.data_dir, group, what));
     match contents {
         Ok(warnings) => plan.warnings.extend(warnings),
@@ -121,7 +120,8 @@ pub fn check_plan(plan: &Plan, request: &Request) -> Result<(), Failed> {
 pub fn announce(caller: &Caller, plan: &Plan) -> Result<(), Failed> {
     check_conflict(plan)?;
     check_freeze(plan)?;
-    if let Some(obstacle) = plan.deleted.as_ref().or(plan.share_obstacle.as_ref()) {
+    let downtime = plan.blocked.as_ref().filter(|_| plan.only_switches && plan.limit.is_none());
+    if let Some(obstacle) = plan.deleted.as_ref().or(plan.share_obstacle.as_ref()).or(downtime) {
         return Err(Failed::refused(obstacle));
     }
     caller.tell(|| in_words(plan));
@@ -163,7 +163,14 @@ pub fn in_words(plan: &Plan) -> String {
         lines.push(format!("already on this release: {}", plan.current.join(", ")));
     }
     for task in &plan.tasks {
-        lines.push(format!("runs the task {} once, {} the rollout", task.name, task.when));
+        let times = if task.each_server { "on each server" } else { "once" };
+        lines.push(format!("runs the task {} {times}, {} the rollout", task.name, task.when));
+    }
+    if !plan.own_files.is_empty() {
+        lines.push(format!(
+            "each server has its own {}: what users write there on one server, the others do not see, unless you mount shared storage",
+            plan.own_files.join(", ").escape_debug()
+        ));
     }
     for (number, stage) in (1..).zip(&plan.stages) {
         let users = stage.share_of_users.map(|share| format!("{share} % of the users on "));
@@ -197,11 +204,14 @@ pub fn in_words(plan: &Plan) -> String {
             if least == most { format!("{most} s") } else { format!("{least} to {most} s") };
         lines.push(format!("the last rollouts took {range}"));
     }
-    if let Some(out) = plan.unavailable.as_ref().filter(|out| !out.is_empty()) {
-        lines.push(format!(
-            "not proven to serve at the moment, and counted as down: {}",
-            out.join(", ")
-        ));
+    if !plan.starting.is_empty() {
+        lines.push(format!("still proving to be ready: {}", plan.starting.join(", ")));
+    }
+    let out = plan.unavailable.iter().flatten().filter(|it| !plan.starting.contains(it));
+    let out = Vec::from_iter(out.map(String::as_str)).join(", ");
+    if !out.is_empty() {
+        let counted = if plan.is_files { "" } else { ", and counted as down" };
+        lines.push(format!("not proven to serve at the moment{counted}: {out}"));
     }
     lines.extend(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.extend(plan.blocked.iter().chain(&plan.frozen).map(|why| format!("blocked: {why}")));

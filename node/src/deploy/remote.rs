@@ -68,9 +68,8 @@ impl Outside {
                 release::check(self.signer.credential(), service).map_err(Failed::refused)?;
             }
         }
-        let mut plan = planned(caller, &request.group, None).await?;
-        plan.is_files = definition::spec_of(&source.path).is_some_and(|spec| spec.is_files);
-        Ok(plan)
+        let plan = planned(caller, &request.group, None).await?;
+        Ok(plan.for_release(definition::spec_of(&source.path).map(|spec| spec.is_files)))
     }
 
     /// Uploads a release, and signs the order to deploy it.

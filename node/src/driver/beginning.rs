@@ -16,6 +16,7 @@ use super::{NodeError, own_addresses, upgraded};
 use crate::config::{Config, GroupConfig};
 use crate::keys::{self, KeyFile};
 use crate::net::NetHandle;
+use crate::service::directory::persist;
 use crate::{clock, disk, succession};
 
 /// Node that has started.
@@ -108,6 +109,11 @@ fn node_config(
         watches: config.balancer.backends.keys().cloned().collect(),
         gates: config.gates.keys().cloned().collect(),
         hooks: config.groups_with_hooks().cloned().collect(),
+        persist: config
+            .groups
+            .iter()
+            .map(|(name, it)| (name.clone(), persist::reported(&it.unit)))
+            .collect(),
         seed,
         log_tail: LOG_TAIL_ENTRIES,
         pace: Pace::default(),

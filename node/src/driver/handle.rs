@@ -240,10 +240,9 @@ impl NodeHandle {
         self.services.tail(group, lines as usize)
     }
 
-    /// Returns whether this node has a release, and the release has no process. Blocks.
-    pub(crate) fn is_files(&self, release: ReleaseId) -> bool {
-        let manifest = self.store.manifest(release);
-        manifest.is_ok_and(|it| it.service().is_some_and(|spec| spec.is_files))
+    /// Returns whether a release has no process; `None` if this node lacks it. Blocks.
+    pub(crate) fn is_files(&self, release: ReleaseId) -> Option<bool> {
+        Some(self.store.manifest(release).ok()?.service()?.is_files)
     }
 
     /// Returns the unit that runs a group's service on this node; `None` if systemd runs no such service here.

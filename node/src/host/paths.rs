@@ -1,4 +1,6 @@
-//! Places at which the Debian package keeps the files of a node.
+//! Places at which the Debian package keeps the files of a node, and what a path says about its file.
+
+use std::path::Path;
 
 /// Data directory of the daemon's package.
 pub const DATA_DIR: &str = "/var/lib/baton";
@@ -8,3 +10,9 @@ pub const SOCKET: &str = "baton.sock";
 
 /// Config file that is read if no other is named.
 pub const DEFAULT_CONFIG: &str = "/etc/baton/node.toml";
+
+/// Returns whether a path names a SQLite database.
+pub(crate) fn is_database(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|ending| ["sqlite", "sqlite3", "db"].iter().any(|it| ending == *it))
+}

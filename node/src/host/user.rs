@@ -84,6 +84,8 @@ pub struct ProcessUser {
     group: u32,
     /// Other groups, separated by commas.
     others: String,
+    /// Process that was looked at, if any.
+    process: Option<u32>,
 }
 
 impl ProcessUser {
@@ -103,7 +105,12 @@ impl ProcessUser {
             id.ok_or(io::ErrorKind::InvalidData)
         };
         let others = ids("Groups:").collect::<Vec<_>>().join(",");
-        Ok(Self { user: effective("Uid:")?, group: effective("Gid:")?, others })
+        Ok(Self {
+            user: effective("Uid:")?,
+            group: effective("Gid:")?,
+            others,
+            process: Some(process),
+        })
     }
 
     /// Returns the user and groups that a new process of `name` gets.
@@ -112,7 +119,12 @@ impl ProcessUser {
     /// There is no such user.
     pub fn named(name: &str) -> io::Result<Self> {
         let Owner { user, group } = Owner::named(name)?;
-        Ok(Self { user, group, others: ids(name, "--groups")?.replace(' ', ",") })
+        Ok(Self { user, group, others: ids(name, "--groups")?.replace(' ', ","), process: None })
+    }
+
+    /// Returns the process whose user this is, unless the user was named.
+    pub fn process(&self) -> Option<u32> {
+        self.process
     }
 
     /// Returns the id of the user.
@@ -122,7 +134,7 @@ impl ProcessUser {
 
     /// Returns the words before a command that let it run as this user. The standard library cannot set all groups.
     pub fn prefix(&self) -> Vec<String> {
-        let Self { user, group, others } = self;
+        let Self { user, group, others, .. } = self;
         let others = match others.as_str() {
             "" => "--clear-groups".to_owned(),
             others => format!("--groups={others}"),
@@ -163,7 +175,7 @@ mod tests {
         let own = ProcessUser::of(std::process::id()).unwrap();
         let id = |option| Command::new("id").arg(option).output().unwrap().stdout;
         assert_eq!(own.user.to_string(), String::from_utf8_lossy(&id("-u")).trim());
-        let user = ProcessUser { user: 5, group: 6, others: "7,8".to_owned() };
+        let user = ProcessUser { user: 5, group: 6, others: "7,8".to_owned(), process: None };
         let words = ["setpriv", "--reuid=5", "--regid=6", "--groups=7,8", "--no-new-privs", "--"];
         assert_eq!(user.prefix(), words);
         let alone = ProcessUser { others: String::new(), ..user };

@@ -1,8 +1,10 @@
 //! Kinds of services, and how each kind starts, stops and is seen. Other files ask here, and test no setting themselves.
 //!
-//! A release of files only has no process. Every kind but an adopted unit takes one: see `supervisor::files`.
+//! The server's settings choose the kind of a group. A release of files has a kind of its own, in every group but an adopted one.
 //!
 //! To add a kind, add it to [`ServiceKind`], and answer each question below.
+
+use baton_protocol::artifact::service::ServiceSpec;
 
 use crate::config::{GroupConfig, UnitOrigin};
 
@@ -17,6 +19,8 @@ pub enum ServiceKind {
     Container,
     /// Unit that a person has written, and whose files baton replaces.
     Adopted,
+    /// Files that a web server reads. Only their workers and tasks run, under this program.
+    Files(Init),
 }
 
 /// Program that has started the daemon.
@@ -78,11 +82,29 @@ impl ServiceKind {
         }
     }
 
+    /// Returns the kind of a release in a group of this kind.
+    pub fn with(self, release: &ServiceSpec) -> Self {
+        match self {
+            _ if !release.is_files => self,
+            Self::Shim => Self::Files(Init::Other),
+            Self::Process | Self::Container | Self::Adopted => Self::Files(Init::Systemd),
+            Self::Files(_) => self,
+        }
+    }
+
+    /// Returns whether a process of the service answers its requests, and has its port.
+    pub fn has_process(self) -> bool {
+        match self {
+            Self::Shim | Self::Process | Self::Container | Self::Adopted => true,
+            Self::Files(_) => false,
+        }
+    }
+
     /// Returns how the service starts.
     pub fn start(self) -> Start {
         match self {
-            Self::Shim => Start::Shim,
-            Self::Process | Self::Container => Start::WrittenUnit,
+            Self::Shim | Self::Files(Init::Other) => Start::Shim,
+            Self::Process | Self::Container | Self::Files(Init::Systemd) => Start::WrittenUnit,
             Self::Adopted => Start::DropIn,
         }
     }
@@ -90,7 +112,7 @@ impl ServiceKind {
     /// Returns how the service stops.
     pub fn stop(self) -> Stop {
         match self {
-            Self::Shim | Self::Process | Self::Container => Stop::AsRelease,
+            Self::Shim | Self::Process | Self::Container | Self::Files(_) => Stop::AsRelease,
             Self::Adopted => Stop::AsUnit,
         }
     }
@@ -98,10 +120,10 @@ impl ServiceKind {
     /// Returns how the release of a process is seen.
     pub fn sight(self) -> Sight {
         match self {
-            Self::Shim => Sight::Record,
+            Self::Shim | Self::Files(Init::Other) => Sight::Record,
             // The container of an earlier configuration may still run.
             Self::Process | Self::Container => Sight::MountOrImage,
-            Self::Adopted => Sight::Mount,
+            Self::Adopted | Self::Files(Init::Systemd) => Sight::Mount,
         }
     }
 }

@@ -58,6 +58,7 @@ pub(crate) fn slot_link(instance: &InstanceName) -> String {
 pub(crate) struct Launch {
     pub(crate) release: ReleaseId,
     pub(crate) version: Version,
+    pub(crate) kind: ServiceKind,
     pub(crate) spec: ServiceSpec,
     /// Address whose connections are counted.
     pub(crate) listen: Option<SocketAddr>,
@@ -200,8 +201,9 @@ impl Launcher {
         let mut spec = fill(spec, &vars).map_err(|it| it.to_string())?;
         let port = vars.get("port").and_then(|port| port.parse().ok());
         let listen = spec.drain.address().map_err(|it| it.to_string())?;
+        let kind = self.kind.with(&spec);
         // The connections of a web server may be for other sites.
-        let port = port.filter(|_| !spec.is_files);
+        let port = port.filter(|_| kind.has_process());
         let listen = listen.or(port.map(|port| (Ipv4Addr::UNSPECIFIED, port).into()));
         let tree = self.store.tree(release).map_err(|it| it.to_string())?;
         let header = self.store.header(release).map_err(|it| it.to_string())?;
@@ -214,7 +216,7 @@ impl Launcher {
         if let Some(socket) = &mut spec.ready.question.socket {
             *socket = self.config.unit.directory.join(&socket).display().to_string();
         }
-        Ok(Launch { release, version: header.version, spec, listen, tree, container })
+        Ok(Launch { release, version: header.version, kind, spec, listen, tree, container })
     }
 
     fn container(&self, image: ImageName, spec: ContainerSpec) -> Result<Container, String> {

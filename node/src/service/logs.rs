@@ -15,8 +15,8 @@ pub const LOG_FILE_OLD: &str = "output.log.1";
 const TAIL_BYTES_MAX: u64 = 256 * 1024;
 
 /// Advice for a service that has tried to write into its release.
-const READ_ONLY_HINT: &str = "hint: a release is read-only. If the service must write below its directory, add that path to `persist` in \
-    node.toml, and run: systemctl restart baton";
+const READ_ONLY_HINT: &str = "hint: a release is read-only. For a cache, add the path to `writable` in baton.toml. For files that must \
+    outlive the release, add it to `persist` in node.toml, and run: systemctl restart baton";
 
 /// Returns advice if the output of a service says that it could not write a file. Node.js and Go print the error in lower case.
 pub fn read_only_hint(output: &str) -> Option<&'static str> {

@@ -3,7 +3,7 @@
 //! * [`kind`]: the kinds of services, and how each starts, stops and is seen; `services`: all services of this server
 //! * `instance`: the task that carries out the node's actions for one slot; `launch`: how a release is run
 //! * `supervisor`: owners of the processes, by [`systemd`] or by a [`shim`]
-//! * [`directory`]: the release as other programs of the server see it; `preparation`: what a release needs there
+//! * [`directory`]: the release as other programs of the server see it; `preparation`, `writable`: what a release needs there
 //! * [`adopted`]: the own files of a service that ran before baton; [`container`]: releases that are images
 //! * [`probe`]: whether a service answers; [`drain`]: the connections that it still has; `shutdown`: its end with the machine;
 //!   `removal`: its end with its group
@@ -27,7 +27,7 @@ pub mod logs;
 pub mod memory;
 mod preparation;
 pub mod probe;
-mod removal;
+pub(crate) mod removal;
 pub mod secrets;
 pub(crate) mod services;
 pub(crate) mod settings;
@@ -36,3 +36,4 @@ pub(crate) mod shutdown;
 pub(crate) mod supervisor;
 pub mod systemd;
 pub(crate) mod tasks;
+mod writable;

@@ -13,6 +13,7 @@ use super::kind::Start;
 use super::launch::{Launch, Launcher, slot_link};
 use crate::config::{GroupConfig, UnitOrigin};
 use crate::host::user::{self, Owner};
+use crate::store::Place;
 
 /// Directory of the home directories that baton gives to users. npm, Bundler and many libraries write there.
 const HOMES: &str = "/var/lib/baton-home";
@@ -93,6 +94,7 @@ impl Launcher {
     /// directory as it is if that has files, also if it shares it with another group.
     pub(crate) fn admit(&self, launch: &Launch) -> Result<(), String> {
         self.check_kind(launch)?;
+        self.check_writable(launch)?;
         let (directory, is_new) = (self.directory(), !self.has_run(&self.group));
         if is_new && self.kind.start() != Start::DropIn {
             self.check_sharing()?;
@@ -102,7 +104,7 @@ impl Launcher {
         if can_show && is_free && self.has_directory() && self.sharing.covered.is_none() {
             directory.claim().map_err(directory.failed())?;
         }
-        if launch.spec.is_files || self.shows_releases(launch) {
+        if !launch.kind.has_process() || self.shows_releases(launch) {
             directory
                 .check(launch.release, &launch.tree, linking(launch))
                 .map_err(directory.failed())?;
@@ -131,7 +133,7 @@ impl Launcher {
 
     fn check_kind(&self, launch: &Launch) -> Result<(), String> {
         let (group, config) = (&self.group, &self.config);
-        if !launch.spec.is_files {
+        if launch.kind.has_process() {
             return match self.kind.start() {
                 Start::Shim if !config.unit.persist.is_empty() => {
                     Err("`persist` for a process needs a daemon that systemd has started: systemctl start baton".to_owned())
@@ -171,6 +173,7 @@ impl Launcher {
         if let Some((home, owner)) = self.home().zip(owner) {
             make_home(&home, owner).map_err(|error| format!("{}: {error}", home.display()))?;
         }
+        self.provide_writable(launch, user.as_deref())?;
         user.map_or(Ok(()), |user| self.give_to(launch, &user))
     }
 
@@ -184,7 +187,8 @@ impl Launcher {
         if launch.container.is_some() {
             return Ok(launch.tree.clone());
         }
-        let places = persist::places(&self.directory())?;
+        let mut places = persist::places(&self.directory())?;
+        places.extend(self.writable_paths(launch).into_iter().map(|path| (path, Place::Directory)));
         self.store.mountable(launch.release, &self.group, &places).map_err(|it| it.to_string())
     }
 
@@ -236,7 +240,11 @@ impl Launcher {
         launch: &Launch,
         anew: bool,
     ) -> Option<impl FnOnce() -> Result<(), String> + Send + use<>> {
-        let (directory, release, tree) = (self.directory(), launch.release, launch.tree.clone());
+        let (directory, release, tree) = (
+            self.directory().with_assets(&launch.spec.assets),
+            launch.release,
+            launch.tree.clone(),
+        );
         let linking = linking(launch);
         self.shows_releases(launch).then_some(move || {
             let shown = match anew || !directory.shows(release) {
@@ -264,7 +272,7 @@ impl Launcher {
 }
 
 fn linking(launch: &Launch) -> Linking {
-    if launch.spec.is_files { Linking::Whole } else { Linking::Entries }
+    if launch.kind.has_process() { Linking::Entries } else { Linking::Whole }
 }
 
 fn make_home(home: &Path, owner: Owner) -> io::Result<()> {

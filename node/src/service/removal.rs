@@ -13,6 +13,7 @@ use super::directory::Directory;
 use super::launch::{slot_link, state_dir};
 use super::shim::SOCKET_FILE;
 use super::shim::exec::{ServiceHandle, ShimProgram};
+use super::supervisor::shim_workers;
 use super::systemd::{self, Systemd, UNITS, environment, task, unit_file};
 use super::tasks::JOBS;
 use crate::config::generated_name;
@@ -35,13 +36,18 @@ impl Removal<'_> {
     /// Takes every step that is left. After an error or a kill, it can be called again.
     pub(super) async fn carry_out(&self) -> Result<(), String> {
         if systemd::runs_this_process() {
-            self.remove_units().await?;
+            remove_units(self.group).await?;
         }
         let instances = Slot::BOTH.map(|slot| slot.of(self.group));
         let states = instances.each_ref().map(|it| state_dir(self.run_dir, it));
         let jobs = self.run_dir.join(JOBS).join(self.group.as_str());
         let runs = entries(&jobs).flat_map(|job| entries(&job).collect::<Vec<_>>());
-        for dir in states.iter().cloned().chain(runs.collect::<Vec<_>>()) {
+        for dir in states
+            .iter()
+            .cloned()
+            .chain(runs.collect::<Vec<_>>())
+            .chain(shim_workers::directories(self.run_dir, self.group))
+        {
             self.stop_under_shim(&dir).await?;
         }
         if let Some(directory) = &self.directory {
@@ -63,31 +69,6 @@ impl Removal<'_> {
         Ok(())
     }
 
-    async fn remove_units(&self) -> Result<(), String> {
-        let main = generated_name(self.group);
-        let stem = main.trim_end_matches(".service");
-        let is_of_service = |name: &str| {
-            name.strip_prefix(stem)
-                .is_some_and(|rest| matches!(rest, ".service" | ".socket") || rest.starts_with(':'))
-        };
-        let is_written = |file: &Path| {
-            std::fs::read_to_string(file).is_ok_and(|text| text.starts_with(WRITTEN_BY_BATON))
-        };
-        let mut systemd = Systemd::default();
-        let files = entries(Path::new(UNITS)).filter(|file| file.is_file());
-        for file in files.collect::<Vec<_>>() {
-            let name = file.file_name().unwrap_or_default().to_string_lossy();
-            if is_of_service(&name) && is_written(&file) {
-                systemd.clear(&name).await.map_err(|error| format!("{name}: {error}"))?;
-                environment::forget(&name);
-                unit_file::remove_named(&name).map_err(|error| format!("{name}: {error}"))?;
-            }
-        }
-        let is_job = |name: &str| task::is_job_of(name, self.group);
-        systemd.clear_runs(is_job).await.map_err(|it| it.to_string())?;
-        systemd.reload().await.map_err(|it| it.to_string())
-    }
-
     async fn stop_under_shim(&self, dir: &Path) -> Result<(), String> {
         if dir.join(SOCKET_FILE).exists() {
             let (handle, run) = (ServiceHandle::new(dir, self.shim.clone()), Run::by_unit());
@@ -95,6 +76,32 @@ impl Removal<'_> {
         }
         Ok(())
     }
+}
+
+/// Stops and removes every unit that baton has written for a group.
+pub(crate) async fn remove_units(group: &GroupName) -> Result<(), String> {
+    let main = generated_name(group);
+    let stem = main.trim_end_matches(".service");
+    let is_of_service = |name: &str| {
+        name.strip_prefix(stem)
+            .is_some_and(|rest| matches!(rest, ".service" | ".socket") || rest.starts_with(':'))
+    };
+    let is_written = |file: &Path| {
+        std::fs::read_to_string(file).is_ok_and(|text| text.starts_with(WRITTEN_BY_BATON))
+    };
+    let mut systemd = Systemd::default();
+    let files = entries(Path::new(UNITS)).filter(|file| file.is_file());
+    for file in files.collect::<Vec<_>>() {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        if is_of_service(&name) && is_written(&file) {
+            systemd.clear(&name).await.map_err(|error| format!("{name}: {error}"))?;
+            environment::forget(&name);
+            unit_file::remove_named(&name).map_err(|error| format!("{name}: {error}"))?;
+        }
+    }
+    let is_job = |name: &str| task::is_job_of(name, group);
+    systemd.clear_runs(is_job).await.map_err(|it| it.to_string())?;
+    systemd.reload().await.map_err(|it| it.to_string())
 }
 
 /// Returns the paths in a directory; none if it does not exist.

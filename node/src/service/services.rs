@@ -28,6 +28,7 @@ use super::shim::exec::ShimProgram;
 use super::shutdown::Shutdown;
 use super::supervisor::files::FilesSupervisor;
 use super::supervisor::shim::ShimSupervisor;
+use super::supervisor::shim_workers;
 use super::supervisor::unit::UnitSupervisor;
 use super::tasks::{self, TaskRunner};
 use super::{instance, logs, systemd};
@@ -130,7 +131,12 @@ impl Services {
         };
         match launcher.kind.start() {
             Start::Shim => {
-                let shim = ShimSupervisor::new(group, dir.clone(), self.shim.clone());
+                let shim = ShimSupervisor::new(
+                    group,
+                    dir.clone(),
+                    launcher.config.unit.directory.clone(),
+                    self.shim.clone(),
+                );
                 instance::start(setup, FilesSupervisor::new(shim, launcher, dir))
             }
             Start::WrittenUnit | Start::DropIn => {
@@ -199,7 +205,8 @@ impl Services {
             return systemd::journal::tail(units.unit_patterns().iter().map(String::as_str), lines);
         }
         // A shim writes to its directory at each start.
-        let mut dirs = Slot::BOTH.map(|slot| state_dir(&self.run_dir, &slot.of(group)));
+        let mut dirs = shim_workers::directories(&self.run_dir, group);
+        dirs.extend(Slot::BOTH.map(|slot| state_dir(&self.run_dir, &slot.of(group))));
         dirs.sort_by_key(|dir| dir.metadata().and_then(|it| it.modified()).ok());
         let mut all: Vec<_> =
             dirs.iter().flat_map(|dir| logs::tail(dir, lines).unwrap_or_default()).collect();

@@ -18,6 +18,7 @@ mod check;
 mod copy;
 mod current;
 mod cut;
+mod dates;
 mod disk;
 mod error;
 mod exclusions;

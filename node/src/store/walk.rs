@@ -68,7 +68,8 @@ impl Found {
     /// Records a path. Returns true if it is a directory to list as well.
     fn add(&mut self, source: &Path, path: &Path) -> Result<bool, StoreError> {
         let metadata = fs::symlink_metadata(path).at("look at", path)?;
-        let entry = ManifestEntry { path: safe(source, path)?, kind: kind_of(path, &metadata)? };
+        let entry =
+            ManifestEntry { path: safe(source, path)?, kind: kind_of(source, path, &metadata)? };
         if let EntryKind::File { size, .. } = entry.kind {
             self.files += 1;
             self.size_bytes = self.size_bytes.saturating_add(size);
@@ -82,7 +83,7 @@ impl Found {
     }
 }
 
-fn kind_of(path: &Path, metadata: &Metadata) -> Result<EntryKind, StoreError> {
+fn kind_of(source: &Path, path: &Path, metadata: &Metadata) -> Result<EntryKind, StoreError> {
     let (kind, mode) = (metadata.file_type(), metadata.permissions().mode() & RELEASE_MODE_BITS);
     if kind.is_dir() {
         return Ok(EntryKind::Dir { mode });
@@ -94,7 +95,17 @@ fn kind_of(path: &Path, metadata: &Metadata) -> Result<EntryKind, StoreError> {
         return Err(StoreError::source(path, SourceError::Special(special(kind))));
     }
     let target = fs::read_link(path).at("read the link", path)?;
+    let target = made_relative(source, path, &target).unwrap_or(target);
     Ok(EntryKind::Symlink { target: text(path, target)? })
+}
+
+/// Returns the way from a `link` to its absolute `target`, if that is inside `source`. Laravel's `storage:link` makes such a link.
+fn made_relative(source: &Path, link: &Path, target: &Path) -> Option<PathBuf> {
+    let tops = [source.canonicalize().ok()?, std::path::absolute(source).ok()?];
+    let inside = tops.iter().find_map(|top| target.strip_prefix(top).ok())?;
+    let parents = link.strip_prefix(source).ok()?.parent()?.iter();
+    let way: PathBuf = parents.map(|_| "..".as_ref()).chain(inside).collect();
+    Some(if way.as_os_str().is_empty() { ".".into() } else { way })
 }
 
 fn special(kind: FileType) -> &'static str {

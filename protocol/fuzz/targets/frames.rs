@@ -54,6 +54,7 @@ impl Target {
             watches: Vec::new(),
             gates: Default::default(),
             hooks: Default::default(),
+            persist: Default::default(),
             seed: 7,
             log_tail: 100,
             pace: Default::default(),

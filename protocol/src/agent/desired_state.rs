@@ -105,6 +105,7 @@ impl DesiredState {
         let assignment = Assignment {
             standing: member.standing,
             installable: group.installable(),
+            target: group.active().and_then(Rollout::target),
             last_rollout: group.last_rollout(),
             min_healthy: fleet.min_healthy(group),
             goes_back: fleet.is_on_way_back(group),
@@ -114,6 +115,7 @@ impl DesiredState {
             watched: !group.watchers.is_empty(),
             has_hooks: false,
             has_port: false,
+            persist: Vec::new(),
             side_by_side: None,
             running: member.running,
             standby: group.standby(),

@@ -39,6 +39,7 @@ impl Report {
         for service in self.services.values_mut() {
             (service.failing, service.crashes, service.foreign_port) = (None, None, None);
             (service.notes, service.is_half_given_back) = (None, false);
+            service.files = FilesReport::default();
         }
         for reading in self.balancers.values_mut() {
             if let BalancerStatus::Seen(servers) = &mut reading.status {
@@ -92,6 +93,20 @@ pub struct ServiceReport {
     /// Whether a `baton unadopt` has been interrupted.
     #[serde(with = "Field::<4>")]
     pub is_half_given_back: bool,
+    /// Facts about the files of the service.
+    #[serde(with = "Field::<4>")]
+    pub files: FilesReport,
+}
+
+/// Facts about the files of a service: those of its releases, and those of its users.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FilesReport {
+    /// Whether the release under way, or else the installed one, has no process that answers requests.
+    pub has_no_process: bool,
+    /// Release under way, if the server would go to it by a switch of files, which takes nothing out of service.
+    pub switches_to: Option<ReleaseId>,
+    /// The first few paths of `persist`, databases first.
+    pub persist: Vec<String>,
 }
 
 /// Notes that a service reports for one rollout. Its daemon's log has all of them.
@@ -133,6 +148,7 @@ impl ServiceReport {
             foreign_port: None,
             notes: None,
             is_half_given_back: false,
+            files: FilesReport::default(),
         }
     }
 
@@ -209,6 +225,9 @@ pub enum Condition {
     },
 }
 
+/// Step of a service whose process is not ready yet, and still has time for that.
+pub(super) const STARTING: &str = "starting";
+
 /// Words in the step of a drain that has waited for open connections for a while.
 pub const WAITS_FOR_CONNECTIONS: &str = "open connections get up to";
 
@@ -240,6 +259,14 @@ impl Condition {
     /// Whether the service is proven to serve.
     pub fn is_available(&self) -> bool {
         matches!(self, Self::Available)
+    }
+
+    /// Whether nothing is wrong with the service, and only time keeps it from being available.
+    pub fn is_starting(&self) -> bool {
+        match self {
+            Self::Moving { step } => step.starts_with(STARTING),
+            other => matches!(other, Self::Settling | Self::Unseen),
+        }
     }
 
     /// Returns words that complete the sentence "The service is".

@@ -144,7 +144,9 @@ pub enum ManifestError {
     #[error("the files have more bytes than can be counted")]
     SizeOverflow,
     /// The target of a link is not a usable path.
-    #[error("\"{path}\" is a link to {target:?}, which is empty, absolute or too long")]
+    #[error(
+        "\"{path}\" is a link to {target:?}, which is empty, absolute or too long. A link must be relative and stay inside the release; for users' files elsewhere, see `persist`"
+    )]
     LinkTarget {
         /// Path of the link.
         path: SafePath,

@@ -47,6 +47,13 @@ pub struct ServiceSpec {
     /// Commands that run at set times, each time on one server of the group.
     #[serde(with = "Field::<4>")]
     pub jobs: Vec<JobSpec>,
+    /// Directories in which the release may write. Each server has its own, which begin with the files that the
+    /// release has there, and vanish with the release.
+    #[serde(with = "Field::<4>")]
+    pub writable: Vec<SafePath>,
+    /// Whether a release of files has workers. This keeps it from daemons of a lower level, which would refuse it.
+    #[serde(with = "Field::<4>")]
+    pub has_workers_beside_files: bool,
 }
 
 impl ServiceSpec {

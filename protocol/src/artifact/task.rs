@@ -1,4 +1,4 @@
-//! Tasks of a release: commands that run once, on one server, before or after the rollout.
+//! Tasks of a release: commands that run once, on one server or on each, before or after the rollout.
 
 use core::fmt;
 use core::time::Duration;
@@ -6,6 +6,7 @@ use core::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::codec::Field;
 use crate::id::TaskName;
 
 /// Task that a release brings, as its `baton.toml` defines it.
@@ -26,6 +27,10 @@ pub struct TaskTitle {
     pub name: TaskName,
     /// Time of the task.
     pub when: TaskTime,
+    /// Whether the task runs once on each server, instead of once for the group.
+    #[serde(default, with = "Field::<4>")]
+    #[schemars(with = "bool")]
+    pub each_server: bool,
 }
 
 /// Time of a task in the rollout of its release.

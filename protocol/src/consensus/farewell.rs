@@ -1,4 +1,4 @@
-//! What remains of a removed voter: the knowledge that its removal is committed.
+//! The remains of a removed voter: the knowledge that its removal is committed.
 //!
 //! The leader may be lost after it has told the removed voters of the commit, and before it has told the others. These then
 //! still need votes from the old set, and nobody is left to give them. So a removed voter answers each call for an election

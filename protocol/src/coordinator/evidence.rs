@@ -197,6 +197,19 @@ impl Evidence {
         })
     }
 
+    /// Whether `node` goes to `release` by a switch of files, by its own fresh report.
+    pub fn switches_to(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        group: &GroupName,
+        node: NodeId,
+        release: ReleaseId,
+    ) -> bool {
+        self.service(now, fleet, group, node)
+            .is_some_and(|it| it.files.switches_to == Some(release))
+    }
+
     /// Whether `node` is proven available: by its own report, and by the balancers if any node reads them.
     pub fn is_available(
         &self,

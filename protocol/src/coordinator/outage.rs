@@ -62,7 +62,9 @@ impl Outage {
             };
             let (counted, away) =
                 (group.counted().count(), services.iter().filter(|(_, it)| is_away(it)).count());
-            let is_last = away > 0 && self.failing.len() + away == counted && !mutant::active(Mutant::MovingServerCounted);
+            let is_last = away > 0
+                && self.failing.len() + away == counted
+                && !mutant::active(Mutant::MovingServerCounted);
             !self.running.is_empty()
                 && (is_last || (self.failing.len() >= 2 && 2 * self.failing.len() > counted))
                 && !spares_proven_release(group, services)

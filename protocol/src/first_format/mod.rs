@@ -140,6 +140,8 @@ impl From<FirstManifest> for Unverified {
                     workers,
                     container,
                     is_files: false,
+                    writable: Vec::new(),
+                    has_workers_beside_files: false,
                     jobs: Vec::new(),
                 }
             });

@@ -194,6 +194,7 @@ impl FirstGroup {
             timetable: Timetable::default(),
             watchers,
             health: Default::default(),
+            switches_files: false,
         }
     }
 }

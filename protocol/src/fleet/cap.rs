@@ -34,6 +34,8 @@ pub enum Allowance<'a> {
     Cap(u32),
     /// Members that are down already do not use up the cap.
     WayBack(WayBack<'a>),
+    /// The only server of the group may switch its files, and must not restart.
+    Switches,
 }
 
 impl Allowance<'_> {
@@ -41,6 +43,7 @@ impl Allowance<'_> {
     pub fn limit(self) -> u32 {
         match self {
             Self::Cap(limit) | Self::WayBack(WayBack { limit, .. }) => limit,
+            Self::Switches => 1,
         }
     }
 
@@ -55,6 +58,7 @@ impl Allowance<'_> {
             (PermitKind::Repair, _) => has_room(self.limit(), disrupted, node),
             (PermitKind::Restart, Self::Cap(limit)) => has_room(limit, out, node),
             (PermitKind::Restart, Self::WayBack(way)) => way.admits(disrupted, out, node),
+            (PermitKind::Restart, Self::Switches) => false,
         }
     }
 }
@@ -79,12 +83,12 @@ impl Group {
     ///
     /// # Errors
     /// The cap would allow nobody to go. A group whose only member is new is no error, because the first
-    /// installation takes nothing down.
+    /// installation takes nothing down. Neither does a switch of files.
     pub fn planned_limit(&self) -> Result<u32, CapError> {
         let cap = self.cap();
         let in_service = self.counted().count();
         match cap.limit(self.present().count()) {
-            Err(CapError::Alone) if in_service == 0 => Ok(1),
+            Err(CapError::Alone) if in_service == 0 || self.switches_files => Ok(1),
             limit => limit,
         }
     }
@@ -110,14 +114,21 @@ impl Fleet {
     ) -> Result<Allowance<'a>, CapError> {
         match self.way_back(group).filter(|_| is_for_rollout) {
             Some(way) => Ok(Allowance::WayBack(way)),
-            None => group.limit().map(Allowance::Cap),
+            None => match group.limit() {
+                Err(CapError::Alone) if is_for_rollout && group.switches_files => {
+                    Ok(Allowance::Switches)
+                }
+                limit => limit.map(Allowance::Cap),
+            },
         }
     }
 
     /// Returns whether a permit for `purpose` counts in the group `name`. `None` stands for maintenance, which takes every service
     /// of the server away. A permit for another group takes nothing from this one, and counts only below the fourth level.
     pub fn counts_in(&self, purpose: Option<&GroupName>, name: &GroupName) -> bool {
-        purpose.is_none_or(|group| group == name) || self.level < Level::FOURTH
+        purpose.is_none_or(|group| group == name)
+            || self.level < Level::FOURTH
+            || mutant::active(Mutant::GroupsCoupled)
     }
 
     /// Returns the groups whose caps a permit of `node` for `purpose` must fit.

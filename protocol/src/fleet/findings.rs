@@ -24,6 +24,8 @@ pub struct Findings {
     pub has_failed: bool,
     /// Silent servers without which a rollback has ended.
     pub left_behind: BTreeSet<NodeId>,
+    /// Whether the rollout ends with a release of files, which every server can replace by a switch.
+    pub switches_files: bool,
 }
 
 /// Requests by which the error guard judges a release.

@@ -66,6 +66,9 @@ pub struct Group {
     /// Crashes and alarms.
     #[serde(with = "Field::<4>")]
     pub health: Health,
+    /// Whether `stable` is a release of files, which every server can replace by a switch.
+    #[serde(with = "Field::<4>")]
+    pub switches_files: bool,
 }
 
 /// State of a node as a member of a group.
@@ -149,6 +152,7 @@ impl Group {
             watchers: BTreeSet::new(),
             timetable: Timetable::default(),
             health: Health::default(),
+            switches_files: false,
         }
     }
 

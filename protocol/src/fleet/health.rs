@@ -169,16 +169,25 @@ impl Fleet {
         group: &Group,
         (kind, alarm): (&AlarmKind, &Alarm),
     ) -> String {
+        let log = log_of(name, group.switches_files);
         let next = match (kind, group.rollback_target()) {
             (AlarmKind::SharedFailure, _) => {
-                format!("Check what they all depend on, such as the database: baton logs -g {name}")
+                format!("Check what they all depend on, such as the database: {log}")
             }
             _ if group.is_going_back() => "The group is going back".to_owned(),
             (_, Some(earlier)) => {
                 format!("To go back to {}: baton rollback -g {name}", self.version_of(earlier))
             }
-            (_, None) => format!("For the cause: baton logs -g {name}"),
+            (_, None) => format!("For the cause: {log}"),
         };
         format!("{}. {next}", alarm.finding)
+    }
+}
+
+/// Names the place that tells why a service fails. Files have no output of their own.
+pub fn log_of(name: &GroupName, is_files: bool) -> String {
+    match is_files {
+        true => "the error log of the web server or of PHP, usually in /var/log/nginx or /var/log/apache2".to_owned(),
+        false => format!("baton logs -g {name}"),
     }
 }

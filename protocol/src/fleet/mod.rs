@@ -191,7 +191,10 @@ impl Fleet {
         }
         let outcome = match &verified.refusal {
             Some(reason) => Err(Refusal::NotHeld(reason.clone())),
-            None => self.apply_command(index, verified),
+            None => self.apply_command(index, verified).map(|mut events| {
+                events.extend(self.complete_tasks());
+                events
+            }),
         };
         if let Some(operator) = verified.operator.as_ref().filter(|_| is_order) {
             self.orders.record(index, verified, &outcome);

@@ -59,7 +59,7 @@ pub struct RolloutStep {
 pub enum PermitKind {
     /// Update or restart of an available holder, within the cap.
     Restart,
-    /// Repair of a holder whose service is proven to serve nobody, so the step takes nothing away.
+    /// Step that takes nothing away: the holder is proven to serve nobody, or only switches files.
     Repair,
 }
 

@@ -450,7 +450,8 @@ impl Fleet {
 
     fn complete(&mut self, name: &GroupName, now: UnixTime) -> Result<(), Refusal> {
         let rollout = self.active(name)?;
-        let (id, release) = (rollout.id, rollout.release);
+        let (id, release, switches_files) =
+            (rollout.id, rollout.release, rollout.findings.switches_files);
         if rollout.tasks.iter().any(|task| task.outcome != Some(TaskOutcome::Succeeded)) {
             return Err(Refusal::Order("not every task is done".to_owned()));
         }
@@ -461,7 +462,7 @@ impl Fleet {
         let header = header.filter(|it| self.level < Level::FOURTH || service == Some(&it.service));
         let sequence = header.map(|it| it.sequence);
         let group = self.group_mut(name)?;
-        group.stable = Some(release);
+        (group.stable, group.switches_files) = (Some(release), switches_files);
         group.completed.retain(|earlier| *earlier != release);
         group.completed.push(release);
         group.sequence = group.sequence.max(sequence);

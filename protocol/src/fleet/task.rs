@@ -1,4 +1,4 @@
-//! Tasks of rollouts: each runs once for a release and a group, on one server.
+//! Tasks of rollouts: each runs once for a release and a group, on one server or on one after the other.
 //!
 //! The server holds a permit while the task runs, so it is counted as out of service, and nothing else happens to it. A
 //! task that has failed, or whose end nobody knows, is never repeated without a person's order.
@@ -9,16 +9,16 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::artifact::task::{TaskTime, TaskTitle};
+use crate::codec::{self, Field};
 use crate::fleet::Fleet;
 use crate::fleet::command::Decision;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
 use crate::fleet::permit::{Permit, PermitKind, PermitPhase, Purpose};
 use crate::fleet::rollout::{Rollout, RolloutPhase};
-use crate::codec;
 use crate::id::{GroupName, LogIndex, NodeId, PermitId, ReleaseId, RolloutId, TaskName};
-use crate::limits::REASON_BYTES_MAX;
 use crate::level::Level;
+use crate::limits::REASON_BYTES_MAX;
 use crate::mutant::{self, Mutant};
 use crate::text;
 
@@ -31,6 +31,18 @@ pub struct Task {
     pub outcome: Option<TaskOutcome>,
     /// Permit under which the task ran last.
     pub permit: Option<PermitId>,
+    /// Progress of a task that runs on each server. It has succeeded once it has done so on all.
+    #[serde(with = "Field::<4>")]
+    pub servers: TaskServers,
+}
+
+/// Progress of a task that runs on each server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskServers {
+    /// Servers on which its work is done.
+    pub done: BTreeSet<NodeId>,
+    /// Server on which it ran last.
+    pub last: Option<NodeId>,
 }
 
 /// Result of a task, or of a run of a job.
@@ -91,9 +103,22 @@ impl Task {
     pub fn is_unsettled(&self) -> bool {
         matches!(&self.outcome, Some(TaskOutcome::Failed { .. } | TaskOutcome::Unknown { .. }))
     }
+
+    /// Records the result on the server that ran the task last; `None` lets it run there again.
+    fn end(&mut self, outcome: Option<TaskOutcome>) {
+        let server = self.servers.last.filter(|_| outcome == Some(TaskOutcome::Succeeded));
+        self.servers.done.extend(server);
+        self.outcome =
+            outcome.filter(|_| server.is_none() || mutant::active(Mutant::TaskServerSkipped));
+    }
 }
 
 impl Rollout {
+    /// Returns the task that runs next, whenever that is.
+    pub fn due_task(&self) -> Option<&Task> {
+        self.next_task(TaskTime::Before).or_else(|| self.next_task(TaskTime::After))
+    }
+
     /// Returns the first task of this time that is not done.
     pub fn next_task(&self, when: TaskTime) -> Option<&Task> {
         let mut tasks = self.tasks.iter().filter(|task| task.title.when == when);
@@ -120,7 +145,9 @@ impl Rollout {
         let has_failed = matches!(task.outcome, Some(TaskOutcome::Failed { .. }));
         let correction = match has_failed && codec::readable() >= Level::FOURTH {
             true => format!("To replace the release: baton deploy -g {group} with a corrected one"),
-            false => format!("To deploy a corrected release instead: baton rollout abort -g {group}"),
+            false => {
+                format!("To deploy a corrected release instead: baton rollout abort -g {group}")
+            }
         };
         let reason = format!(
             "the task {name} {problem}{place}\nTo run it again: baton task again {name} -g {group}\nIf its work is done: \
@@ -134,7 +161,8 @@ impl Group {
     /// Returns the position of the rollout to forget first: the oldest one whose tasks no later rollout asks for.
     pub(super) fn least_needed_rollout(&self) -> usize {
         let is_needed = |it: &Rollout| {
-            let ran = it.tasks.iter().any(|task| task.outcome.is_some());
+            let ran =
+                it.tasks.iter().any(|task| task.outcome.is_some() || !task.servers.done.is_empty());
             !it.phase.is_over() || (ran && !self.completed.contains(&it.release))
         };
         self.rollouts.iter().position(|rollout| !is_needed(rollout)).unwrap_or(0)
@@ -150,9 +178,19 @@ impl Group {
         let known = earlier.find(|it| !it.tasks.is_empty()).map(|it| it.tasks.as_slice());
         let known = |title: &TaskTitle| {
             let task = known.into_iter().flatten().find(|task| task.title == *title)?;
-            Some(task.clone()).filter(|it| !matches!(it.outcome, Some(TaskOutcome::Failed { .. })))
+            Some(match task.outcome {
+                Some(TaskOutcome::Failed { .. }) => {
+                    Task { outcome: None, permit: None, ..task.clone() }
+                }
+                _ => task.clone(),
+            })
         };
-        let new = |title: &TaskTitle| Task { title: title.clone(), outcome: None, permit: None };
+        let new = |title: &TaskTitle| Task {
+            title: title.clone(),
+            outcome: None,
+            permit: None,
+            servers: TaskServers::default(),
+        };
         titles.iter().map(|title| known(title).unwrap_or_else(|| new(title))).collect()
     }
 }
@@ -180,8 +218,8 @@ impl Fleet {
         let rollout = group.and_then(Group::active).filter(|it| it.may_start() && !it.is_back());
         let refused = || Refusal::Order("no task can run now".to_owned());
         let rollout = rollout.ok_or_else(refused)?;
-        let before = rollout.next_task(TaskTime::Before);
-        let task = before.or_else(|| rollout.next_task(TaskTime::After)).ok_or_else(refused)?;
+        let task =
+            rollout.due_task().filter(|it| !it.servers.done.contains(&node)).ok_or_else(refused)?;
         let run = TaskRun {
             rollout: rollout.id,
             group: name.clone(),
@@ -213,7 +251,9 @@ impl Fleet {
         for rollout in group.rollouts.iter_mut().filter(|it| it.release == run.release) {
             let mut tasks = rollout.tasks.iter_mut();
             if let Some(task) = tasks.find(|task| task.title.name == run.name) {
-                (task.outcome, task.permit) = (Some(outcome.clone()), Some(permit.id));
+                task.permit = Some(permit.id);
+                task.servers.last = task.title.each_server.then_some(permit.node);
+                task.end(Some(outcome.clone()));
             }
             if !rollout.phase.is_over() && !rollout.is_back() {
                 rollout.pause_for_task(Some(&server));
@@ -222,6 +262,31 @@ impl Fleet {
         group.generation = group.generation.next();
         let mut events = self.reassign_permits(&run.group);
         events.extend([Event::RolloutChanged(run.rollout), Event::GroupChanged(run.group.clone())]);
+        events
+    }
+
+    /// Ends the tasks that have run on each server. Any command may bring that about, such as the quarantine of the last one.
+    pub(super) fn complete_tasks(&mut self) -> Vec<Event> {
+        let is_complete = |group: &Group, task: &Task| {
+            let done = &task.servers.done;
+            task.outcome.is_none()
+                && !done.is_empty()
+                && group.present().all(|node| done.contains(&node))
+        };
+        let complete = self.groups.iter().filter_map(|(name, group)| {
+            let position = group.active()?.tasks.iter().position(|it| is_complete(group, it))?;
+            self.task_permit(name).is_none().then(|| (name.clone(), position))
+        });
+        let mut events = Vec::new();
+        for (name, position) in complete.collect::<Vec<_>>() {
+            let Some(group) = self.groups.get_mut(&name) else { continue };
+            if let Some(task) = group.active_mut().and_then(|it| it.tasks.get_mut(position)) {
+                task.outcome = Some(TaskOutcome::Succeeded);
+            }
+            group.generation = group.generation.next();
+            events.extend(self.reassign_permits(&name));
+            events.push(Event::GroupChanged(name));
+        }
         events
     }
 
@@ -244,7 +309,7 @@ impl Fleet {
         if !settled.is_unsettled() || settled.permit != permit {
             return Err(Refusal::Order(format!("the task {task} has not failed")));
         }
-        settled.outcome = is_done.then_some(TaskOutcome::Succeeded);
+        settled.end(is_done.then_some(TaskOutcome::Succeeded));
         if matches!(active.phase, RolloutPhase::Paused { back: None, .. }) {
             active.phase = RolloutPhase::Forward;
             active.pause_for_task(None); // another one may be left
@@ -265,9 +330,16 @@ mod tests {
 
     /// Registers a release with a task, and begins its rollout on servers that run another one.
     fn with_task(when: TaskTime) -> Mesh {
+        with_task_on(when, false)
+    }
+
+    fn with_task_on(when: TaskTime, each_server: bool) -> Mesh {
         let mut mesh = Mesh::new(3, "1");
         mesh.steer(Order::Abort).unwrap();
-        let title = TaskTitle { name: "migrate".parse().unwrap(), when };
+        if each_server {
+            mesh.raise_level();
+        }
+        let title = TaskTitle { name: "migrate".parse().unwrap(), when, each_server };
         mesh.new = mesh.register_with_tasks(&test_signer().1, 3, vec![title]);
         mesh.roll_out(mesh.new);
         mesh
@@ -324,6 +396,23 @@ mod tests {
         mesh.begin(1).unwrap();
         mesh.close(1, 1, CloseProof::TaskEnded(TaskOutcome::Succeeded)).unwrap();
         assert!(mesh.grant_task(1).is_err(), "it is done");
+        mesh.restarts_one().unwrap();
+    }
+
+    #[test]
+    fn a_task_for_each_server_runs_once_on_each_whatever_interrupts_it() {
+        let mut mesh = with_task_on(TaskTime::Before, true);
+        mesh.run_task(1, TaskOutcome::Succeeded);
+        assert!(mesh.grant_task(1).is_err() && mesh.restarts_one().is_err());
+        mesh.run_task(2, failed());
+        mesh.steer(Order::Abort).unwrap();
+        mesh.roll_out(mesh.new);
+        assert!(mesh.grant_task(1).is_err(), "the earlier rollout has run it there");
+        mesh.run_task(2, unknown());
+        mesh.settle(true).unwrap();
+        assert!(mesh.grant_task(2).is_err() && mesh.restarts_one().is_err());
+        mesh.run_task(3, TaskOutcome::Succeeded);
+        assert_eq!(mesh.outcome(), Some(TaskOutcome::Succeeded));
         mesh.restarts_one().unwrap();
     }
 
@@ -404,7 +493,11 @@ mod tests {
         mesh.grant(&[2], PermitKind::Restart, &[]).unwrap();
         mesh.begin(2).unwrap();
         mesh.steer(Order::Abort).unwrap();
-        let title = TaskTitle { name: "migrate".parse().unwrap(), when: TaskTime::Before };
+        let title = TaskTitle {
+            name: "migrate".parse().unwrap(),
+            when: TaskTime::Before,
+            each_server: false,
+        };
         let (left, next) =
             (mesh.rollout, mesh.register_with_tasks(&test_signer().1, 3, vec![title]));
         assert_eq!(mesh.fleet.permit_of(node(2)).unwrap().step().unwrap().release, bad);

@@ -900,8 +900,12 @@ fn forms_of_health_and_rollbacks() -> Vec<(&'static str, Vec<u8>)> {
     let count = RequestCount { served: 9, failed: 1, refused: 2 };
     let errors =
         ErrorRecord { before: count, previous: count, release: count, result: GuardResult::Failed };
-    let findings =
-        Findings { errors: Some(errors), has_failed: true, left_behind: [node(3)].into() };
+    let findings = Findings {
+        errors: Some(errors),
+        has_failed: true,
+        left_behind: [node(3)].into(),
+        switches_files: true,
+    };
     let decision = Decision { verdict: Some(Verdict::Retry(())), findings, ..mesh.decision() };
     let limits = RollbackLimits { max_unavailable: Some(2), allow_downtime: true };
     let limits = LimitsOrder { group: group.clone(), rollout, limits, person: "ann".into() };

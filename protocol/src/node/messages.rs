@@ -72,7 +72,9 @@ impl Node {
                 self.swarm.handle(now, swarm::Input::Message { from, message });
             }
             Message::Voter(message) => {
-                if let Some(answer) = self.farewell.as_mut().and_then(|it| it.answer(from, &message)) {
+                if let Some(answer) =
+                    self.farewell.as_mut().and_then(|it| it.answer(from, &message))
+                {
                     self.send(from, &Message::Voter(answer));
                 } else if !self.dismiss_former_voter(from, message.from) {
                     self.tell_voter(now, consensus::Input::Message { from, message });

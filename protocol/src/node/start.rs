@@ -81,6 +81,8 @@ pub struct NodeConfig {
     pub gates: BTreeSet<GateName>,
     /// Groups whose services the node takes out of use and puts back by hooks.
     pub hooks: BTreeSet<GroupName>,
+    /// Some paths of each group's `persist`, by which a plan can name what belongs to one server.
+    pub persist: BTreeMap<GroupName, Vec<String>>,
     /// Seed of the node's random generator. It must never be used twice.
     pub seed: u64,
     /// Number of log entries between two snapshots, which are also kept for followers. Usually

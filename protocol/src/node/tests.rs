@@ -46,6 +46,7 @@ fn config(key: SecretKey, mesh: MeshId, certificate: Certificate, name: &str) ->
         watches: Vec::new(),
         gates: Default::default(),
         hooks: Default::default(),
+        persist: Default::default(),
         seed: u64::from(node.0[0]),
         log_tail: LOG_TAIL_ENTRIES,
         pace: Pace::default(),

@@ -120,6 +120,7 @@ impl Node {
             }
             for (name, assignment) in &mut desired.assignments {
                 assignment.has_hooks = self.config.hooks.contains(name);
+                assignment.persist = self.config.persist.get(name).cloned().unwrap_or_default();
                 let ports = self.config.groups.get(name).copied().unwrap_or_default();
                 assignment.has_port = ports.service.is_some();
                 assignment.side_by_side = ports.side_by_side;

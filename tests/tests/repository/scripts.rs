@@ -25,7 +25,10 @@ fn passes(needed: &[&str], line: &str) {
 /// The fuzzer has a lock file of its own, which a new dependency of `protocol` outdates.
 #[test]
 fn the_lock_file_of_the_fuzzer_is_current() {
-    passes(&[], "cargo update --quiet --workspace --locked --manifest-path protocol/fuzz/Cargo.toml");
+    passes(
+        &[],
+        "cargo update --quiet --workspace --locked --manifest-path protocol/fuzz/Cargo.toml",
+    );
 }
 
 #[test]

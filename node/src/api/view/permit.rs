@@ -34,6 +34,9 @@ pub enum PurposeView {
         version: String,
         /// Reason for which the permit was granted.
         kind: PermitKind,
+        /// Whether the holder only switches files.
+        #[serde(default)]
+        is_switch: bool,
     },
     /// Maintenance of the whole server.
     Maintenance {
@@ -62,7 +65,9 @@ pub fn permits(this: &Node) -> Vec<PermitView> {
         let (purpose, failure) = match &permit.purpose {
             Purpose::Rollout(step) => {
                 let (group, version) = (step.group.to_string(), fleet.version_of(step.release));
-                let purpose = PurposeView::Rollout { group, version, kind: step.kind };
+                let is_switch = step.kind == PermitKind::Repair
+                    && fleet.groups().get(&step.group).is_some_and(|it| it.switches_files);
+                let purpose = PurposeView::Rollout { group, version, kind: step.kind, is_switch };
                 (purpose, step.failure.clone())
             }
             Purpose::Task(run) => {

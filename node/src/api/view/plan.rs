@@ -1,5 +1,8 @@
 //! Preview of a rollout: what it would restart, and what blocks it.
 
+use std::collections::BTreeSet;
+use std::path::Path;
+
 use baton_protocol::agent::balancer::AgentLink;
 use baton_protocol::agent::report::MemoryShortage;
 use baton_protocol::artifact::task::TaskTitle;
@@ -7,6 +10,7 @@ use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::command::{Direction, NewRollout};
 use baton_protocol::fleet::event::Refusal;
 use baton_protocol::fleet::group::{Group, Standing};
+use baton_protocol::fleet::policy::CapError;
 use baton_protocol::fleet::rollout::{Rollout, RolloutPhase};
 use baton_protocol::fleet::task::{Task, TaskOutcome};
 use baton_protocol::id::{GateName, GroupName, NodeId, ReleaseId, ServiceName};
@@ -18,10 +22,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::find_release;
+use crate::host::paths::is_database;
 use crate::wall_clock::since_1970;
 
 /// Number of earlier rollouts whose duration is shown.
 const TIMED_MAX: usize = 3;
+
+/// Beginning of the warning that concerns only a restart.
+const NO_READER: &str = "no node reads a balancer";
 
 /// Preview of a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -39,13 +47,16 @@ pub struct Plan {
     /// Whether the release is known to have no process, so that these members only switch its files.
     #[serde(default)]
     pub is_files: bool,
+    /// Whether the group's only server may switch files, and must not restart.
+    #[serde(default)]
+    pub only_switches: bool,
     /// Members among those that start the release beside the old one.
     pub side_by_side: Vec<String>,
     /// Seconds for which blue is kept after the switch; `None` unless the rollout is blue-green.
     pub keep_seconds: Option<u64>,
     /// Members that already run the release.
     pub current: Vec<String>,
-    /// Tasks that would run once, on one server.
+    /// Tasks that would run.
     #[serde(default)]
     pub tasks: Vec<TaskTitle>,
     /// Stages; empty if the release goes everywhere without a pause.
@@ -66,6 +77,12 @@ pub struct Plan {
     pub took_seconds: Vec<u64>,
     /// Members that are not proven available now, and so count against the cap; known to the leader alone.
     pub unavailable: Option<Vec<String>>,
+    /// Members among those that are well, and only have not been seen ready for long enough.
+    #[serde(default)]
+    pub starting: Vec<String>,
+    /// Some paths of `persist`, if this is the first rollout of a group in which each of several servers has its own.
+    #[serde(default)]
+    pub own_files: Vec<String>,
     /// Reasons against the rollout.
     pub blocked: Option<String>,
     /// Whether the plan was made without the leader, or has an obstacle that the next report of a server may remove.
@@ -81,9 +98,27 @@ pub struct Plan {
     pub deleted: Option<String>,
     /// Freeze window that the group is in, as the reason to refuse the release.
     pub frozen: Option<String>,
-    /// Problems at the balancer, each with a remedy.
+    /// Problems, such as at the balancer, each with a remedy.
     #[serde(default)]
     pub warnings: Vec<String>,
+}
+
+impl Plan {
+    /// Returns the plan for a release of files, or for one with a process. The log does not say which a release is.
+    #[must_use]
+    pub fn for_release(mut self, is_files: Option<bool>) -> Self {
+        match is_files {
+            Some(true) => {
+                self.is_files = true;
+                self.warnings.retain(|it| !it.starts_with(NO_READER));
+            }
+            Some(false) if self.only_switches && !self.restarts.is_empty() => {
+                (self.limit, self.blocked) = (None, Some(CapError::Alone.to_string()));
+            }
+            Some(false) | None => {}
+        }
+        self
+    }
 }
 
 /// Stage of a planned rollout.
@@ -145,6 +180,7 @@ pub fn plan(
         installs: Vec::new(),
         restarts: Vec::new(),
         is_files: false,
+        only_switches: group.switches_files && group.limit() == Err(CapError::Alone),
         side_by_side: Vec::new(),
         keep_seconds: switches.then_some(group.policy.keep.as_secs()),
         current: Vec::new(),
@@ -160,6 +196,8 @@ pub fn plan(
         limit: group.planned_limit().ok(),
         took_seconds: took_seconds(group),
         unavailable: None,
+        starting: Vec::new(),
+        own_files: Vec::new(),
         blocked: None,
         is_provisional: false,
         conflict: fleet
@@ -192,7 +230,14 @@ pub fn plan(
     }
     if let Some(coordinator) = this.coordinator() {
         let unavailable = coordinator.evidence().unavailable(now, fleet, group_name, group);
+        let service = |node| coordinator.evidence().service(now, fleet, group_name, node);
+        let starts = |node: &&NodeId| service(**node).is_some_and(|it| it.condition.is_starting());
+        plan.starting = unavailable.iter().filter(starts).map(|node| fleet.called(*node)).collect();
         plan.unavailable = Some(unavailable.into_iter().map(|node| fleet.called(node)).collect());
+        let kept = group.present().filter_map(service).flat_map(|it| &it.files.persist);
+        let kept: BTreeSet<_> = kept.filter(|_| group.present().count() > 1).collect();
+        plan.warnings.extend(single_migration(&plan.tasks, &kept));
+        plan.own_files = kept.into_iter().filter(|_| group.stable.is_none()).cloned().collect();
     }
     if let Some(coordinator) = this.coordinator().filter(|_| in_stages) {
         plan.share_obstacle = coordinator.evidence().share_obstacle(now, fleet, group_name, group);
@@ -208,6 +253,21 @@ pub fn plan(
                 && group.counted().chain(group.watchers.iter().copied()).any(is_silent)
         });
     Ok(plan)
+}
+
+/// Names a task that runs on one server, although each server has a database of its own among the `kept` paths.
+fn single_migration(tasks: &[TaskTitle], kept: &BTreeSet<&String>) -> Option<String> {
+    let task = tasks
+        .iter()
+        .find(|it| !it.each_server)
+        .filter(|_| tasks.iter().all(|it| !it.each_server))?;
+    let database = kept.iter().find(|it| is_database(Path::new(it)))?;
+    Some(format!(
+        "each server has its own SQLite database {}, and the task {} runs on only one of them. If it changes the database, give it \
+         each_server = true in baton.toml",
+        database.escape_debug(),
+        task.name
+    ))
 }
 
 /// Returns the stages of a group's policy.
@@ -279,7 +339,7 @@ fn balancer_warnings(
             return Vec::new(); // these servers are never drained
         }
         let text = format!(
-            "no node reads a balancer of {group_name}: requests that reach a server during its restart fail, unless hooks or a \
+            "{NO_READER} of {group_name}: requests that reach a server during its restart fail, unless hooks or a \
              balancer_delay keep them away. If HAProxy sends to {group_name}, run on its server: baton lb haproxy -g {group_name} --apply \
              /etc/haproxy/haproxy.cfg"
         );
@@ -417,6 +477,13 @@ fn silent(this: &Node, now: Instant, group: &Group) -> Option<String> {
     let silent: Vec<_> = silent.map(|node| fleet.called(node)).collect();
     (silent.len() >= limit).then(|| {
         let names = silent.join(", ");
-        format!("{names} cannot be reached, and at most {limit} may be down: bring it back first")
+        match group.switches_files {
+            true => format!(
+                "{names} cannot be reached, so the rollout could not end: bring it back first"
+            ),
+            false => format!(
+                "{names} cannot be reached, and at most {limit} may be down: bring it back first"
+            ),
+        }
     })
 }

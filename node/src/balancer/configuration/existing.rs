@@ -30,7 +30,7 @@ const SECTIONS: [&str; 14] = [
 /// an agent-check. Returns `None` if there is no such backend, or if baton has written it.
 ///
 /// # Errors
-/// Several backends have all servers.
+/// Several backends have all servers, and neither their agent-checks nor their names tell which one is meant.
 pub fn with_agents(
     before: &str,
     backend: Option<&str>,
@@ -51,6 +51,15 @@ pub fn with_agents(
         serves_group(lines.get(section.clone())?).then(|| (name.to_owned(), section))
     });
     let mut found: Vec<_> = found.collect();
+    // Sites that share their servers have a backend each.
+    let rank = |(name, section): &(String, Range<usize>)| {
+        let has = |word: &str| {
+            lines.get(section.clone()).unwrap_or_default().iter().any(|line| has_word(line, word))
+        };
+        (has(&format!("\"{}\\n\"", view.group)), !has("agent-send"), *name == view.group.as_str())
+    };
+    let best = found.iter().map(rank).max();
+    found.retain(|it| Some(rank(it)) == best);
     let Some((name, section)) = found.pop() else { return Ok(None) };
     if let Some((other, _)) = found.pop() {
         return Err(format!(

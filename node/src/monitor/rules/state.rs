@@ -162,9 +162,10 @@ impl Notices {
             if state == ServiceState::Down && group.alarms.contains_key(&AlarmKind::SharedFailure) {
                 continue;
             }
+            let out = if state == ServiceState::Down { "out of service: " } else { "" };
             let lines = in_state(state)
                 .take(NAMED_MAX)
-                .map(|(node, why)| format!("{name}: {node} is out of service: {why}"));
+                .map(|(node, why)| format!("{name}: {node} is {out}{why}"));
             let more = in_state(state).skip(NAMED_MAX).count();
             for line in
                 lines.chain((more > 0).then(|| format!("{name}: and {more} more: {details}")))

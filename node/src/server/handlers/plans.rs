@@ -69,7 +69,7 @@ pub(crate) async fn plan_of(
         let is_provisional = is_joining || plan.as_ref().is_ok_and(|plan| plan.is_provisional);
         if !is_provisional || tokio::time::Instant::now() >= until {
             let plan = plan?;
-            return Ok(view::Plan { is_files: is_files(node, group, planned).await?, ..plan });
+            return Ok(plan.for_release(is_files(node, group, planned).await?));
         }
         tokio::time::sleep(PLAN_AGAIN_AFTER).await;
     }
@@ -80,13 +80,13 @@ async fn is_files(
     node: &NodeHandle,
     group: GroupName,
     planned: view::Planned,
-) -> Result<bool, Problem> {
+) -> Result<Option<bool>, Problem> {
     let (view::Planned::Release(text) | view::Planned::NewOrEarlier(text)) = planned else {
-        return Ok(false);
+        return Ok(None);
     };
     let found = look(node, move |this, _| view::find_release(this, &group, &text)).await?.0;
     let node = node.clone();
-    let read = tokio::task::spawn_blocking(move || found.is_some_and(|it| node.is_files(it)));
+    let read = tokio::task::spawn_blocking(move || node.is_files(found?));
     read.await.map_err(Problem::busy)
 }
 

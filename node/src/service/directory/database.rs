@@ -13,10 +13,8 @@ use rustix::fs::{Mode, OFlags, open};
 
 use super::anchor::{Anchor, Limits, make_directory};
 use super::{Directory, step};
+pub(super) use crate::host::paths::is_database;
 use crate::host::user::Owner;
-
-/// Endings of the names of SQLite databases.
-const ENDINGS: [&str; 3] = ["sqlite", "sqlite3", "db"];
 
 /// Endings that SQLite adds for the files beside a database.
 const JOURNALS: [&str; 3] = ["-journal", "-wal", "-shm"];
@@ -26,11 +24,6 @@ const DIRECTORY: &str = ".d";
 
 /// Bits that commit f9360787 added to the mode of the directory around a database.
 const SHARED: u32 = 0o1070;
-
-/// Returns whether a path names a SQLite database.
-pub(crate) fn is_database(path: &Path) -> bool {
-    path.extension().is_some_and(|ending| ENDINGS.iter().any(|it| ending == *it))
-}
 
 fn with(name: impl AsRef<OsStr>, ending: &str) -> OsString {
     OsString::from_iter([name.as_ref(), ending.as_ref()])

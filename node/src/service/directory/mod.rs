@@ -6,6 +6,7 @@
 //! /srv/.shop.baton/7-<release>/     a view; the number grows with each switch
 //! /srv/.shop.baton/7.record         what baton has put into that view
 //! /srv/.shop.baton/7.link           a spare link to it, for a way back without room
+//! /srv/.shop.baton/writable-<release>/  the paths of `writable`, for a release of files
 //! /srv/.shop.baton/current          link to the view in service, replaced in one step
 //! /srv/.shop.baton/own              leads to the paths of `persist`, while /srv/shop is a link
 //! /srv/shop.baton-data/files/       these paths
@@ -17,7 +18,7 @@
 //!
 //! * `switch`: from one view to the next; `obstacles`: what forbids that; `view`: makes the copy; `record`, `sweep`: what may be deleted
 //! * `whole`: the directory as a link; `entries`: links in the directory of a process
-//! * `home`: the place of users' files; [`persist`], [`database`]: files that belong to the server
+//! * `home`: the place of users' files; [`persist`], [`database`]: files that belong to the server; `writable`: caches of one release
 //! * `adopted`, `removal`: the ways back to plain files
 //! * `anchor`, `site`: directories that other users cannot swap while root writes into them; `step`: single changes; `notes`
 
@@ -39,11 +40,13 @@ mod switch;
 mod tests;
 mod view;
 mod whole;
+pub(crate) mod writable;
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use baton_protocol::artifact::path::SafePath;
 use baton_protocol::id::ReleaseId;
 
 pub(crate) use anchor::{Anchor, Limits};
@@ -73,6 +76,8 @@ pub(crate) struct Directory {
     /// Directory of the users' files that are not at `path` itself, beside it for the same reason.
     home: PathBuf,
     persist: Vec<PathBuf>,
+    /// Directories of the release that is to be shown, in which the static files from before baton stay.
+    assets: Vec<PathBuf>,
     notes: Notes,
 }
 
@@ -84,6 +89,7 @@ impl Directory {
             views: path.with_file_name(format!(".{name}.baton")),
             home: path.with_file_name(format!("{name}.baton-data")),
             persist: persist.to_vec(),
+            assets: Vec::new(),
             notes: Notes::default(),
         }
     }
@@ -91,6 +97,11 @@ impl Directory {
     /// Lets the directory add to these notes.
     pub(crate) fn with_notes(self, notes: &Notes) -> Self {
         Self { notes: notes.clone(), ..self }
+    }
+
+    /// Names the directories with static files of the release that is to be shown.
+    pub(crate) fn with_assets(self, assets: &[SafePath]) -> Self {
+        Self { assets: assets.iter().map(|it| it.as_str().into()).collect(), ..self }
     }
 
     /// Returns whether baton shows releases here, or is about to. Its links also say so after somebody has deleted the views.

@@ -1,5 +1,6 @@
 //! Paths of `persist`: files of the server, which appear in each release.
 
+use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{PermissionsExt as _, lchown};
@@ -19,13 +20,24 @@ use crate::store::Place;
 /// Place at which a unit sees the server's own directory, if that holds a database without a directory of its own.
 const DATABASES: &str = "/run/baton-data";
 
+/// Number of paths that a server reports, and the longest of them.
+const REPORTED_MAX: usize = 4;
+const REPORTED_BYTES_MAX: usize = 200;
+
 /// Name under which a path is made, before it gets its place.
-const STAGING: &str = ".baton-new";
+pub(super) const STAGING: &str = ".baton-new";
 
 /// Returns the paths below a service's directory that belong to the server, with the directories of its databases.
 pub fn paths(unit: &UnitConfig) -> Vec<PathBuf> {
     let databases = unit.persist.iter().filter(|it| is_database(it));
     unit.persist.iter().cloned().chain(databases.map(|it| database::directory_of(it))).collect()
+}
+
+/// Returns the paths that the server reports to the leader, databases first.
+pub(crate) fn reported(unit: &UnitConfig) -> Vec<String> {
+    let (databases, others): (Vec<_>, Vec<_>) = unit.persist.iter().partition(|it| is_database(it));
+    let paths = databases.into_iter().chain(others).map(|it| it.display().to_string());
+    paths.filter(|it| it.len() <= REPORTED_BYTES_MAX).take(REPORTED_MAX).collect()
 }
 
 /// Returns the lines of a unit file that mount the paths of `persist` into the release. A path inside another one has no mount,
@@ -115,7 +127,13 @@ fn provide_one(
     let entry = kept.to_str().and_then(|kept| manifest.get(kept));
     let is_released = entry.is_some_and(|it| !matches!(it.kind, EntryKind::Symlink { .. }));
     if is_released || !name.to_string_lossy().contains('.') || is_database(kept) {
-        create(&parent, kept, tree, if is_released { manifest.entries() } else { &[] }, owner)?;
+        create(
+            (&parent, name),
+            kept,
+            tree,
+            if is_released { manifest.entries() } else { &[] },
+            owner,
+        )?;
     }
     if is_outermost && is_database(kept) && parent.join(name).is_file() {
         database::separate(&parent, kept, true)?;
@@ -123,9 +141,9 @@ fn provide_one(
     Ok(())
 }
 
-/// Makes `kept` in its `parent`, from the entries of a release at that path. It appears whole or not at all.
-fn create(
-    parent: &Anchor,
+/// Makes `name` in `parent`, from the entries of a release at `kept`. It appears whole or not at all.
+pub(super) fn create(
+    (parent, name): (&Anchor, &OsStr),
     kept: &Path,
     tree: &Path,
     entries: &[ManifestEntry],
@@ -160,7 +178,7 @@ fn create(
         made.iter().rev().try_for_each(|path| lchown(path, Some(user), Some(group)))?;
     }
     staging.sync()?;
-    step::rename(&top, &parent.join(kept.file_name().unwrap_or_default()))?;
+    step::rename(&top, &parent.join(name))?;
     step::remove_dir(&parent.join(STAGING))
 }
 

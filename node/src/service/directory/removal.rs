@@ -69,10 +69,17 @@ impl Site<'_> {
             let (from, to, path) = (view.join(&name), own.join(&name), parent.join(&name));
             let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_dir());
             let leads_to_own = matches!(self.hashes.of(&from)?, Content::Link(target) if Path::new(&target).starts_with(&self.directory.views));
-            if leads_to_own || self.directory.persist.contains(&path) || is_same_file(&from, &to) {
+            let inner = match is_directory(&from) {
+                true => Some(view.below(Path::new(&name))?),
+                false => self.writable_behind(&from),
+            };
+            if (leads_to_own && inner.is_none())
+                || self.directory.persist.contains(&path)
+                || is_same_file(&from, &to)
+            {
                 continue;
             }
-            if to.symlink_metadata().is_ok() && !(is_directory(&from) && is_directory(&to)) {
+            if to.symlink_metadata().is_ok() && !(inner.is_some() && is_directory(&to)) {
                 if self.directory.is_parent_of_kept(&path) {
                     return Err(io::Error::other(format!(
                         "{} is a link on the way to a path of `persist`, and the release has files there. Make it a directory",
@@ -81,9 +88,9 @@ impl Site<'_> {
                 }
                 self.move_aside(own, &path, number, moved)?;
             }
-            if is_directory(&from) {
-                let (name, is_new) = (Path::new(&name), !is_directory(&to));
-                let (view, own) = (view.below(name)?, own.make_below(name)?);
+            if let Some(view) = inner {
+                let is_new = !is_directory(&to);
+                let own = own.make_below(Path::new(&name))?;
                 if is_new {
                     own.set_limits(view.limits()?)?;
                 }

@@ -31,6 +31,10 @@ impl Site<'_> {
             self.warn(&format!("the earlier copy {} stays", view.number), done);
         }
         self.tell_kept(Reason::Edited, &edited);
+        self.warn(
+            "the caches of an earlier release stay",
+            self.delete_writable(Some(next.release)),
+        );
     }
 
     /// Keeps the changes in all views, and deletes them with their directory. `tree` is that of any release of the service.
@@ -43,6 +47,7 @@ impl Site<'_> {
             self.warn(&format!("the earlier copy {} stays", view.number), done);
         }
         self.tell_kept(Reason::Edited, &edited);
+        self.warn("the caches of an earlier release stay", self.delete_writable(None));
         self.views.clear(LOCK)?;
         // Each of the two goes only if it is empty.
         for path in [&self.directory.views, &self.directory.home] {

@@ -3,9 +3,9 @@
 //! Browsers and PHP's opcache judge a file by its time. So a file that differs from the one in service is newer than that one, also
 //! in a rollback, and every other file keeps its time. A file that an earlier view has is a hard link to it, and takes no room.
 
-use std::fs::{self, File, Metadata};
-use std::io;
-use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::fs::{self, File, Metadata, Permissions};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -14,7 +14,7 @@ use rustix::fs::{Mode, OFlags, open};
 use super::anchor::{Anchor, Limits};
 use super::record::{Content, Record, key, walk};
 use super::site::{Site, View};
-use super::{Linking, NEW, OWN, step};
+use super::{Linking, NEW, OWN, step, writable};
 use crate::store::SERVICE_FILE;
 
 impl Site<'_> {
@@ -43,6 +43,8 @@ impl Site<'_> {
         // Other users can reach nothing in here before the top gets its limits, so plain paths are safe.
         step::create_dir(&top, 0o700)?;
         let mut record = Record::new(view.name(), limits);
+        let writable =
+            if linking == Linking::Whole { self.writable_paths(view.release) } else { Vec::new() };
         let mut directories = vec![(PathBuf::new(), limits)];
         let mut next = 0;
         while let Some((parent, _)) = directories.get(next).cloned() {
@@ -55,7 +57,10 @@ impl Site<'_> {
                 let entry = entry?;
                 let (name, found) = (entry.file_name(), entry.metadata()?);
                 let (path, to) = (parent.join(&name), top.join(&parent).join(&name));
-                if path == Path::new(SERVICE_FILE) || directory.persist.contains(&path) {
+                if path == Path::new(SERVICE_FILE)
+                    || directory.persist.contains(&path)
+                    || writable.contains(&path)
+                {
                     continue;
                 }
                 if found.is_dir() {
@@ -86,6 +91,16 @@ impl Site<'_> {
             let parent = new.descend(kept.parent().unwrap_or(kept))?;
             step::symlink(own.join(kept), &parent.join(kept.file_name().unwrap_or_default()))?;
         }
+        for path in &writable {
+            let place = writable::place(&directory.writable_home(view.release), path);
+            let parent = new.descend(path.parent().unwrap_or(path))?;
+            step::symlink(&place, &parent.join(path.file_name().unwrap_or_default()))?;
+            record.made.insert(key(path), Content::Link(key(&place)));
+        }
+        if self.current().is_none() {
+            let added = self.add_earlier_assets(&served, &new, &mut record);
+            self.warn("open pages may lack their static files", added);
+        }
         for (path, limits) in directories.iter().rev() {
             new.below(path)?.set_limits(*limits)?;
         }
@@ -95,6 +110,37 @@ impl Site<'_> {
         step::symlink(view.name(), &self.views.join(view.link_name()))?;
         new.sync()?;
         step::rename(&top, &self.views.join(view.name()))
+    }
+
+    /// Gives the first view the static files that the directory had before baton, and that the release lacks.
+    fn add_earlier_assets(
+        &self,
+        served: &Anchor,
+        new: &Anchor,
+        record: &mut Record,
+    ) -> io::Result<()> {
+        for top in &self.directory.assets {
+            let Ok(earlier) = served.below(top) else { continue };
+            walk(&earlier, top, &mut |place, path| {
+                let is_hidden = path.strip_prefix(top).is_ok_and(|it| {
+                    it.iter().any(|name| name.as_encoded_bytes().starts_with(b"."))
+                });
+                if is_hidden || path.to_str().is_none() || !place.symlink_metadata()?.is_file() {
+                    return Ok(());
+                }
+                // The release has something else on the way, or the path is one of `persist`.
+                let Ok(parent) = new.make_below(path.parent().unwrap_or(top)) else {
+                    return Ok(());
+                };
+                let to = parent.join(path.file_name().unwrap_or_default());
+                if to.symlink_metadata().is_err() {
+                    copy_as_it_is(place, &to)?;
+                    record.made.insert(key(&path), self.hashes.of(&to)?);
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
     }
 
     fn add_file(
@@ -151,4 +197,16 @@ impl Site<'_> {
             self.date(place, &content, parent.as_ref().map(|it| it.join(name)))
         })
     }
+}
+
+/// Copies a file with its owner, mode and time. That owner could put a link in its place at any moment.
+fn copy_as_it_is(from: &Path, to: &Path) -> io::Result<()> {
+    step::take()?;
+    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let (mut from, mut to) = (File::from(open(from, flags, Mode::empty())?), File::create_new(to)?);
+    let found = from.metadata()?;
+    io::copy(&mut (&mut from).take(found.len()), &mut to)?;
+    fchown(&to, Some(found.uid()), Some(found.gid()))?;
+    to.set_permissions(Permissions::from_mode(found.mode() & 0o555))?;
+    to.set_modified(found.modified()?)
 }

@@ -347,6 +347,7 @@ impl<S: Supervisor> Service<S> {
         self.port = self.port_check_at_start()?;
         self.setup.hooks.run(Hook::BeforeStart, Some(&launch)).await?;
         let link = self.setup.launcher.link();
+        self.date_files(&launch).await;
         self.with_store(move |store| store.set_current(&link, release)).await?;
         failpoint::reach(Failpoint::CurrentMoved);
         let start = Start {
@@ -364,7 +365,7 @@ impl<S: Supervisor> Service<S> {
         }
         started?;
         // With one slot, the server is drained now. Files have been shown by their start.
-        if self.setup.launcher.config.second.is_none() && !launch.spec.is_files {
+        if self.setup.launcher.config.second.is_none() && launch.kind.has_process() {
             self.show(&launch, true).await?;
         }
         (self.running, self.crash, self.has_arrived) = (Some(launch), None, false);
@@ -372,6 +373,21 @@ impl<S: Supervisor> Service<S> {
         self.become_current().await;
         failpoint::reach(Failpoint::Started);
         Ok(())
+    }
+
+    /// Lets caches see which files differ from those in service. A view has times of its own, and an image cannot be given any.
+    async fn date_files(&self, launch: &Launch) {
+        if !launch.kind.has_process() || launch.container.is_some() {
+            return;
+        }
+        let (group, next) = (self.setup.group.clone(), launch.release);
+        let dated = self.with_store(move |store| match store.current(group.as_str())? {
+            Some(served) if served != next => store.date_after(served, next),
+            _ => Ok(()),
+        });
+        if let Err(error) = dated.await {
+            tracing::warn!(group = %self.setup.group, error, "browsers may keep files of the previous release");
+        }
     }
 
     async fn stop(&mut self) {
@@ -451,7 +467,8 @@ mod tests {
         let (tell, mut told) = mpsc::channel(8);
         let group: GroupName = "web".parse().unwrap();
         let program = ShimProgram { program: dir.path().join("no-such-shim"), options: Vec::new() };
-        let shim = ShimSupervisor::new(group.clone(), dir.path().join("run"), program);
+        let shim =
+            ShimSupervisor::new(group.clone(), dir.path().join("run"), "/srv/web".into(), program);
         let unit = crate::config::UnitConfig::adopted("web.service", "/srv/web", &[]).unwrap();
         let config = crate::config::GroupConfig {
             vars: BTreeMap::new(),

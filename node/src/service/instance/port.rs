@@ -41,7 +41,8 @@ impl<S: Supervisor> Service<S> {
         let audience = if self.warm_up.is_trial() { Audience::Probes } else { Audience::Users };
         let port = launcher.port(audience).and_then(|it| it.parse().ok());
         // A web server reads files, and an engine starts no container whose published port is taken.
-        let Some(port) = port.filter(|_| !running.spec.is_files && running.isolated().is_none())
+        let Some(port) =
+            port.filter(|_| running.kind.has_process() && running.isolated().is_none())
         else {
             return Ok(());
         };

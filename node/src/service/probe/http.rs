@@ -15,6 +15,7 @@ use tokio_util::either::Either;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{connect, page, said, tls};
+use crate::host::processes;
 use crate::host::user::ProcessUser;
 use crate::service::command;
 use crate::service::secrets::Secrets;
@@ -72,11 +73,40 @@ pub(super) async fn ask(
 async fn connect_to_service(path: &str, user: Option<ProcessUser>) -> Result<UnixStream, String> {
     let failed = |error| format!("{path}: {}", said(&error));
     let stream = UnixStream::connect(path).await.map_err(failed)?;
-    let listener = stream.peer_cred().map_err(failed)?.uid();
-    if listener != user.map_or_else(|| rustix::process::geteuid().as_raw(), |user| user.id()) {
+    let listener = stream.peer_cred().map_err(failed)?;
+    // The credentials name whoever has begun to listen, which systemd does for a unit with a `.socket`.
+    let is_passed_on = || {
+        listener.pid() == Some(1)
+            && user.as_ref().and_then(ProcessUser::process).is_some_and(|it| holds(it, &stream))
+    };
+    if listener.uid()
+        != user.as_ref().map_or_else(|| rustix::process::geteuid().as_raw(), ProcessUser::id)
+        && !is_passed_on()
+    {
         return Err(format!("{path}: another user than the service's listens there"));
     }
     Ok(stream)
+}
+
+/// Returns whether `process` has the socket open to which `stream` leads, and no other socket listens under that name.
+fn holds(process: u32, stream: &UnixStream) -> bool {
+    /// Flag of a socket that accepts connections, in the kernel's table.
+    const LISTENS: &str = "00010000";
+    let address = stream.peer_addr().ok();
+    let Some(path) = address.as_ref().and_then(|it| it.as_pathname()?.to_str()) else {
+        return false;
+    };
+    let table = std::fs::read_to_string("/proc/net/unix").unwrap_or_default();
+    let inode = |line: &str| {
+        let mut columns = line.strip_suffix(path)?.strip_suffix(' ')?.split_ascii_whitespace();
+        let (flags, inode) = (columns.nth(3)?, columns.nth(2)?);
+        (flags == LISTENS && columns.next().is_none()).then(|| inode.parse::<u64>().ok())?
+    };
+    let (mut listening, own) = (
+        table.lines().filter_map(inode).peekable(),
+        processes::sockets(process).unwrap_or_default(),
+    );
+    listening.peek().is_some() && listening.all(|it| own.contains(&it))
 }
 
 /// Sends a request. The body of the answer arrives as long as the returned task runs.

@@ -1,4 +1,4 @@
-//! Releases of files only. Nothing runs for them: a start switches the group's directory, and reloads the units that read it.
+//! Releases of files only. Only their workers run: a start switches the group's directory, and reloads the units that read it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -66,7 +66,7 @@ impl<S: Supervisor> FilesSupervisor<S> {
         // `baton unadopt` puts plain files in the place of the link.
         if Leaving::has_begun(&self.dir) {
             let release = self.launcher.store.current(&self.launcher.link()).ok()??;
-            return self.launcher.load(release).ok()?.spec.is_files.then_some(release);
+            return (!self.launcher.load(release).ok()?.kind.has_process()).then_some(release);
         }
         let is_ours = directory.is_link() && self.launcher.has_run(&self.launcher.group);
         directory.shown().filter(|it| is_ours && directory.shows(*it))
@@ -113,7 +113,8 @@ impl<S: Supervisor> FilesSupervisor<S> {
         std::fs::create_dir_all(&self.dir).map_err(|it| format!("{}: {it}", self.dir.display()))?;
         let due = self.dir.join(RELOAD_DUE);
         write_atomically(&due, b"").map_err(|it| it.to_string())?;
-        let (launcher, directory) = (self.launcher.clone(), self.launcher.directory());
+        let (launcher, directory) =
+            (self.launcher.clone(), self.launcher.directory().with_assets(&launch.spec.assets));
         blocking(move || {
             directory.show(release, &launch.tree, Linking::Whole).map_err(directory.failed())?;
             // PHP opens a database for each request, so a busy site has it open at times.
@@ -180,7 +181,8 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
 
     async fn start(&mut self, start: &Start, audience: Audience) -> Result<(), String> {
         let launch = self.launcher.load(start.release)?;
-        if launch.spec.is_files {
+        if !launch.kind.has_process() {
+            self.processes.renew_workers();
             return self.switch(launch).await;
         }
         let directory = self.launcher.directory();
@@ -205,6 +207,10 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
         self.processes.tend_workers(launch, is_in_use).await
     }
 
+    fn renew_workers(&mut self) {
+        self.processes.renew_workers();
+    }
+
     fn process(&self) -> Option<u32> {
         self.processes.process()
     }
@@ -221,9 +227,7 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
     }
 
     async fn shut_down(&mut self, run: &Run) {
-        if self.shown.is_none() {
-            self.processes.shut_down(run).await;
-        }
+        self.processes.shut_down(run).await;
     }
 
     async fn change(&mut self) -> ProcessState {

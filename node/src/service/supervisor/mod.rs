@@ -1,11 +1,12 @@
 //! Supervisors of services: they own the processes, and outlive the daemon.
 //!
-//! * `shim`: a small process per service, started by the daemon
+//! * `shim`: a small process per service, started by the daemon; `shim_workers`: one for each worker
 //! * `unit`: systemd, with an adopted unit or one that baton writes
 //! * `files`: stands before either of them, and takes the releases that have no process
 
 pub(crate) mod files;
 pub(crate) mod shim;
+pub(super) mod shim_workers;
 pub(crate) mod unit;
 
 use baton_protocol::agent::service::WorkerState;
@@ -61,6 +62,9 @@ pub(crate) trait Supervisor: Send + Sync + 'static {
         launch: &Launch,
         is_in_use: bool,
     ) -> impl Future<Output = WorkerState> + Send;
+
+    /// Has the workers restarted when they are next tended, even if they run the same release.
+    fn renew_workers(&mut self);
 
     /// Returns the id of the service's main process.
     fn process(&self) -> Option<u32>;

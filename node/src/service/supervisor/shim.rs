@@ -9,6 +9,7 @@ use baton_protocol::limits::REASON_BYTES_MAX;
 use baton_protocol::text;
 use tokio::sync::mpsc;
 
+use super::shim_workers::ShimWorkers;
 use super::{ProcessState, Supervisor};
 use crate::host::user::ProcessUser;
 use crate::service::attempts::Attempts;
@@ -25,12 +26,21 @@ pub(crate) struct ShimSupervisor {
     running: Option<(ReleaseId, u32)>,
     /// Events of the shim, subscribed to once it has answered.
     news: Option<mpsc::Receiver<News>>,
+    workers: ShimWorkers,
 }
 
 impl ShimSupervisor {
-    pub(crate) fn new(group: GroupName, dir: PathBuf, program: ShimProgram) -> Self {
+    /// Creates the supervisor whose state is in `dir`. `directory` is the one of the group.
+    pub(crate) fn new(
+        group: GroupName,
+        dir: PathBuf,
+        directory: PathBuf,
+        program: ShimProgram,
+    ) -> Self {
+        let workers =
+            ShimWorkers::new(group.clone(), dir.with_file_name(""), directory, program.clone());
         let handle = ServiceHandle::new(dir, program);
-        Self { group, handle, running: None, news: None }
+        Self { group, handle, running: None, news: None, workers }
     }
 
     /// Returns how the process has ended by itself, if the news say so.
@@ -86,6 +96,7 @@ impl Supervisor for ShimSupervisor {
         }
         let mut attempts = Attempts::new(&self.group, "starting the service");
         let mut open = false;
+        self.workers.renew();
         let ended = loop {
             let ended = self.handle.start(start.clone()).await;
             open |= matches!(ended, Err(ExecError::Timeout(_) | ExecError::Lost(_)));
@@ -120,13 +131,20 @@ impl Supervisor for ShimSupervisor {
         self.stop(run).await;
     }
 
-    async fn tend_workers(&mut self, launch: &Launch, _: bool) -> WorkerState {
-        let reason = "[[worker]] needs a daemon that systemd has started: systemctl start baton";
-        if launch.spec.workers.is_empty() {
-            WorkerState::Running
-        } else {
-            WorkerState::Failed(reason.to_owned())
+    async fn tend_workers(&mut self, launch: &Launch, is_in_use: bool) -> WorkerState {
+        match is_in_use {
+            true => self
+                .workers
+                .tend(launch)
+                .await
+                .unwrap_or_else(|it| WorkerState::Failed(format!("a worker: {it}"))),
+            false if launch.spec.workers.is_empty() => WorkerState::Running,
+            false => WorkerState::Replacing,
         }
+    }
+
+    fn renew_workers(&mut self) {
+        self.workers.renew();
     }
 
     fn process(&self) -> Option<u32> {
@@ -145,6 +163,7 @@ impl Supervisor for ShimSupervisor {
         if let Err(error) = self.handle.stop(run.signal(), run.stop_timeout).await {
             tracing::error!(group = %self.group, %error, "stopping the service");
         }
+        self.workers.shut_down().await;
     }
 
     async fn change(&mut self) -> ProcessState {
@@ -162,7 +181,7 @@ impl Supervisor for ShimSupervisor {
 }
 
 /// Describes how a service ended, with its last output.
-fn in_words(exited: &Exited) -> String {
+pub(super) fn in_words(exited: &Exited) -> String {
     let mut text = format!("ended with {}", exited.ended);
     if !exited.last_lines.is_empty() {
         text.push('\n');
@@ -179,7 +198,8 @@ mod tests {
     #[test]
     fn the_end_of_an_earlier_process_of_the_release_is_not_that_of_the_service() {
         let program = ShimProgram { program: "shim".into(), options: Vec::new() };
-        let mut shim = ShimSupervisor::new("web".parse().unwrap(), "run".into(), program);
+        let mut shim =
+            ShimSupervisor::new("web".parse().unwrap(), "run".into(), "srv".into(), program);
         let release = ReleaseId([1; 32]);
         shim.running = Some((release, 200));
         let end_of = |pid| {

@@ -24,6 +24,8 @@ pub struct Program<'a> {
     pub title: String,
     /// Directory of the release's files.
     pub tree: &'a Path,
+    /// Lines that mount the paths of `writable`.
+    pub writable: String,
     /// How the release is started and stopped.
     pub run: &'a Run,
     /// User that it runs as.
@@ -61,11 +63,11 @@ pub fn check(unit: &UnitConfig, run: &Run) -> Result<(), String> {
 }
 
 /// Returns the text of the unit file. The unit names the directory of one release, and so changes the files and the
-/// command in one step.
-pub fn text(unit: &UnitConfig, program: &Program<'_>) -> String {
+/// command in one step. `before` has further lines, which come before that command.
+pub fn text(unit: &UnitConfig, program: &Program<'_>, before: &str) -> String {
     let Program { title, tree, run, data_dir, .. } = program;
     let lines = format!(
-        "{}ExecStart={}\n{}",
+        "{}{before}ExecStart={}\n{}",
         settings(unit, program),
         command(tree, &unit.directory, &run.command),
         Stop::of(run).lines(),
@@ -110,7 +112,7 @@ pub(super) fn frame(
 
 /// Returns the lines that give a program its user, files and environment.
 pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
-    let Program { tree, user, data_dir, variables, .. } = program;
+    let Program { tree, writable, user, data_dir, variables, .. } = program;
     let persist = persist::mounts(unit);
     let home = program.home.as_ref().map(|home| format!("Environment=HOME={}\n", home.display()));
     let home = home.unwrap_or_default();
@@ -121,6 +123,7 @@ pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
          TemporaryFileSystem={data_dir}:ro\n\
          BindReadOnlyPaths={tree}:{directory}\n\
          {persist}\
+         {writable}\
          {home}\
          EnvironmentFile={variables}\n\
          {environment}\
@@ -247,12 +250,13 @@ mod tests {
             title: "shop v1".to_owned(),
             tree: Path::new("/var/lib/baton/releases/shop/ab/tree"),
             run: &Run { stop_timeout: Duration::from_millis(1500), ..run },
+            writable: String::new(),
             user: "baton-web",
             home: None,
             data_dir: Path::new("/var/lib/baton"),
             variables: Path::new("/var/lib/baton/run/web/variables"),
         };
-        let text = text(&unit.unwrap(), &program);
+        let text = text(&unit.unwrap(), &program, "");
         let mounts = "\nTemporaryFileSystem=/var/lib/baton:ro\n\
              BindReadOnlyPaths=/var/lib/baton/releases/shop/ab/tree:/srv/shop\nBindPaths=/srv/shop/uploads\n";
         assert!(text.contains(mounts), "{text}");

@@ -16,6 +16,8 @@ pub struct Assignment {
     pub standing: Standing,
     /// Release that a new member installs.
     pub installable: Option<ReleaseId>,
+    /// Release to which the rollout under way leads.
+    pub target: Option<ReleaseId>,
     /// Rollout that was ordered last.
     pub last_rollout: Option<RolloutId>,
     /// How long a service must be ready to count as available.
@@ -34,6 +36,8 @@ pub struct Assignment {
     pub has_hooks: bool,
     /// Whether the node's configuration gives the service a port, at which its connections can be counted.
     pub has_port: bool,
+    /// Paths of `persist` that the node reports.
+    pub persist: Vec<String>,
     /// Way to the second slot, by the node's present configuration.
     pub side_by_side: Option<SideBySide>,
     /// Release that the log records for this node.

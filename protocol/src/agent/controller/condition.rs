@@ -1,10 +1,12 @@
 //! Status of the service, as the node reports it to the leader.
 
-use crate::agent::report::{Condition, ServiceReport};
+use crate::agent::report::{Condition, STARTING, ServiceReport};
 use crate::agent::service::Process;
+use crate::fleet::group::Standing;
 use crate::time::Instant;
 
 use super::ServiceController;
+use super::ailment::Ailment;
 use super::spare::SpareState;
 use super::state::{AfterRecording, ServiceState};
 use super::withdrawal::Usage;
@@ -27,6 +29,7 @@ impl ServiceController {
             foreign_port: self.active.foreign_port.clone(),
             notes: self.notes.clone(),
             is_half_given_back: self.is_half_given_back,
+            files: self.files.clone(),
         }
     }
 
@@ -50,11 +53,16 @@ impl ServiceController {
             | ServiceState::Recording(
                 AfterRecording::Ask | AfterRecording::Adopt | AfterRecording::Shift,
             ) => self.steady_condition(now),
+            ServiceState::Recording(_) | ServiceState::Starting
+                if self.files.switches_to.is_some() =>
+            {
+                moving("switching its files")
+            }
             ServiceState::Recording(_) => moving("recording"),
             ServiceState::Preparing { .. } => self.steady_condition(now),
             ServiceState::Draining(drain) => moving(&drain.in_words("draining")),
             ServiceState::Stopping => moving("stopping"),
-            ServiceState::Starting => moving("starting"),
+            ServiceState::Starting => moving(STARTING),
             // Reported with the proof, not after it, so that the next permit can follow as soon as the log has it.
             ServiceState::Probing { proven: true, .. } => Condition::Available,
             ServiceState::Probing { .. } if self.waits_for_balancer(now) => {
@@ -88,8 +96,20 @@ impl ServiceController {
                 .hook_condition()
                 .or_else(|| self.worker_condition())
                 .unwrap_or(Condition::Available),
+            Condition::Unready { reason } if self.is_first_start(now) => {
+                Condition::Moving { step: format!("{STARTING} ({reason})") }
+            }
             condition => condition,
         }
+    }
+
+    /// Whether the process of a new member has never been ready, and is within `ready.deadline`.
+    fn is_first_start(&self, now: Instant) -> bool {
+        self.assignment.standing == Standing::New
+            && matches!(self.active.process, Process::Running { .. })
+            && self.active.ailment == Ailment::NeverReady
+            && !self.active.restart.has_ended()
+            && now < self.starts_until
     }
 
     fn is_target_ready(&self) -> bool {

@@ -12,13 +12,15 @@
 //!   old release to the new one; `drain`: until no balancer sends to the old one; `readiness`: until the new one is proven
 //!   ready
 //! * `instance`: the service in one slot; `side_by_side`: the new instance starts first, and takes over; `spare`: the instance
-//!   before and after its time in service; `assets`: static files of two releases; `workers`: processes without requests
+//!   before and after its time in service; `assets`: static files of two releases; `workers`: processes without requests;
+//!   `files`: releases without a process
 
 pub(crate) mod ailment;
 mod assets;
 pub mod assignment;
 mod condition;
 mod drain;
+mod files;
 mod hooks;
 mod instance;
 pub mod output;
@@ -40,7 +42,7 @@ use std::collections::VecDeque;
 use crate::agent::balancer::TrafficUpdate;
 use crate::agent::journal::Journal;
 use crate::agent::releases::ReleaseManager;
-use crate::agent::report::{CrashReport, NOTES_MAX};
+use crate::agent::report::{CrashReport, FilesReport, NOTES_MAX};
 use crate::agent::service::{Process, ServiceEvent};
 use crate::agent::shutdown;
 use crate::artifact::service::ServiceSpec;
@@ -60,6 +62,7 @@ use drain::Drain;
 use instance::Instance;
 pub use output::{Balance, ControllerOutput, ServiceAction, TrafficHook};
 use permit::ECHO_MAX;
+use readiness::start_deadline;
 use spare::SpareState;
 use state::{AfterRecording, ServiceState};
 use withdrawal::Usage;
@@ -111,6 +114,9 @@ pub struct ServiceController {
     /// Notes on users' files, with the rollout in which they were made.
     notes: Option<(RolloutId, Vec<String>)>,
     is_half_given_back: bool,
+    files: FilesReport,
+    /// End of the time that the process which was started last has to get ready.
+    starts_until: Instant,
     /// Whether the machine shuts down. No step succeeds then, and no release is to blame for that.
     is_shutting_down: bool,
     /// Number of journals that are not on disk yet.
@@ -157,6 +163,8 @@ impl ServiceController {
             crashes: None,
             notes: None,
             is_half_given_back: false,
+            files: FilesReport::default(),
+            starts_until: Instant::ZERO,
             is_shutting_down: false,
             writes: 0,
             nonce,
@@ -229,6 +237,9 @@ impl ServiceController {
                 }
             }
             _ => {
+                if let ServiceEvent::Started { release } = event {
+                    self.starts_until = at.now.after(start_deadline(at.library.service(*release)));
+                }
                 self.count_crash(event);
                 self.active.observe(at.now, event, self.state.is_to_run());
             }

@@ -42,10 +42,9 @@ impl ServiceController {
         }
     }
 
-    /// Whether files replace files, which ends no request. With hooks, the server asks for a drain nevertheless.
     fn switches_files(&self, at: Context<'_>) -> bool {
-        let specs = [self.active.spec(at.library), self.spec(at.library)];
-        specs.iter().all(|spec| spec.is_some_and(|it| it.is_files)) && !self.assignment.has_hooks
+        self.target.is_some_and(|it| self.switches_to(at.library, it))
+            && !mutant::active(Mutant::FilesDrained)
     }
 
     /// Whether the permit demands a restart that has not happened yet.

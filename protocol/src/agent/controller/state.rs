@@ -176,6 +176,7 @@ impl ServiceController {
         self.follow_spare(at);
         self.share_assets(at);
         self.follow_hooks(at.now);
+        self.follow_files(at.library);
         self.wake_at = self.next_wake(at);
     }
 

@@ -138,6 +138,8 @@ impl Holder {
                 held: None,
                 watched: false,
                 has_hooks: false,
+                target: None,
+                persist: Vec::new(),
                 has_port: false,
                 canary: None,
                 outdated: None,

@@ -53,6 +53,8 @@ fn sample() -> Manifest {
         workers: [].into(),
         container: None,
         is_files: false,
+        writable: Vec::new(),
+        has_workers_beside_files: false,
         jobs: Vec::new(),
     };
     let entries = vec![

@@ -1,14 +1,16 @@
 //! Checks of a service definition, whether it comes from a file or from the manifest of another node.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use super::addresses::check_http;
 use super::{SPAN_MAX, SpecError};
 use crate::artifact::container::{ContainerError, check_variable};
 use crate::artifact::job::JobSpec;
+use crate::artifact::path::SafePath;
 use crate::artifact::question::{HttpQuestion, QuestionError};
 use crate::artifact::service::{Probe, ServiceSpec};
-use crate::limits::{JOBS_MAX, TASKS_MAX, WORKERS_MAX};
+use crate::limits::{JOBS_MAX, TASKS_MAX, WORKERS_MAX, WRITABLE_MAX};
 
 impl ServiceSpec {
     /// Refuses values that a node could not use, or that would harm it. This check is separate from parsing, because a
@@ -35,6 +37,7 @@ impl ServiceSpec {
         self.check_container()?;
         self.check_files()?;
         self.check_jobs()?;
+        self.check_writable()?;
         self.ready.question.check()?;
         let workers = self.workers.values().map(|run| ("worker.stop_timeout", run.stop_timeout));
         if let Some((key, _)) =
@@ -78,10 +81,36 @@ impl ServiceSpec {
         Ok(())
     }
 
+    fn check_writable(&self) -> Result<(), SpecError> {
+        // The paths become part of units, whose syntax gives most other characters a meaning.
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-+@".contains(it);
+        for (position, path) in self.writable.iter().enumerate() {
+            let overlaps = |other: &SafePath| {
+                let (path, other): (&Path, &Path) = (path.as_ref(), other.as_ref());
+                path.starts_with(other) || other.starts_with(path)
+            };
+            let problem = if self.container.is_some() {
+                "needs no such key in a container, which can write to its own files"
+            } else if position >= WRITABLE_MAX {
+                "is one too many: name a directory that contains several of them"
+            } else if !path.as_str().chars().all(is_plain) {
+                "may only have letters, digits and / . _ - + @"
+            } else if self.writable.iter().take(position).any(overlaps) {
+                "overlaps with another path of the list"
+            } else if self.assets.iter().any(overlaps) {
+                "overlaps with a path of assets"
+            } else {
+                continue;
+            };
+            return Err(SpecError::Writable { path: path.to_string(), problem });
+        }
+        Ok(())
+    }
+
     fn check_files(&self) -> Result<(), SpecError> {
         let sections = [
             ("[run]", !self.run.command.is_empty()),
-            ("[[worker]]", !self.workers.is_empty()),
+            ("[[worker]]", !self.workers.is_empty() && !self.has_workers_beside_files),
             ("[container]", self.container.is_some()),
         ];
         let found = sections.into_iter().find(|(_, is_given)| self.is_files && *is_given);

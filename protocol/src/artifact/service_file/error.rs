@@ -114,6 +114,14 @@ pub enum SpecError {
     /// A path in `assets` is not one inside the release.
     #[error("assets: \"{0}\" is not a directory inside the release, such as public/assets")]
     Assets(String),
+    /// A path in `writable` cannot be one.
+    #[error("writable: \"{path}\" {problem}")]
+    Writable {
+        /// The path.
+        path: String,
+        /// The fault of the path.
+        problem: &'static str,
+    },
     /// There are too many tasks.
     #[error("{0} tasks: at most {TASKS_MAX} are allowed in one release")]
     TooManyTasks(usize),

@@ -76,6 +76,8 @@ struct RawFile {
     assets: Vec<String>,
     #[serde(default)]
     exclude: Vec<String>,
+    #[serde(default)]
+    writable: Vec<String>,
     run: Option<RawRun>,
     files: Option<RawFiles>,
     ready: Option<RawReady>,
@@ -156,6 +158,8 @@ struct RawTask {
     name: String,
     command: Vec<String>,
     when: Option<TaskTime>,
+    #[serde(default)]
+    each_server: bool,
     timeout: Option<String>,
 }
 
@@ -194,6 +198,7 @@ const SECTIONS: [(&str, &[&str]); 10] = [
             "service",
             "assets",
             "exclude",
+            "writable",
             "run",
             "files",
             "ready",
@@ -215,7 +220,7 @@ const SECTIONS: [(&str, &[&str]); 10] = [
         ],
     ),
     ("drain", &["listen", "timeout", "on_timeout", "balancer_delay"]),
-    ("task", &["name", "command", "when", "timeout"]),
+    ("task", &["name", "command", "when", "each_server", "timeout"]),
     ("job", &["name", "schedule", "command", "timeout"]),
     ("build", &["command", "output", "timeout"]),
     ("worker", &["name", "command", "env", "stop_signal", "stop_timeout"]),
@@ -253,8 +258,14 @@ impl RawFile {
             self.drain.is_some(),
             self.container.is_some(),
         ];
-        let lists = [self.task.len(), self.job.len(), self.worker.len(), self.assets.len()];
-        sections.contains(&true) || lists != [0; 4]
+        let lists = [
+            self.task.len(),
+            self.job.len(),
+            self.worker.len(),
+            self.assets.len(),
+            self.writable.len(),
+        ];
+        sections.contains(&true) || lists != [0; 5]
     }
 }
 
@@ -277,11 +288,12 @@ fn check_keys(file: &toml::Table) -> Result<(), SpecError> {
 
 fn tasks_of(raw: Vec<RawTask>) -> Result<Vec<TaskSpec>, SpecError> {
     let mut tasks: Vec<TaskSpec> = Vec::new();
-    for RawTask { name, command, when, timeout } in raw {
+    for RawTask { name, command, when, each_server, timeout } in raw {
         let refused = |problem: String| SpecError::Task { name: name.clone(), problem };
         let title = TaskTitle {
             name: name.parse().map_err(|error: IdError| refused(error.to_string()))?,
             when: when.unwrap_or(TaskTime::Before),
+            each_server,
         };
         if tasks.iter().any(|earlier| earlier.title.name == title.name) {
             return Err(refused("another task has this name".to_owned()));
@@ -360,7 +372,14 @@ fn spec_of(raw: RawFile) -> Result<ServiceSpec, SpecError> {
     let mut run = raw.run.map_or(Ok(Run::by_unit()), run_of)?;
     run.env.extend(raw.files.into_iter().flat_map(|files| files.env));
     let assets = raw.assets.into_iter().map(|text| directory(text).map_err(SpecError::Assets));
+    let outside = |path| SpecError::Writable {
+        path,
+        problem: "is not a directory inside the release, such as .next/cache",
+    };
+    let writable = raw.writable.into_iter().map(|text| directory(text).map_err(outside));
     let mut spec = ServiceSpec {
+        has_workers_beside_files: is_files && !raw.worker.is_empty(),
+        writable: writable.collect::<Result<_, _>>()?,
         workers: workers_of(raw.worker, &run)?,
         run,
         ready,

@@ -122,6 +122,7 @@ fn the_example_names_every_key_and_says_the_defaults() {
     let others = [
         "#assets",
         "#exclude",
+        "#writable",
         "#env",
         "#tcp",
         "#command",
@@ -218,6 +219,30 @@ fn only_newer_keys_raise_the_level_of_a_release() {
     let fails = format!("{LEAST}[drain]\non_timeout = 'fail'");
     for newer in ["[files]", "[ready]\nhttp = 'https://a/'", &fails] {
         assert_eq!(level(newer), 3, "{newer}");
+    }
+    let command = "name = 'a'\ncommand = ['a']";
+    for newest in [
+        format!("[files]\n[[worker]]\n{command}"),
+        format!("{LEAST}[[task]]\n{command}\neach_server = true"),
+        format!("writable = ['cache']\n{LEAST}"),
+    ] {
+        assert_eq!(level(&newest), 4, "{newest}");
+    }
+}
+
+#[test]
+fn a_writable_path_is_a_plain_directory_of_the_release_and_stands_alone() {
+    let with = |paths: &str| format!("writable = [{paths}]\nassets = ['public/assets']\n{LEAST}");
+    assert_eq!(parse(&with("'./.next/cache/', 'tmp'")), parse(&with("'.next/cache', 'tmp'")));
+    for (paths, words) in [
+        ("'/tmp'", "inside the release"),
+        ("'../a'", "inside the release"),
+        ("'a:b'", "may only have"),
+        ("'var', 'var/cache'", "another path"),
+        ("'public'", "a path of assets"),
+    ] {
+        let said = refused(&with(paths));
+        assert!(said.starts_with("writable: ") && said.contains(words), "{said}");
     }
 }
 

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use super::{DisruptionBudget, RolloutEvaluation};
 use crate::agent::report::Condition;
+use crate::fleet::cap::Allowance;
 use crate::fleet::permit::Permit;
+use crate::fleet::policy::CapError;
 use crate::id::{NodeId, ReleaseId};
 use crate::level::Level;
 use crate::text;
@@ -25,6 +27,17 @@ impl<'a> RolloutEvaluation<'a> {
         {
             return Some(error.to_string());
         }
+        let restarts = |node: &NodeId| {
+            let report = self.evidence.fresh(self.now, self.fleet, *node);
+            report.is_some_and(|it| it.staged.contains(&target))
+                && !self.evidence.switches_to(self.now, self.fleet, self.name, *node, target)
+                && self.fleet.permit_in(self.name, *node).is_none()
+        };
+        if matches!(self.fleet.allowance(self.group, true), Ok(Allowance::Switches))
+            && behind.iter().any(restarts)
+        {
+            return Some(CapError::Alone.to_string());
+        }
         if let Some(node) = self.awaited_upgrade() {
             return Some(format!(
                 "{} is {}",
@@ -37,6 +50,8 @@ impl<'a> RolloutEvaluation<'a> {
         }
         let reason = self
             .lost_holder()
+            .or_else(|| self.task_obstacle())
+            .or_else(|| self.other_task())
             .or_else(|| self.evidence.blindness(self.now, self.fleet, self.name, self.group))
             .or_else(|| self.balancer_obstacle())
             .or_else(|| self.fleet.blue_green_obstacle(self.name, self.group))
@@ -55,7 +70,7 @@ impl<'a> RolloutEvaluation<'a> {
         Some(reason)
     }
 
-    /// Whether a holder is moving its service, which has its own deadlines, or a service only waits for `min_healthy`.
+    /// Whether a holder is moving its service, which has its own deadlines, or a service only starts or waits for `min_healthy`.
     fn is_one_on_its_way(self) -> bool {
         let condition = |node| self.service(node).map(|service| &service.condition);
         let moves = |node| match condition(node) {
@@ -76,6 +91,27 @@ impl<'a> RolloutEvaluation<'a> {
         self.places().any(runs)
             || steps.any(|permit| moves(permit.node))
             || self.group.present().any(settles)
+            || self.newcomers().any(|node| {
+                condition(node).is_some_and(|it| it.is_starting() && *it != Condition::Unseen)
+            })
+    }
+
+    /// Names the task of another group for which one of this group waits: a server runs one task at a time.
+    fn other_task(self) -> Option<String> {
+        let task = self.rollout.due_task().filter(|_| {
+            self.rollout.awaits_first_task() || self.awaited(self.rollout.release).is_empty()
+        })?;
+        let left = self.group.present().filter(|node| !task.servers.done.contains(node));
+        let (node, other) = left
+            .flat_map(|node| self.fleet.permits_of(node))
+            .find_map(|it| Some((it.node, it.task()?)))?;
+        Some(format!(
+            "the task {} waits until {} has ended the task {} of the group {}",
+            task.title.name,
+            self.called(node),
+            other.name,
+            other.group
+        ))
     }
 
     /// Returns the permits that take a place under this group's cap, of any rollout, and those for its tasks: on the first
@@ -135,7 +171,8 @@ impl<'a> RolloutEvaluation<'a> {
             && self.fleet.level() >= Level::FOURTH
         {
             return Some(format!(
-                "{out}; mend it, or deploy a correction. For the cause, there: baton logs -g {name}"
+                "{out}; mend it, or deploy a correction. For the cause, there: {}",
+                self.log()
             ));
         }
         let first = ill.first().copied().or_else(|| self.places().next().map(|it| it.node))?;

@@ -139,7 +139,8 @@ impl RolloutEvaluation<'_> {
         };
         let (name, finding) = (self.name, finding + refusals);
         let verdict = self.turn_back(format!(
-            "{finding}\nFor the cause, on a server that had {new}: baton logs -g {name}. If these answers are intended, deploy with --no-error-guard"
+            "{finding}\nFor the cause, on a server that had {new}: {}. If these answers are intended, deploy with --no-error-guard",
+ self.log()
         ));
         // Without old servers beside it, the release cannot be told from an outage that has begun at the same time.
         if matches!(verdict, Verdict::Rollback { .. })

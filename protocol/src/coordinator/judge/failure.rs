@@ -6,6 +6,7 @@ use super::{RolloutEvaluation, RolloutProgress, WORDS_BYTES_MAX};
 use crate::agent::report::Condition;
 use crate::fleet::command::Verdict;
 use crate::fleet::group::Standing;
+use crate::fleet::health::log_of;
 use crate::fleet::policy::OnFailure;
 use crate::id::{LogIndex, NodeId, ReleaseId};
 use crate::text;
@@ -37,8 +38,10 @@ impl RolloutEvaluation<'_> {
     fn failed_on(self, node: NodeId, reason: &str) -> Verdict {
         let name = self.called(node);
         let reason = text::shorten(reason, WORDS_BYTES_MAX);
-        let reason =
-            format!("{name} failed: {reason}\nOn {name}, see: baton logs -g {}", self.name);
+        // Files have no output, but their workers do.
+        let is_worker = self.service(node).is_some_and(|it| it.worker_failure.is_some());
+        let log = if is_worker { log_of(self.name, false) } else { self.log() };
+        let reason = format!("{name} failed: {reason}\nOn {name}, see: {log}");
         self.turn_back(reason)
     }
 

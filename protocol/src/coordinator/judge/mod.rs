@@ -38,6 +38,7 @@ use crate::fleet::Fleet;
 use crate::fleet::command::{Decision, Direction, Verdict};
 use crate::fleet::findings::Findings;
 use crate::fleet::group::{Group, Standing};
+use crate::fleet::health::log_of;
 use crate::fleet::permit::{Permit, PermitKind};
 use crate::fleet::policy::Strategy;
 use crate::fleet::rollout::{Rollout, RolloutPhase, is_approval};
@@ -126,7 +127,21 @@ impl<'a> RolloutEvaluation<'a> {
             errors: progress.guard.record,
             has_failed: matches!(verdict, Some(Verdict::Pause { reason }) if !is_approval(reason)),
             left_behind: behind.unwrap_or_default(),
+            switches_files: verdict == Some(&Verdict::Done)
+                && self.all_switch_to(self.rollout.release),
         }
+    }
+
+    /// Whether all servers that report go to `release` by a switch of files, and there is one.
+    fn all_switch_to(self, release: ReleaseId) -> bool {
+        let mut services = self.group.counted().filter_map(|node| self.service(node)).peekable();
+        services.peek().is_some() && services.all(|it| it.files.switches_to == Some(release))
+    }
+
+    /// Names the place that tells why the release fails.
+    fn log(self) -> String {
+        let mut services = self.group.present().filter_map(|node| self.service(node));
+        log_of(self.name, services.any(|it| it.files.has_no_process))
     }
 
     /// Returns the rest of the present soak, if the rollout soaks.
@@ -346,14 +361,16 @@ impl<'a> RolloutEvaluation<'a> {
         let (mut idle, mut kept, mut ill, mut well) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for node in ready {
+            let switches = self.evidence.switches_to(self.now, self.fleet, self.name, node, target);
+            let kind = if switches { PermitKind::Repair } else { PermitKind::Restart };
             if self.evidence.serves_nobody(self.now, self.fleet, self.name, node) {
                 idle.push((node, PermitKind::Repair));
             } else if self.evidence.is_repairable(self.now, self.fleet, self.name, node) {
                 kept.push((node, PermitKind::Repair));
             } else if self.evidence.is_available(self.now, self.fleet, self.name, node) {
-                well.push((node, PermitKind::Restart));
+                well.push((node, kind));
             } else {
-                ill.push((node, PermitKind::Restart));
+                ill.push((node, kind));
             }
         }
         // Canaries of an aborted rollout are replaced first. Otherwise no server might be left on the stable release.
@@ -405,11 +422,12 @@ impl<'a> RolloutEvaluation<'a> {
         }
     }
 
-    /// Returns how much of the target `behind` has, in thousandths of one server's copy. A server that is there twice
+    /// Returns how much of the target `behind` and the new members have, in thousandths of one server's copy. A server that is there twice
     /// is left out: its two copies answer in turns, which would look like progress forever.
     fn fetched(self, behind: &BTreeSet<NodeId>) -> u64 {
         let Some(target) = self.rollout.target() else { return 0 };
-        let once = behind.iter().copied().filter(|node| !self.evidence.is_double(self.now, *node));
+        let awaited: BTreeSet<_> = behind.iter().copied().chain(self.newcomers()).collect();
+        let once = awaited.into_iter().filter(|node| !self.evidence.is_double(self.now, *node));
         let reports = self.evidence.fresh_of(self.now, self.fleet, once);
         let shares = reports.filter_map(|(_, report)| match report? {
             report if report.staged.contains(&target) => Some(1_000),
@@ -455,11 +473,12 @@ impl<'a> RolloutEvaluation<'a> {
     }
 }
 
-/// Whether the evidence still allows a granted permit to begin. For a repair, the service must still serve nobody.
+/// Whether the evidence still allows a granted permit to begin. For a repair, the service must still serve nobody, or only switch files.
 /// Otherwise all that is unavailable by now must be within the cap, and for maintenance also within that of the voters.
 pub fn evidence_allows(now: Instant, fleet: &Fleet, evidence: &Evidence, permit: &Permit) -> bool {
     if let Some(step) = permit.step().filter(|step| step.kind == PermitKind::Repair) {
-        return evidence.is_repairable(now, fleet, &step.group, permit.node);
+        return evidence.is_repairable(now, fleet, &step.group, permit.node)
+            || evidence.switches_to(now, fleet, &step.group, permit.node, step.release);
     }
     if permit.task().is_some() {
         return true; // the service goes on

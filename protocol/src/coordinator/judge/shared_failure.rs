@@ -71,7 +71,9 @@ impl RolloutEvaluation<'_> {
             !outage.keeps_in(*node)
                 && self.evidence.serves_nobody(self.now, self.fleet, self.name, *node)
         };
-        let can_spare_one = outage.running.len() > 1 || outage.failing.keys().any(is_idle);
+        let can_spare_one = outage.running.len() > 1
+            || self.all_switch_to(target)
+            || outage.failing.keys().any(is_idle);
         usize::from(can_spare_one && self.holders().is_empty())
     }
 

@@ -2,7 +2,7 @@
 
 use super::RolloutEvaluation;
 use crate::artifact::task::TaskTime;
-use crate::fleet::cap::has_room;
+use crate::fleet::cap::{Allowance, has_room};
 use crate::fleet::command::Decision;
 use crate::id::NodeId;
 use crate::mutant::{self, Mutant};
@@ -26,9 +26,22 @@ impl RolloutEvaluation<'_> {
         Decision { task, ..self.decision() }
     }
 
+    /// Names a silent server for which a task waits that runs on each server.
+    pub(super) fn task_obstacle(self) -> Option<String> {
+        let task =
+            self.rollout.due_task().filter(|it| it.title.each_server && !self.rollout.is_back())?;
+        let mut left = self.group.present().filter(|node| !task.servers.done.contains(node));
+        let node = self.called(left.find(|node| self.is_silent(*node))?);
+        Some(format!(
+            "the task {} is still to run on {node}, which is silent; bring it back, or go on without it: baton server quarantine {node} -g {}",
+            task.title.name, self.name
+        ))
+    }
+
     fn can_run_task(self, node: NodeId) -> bool {
         let report = self.evidence.fresh(self.now, self.fleet, node);
         report.is_some_and(|report| report.staged.contains(&self.rollout.release))
+            && self.rollout.due_task().is_none_or(|task| !task.servers.done.contains(&node))
             && self.fleet.obstacle_to_task(self.name, node).is_none()
             && !self.evidence.is_double(self.now, node)
             && self.has_place(node)
@@ -37,7 +50,10 @@ impl RolloutEvaluation<'_> {
     /// Whether the cap has a place for the permit of the server. The task takes nothing away.
     fn has_place(self, node: NodeId) -> bool {
         self.fleet.groups_of_permit(node, Some(self.name)).all(|(name, group)| {
-            let limit = group.limit().unwrap_or(0);
+            let limit = match self.fleet.allowance(group, true) {
+                Ok(Allowance::Switches) => 1,
+                _ => group.limit().unwrap_or(0),
+            };
             has_room(limit, &self.fleet.disrupted(name, group), node)
         })
     }

@@ -114,14 +114,17 @@ impl UnitSupervisor {
         let program = unit_file::Program {
             title,
             tree: &self.launcher.mountable(launch)?,
+            writable: self.launcher.writable_mounts(launch),
             run,
             user: &self.launcher.user().unwrap_or_default(),
             home: self.launcher.home(),
             data_dir: &self.data_dir,
             variables,
         };
+        let before =
+            if *unit == self.unit { self.launcher.pid_deletion(launch) } else { String::new() };
         Ok(container.map_or_else(
-            || unit_file::text(unit, &program),
+            || unit_file::text(unit, &program, &before),
             |it| container::text(unit, &program, it),
         ))
     }

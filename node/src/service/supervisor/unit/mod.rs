@@ -246,11 +246,14 @@ impl UnitSupervisor {
                     }
                 }
                 let link = self.launcher.store.current_link(&self.launcher.link());
-                let text = drop_in::text(&self.unit, release.map(|_| link.as_path()));
+                let launch = release.and_then(|it| self.launcher.load(it).ok());
+                let writable =
+                    launch.map(|it| self.launcher.writable_mounts(&it)).unwrap_or_default();
+                let text = drop_in::text(&self.unit, release.map(|_| link.as_path())) + &writable;
                 let changed = drop_in::put(&self.unit, Some(&text));
                 let path = drop_in::path(&self.unit);
                 let changed = changed.map_err(|error| format!("{}: {error}", path.display()))?;
-                self.write_together(release.map(|_| link.as_path()))? || changed
+                self.write_together(release.map(|_| link.as_path()), &writable)? || changed
             }
             (UnitOrigin::Generated { .. }, Some(release)) => self.write_unit(release).await?,
             (UnitOrigin::Generated { .. }, None) => self.watch_container()?,
@@ -268,7 +271,7 @@ impl UnitSupervisor {
         let own = OwnFiles::load(&self.dir);
         if own.is_some_and(|own| own.leaves) {
             let removed = drop_in::put(&self.unit, None).map_err(|it| it.to_string())?;
-            return match self.write_together(None)? || removed {
+            return match self.write_together(None, "")? || removed {
                 true => self.systemd.reload().await.map_err(|it| it.to_string()),
                 false => Ok(()),
             };
@@ -371,6 +374,10 @@ impl Supervisor for UnitSupervisor {
             tracing::warn!(group = %self.launcher.group, %error, "a unit keeps the stop settings of the previous release");
         }
         self.follow_with_workers(launch, is_in_use).await.unwrap_or_else(WorkerState::Failed)
+    }
+
+    fn renew_workers(&mut self) {
+        self.workers.renew();
     }
 
     fn process(&self) -> Option<u32> {

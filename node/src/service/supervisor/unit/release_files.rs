@@ -21,7 +21,10 @@ impl UnitSupervisor {
         let (launcher, launch) = (self.launcher.clone(), launch.clone());
         blocking(move || {
             match own_user {
-                Some(user) => launcher.give_to(&launch, &user)?,
+                Some(user) => {
+                    launcher.provide_writable(&launch, Some(&user))?;
+                    launcher.give_to(&launch, &user)?;
+                }
                 None => launcher.provide(&launch)?,
             }
             // A task before the first start must be able to write a database that was there.

@@ -169,7 +169,10 @@ impl UnitSupervisor {
             let tree = launch.map(|launch| self.launcher.mountable(launch)).transpose()?;
             let (directory, ours) =
                 (unit.directory.display(), drop_in::settings(&unit, tree.as_deref()));
-            return Ok(format!("WorkingDirectory={directory}\n{inherited}{ours}{deletion}"));
+            let writable = launch.map(|it| self.launcher.writable_mounts(it)).unwrap_or_default();
+            return Ok(format!(
+                "WorkingDirectory={directory}\n{inherited}{ours}{writable}{deletion}"
+            ));
         }
         let launch = launch.ok_or("no release is installed on this server yet")?;
         let variables = self.dir.join(variables);
@@ -177,6 +180,7 @@ impl UnitSupervisor {
         let program = unit_file::Program {
             title: String::new(),
             tree: &self.launcher.mountable(launch)?,
+            writable: self.launcher.writable_mounts(launch),
             run: &launch.spec.run,
             user: &self.launcher.user().unwrap_or_default(),
             home: self.launcher.home(),

@@ -11,7 +11,11 @@ use crate::service::systemd::{JOB_LOOK_EVERY, UNITS, UnitState, drop_in};
 impl UnitSupervisor {
     /// Gives these units the release at `link`, or their own files, and takes the release from each unit that `node.toml` no longer
     /// names. Returns whether systemd must read its files again.
-    pub(super) fn write_together(&self, link: Option<&Path>) -> Result<bool, String> {
+    pub(super) fn write_together(
+        &self,
+        link: Option<&Path>,
+        writable: &str,
+    ) -> Result<bool, String> {
         let (config, group) = (&self.launcher.config, &self.launcher.group);
         let current = self.launcher.store.current_link(group.as_str());
         let removed = drop_in::remove_others(&current, &config.unit_names());
@@ -21,7 +25,7 @@ impl UnitSupervisor {
         }
         let mut has_changed = !removed.is_empty();
         for unit in config.together_units() {
-            let text = link.map(|link| drop_in::text(&unit, Some(link)));
+            let text = link.map(|link| drop_in::text(&unit, Some(link)) + writable);
             has_changed |=
                 drop_in::put(&unit, text.as_deref()).map_err(failed_at(&drop_in::path(&unit)))?;
         }

@@ -107,7 +107,8 @@ impl UnitSupervisor {
         let link = store.current_link(&name);
         let stays = !OwnFiles::load(&self.dir).is_some_and(|own| own.leaves);
         for unit in units {
-            let text = stays.then(|| drop_in::text(unit, Some(&link)));
+            let text = stays
+                .then(|| drop_in::text(unit, Some(&link)) + &self.launcher.writable_mounts(launch));
             drop_in::put(unit, text.as_deref()).map_err(failed_at(&drop_in::path(unit)))?;
         }
         Ok(())

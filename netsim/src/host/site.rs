@@ -1,0 +1,55 @@
+//! Second group on the same hosts: a site of files, which a web server reads. It has no process, and survives its daemon.
+
+use core::time::Duration;
+
+use baton_protocol::agent::controller::ServiceAction;
+use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::node::Input;
+use baton_protocol::slot::Slot;
+
+use crate::engine::daemon_events::News;
+use crate::engine::event::{Event, Host};
+use crate::engine::world::World;
+use crate::host::store::ReleaseBehavior;
+use crate::run::mesh::site;
+
+/// Longest time until the runtime answers.
+const ANSWER_WITHIN: Duration = Duration::from_millis(300);
+
+impl World {
+    /// Carries out an action on the site of `host`.
+    pub(crate) fn act_on_site(&mut self, host: Host, action: &ServiceAction) {
+        self.note(&format!("host {host} site {action:?}"));
+        self.judge.acts_on_site(host, &self.hosts[host], action);
+        match *action {
+            ServiceAction::Start { release } => {
+                if self.hosts[host].site.replace(release).is_some_and(|it| it != release) {
+                    self.tally.happened("files switched");
+                }
+                self.tell_of_site(host, ServiceEvent::Started { release });
+            }
+            ServiceAction::Stop => {
+                self.tell_of_site(host, ServiceEvent::Exited { reason: "stopped".to_owned() })
+            }
+            _ => {}
+        }
+    }
+
+    /// Tells the daemon of `host` a little later what has become of its site.
+    pub(crate) fn tell_of_site(&mut self, host: Host, event: ServiceEvent) {
+        let (delay, daemon_run) = (self.within(ANSWER_WITHIN), self.hosts[host].daemon_run);
+        self.after(delay, Event::News(host, News::Site { daemon_run, event }));
+    }
+
+    /// Gives the daemon of `host` the result of a probe of its site, if it has one.
+    pub(crate) fn probe_site(&mut self, host: Host) {
+        let Some(release) = self.hosts[host].site else { return };
+        let is_good =
+            self.catalog.get(&release).is_some_and(|it| it.behavior == ReleaseBehavior::Good);
+        let result = match is_good && self.now >= self.site_up_from {
+            true => Ok(()),
+            false => Err("status 503".to_owned()),
+        };
+        self.feed(host, Input::Service(Slot::First.of(&site()), ServiceEvent::Probed(result)));
+    }
+}

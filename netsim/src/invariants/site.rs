@@ -1,0 +1,105 @@
+//! Rules for the site of files beside the service. Switch: its server stays in use, and moves only under a permit. Cap: one
+//! server moves at a time. Tasks: a task for each server is done only when it has succeeded on each.
+
+use std::collections::BTreeSet;
+
+use baton_protocol::agent::controller::{Balance, ServiceAction};
+use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::permit::Permit;
+use baton_protocol::fleet::task::{Task, TaskOutcome};
+use baton_protocol::id::{NodeId, PermitId, ReleaseId};
+
+use super::Judge;
+use crate::engine::event::Host;
+use crate::host::simulated_host::SimulatedHost;
+use crate::run::mesh::site;
+
+/// Real progress of the site.
+#[derive(Debug, Default)]
+pub(crate) struct Site {
+    /// Permits that were ever granted for it.
+    pub(super) permits: BTreeSet<PermitId>,
+    /// Nodes on which the task of a release has succeeded.
+    pub(crate) migrated: BTreeSet<(ReleaseId, NodeId)>,
+}
+
+/// Returns whether a permit concerns the service: it is for that, or for the whole server.
+pub(crate) fn is_for_service(permit: &Permit) -> bool {
+    permit.group() != Some(&site())
+}
+
+/// Returns the permit of `node` that concerns the service.
+pub(crate) fn service_permit(fleet: &Fleet, node: NodeId) -> Option<&Permit> {
+    fleet.permits_of(node).find(|it| is_for_service(it))
+}
+
+fn step_of(fleet: &Fleet, node: NodeId) -> Option<&Permit> {
+    fleet.permits_of(node).find(|it| it.is_for(&site()))
+}
+
+impl Judge {
+    /// Checks an action that the agent of `host` is about to take on its site.
+    pub(crate) fn acts_on_site(
+        &mut self,
+        host: Host,
+        machine: &SimulatedHost,
+        action: &ServiceAction,
+    ) {
+        let node = machine.config.node;
+        let counts = self.newest.groups().get(&site()).is_some_and(|it| it.counts(node));
+        let known = machine.daemon.as_ref().and_then(|it| step_of(it.fleet(), node));
+        let has_begun = known.is_some_and(|it| {
+            it.has_begun()
+                && (self.newest.permits().contains_key(&it.id) || self.overridden.contains(&it.id))
+        });
+        match action {
+            ServiceAction::Balance(Balance::Drain) | ServiceAction::Stop if counts && has_begun => {
+                self.fail(&format!(
+                    "rule Switch: host {host} takes its site out of use for a release of files"
+                ));
+            }
+            ServiceAction::Start { release }
+                if counts && !has_begun && machine.site.is_some_and(|it| it != *release) =>
+            {
+                self.fail(&format!("rule Switch: host {host} switches its site without a permit"));
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Site {
+    /// Checks a change of the log.
+    pub(super) fn follow(&mut self, before: &Fleet, after: &Fleet) -> Result<(), String> {
+        let Some(group) = after.groups().get(&site()) else { return Ok(()) };
+        let own = after.permits().values().filter(|it| !is_for_service(it));
+        let is_granted = own.filter(|it| self.permits.insert(it.id)).count() > 0;
+        if after.applied() != before.applied().next() {
+            return Ok(());
+        }
+        let moving = after.permits().values().filter(|it| it.is_for(&site())).count();
+        if is_granted && moving > (group.counted().count() / 10).max(1) {
+            return Err(format!(
+                "rule Cap: {moving} servers of the site move at entry {}",
+                after.applied()
+            ));
+        }
+        let earlier = before.groups().get(&site()).and_then(migrated_release);
+        let Some(release) = migrated_release(group).filter(|it| earlier != Some(*it)) else {
+            return Ok(());
+        };
+        match group.present().find(|node| !self.migrated.contains(&(release, *node))) {
+            Some(node) => Err(format!(
+                "rule Tasks: the task of {release:?} is done, and has not run on {node:?}"
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns the release under way, if the log says that its task is done.
+fn migrated_release(group: &Group) -> Option<ReleaseId> {
+    let is_done = |task: &Task| task.outcome == Some(TaskOutcome::Succeeded);
+    group.active().filter(|it| it.tasks.iter().any(is_done)).map(|it| it.release)
+}

@@ -1,0 +1,121 @@
+//! Owners of the site: they deploy it again and again, whatever happens to the service on the same hosts.
+
+use core::time::Duration;
+
+use baton_protocol::artifact::task::{TaskTime, TaskTitle};
+use baton_protocol::fleet::command::{Direction, Order};
+use baton_protocol::fleet::policy::PolicyChange;
+use baton_protocol::fleet::rollout::RolloutPhase;
+use baton_protocol::id::ReleaseId;
+use baton_protocol::node::Operation;
+use baton_protocol::time::Instant;
+
+use crate::engine::world::World;
+use crate::host::store::ReleaseBehavior;
+use crate::run::mesh::{name, site};
+use crate::run::operators::ask;
+use crate::run::stages::{Director, Stage};
+
+/// Interval at which the owners look after their site.
+const LOOK_EVERY: Duration = Duration::from_secs(6);
+/// Longest time for which a maintenance page fails all probes.
+const PAGE_MAX: Duration = Duration::from_secs(40);
+
+/// Owners of the site.
+#[derive(Debug, Default)]
+pub(crate) struct SiteOwners {
+    /// Whether the site fails all probes until the rollouts of the service are over. These must end nevertheless.
+    pub(crate) are_negligent: bool,
+    next_look: Instant,
+    sequence: u64,
+    /// Release that they have made, and that has had no rollout yet.
+    pending: Option<ReleaseId>,
+}
+
+impl Director {
+    /// Lets the owners take their next step.
+    pub(crate) fn tend_site(&mut self, world: &mut World) {
+        if !self.shape.has_site || self.stage == Stage::Joining || world.now < self.owners.next_look
+        {
+            return;
+        }
+        self.owners.next_look = world.now.after(LOOK_EVERY);
+        if self.owners.are_negligent && self.stage == Stage::Later {
+            world.site_up_from = world.now.after(2 * LOOK_EVERY);
+        } else if self.stage == Stage::Later && world.rng.chance(1, 30) {
+            world.tally.happened("maintenance page");
+            world.site_up_from = world.now.after(world.within(PAGE_MAX));
+        }
+        let host = self.anybody(world);
+        let Some(known) = world.judge.newest().groups().get(&site()) else { return };
+        self.owners
+            .pending
+            .take_if(|release| known.rollouts.iter().any(|it| it.release == *release));
+        let (group, person) = (site(), "bob".to_owned());
+        let operation = match (known.active(), self.owners.pending) {
+            (Some(rollout), _) => {
+                match (&rollout.phase, rollout.tasks.iter().find(|it| it.is_unsettled())) {
+                    (RolloutPhase::Paused { back: None, .. }, Some(task)) => {
+                        Operation::SettleTask {
+                            group,
+                            task: task.title.name.clone(),
+                            is_done: false,
+                            person,
+                        }
+                    }
+                    (RolloutPhase::Paused { .. }, _) => {
+                        Operation::Steer { group, order: Order::Resume, person }
+                    }
+                    _ => return,
+                }
+            }
+            (None, _) if known.policy.min_healthy > LOOK_EVERY => {
+                let change =
+                    PolicyChange { min_healthy: Some(LOOK_EVERY / 3), ..PolicyChange::default() };
+                Operation::SetGroup { group, change, person }
+            }
+            (None, Some(release)) if world.judge.newest().releases().contains_key(&release) => {
+                Operation::Deploy {
+                    group,
+                    release,
+                    direction: Direction::Forward,
+                    person,
+                    skips_guard: false,
+                }
+            }
+            (None, _) if self.stage == Stage::Settling => return,
+            (None, _) => {
+                let is_bad = known.stable.is_some() && world.rng.chance(1, 4);
+                self.make_site(world, host, is_bad)
+            }
+        };
+        ask(world, host, operation);
+    }
+
+    /// Seeds the next release of the site, and returns the request that registers it. One in three has a task for each server.
+    fn make_site(&mut self, world: &mut World, host: usize, is_bad: bool) -> Operation {
+        self.owners.sequence += 1;
+        let task = TaskTitle { name: name("migrate"), when: TaskTime::Before, each_server: true };
+        let tasks = world.rng.chance(1, 3).then_some(task).into_iter().collect();
+        let behavior = if is_bad { ReleaseBehavior::NeverReady } else { ReleaseBehavior::Good };
+        let made = world.mesh.site_release(self.owners.sequence, behavior, tasks);
+        let header = made.signed.clone();
+        self.owners.pending = Some(header.id());
+        world.seed(host, made);
+        Operation::Register { header }
+    }
+}
+
+/// Returns why the site has not settled: every server must count, and show the release of the group.
+pub(super) fn unsettled(world: &World) -> Option<String> {
+    let group = world.judge.newest().groups().get(&site())?;
+    if let Some(rollout) = group.active() {
+        return Some(format!("the site has the rollout {rollout:?}"));
+    }
+    let mut servers =
+        (0..).zip(&world.hosts).filter(|(host, it)| !it.lost && !world.shape.is_witness(*host));
+    let (host, machine) = servers.find(|(_, it)| {
+        it.site != group.stable || (it.site.is_some() && !group.counts(it.config.node))
+    })?;
+    Some(format!("host {host} shows {:?} of the site, which has {:?}", machine.site, group.stable))
+}

@@ -1,0 +1,109 @@
+//! Paths of `writable` on this server: where they lie, and how a unit gets them. `directory::writable` makes them.
+
+use std::path::{Path, PathBuf};
+
+use super::directory::writable::{self, PREFIX};
+use super::kind::Start;
+use super::launch::{Launch, Launcher};
+use crate::config::UnitOrigin;
+use crate::host::systemctl::quoted;
+use crate::host::user::Owner;
+
+/// Names of directories in which programs keep the ids of their processes.
+const PID_DIRECTORIES: [&str; 3] = ["tmp", "run", "pids"];
+
+impl Launcher {
+    /// Returns the paths that need a place. One inside a path of `persist` is writable already.
+    pub(super) fn writable_paths(&self, launch: &Launch) -> Vec<PathBuf> {
+        let paths = launch.spec.writable.iter().map(|it| PathBuf::from(it.as_str()));
+        paths
+            .filter(|path| !self.config.unit.persist.iter().any(|kept| path.starts_with(kept)))
+            .collect()
+    }
+
+    fn writable_home(&self, launch: &Launch) -> PathBuf {
+        match launch.kind.has_process() {
+            true => launch.tree.with_file_name(format!("{PREFIX}{}", self.link())),
+            false => self.directory().writable_home(launch.release),
+        }
+    }
+
+    /// Refuses paths that the settings of this server cannot give a release.
+    pub(super) fn check_writable(&self, launch: &Launch) -> Result<(), String> {
+        let (paths, unit) = (self.writable_paths(launch), &self.config.unit);
+        let kept = unit.persist.iter().find(|kept| paths.iter().any(|path| kept.starts_with(path)));
+        let problem = match (kept, launch.kind.start(), &unit.origin) {
+            _ if paths.is_empty() => return Ok(()),
+            (Some(kept), ..) => format!(
+                "covers {}, which `persist` in this server's node.toml names: name a directory beside that",
+                kept.display()
+            ),
+            (_, Start::Shim, _) if launch.kind.has_process() => {
+                "needs a daemon that systemd has started: systemctl start baton".to_owned()
+            }
+            (_, Start::WrittenUnit, UnitOrigin::Generated { user: None })
+                if !launch.kind.has_process() =>
+            {
+                format!(
+                    "needs the user who writes there, such as user = \"www-data\" in [groups.{}] of this server's node.toml",
+                    self.group
+                )
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("`writable` in baton.toml {problem}"))
+    }
+
+    /// Makes the places that a release lacks, for `user`. Blocks.
+    pub(crate) fn provide_writable(
+        &self,
+        launch: &Launch,
+        user: Option<&str>,
+    ) -> Result<(), String> {
+        let (paths, home) = (self.writable_paths(launch), self.writable_home(launch));
+        if paths.is_empty() {
+            return Ok(());
+        }
+        let manifest = self.store.manifest(launch.release).map_err(|it| it.to_string())?;
+        let provide = || {
+            if !launch.kind.has_process() {
+                self.directory().claim()?;
+            }
+            let owner = user.filter(|it| !it.is_empty()).map(Owner::named).transpose()?;
+            writable::provide(&home, &paths, (&launch.tree, &manifest), owner)
+        };
+        provide().map_err(|error| format!("{}: {error}", self.config.unit.directory.display()))
+    }
+
+    /// Returns the lines of a unit that mount the places into the release.
+    pub(crate) fn writable_mounts(&self, launch: &Launch) -> String {
+        let (home, directory) = (self.writable_home(launch), &self.config.unit.directory);
+        let line = |path: &PathBuf| {
+            format!(
+                "BindPaths={}:{}\n",
+                writable::place(&home, path).display(),
+                directory.join(path).display()
+            )
+        };
+        self.writable_paths(launch).iter().map(line).collect()
+    }
+
+    /// Returns the line of a unit that deletes the pid files of a killed process. After a boot, another process may have such an
+    /// id, and Rails, for one, then refuses to start.
+    pub(crate) fn pid_deletion(&self, launch: &Launch) -> String {
+        let unit = &self.config.unit;
+        let is_for_pids =
+            |it: &&PathBuf| it.iter().any(|name| PID_DIRECTORIES.iter().any(|it| name == *it));
+        let paths =
+            unit.persist.iter().filter(is_for_pids).cloned().chain(self.writable_paths(launch));
+        let word = |path: &Path| quoted(&unit.directory.join(path).display().to_string());
+        let paths: Vec<_> = paths.map(|path| word(&path)).collect();
+        match paths.is_empty() {
+            true => String::new(),
+            false => format!(
+                "ExecStartPre=-:find {} -maxdepth 2 -type f -name *.pid -size -32c -delete\n",
+                paths.join(" ")
+            ),
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Times of a release's files. A browser asks whether a file has changed since the time of its copy, so no time may go back
+//! from one release to the next, not even in a rollback.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use baton_protocol::artifact::manifest::EntryKind;
+use baton_protocol::id::ReleaseId;
+
+use super::error::{At, in_tree};
+use super::{Store, StoreError};
+
+impl Store {
+    /// Makes each file of `next` that differs from the one of `served` newer than that, and no other file older.
+    ///
+    /// # Errors
+    /// A release is not staged, or a time cannot be set.
+    pub(crate) fn date_after(&self, served: ReleaseId, next: ReleaseId) -> Result<(), StoreError> {
+        let (old, new) = (self.manifest(served)?, self.manifest(next)?);
+        let (old_tree, new_tree, now) = (self.tree(served)?, self.tree(next)?, SystemTime::now());
+        let files = new.entries().iter().filter(|it| matches!(it.kind, EntryKind::File { .. }));
+        for entry in files {
+            let earlier = old.get(entry.path.as_str());
+            let is_same = earlier.is_some_and(|it| it.kind.chunks() == entry.kind.chunks());
+            let since = earlier.and_then(|it| modified(&in_tree(&old_tree, &it.path)).ok());
+            let least = match since {
+                Some(since) if is_same => since,
+                // HTTP counts whole seconds.
+                Some(since) => {
+                    since.checked_add(Duration::from_secs(1)).map_or(now, |it| it.max(now))
+                }
+                None => now,
+            };
+            let path = in_tree(&new_tree, &entry.path);
+            raise(&path, least).at("set the time of", &path)?;
+        }
+        Ok(())
+    }
+}
+
+fn modified(path: &Path) -> io::Result<SystemTime> {
+    path.symlink_metadata()?.modified()
+}
+
+fn raise(path: &Path, least: SystemTime) -> io::Result<()> {
+    if modified(path)? < least { File::open(path)?.set_modified(least) } else { Ok(()) }
+}

@@ -1,0 +1,31 @@
+//! Releases without a process (rule Switch of `docs/safety.md`): one replaces the other at once, and no request ends.
+
+use crate::agent::releases::ReleaseManager;
+use crate::agent::report::FilesReport;
+use crate::id::ReleaseId;
+use crate::mutant::{self, Mutant};
+
+use super::ServiceController;
+
+impl ServiceController {
+    /// Whether `release` replaces the running one by a switch. With hooks, the server asks for a drain nevertheless.
+    pub(super) fn switches_to(&self, library: &ReleaseManager, release: ReleaseId) -> bool {
+        let specs = [self.active.spec(library), library.service(release)];
+        specs.iter().all(|spec| spec.is_some_and(|it| it.is_files)) && !self.assignment.has_hooks
+    }
+
+    /// Brings the facts up to date that the node reports about the files.
+    pub(super) fn follow_files(&mut self, library: &ReleaseManager) {
+        let target = self.assignment.target;
+        let newest = target.or(self.journal.installed).and_then(|it| library.service(it));
+        let switches = |release: &ReleaseId| {
+            (self.switches_to(library, *release) && self.assignment.side_by_side.is_none())
+                || mutant::active(Mutant::SwitchOfProcess)
+        };
+        self.files = FilesReport {
+            has_no_process: newest.is_some_and(|it| it.is_files),
+            switches_to: target.filter(switches),
+            persist: self.assignment.persist.clone(),
+        };
+    }
+}
