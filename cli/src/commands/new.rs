@@ -11,7 +11,7 @@ use crate::output::done;
 
 /// Look at a project, and write its baton.toml.
 ///
-/// Knows Django, Flask, FastAPI, Rails and other Rack applications, Laravel and other PHP, Node.js, Spring Boot, Go, Rust, a Dockerfile and
+/// Knows Django, Flask, FastAPI, Rails and other Rack applications, Laravel, WordPress and other PHP, Node.js, Spring Boot, Go, Rust, a Dockerfile and
 /// static sites. Says what it has guessed, and never changes a baton.toml that exists. Needs no mesh.
 ///
 /// Example:  baton new ./shop

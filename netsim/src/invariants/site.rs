@@ -56,13 +56,15 @@ impl Judge {
         match action {
             ServiceAction::Balance(Balance::Drain) | ServiceAction::Stop if counts && has_begun => {
                 self.fail(&format!(
-                    "rule Switch: host {host} takes its site out of use for a release of files"
+                    "rule Switch of files: host {host} takes its site out of use for a release of files"
                 ));
             }
             ServiceAction::Start { release }
                 if counts && !has_begun && machine.site.is_some_and(|it| it != *release) =>
             {
-                self.fail(&format!("rule Switch: host {host} switches its site without a permit"));
+                self.fail(&format!(
+                    "rule Switch of files: host {host} switches its site without a permit"
+                ));
             }
             _ => {}
         }

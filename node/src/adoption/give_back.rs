@@ -126,14 +126,9 @@ async fn give_directory_back(
     for name in &settings.reload {
         reload(name).await.map_err(|error| failed(std::io::Error::other(error)))?;
     }
-    // Requests that have begun in a view go on reading it.
-    tokio::time::sleep(VIEWS_STAY_FOR).await;
-    directory.delete_views(&current.canonicalize().map_err(&failed)?).map_err(&failed)?;
-    notes.take().iter().for_each(|note| caller.console.print(note));
     let workers = definition::spec_in_service(&caller.data_dir, group)
         .map(|it| it.workers)
         .unwrap_or_default();
-    leave_group(caller, group, config_file).await?;
     if !workers.is_empty() {
         removal::remove_units(group).await.map_err(|error| failed(std::io::Error::other(error)))?;
         let names = Vec::from_iter(workers.keys().map(|it| it.as_str())).join(", ");
@@ -141,6 +136,11 @@ async fn give_directory_back(
             "warning: these workers have stopped, and need units of your own now: {names}"
         ));
     }
+    // Requests that have begun in a view go on reading it.
+    tokio::time::sleep(VIEWS_STAY_FOR).await;
+    directory.delete_views(&current.canonicalize().map_err(&failed)?).map_err(&failed)?;
+    notes.take().iter().for_each(|note| caller.console.print(note));
+    leave_group(caller, group, config_file).await?;
     std::fs::remove_file(current).and_then(|()| leaving.end()).map_err(Failed::error)?;
     let place = unit.directory.display();
     caller.console.print(&format!(

@@ -154,22 +154,28 @@ pub(super) fn ruby(project: &Project) -> Option<Proposal> {
 pub(super) fn php(project: &Project) -> Option<Proposal> {
     (project.names_in("").iter().any(|it| it.ends_with(".php")) || project.has("public/index.php"))
         .then_some(())?;
-    let is_laravel = project.has("artisan");
-    let mut it = Proposal::of(
-        if is_laravel { "Laravel" } else { "PHP" },
-        &["/tests/", "/node_modules/", "*.sqlite"],
-    );
+    let (is_laravel, is_wordpress) = (project.has("artisan"), project.has("wp-login.php"));
+    let (kind, own): (_, &[_]) = match (is_laravel, is_wordpress) {
+        (true, _) => ("Laravel", &["/bootstrap/cache/*.php"]),
+        (_, true) => ("WordPress", &["/wp-config.php", "/wp-content/uploads/"]),
+        _ => ("PHP", &[]),
+    };
+    let mut it = Proposal::of(kind, &[&["/tests/", "/node_modules/", "*.sqlite"], own].concat());
     it.section("files");
-    it.probe(quoted_after(&project.read("bootstrap/app.php"), "health:"));
+    if is_wordpress {
+        // Without its settings, WordPress redirects each page to its installer. So only 200 counts.
+        it.probe(Some("/wp-login.php"));
+        it.guess("node.toml has persist = [\"wp-config.php\", \"wp-content/uploads\"] and user = \"www-data\"");
+    } else {
+        it.probe(quoted_after(&project.read("bootstrap/app.php"), "health:"));
+    }
     it.guess("the site is the web server's default one. If it is not, set host under [ready], or the probe asks another site");
     let mut steps = Vec::new();
     if project.has("composer.json") && project.read("composer.json").contains("\"require\"") {
         steps.push("composer install --no-dev --no-interaction --optimize-autoloader");
     }
     if is_laravel {
-        it.add_found("migrations");
-        it.add("task", "migrate", &["php", "artisan", "migrate", "--force"]);
-        it.guess("node.toml has persist = [\".env\", \"storage\"] and user = \"www-data\"");
+        laravel(project, &mut it);
         if script(&package(project), "build").is_some() {
             steps.extend([install(project), "npm run build"]);
             it.add_assets("public/build");
@@ -179,6 +185,28 @@ pub(super) fn php(project: &Project) -> Option<Proposal> {
         it.build(&steps);
     }
     Some(it)
+}
+
+/// Adds the task, the worker and the paths that Laravel needs.
+fn laravel(project: &Project, it: &mut Proposal) {
+    let settings = project.read(if project.has(".env") { ".env" } else { ".env.example" });
+    let has_sqlite =
+        settings.lines().any(|line| line.trim().replace(['"', '\''], "") == "DB_CONNECTION=sqlite");
+    it.add_writable("bootstrap/cache");
+    it.add_found("migrations");
+    it.add("task", "migrate", &["php", "artisan", "migrate", "--force"]);
+    if has_sqlite {
+        it.run_on_each_server();
+        it.guess("the database is SQLite, so each server has its own. For any other, remove each_server from the task");
+    }
+    if project.has("app/Jobs") {
+        it.add_found("a queue");
+        it.add("worker", "queue", &["php", "artisan", "queue:work"]);
+    }
+    let database = if has_sqlite { ", \"database/database.sqlite\"" } else { "" };
+    it.guess(format!(
+        "node.toml has persist = [\".env\", \"storage\"{database}] and user = \"www-data\""
+    ));
 }
 
 fn package(project: &Project) -> Value {

@@ -17,6 +17,7 @@ pub struct Proposal {
     file: DocumentMut,
     exclude: Vec<String>,
     assets: Vec<String>,
+    writable: Vec<String>,
 }
 
 /// Returns a list of texts as a value of TOML.
@@ -46,6 +47,18 @@ impl Proposal {
 
     pub(super) fn add_assets(&mut self, directory: &str) {
         self.assets.push(directory.to_owned());
+    }
+
+    pub(super) fn add_writable(&mut self, directory: &str) {
+        self.writable.push(directory.to_owned());
+    }
+
+    /// Lets the tasks so far run on each server.
+    pub(super) fn run_on_each_server(&mut self) {
+        let tasks = self.file.get_mut("task").and_then(Item::as_array_of_tables_mut);
+        for task in tasks.into_iter().flat_map(ArrayOfTables::iter_mut) {
+            task.insert("each_server", value(true));
+        }
     }
 
     /// Adds a section, unless it is there, and returns it.
@@ -100,8 +113,10 @@ impl Proposal {
         let mut top = DocumentMut::new();
         top.insert("service", value(&self.service));
         top.insert("exclude", value(list(&self.exclude)));
-        if !self.assets.is_empty() {
-            top.insert("assets", value(list(&self.assets)));
+        for (key, paths) in [("assets", &self.assets), ("writable", &self.writable)] {
+            if !paths.is_empty() {
+                top.insert(key, value(list(paths)));
+            }
         }
         format!("# `baton config example baton.toml` explains every key.\n{top}\n{}", self.file)
     }

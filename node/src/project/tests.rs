@@ -42,9 +42,10 @@ fn django_is_probed_at_its_health_check_under_an_allowed_name() {
 #[test]
 fn each_kind_of_project_gets_a_file_that_starts_it() {
     let vite = r#"{"scripts": {"build": "vite build", "start": "vite"}}"#;
-    let kinds: [(&[_], _, _); 12] = [
+    let kinds: [(&[_], _, _); 13] = [
         (&[("app.py", "app = Flask(__name__)")], "Flask", "venv/bin/python"),
         (&[("adminer.php", "")], "PHP", ""),
+        (&[("wp-login.php", "")], "WordPress", ""),
         (&[("config.ru", ""), ("Gemfile", ""), ("config/application.rb", "")], "Rails", "bundle"),
         (&[("config.ru", "")], "a Rack application", "puma"),
         (

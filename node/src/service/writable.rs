@@ -12,6 +12,9 @@ use crate::host::user::Owner;
 /// Names of directories in which programs keep the ids of their processes.
 const PID_DIRECTORIES: [&str; 3] = ["tmp", "run", "pids"];
 
+/// Script that tells whether the process in the pid file `$0` runs as the service's user, as a worker or the other instance may.
+const IS_ALIVE: &str = r#"kill -0 "$(cat "$0")" 2>/dev/null"#;
+
 impl Launcher {
     /// Returns the paths that need a place. One inside a path of `persist` is writable already.
     pub(super) fn writable_paths(&self, launch: &Launch) -> Vec<PathBuf> {
@@ -70,7 +73,9 @@ impl Launcher {
                 self.directory().claim()?;
             }
             let owner = user.filter(|it| !it.is_empty()).map(Owner::named).transpose()?;
-            writable::provide(&home, &paths, (&launch.tree, &manifest), owner)
+            // The web server, which may have another user than PHP, reads the places of a release of files.
+            let directory = self.directory().limits().filter(|_| !launch.kind.has_process());
+            writable::provide(&home, &paths, (&launch.tree, &manifest), owner, directory)
         };
         provide().map_err(|error| format!("{}: {error}", self.config.unit.directory.display()))
     }
@@ -101,7 +106,7 @@ impl Launcher {
         match paths.is_empty() {
             true => String::new(),
             false => format!(
-                "ExecStartPre=-:find {} -maxdepth 2 -type f -name *.pid -size -32c -delete\n",
+                "ExecStartPre=-:find {} -maxdepth 2 -type f -name *.pid -size -32c ! -exec sh -c '{IS_ALIVE}' {{}} \\; -delete\n",
                 paths.join(" ")
             ),
         }

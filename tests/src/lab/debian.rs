@@ -18,7 +18,8 @@ const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables
 /// Packages of the servers for the applications of the guide. Only `./check full` needs them.
 const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,git,haproxy,openssh-server,sudo,\
                             nginx-light,php-fpm,php-sqlite3,dokuwiki,sqlite3-doc,python3-venv,redis-server,nodejs,puma,\
-                            ruby-sinatra,default-jdk-headless,tomcat10,libtomcat10-embed-java";
+                            ruby-sinatra,default-jdk-headless,tomcat10,libtomcat10-embed-java,apache2,libapache2-mod-php,\
+                            mariadb-server,wordpress,wordpress-theme-twentytwentythree,php-laravel-framework";
 
 /// Software on the servers of a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +52,7 @@ pub(super) fn root(system: System) -> Result<PathBuf, String> {
     let (packages, disabled) = match system {
         System::Usual => (format!("{PACKAGES}{}", own.unwrap_or_default()), DISABLED),
         System::Applications => {
-            (APPLICATIONS.to_owned(), "haproxy ssh redis-server nginx tomcat10")
+            (APPLICATIONS.to_owned(), "haproxy ssh redis-server nginx tomcat10 apache2 mariadb")
         }
     };
     let mut hasher = DefaultHasher::new();

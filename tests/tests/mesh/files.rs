@@ -52,3 +52,89 @@ fn only_the_built_files_of_a_site_are_published_with_the_definition_of_its_proje
     shell("baton deploy ./site/dist -g site").code(0);
     assert_eq!(shell("ls www/; cat www/*").code(0).stdout, "index.html\nbuilt");
 }
+
+/// Starts a mesh in which each node has these groups, each with the directory `NAME-NUMBER`.
+fn with_sites(nodes: usize, groups: &[&str]) -> Mesh {
+    let mut mesh = Mesh::start(nodes, "1");
+    for at in 0..nodes {
+        let table = |name: &&str| {
+            let directory = mesh.dir().join(format!("{name}-{at}"));
+            format!("[groups.{name}]\ndirectory = {directory:?}\n")
+        };
+        mesh.add_config(at, &groups.iter().map(table).collect::<String>());
+    }
+    for group in groups {
+        let members = || mesh.json(0, &format!("group show {group}")).map(|it| it.to_string());
+        wait("all members", || members().filter(|it| it.contains(&format!("\"members\":{nodes}"))));
+        mesh.cli(0, &["group", "set", group, "--min-healthy", "1s"]).code(0);
+    }
+    mesh
+}
+
+fn shell(mesh: &Mesh, script: &str) -> String {
+    run(&mut mesh.shell(0, &format!("set -e; {{ {script}; }} 2>&1"))).code(0).stdout
+}
+
+/// Deploys a site whose probe passes while the file `GROUP-is-up` exists, or the release has a file `up`.
+fn deploy(mesh: &Mesh, group: &str, version: &str, more: &str) -> String {
+    let up = mesh.dir().join(format!("{group}-is-up"));
+    let ready = format!(
+        "[ready]\ncommand = ['sh', '-c', 'test -e {} -o -e up']\ninterval = '200ms'",
+        up.display()
+    );
+    std::fs::create_dir_all(mesh.dir().join(group)).unwrap();
+    let definition = format!("service = '{group}'\nassets = ['assets']\n[files]\n{ready}\n{more}");
+    std::fs::write(mesh.dir().join(group).join("baton.toml"), definition).unwrap();
+    shell(
+        mesh,
+        &format!(
+            "mkdir -p {group}/assets; printf {version} | tee {group}/index.html >{group}/assets/{version}.js
+            baton deploy ./{group} -g {group} --version {version}"
+        ),
+    )
+}
+
+#[test]
+fn the_only_server_of_a_site_switches_its_files_and_its_worker_without_downtime() {
+    let mesh = with_sites(1, &["shop"]);
+    shell(
+        &mesh,
+        "touch shop-is-up; mkdir -p shop-0/assets shop/public; printf old >shop-0/assets/old.js; ln -s $PWD/shop/index.html shop/public/link",
+    );
+    shell(
+        &mesh,
+        "cd shop-0/assets; mkdir closed; touch old.php closed/.htaccess closed/invoice.pdf",
+    );
+    let seen = mesh.dir().join("seen");
+    let worker = format!(
+        "[[worker]]\nname = 'queue'\ncommand = ['sh', '-c', 'cat index.html >{}; exec sleep 300']",
+        seen.display()
+    );
+    let first = deploy(&mesh, "shop", "v1", &worker);
+    assert_eq!(shell(&mesh, "cat shop-0/assets/old.js seen"), "oldv1");
+    assert_eq!(shell(&mesh, "ls shop-0/assets"), "old.js\nv1.js\n");
+    let said = first + &deploy(&mesh, "shop", "v2", &worker);
+    assert_eq!(shell(&mesh, "rm -r shop; cat shop-0/public/link seen"), "v2v2");
+    let said = said + &shell(&mesh, "baton rollback -g shop");
+    assert_eq!(shell(&mesh, "cat shop-0/public/link seen"), "v1v1");
+    assert!(["downtime", "restart", "blocked"].iter().all(|it| !said.contains(it)), "{said}");
+}
+
+#[test]
+fn a_site_that_is_down_holds_up_neither_its_neighbor_nor_its_own_next_release() {
+    let mesh = with_sites(2, &["shop", "blog"]);
+    shell(&mesh, "touch shop-is-up blog-is-up");
+    deploy(&mesh, "shop", "v1", "");
+    deploy(&mesh, "blog", "v1", "");
+    shell(&mesh, "rm blog-is-up");
+    wait("the blog is down", || {
+        let status = mesh.cli(0, &["status"]).stdout;
+        (status.lines().filter(|it| it.contains("blog") && it.contains("not ready")).count() > 0)
+            .then_some(())
+    });
+    let said = deploy(&mesh, "shop", "v2", "");
+    assert!(said.contains("done: 2 of 2 on v2"), "{said}");
+    shell(&mesh, "touch blog/up");
+    deploy(&mesh, "blog", "v2", "");
+    assert_eq!(shell(&mesh, "cat shop-?/index.html blog-?/index.html"), "v2v2v2v2");
+}

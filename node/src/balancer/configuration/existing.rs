@@ -30,7 +30,8 @@ const SECTIONS: [&str; 14] = [
 /// an agent-check. Returns `None` if there is no such backend, or if baton has written it.
 ///
 /// # Errors
-/// Several backends have all servers, and neither their agent-checks nor their names tell which one is meant.
+/// Several backends have all servers, and neither their agent-checks nor their names tell which one is meant; or the only one is
+/// that of another group.
 pub fn with_agents(
     before: &str,
     backend: Option<&str>,
@@ -65,6 +66,18 @@ pub fn with_agents(
         return Err(format!(
             "the backends {other} and {name} both have the servers of {}: name one with --backend",
             view.group
+        ));
+    }
+    let asks_for_another =
+        lines.get(section.clone()).unwrap_or_default().iter().any(|it| has_word(it, "agent-send"));
+    if asks_for_another
+        && backend.is_none()
+        && best.is_some_and(|(asks_for_group, ..)| !asks_for_group)
+    {
+        let group = &view.group;
+        return Err(format!(
+            "the backend {name} has the servers of {group}, but its agent-check asks for something else. To use it all the same, add \
+             --backend {name}. For a new one: --backend {group}"
         ));
     }
     let changed = with_all_nodes(lines.get(section.clone()).unwrap_or_default(), view);
@@ -407,6 +420,19 @@ mod tests {
         let before = before.to_owned() + &before.replace("backend a", "backend b");
         assert!(with_agents(&before, None, &view(80)).unwrap_err().contains("--backend"));
         assert_eq!(with_agents(&before, Some("b"), &view(80)).unwrap().unwrap().0, "b");
+    }
+
+    #[test]
+    fn of_the_backends_of_two_sites_the_free_one_or_that_with_the_groups_name_is_meant() {
+        let backend =
+            |name: &str| format!("backend {name}\n server web1 a:80\n server web2 b:80\n");
+        let meant = |before: String| with_agents(&before, None, &view(80)).unwrap().unwrap().0;
+        assert_eq!(meant(backend("web") + &backend("blog")), "web");
+        let connected = with_agents(&backend("a"), None, &view(80)).unwrap().unwrap().1;
+        assert_eq!(meant(connected.clone() + &backend("web")), "a");
+        let taken = connected.replace("web\\n", "blog\\n");
+        assert_eq!(meant(backend("b") + &taken), "b");
+        assert!(with_agents(&taken, None, &view(80)).unwrap_err().contains("--backend web"));
     }
 
     #[test]

@@ -240,7 +240,11 @@ impl Site<'_> {
                     .is_ok_and(|it| it.is_file() && it.len() < 1 << 20)
             };
             let text = (is_script && is_small()).then(|| fs::read_to_string(files.join(kept)).ok());
-            text.flatten().is_some_and(|it| it.contains("__DIR__") || it.contains("__FILE__"))
+            // WordPress has set ABSPATH before it reads its settings, which then skip that line.
+            let looks = |it: &str| {
+                (it.contains("__DIR__") || it.contains("__FILE__")) && !it.contains("ABSPATH")
+            };
+            text.flatten().is_some_and(|it| it.lines().any(looks))
         };
         let scripts = Vec::from_iter(persist.iter().filter(looks_around).cloned());
         if !scripts.is_empty() {

@@ -3,6 +3,8 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use baton_protocol::id::ReleaseId;
+
 use super::anchor::Anchor;
 use super::home::{Kept, Reason, is_same_file, numbers_before};
 use super::record::Content;
@@ -42,8 +44,12 @@ impl Directory {
         let Some(view) = site.current().filter(|_| self.is_link()) else { return Ok(()) };
         let (number, mut moved) = (site.next_number()?, Kept::new());
         site.take_in_replaced_links(number);
-        let filled =
-            site.fill_own(&site.open(view)?, &site.own()?, (Path::new(""), number), &mut moved);
+        let filled = site.fill_own(
+            (&site.open(view)?, Some(view.release)),
+            &site.own()?,
+            (Path::new(""), number),
+            &mut moved,
+        );
         site.tell_kept(Reason::Before, &moved);
         filled?;
         site.views.sync()?;
@@ -57,10 +63,10 @@ impl Directory {
 }
 
 impl Site<'_> {
-    /// Gives each entry of a view a second name among the server's own files.
+    /// Gives each entry of a view a second name among the server's own files. Inside a path of `writable`, `release` is `None`.
     fn fill_own(
         &self,
-        view: &Anchor,
+        (view, release): (&Anchor, Option<ReleaseId>),
         own: &Anchor,
         (parent, number): (&Path, u64),
         moved: &mut Kept,
@@ -70,8 +76,10 @@ impl Site<'_> {
             let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_dir());
             let leads_to_own = matches!(self.hashes.of(&from)?, Content::Link(target) if Path::new(&target).starts_with(&self.directory.views));
             let inner = match is_directory(&from) {
-                true => Some(view.below(Path::new(&name))?),
-                false => self.writable_behind(&from),
+                true => Some((view.below(Path::new(&name))?, release)),
+                false => release
+                    .and_then(|it| self.writable_behind(&from, it, &path))
+                    .map(|it| (it, None)),
             };
             if (leads_to_own && inner.is_none())
                 || self.directory.persist.contains(&path)
@@ -88,13 +96,13 @@ impl Site<'_> {
                 }
                 self.move_aside(own, &path, number, moved)?;
             }
-            if let Some(view) = inner {
+            if let Some((view, release)) = inner {
                 let is_new = !is_directory(&to);
                 let own = own.make_below(Path::new(&name))?;
                 if is_new {
                     own.set_limits(view.limits()?)?;
                 }
-                self.fill_own(&view, &own, (&path, number), moved)?;
+                self.fill_own((&view, release), &own, (&path, number), moved)?;
             } else {
                 step::hard_link(&from, &to)?;
             }

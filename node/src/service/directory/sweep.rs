@@ -31,10 +31,13 @@ impl Site<'_> {
             self.warn(&format!("the earlier copy {} stays", view.number), done);
         }
         self.tell_kept(Reason::Edited, &edited);
-        self.warn(
-            "the caches of an earlier release stay",
-            self.delete_writable(Some(next.release)),
-        );
+        // While the release in service is shown again, a task of the next one may be using its places.
+        if self.current().is_none_or(|it| it.release != next.release) {
+            self.warn(
+                "the caches of an earlier release stay",
+                self.delete_writable(Some(next.release)),
+            );
+        }
     }
 
     /// Keeps the changes in all views, and deletes them with their directory. `tree` is that of any release of the service.

@@ -112,7 +112,8 @@ impl Site<'_> {
         step::rename(&top, &self.views.join(view.name()))
     }
 
-    /// Gives the first view the static files that the directory had before baton, and that the release lacks.
+    /// Gives the first view the static files that the directory had before baton, and that the release lacks. A directory that
+    /// its mode or an `.htaccess` closes stays out, because its copy would be open.
     fn add_earlier_assets(
         &self,
         served: &Anchor,
@@ -122,10 +123,18 @@ impl Site<'_> {
         for top in &self.directory.assets {
             let Ok(earlier) = served.below(top) else { continue };
             walk(&earlier, top, &mut |place, path| {
-                let is_hidden = path.strip_prefix(top).is_ok_and(|it| {
-                    it.iter().any(|name| name.as_encoded_bytes().starts_with(b"."))
-                });
-                if is_hidden || path.to_str().is_none() || !place.symlink_metadata()?.is_file() {
+                let is_closed = |it: &Path| {
+                    let is_open = |it: Anchor| {
+                        it.limits().is_ok_and(|it| it.mode & 0o005 == 0o005)
+                            && it.join(".htaccess").symlink_metadata().is_err()
+                    };
+                    !served.below(it).is_ok_and(is_open)
+                };
+                let is_guarded = path.ancestors().skip(1).take_while(|it| it != top).any(is_closed);
+                if is_guarded
+                    || !path.strip_prefix(top).is_ok_and(is_static)
+                    || !place.symlink_metadata()?.is_file()
+                {
                     return Ok(());
                 }
                 // The release has something else on the way, or the path is one of `persist`.
@@ -134,7 +143,7 @@ impl Site<'_> {
                 };
                 let to = parent.join(path.file_name().unwrap_or_default());
                 if to.symlink_metadata().is_err() {
-                    copy_as_it_is(place, &to)?;
+                    copy_as_it_is(place, &to).inspect_err(|_| _ = fs::remove_file(&to))?;
                     record.made.insert(key(&path), self.hashes.of(&to)?);
                 }
                 Ok(())
@@ -209,4 +218,14 @@ fn copy_as_it_is(from: &Path, to: &Path) -> io::Result<()> {
     fchown(&to, Some(found.uid()), Some(found.gid()))?;
     to.set_permissions(Permissions::from_mode(found.mode() & 0o555))?;
     to.set_modified(found.modified()?)
+}
+
+/// Returns whether a web server sends such a file as it is: its name is neither hidden nor that of a script.
+fn is_static(path: &Path) -> bool {
+    const SCRIPTS: [&str; 5] = ["php", "phtml", "phar", "cgi", "shtml"];
+    path.to_str().is_some_and(|path| {
+        let is_script = |part: &str| SCRIPTS.contains(&part.trim_end_matches(char::is_numeric));
+        let path = path.to_ascii_lowercase();
+        !path.split('/').any(|name| name.starts_with('.') || name.split('.').skip(1).any(is_script))
+    })
 }

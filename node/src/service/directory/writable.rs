@@ -27,12 +27,14 @@ pub(crate) fn place(home: &Path, path: &Path) -> PathBuf {
     home.join(path.to_string_lossy().replace('/', SLASH))
 }
 
-/// Makes each place that is missing, or belongs to another user than `owner`.
+/// Makes each place that is missing, or belongs to another user than `owner`. A cache may hold the application's secrets, so other
+/// users get no more rights than `directory` gives them, or none without it.
 pub(crate) fn provide(
     home: &Path,
     paths: &[PathBuf],
     (tree, manifest): (&Path, &Manifest),
     owner: Option<Owner>,
+    directory: Option<Limits>,
 ) -> io::Result<()> {
     let home = Anchor::reach(home.parent().unwrap_or(home))?.own(home, 0o755)?;
     for path in paths {
@@ -57,10 +59,11 @@ pub(crate) fn provide(
             home.clear(&name)?;
             persist::create((&home, name.as_os_str()), path, tree, manifest.entries(), owner)?;
         }
-        // A cache may hold the application's secrets, and the limits of the group's directory do not reach here.
         let made = home.below(&name)?;
-        let limits = made.limits()?;
-        made.set_limits(Limits { mode: limits.mode & 0o770, ..limits })?;
+        let own = made.limits()?;
+        let (group, others) =
+            directory.map_or((own.group, 0o070), |it| (it.group, it.mode & 0o055));
+        made.set_limits(Limits { group, mode: own.mode & (0o700 | others), ..own })?;
     }
     Ok(())
 }
@@ -78,14 +81,24 @@ impl Site<'_> {
         let home = self.views.below(Path::new(&format!("{PREFIX}{release}")));
         let names = home.and_then(|it| it.names()).unwrap_or_default();
         let names = names.iter().filter_map(|it| it.to_str()).filter(|it| *it != STAGING);
-        names.map(|name| name.replace(SLASH, "/").into()).collect()
+        let paths = names.map(|name| PathBuf::from(name.replace(SLASH, "/")));
+        // `persist` may have got a path since the place was made.
+        let is_kept = |path: &Path| {
+            self.directory.persist.iter().any(|it| path.starts_with(it) || it.starts_with(path))
+        };
+        paths.filter(|path| !is_kept(path)).collect()
     }
 
-    /// Opens the place to which a link of a view leads, if it leads to one.
-    pub(super) fn writable_behind(&self, link: &Path) -> Option<Anchor> {
-        let target = std::fs::read_link(link).ok()?;
-        let below = target.strip_prefix(&self.directory.views).ok()?;
-        below.to_str()?.starts_with(PREFIX).then(|| self.views.below(below).ok())?
+    /// Opens the place of `path`, if `link` is the one that a view of `release` has there. Any other link may be a user's.
+    pub(super) fn writable_behind(
+        &self,
+        link: &Path,
+        release: ReleaseId,
+        path: &Path,
+    ) -> Option<Anchor> {
+        let place = place(&self.directory.writable_home(release), path);
+        let below = place.strip_prefix(&self.directory.views).ok()?;
+        (std::fs::read_link(link).ok()? == place).then(|| self.views.below(below).ok())?
     }
 
     /// Deletes the places of each release that has no view any more, unless it is the `next` one.

@@ -4,13 +4,14 @@
 const UNSEEN: [&str; 2] = ["style", "script"];
 
 /// Escapes that error pages use. `&amp;` comes last, so that nothing is replaced twice.
-const ESCAPES: [(&str, &str); 8] = [
+const ESCAPES: [(&str, &str); 9] = [
     ("&lt;", "<"),
     ("&gt;", ">"),
     ("&quot;", "\""),
     ("&#39;", "'"),
     ("&#039;", "'"),
     ("&#x27;", "'"),
+    ("&rsaquo;", "›"),
     ("&nbsp;", " "),
     ("&amp;", "&"),
 ];

@@ -204,6 +204,10 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
     }
 
     async fn tend_workers(&mut self, launch: &Launch, is_in_use: bool) -> WorkerState {
+        // `baton unadopt` stops them for good.
+        if self.shown.is_some() && Leaving::has_begun(&self.dir) {
+            return WorkerState::Running;
+        }
         self.processes.tend_workers(launch, is_in_use).await
     }
 

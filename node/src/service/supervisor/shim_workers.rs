@@ -97,13 +97,23 @@ impl ShimWorkers {
 
     async fn stop_others(&mut self, launch: &Launch) -> Result<(), ExecError> {
         for dir in directories(&self.run_dir, &self.group) {
-            let is_wanted = launch.spec.workers.keys().any(|name| dir.ends_with(name.as_str()));
-            if !is_wanted && !self.running.contains_key(&dir) && !self.is_due {
-                continue;
-            }
-            let state = ServiceHandle::new(&dir, self.program.clone()).ensure_shim().await?.state;
-            let is_other = matches!(state, State::Running(it) if it.release != launch.release);
-            if is_other || !is_wanted || self.is_due {
+            let wanted = launch.spec.workers.iter().find(|(name, _)| dir.ends_with(name.as_str()));
+            let handle = ServiceHandle::new(&dir, self.program.clone());
+            let is_known = self.running.contains_key(&dir);
+            // A worker that an earlier release had gets no new shim.
+            let state = match wanted.is_some() || is_known {
+                true => handle.ensure_shim().await?.state,
+                false => handle.status().await.map_or(State::Idle, |it| it.state),
+            };
+            let must_stop = match state {
+                State::Running(it) if it.release != launch.release => true,
+                State::Running(_) => wanted.is_none() || self.is_due,
+                _ => is_known && (wanted.is_none() || self.is_due),
+            };
+            if must_stop {
+                if let Some((_, run)) = wanted {
+                    self.running.entry(dir.clone()).or_insert_with(|| run.clone());
+                }
                 let stop = self.stop(dir);
                 self.stops.push(AbortOnDropHandle::new(tokio::spawn(stop)));
             }

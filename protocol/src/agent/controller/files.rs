@@ -1,4 +1,4 @@
-//! Releases without a process (rule Switch of `docs/safety.md`): one replaces the other at once, and no request ends.
+//! Releases without a process (rule "Switch of files" in `docs/safety.md`): one replaces the other at once, and no request ends.
 
 use crate::agent::releases::ReleaseManager;
 use crate::agent::report::FilesReport;

@@ -3,6 +3,7 @@
 mod adopted;
 mod directory;
 mod haproxy;
+mod own_files;
 mod secrets;
 mod stopping;
 mod streams;

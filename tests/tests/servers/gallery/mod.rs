@@ -2,6 +2,7 @@
 
 mod files;
 mod java;
+mod php;
 mod scripts;
 
 use std::path::Path;
@@ -58,23 +59,36 @@ fn fetch(server: &Server, script: &str, to: &str) {
 impl Application {
     /// Goes through a first deployment, a bad release, an update and a rollback, under load.
     fn goes_through_its_page(&self, lab: &Lab) {
-        let web1 = &lab["web1"];
-        (self.edit)(web1, "v1");
+        (self.edit)(&lab["web1"], "v1");
         steps(self.guide, "Set it up").iter().for_each(|step| step.follow(lab, 0));
+        self.is_deployed(lab);
+        self.survives_three_more_rollouts(lab, 20);
+    }
+
+    /// Runs the first deployment, connects the balancer, and returns what the deployment has said.
+    fn is_deployed(&self, lab: &Lab) -> String {
+        let web1 = &lab["web1"];
         web1.wait_for("baton group list -o json | grep '\"members\":2'");
         // Files meet users until their probe has failed, and the share of these requests depends on the default times.
         if self.is_drained {
             web1.output("baton group set web --min-healthy 2s");
         }
-        let [deploy, roll_back] = exact_steps(self.guide, "Deploy");
-        deploy.follow(lab, 0);
+        let [deploy, _] = exact_steps(self.guide, "Deploy");
+        let said = deploy.run(lab).code(0);
         lab.start_balancer();
         self.assert_version(lab, "v1");
         if let Some((store, _)) = self.upload {
             web_servers(lab).iter().for_each(|server| _ = self.curl(server, store));
         }
+        let said = said.stdout + &said.stderr;
+        assert!(!said.contains("blocked") && !said.contains("out of service"), "{said}");
+        said
+    }
 
-        let load = || Client::browse_at((lab["lb1"].address, 80).into(), self.page, 20);
+    /// Goes through a bad release, an update and a rollback, with this number of requests in a second.
+    fn survives_three_more_rollouts(&self, lab: &Lab, rate: u32) {
+        let (web1, [deploy, roll_back]) = (&lab["web1"], exact_steps(self.guide, "Deploy"));
+        let load = || Client::browse_at((lab["lb1"].address, 80).into(), self.page, rate);
         let client = load();
         (self.edit)(web1, BAD);
         if self.is_drained {
@@ -89,14 +103,14 @@ impl Application {
 
         let client = load();
         (self.edit)(web1, "v2");
-        deploy.follow(lab, 0);
+        self.changes_at_once(lab, rate, || deploy.follow(lab, 0));
         self.assert_version(lab, "v2");
-        let update = client.finish_after(200);
+        let update = client.finish_after(u64::from(rate) * 10);
 
         let client = load();
-        roll_back.follow(lab, 0);
+        self.changes_at_once(lab, rate, || roll_back.follow(lab, 0));
         self.assert_version(lab, "v1");
-        let back = client.finish_after(200);
+        let back = client.finish_after(u64::from(rate) * 10);
 
         eprintln!("update: {update:?}\nbad release: {bad:?}\nrollback: {back:?}");
         assert_eq!((update.failed, back.failed), (0, 0));
@@ -109,6 +123,29 @@ impl Application {
             for server in web_servers(lab) {
                 assert!(self.curl(server, &format!("$AT{stored}")).contains("cat"));
             }
+        }
+    }
+
+    /// Asserts that during a rollout of files, each server's page and static file get their new version together.
+    fn changes_at_once(&self, lab: &Lab, rate: u32, rollout: impl FnOnce()) {
+        if self.is_drained {
+            return rollout();
+        }
+        let (file, page, pause) = (self.file, self.page, 2.0 / f64::from(rate));
+        let script = format!(
+            "for i in $(seq 3000); do curl -s -H 'Host: shop.example' localhost{file} localhost{page} localhost{file} \
+            | grep -o 'shop v.' | uniq | xargs >>/root/seen; sleep {pause}; done"
+        );
+        for server in web_servers(lab) {
+            server.put_file("/root/look", &script);
+            server.output("rm -f seen && systemd-run --collect --unit look sh /root/look");
+            server.wait_for("test -s seen");
+        }
+        rollout();
+        for server in web_servers(lab) {
+            // A page that lags behind the file, or leads it, would make the version change more than once.
+            let seen = server.output("systemctl stop look && grep -o 'shop v.' seen | uniq -c");
+            assert_eq!(seen.lines().count(), 2, "{}: {seen}", server.name);
         }
     }
 
