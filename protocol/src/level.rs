@@ -59,7 +59,7 @@ const FEATURES: [(Level, &str); 9] = [
     ),
     (
         Level::FOURTH,
-        "baton.toml can have scheduled jobs, writable, tasks on each server, and workers beside [files]",
+        "baton.toml can have scheduled jobs, ready.grpc, writable, tasks on each server, and workers beside [files]",
     ),
     (Level::FOURTH, "a switch of files needs no server that could stand in"),
     (Level::FOURTH, "groups on the same servers do not wait for each other"),

@@ -33,6 +33,10 @@ pub struct Arguments {
     /// In a new one, HAProxy only tries to connect, and baton's agent says whether the service is ready].
     #[arg(long)]
     httpchk: Option<String>,
+    /// Speak HTTP/2 without TLS to the servers, in a backend that baton writes [default: if the group's release has `grpc` under
+    /// [ready], or the backend has `proto h2` already].
+    #[arg(long)]
+    http2: bool,
     /// Set no cookie in a group with canaries. Each request may then reach either version.
     #[arg(long)]
     no_cookie: bool,
@@ -50,12 +54,20 @@ pub struct Arguments {
 
 /// Prints, compares or applies the backend.
 pub async fn run(shared: &Shared, command: Command) -> Outcome {
-    let Command::Haproxy(Arguments { group, backend, httpchk, no_cookie, diff, apply, reload }) =
-        command;
+    let Command::Haproxy(Arguments {
+        group,
+        backend,
+        httpchk,
+        http2,
+        no_cookie,
+        diff,
+        apply,
+        reload,
+    }) = command;
     let group = group.resolve(&shared.client()).await?;
     let reload = apply.is_some().then_some(reload);
     let (caller, request) =
-        (shared.caller(), Request { group, backend, httpchk, no_cookie, reload });
+        (shared.caller(), Request { group, backend, httpchk, http2, no_cookie, reload });
     match (apply, diff) {
         (Some(file), _) => {
             let Applied { backend, changed, used, warnings, words } =

@@ -11,8 +11,10 @@ use crate::output::done;
 
 /// Look at a project, and write its baton.toml.
 ///
-/// Knows Django, Flask, FastAPI, Rails and other Rack applications, Laravel, WordPress and other PHP, Node.js, Spring Boot, Go, Rust, a Dockerfile and
-/// static sites. Says what it has guessed, and never changes a baton.toml that exists. Needs no mesh.
+/// Knows Django, Flask, FastAPI; Rails, Rack; WordPress, Laravel, Symfony, other PHP; Next.js, Nuxt, NestJS, Angular, Astro, SvelteKit,
+/// React Router, other Node.js; Gatsby, Eleventy, Docusaurus, VitePress, Hexo, Hugo, Zola, Jekyll, MkDocs, other static sites; Spring
+/// Boot, other Java, Go, Rust, gRPC, and a Dockerfile. Prints the probe, the lines for node.toml, what it has assumed, and what it does
+/// not know. Never changes a baton.toml that exists. Needs no mesh.
 ///
 /// Example:  baton new ./shop
 #[derive(Debug, clap::Args)]
@@ -31,17 +33,35 @@ pub struct Arguments {
 pub fn run(shared: &Shared, Arguments { directory, service, dry_run }: Arguments) -> Outcome {
     let proposal = project::propose(&directory, service)?;
     let path = (!dry_run).then(|| project::write(&directory, &proposal)).transpose()?;
-    let (found, text) = (&proposal.found, proposal.text());
-    let guesses: String = proposal.guesses.iter().map(|it| format!("  - {it}\n")).collect();
+    let (found, text, probe, node_toml) =
+        (proposal.found(), proposal.text(), proposal.probe(), proposal.node_toml());
+    let (guesses, unknown, warnings) =
+        (proposal.assumptions(), proposal.unknown(), proposal.warnings());
+    let section = |title: &str, lines: &[String]| {
+        let lines: String = lines.iter().map(|it| format!("  - {it}\n")).collect();
+        if lines.is_empty() { lines } else { format!("{title}\n{lines}") }
+    };
+    let notes = [
+        format!("The probe: {probe}\n"),
+        section("Check what baton has assumed:", &guesses),
+        section("baton does not know:", &unknown),
+        section("Mind:", warnings),
+        "In /etc/baton/node.toml of each server, followed by `systemctl restart baton`:\n"
+            .to_owned(),
+        node_toml.lines().map(|it| format!("    {it}\n")).collect(),
+    ]
+    .concat();
     let words = match &path {
         Some(path) => format!(
-            "found {found}; wrote {}\nCheck what baton has assumed:\n{guesses}Then, in that directory: {}",
+            "found {found}; wrote {}\n{notes}Then, in the project's directory: {}",
             path.display(),
             proposal.next_command()
         ),
-        None => format!("found {found}, and assumed:\n{guesses}\n{text}"),
+        None => format!("found {found}\n{notes}\n{text}"),
     };
-    let json = serde_json::json!({"found": found, "guesses": proposal.guesses, "path": path, "text": text});
+    let json = serde_json::json!({
+        "found": found, "guesses": guesses, "unknown": unknown, "warnings": warnings, "probe": probe, "node_toml": node_toml, "path": path, "text": text,
+    });
     done(shared.output, json, &words);
     Ok(Exit::Done)
 }

@@ -74,9 +74,9 @@ impl Request {
     }
 
     /// Returns the files from which the release is made, or built.
-    fn with_build(&self, source: Source) -> Result<Source, Failed> {
+    fn with_build(&self, caller: &Caller, source: Source) -> Result<Source, Failed> {
         match (self.builds, source.is_commit) {
-            (true, _) => source.for_build(),
+            (true, _) => source.for_build(caller),
             (false, true) => Ok(source),
             // The directory of an asset has any name, and its files are built.
             (false, false) if self.asset.asset.is_some() => Ok(source),
@@ -106,7 +106,7 @@ pub async fn begin(
             };
             let source = source.with_image(caller, &request.image, Some(group)).await?;
             source.check(caller, request.version.as_ref())?;
-            let source = request.with_build(source)?;
+            let source = request.with_build(caller, source)?;
             definition::take_from_project(caller, &source.path)?;
             seed_complete(caller, request, source).await?
         }

@@ -31,7 +31,7 @@ pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed>
         ),
         false => None,
     };
-    let source = source.map(|it| request.with_build(it)).transpose()?;
+    let source = source.map(|it| request.with_build(caller, it)).transpose()?;
     match &source {
         None => question.release = Some(what.clone()),
         Some(source) => {

@@ -1,94 +1,49 @@
 //! Proposal of a `baton.toml` for a project, from the files by which its kind is known.
 //!
-//! * `interpreted`: Python, Ruby, PHP and Node.js; `built`: Java, Go, Rust, images and static sites
-//! * `proposal`: the text of the file
+//! * `frameworks/`: an entry for each kind; `knowledge`: their form
+//! * `recognition`: applies them to the project's `files`; `proposal`: the result
 
-mod built;
-mod interpreted;
+mod files;
+mod knowledge;
 mod proposal;
+mod recognition;
 #[cfg(test)]
 mod tests;
 
 use std::fs::File;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::id::ServiceName;
 
 use crate::exit::Failed;
+use crate::source::working_copy::WorkingCopy;
 use crate::store::SERVICE_FILE;
+use files::Project;
+use knowledge::Knowledge;
 pub use proposal::Proposal;
-
-/// Bytes of a project's file that are read. Settings and lists of packages are shorter.
-const FILE_BYTES_MAX: u64 = 256 * 1024;
+use recognition::Recognition;
 
 /// Longest name that is made of a directory's name.
 const NAME_CHARS_MAX: usize = 30;
 
-/// Kinds of projects, in the order in which they are tried. Most have a `package.json` for their assets, and many a Dockerfile.
-const KINDS: [fn(&Project) -> Option<Proposal>; 10] = [
-    interpreted::django,
-    interpreted::flask_or_fastapi,
-    interpreted::ruby,
-    interpreted::php,
-    built::java,
-    built::go,
-    built::rust,
-    interpreted::node,
-    built::image,
-    built::site,
-];
-
-/// Directory with the sources of an application.
-struct Project(PathBuf);
-
-impl Project {
-    fn has(&self, path: &str) -> bool {
-        self.0.join(path).exists()
-    }
-
-    /// Returns the text of a file; empty if it cannot be read.
-    fn read(&self, path: &str) -> String {
-        let mut bytes = Vec::new();
-        let file =
-            Some(self.0.join(path)).filter(|it| it.is_file()).and_then(|it| File::open(it).ok());
-        let _ = file.map(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-        String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned()
-    }
-
-    /// Returns the sorted names in one of the project's directories.
-    fn names_in(&self, directory: &str) -> Vec<String> {
-        let entries = std::fs::read_dir(self.0.join(directory)).into_iter().flatten().flatten();
-        let mut names: Vec<_> =
-            entries.filter_map(|it| it.file_name().into_string().ok()).collect();
-        names.sort();
-        names
-    }
-}
-
-/// Returns the first text in quotes that follows `marker` in a line that is no comment.
-fn quoted_after<'a>(text: &'a str, marker: &str) -> Option<&'a str> {
-    let mut lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    lines.find_map(|line| {
-        line.split_once(marker)?.1.split(['"', '\'']).nth(1).filter(|it| !it.is_empty())
-    })
-}
-
 /// Looks at a project, and proposes its `baton.toml`.
 ///
 /// # Errors
-/// The project is of no known kind.
+/// The project is of no known kind, or has a file that cannot be read.
 pub fn propose(directory: &Path, service: Option<ServiceName>) -> Result<Proposal, Failed> {
-    let shown = directory.display();
-    let project =
-        Project(directory.canonicalize().map_err(|it| Failed::refused(format!("{shown}: {it}")))?);
-    let mut proposal = KINDS.iter().find_map(|kind| kind(&project)).ok_or_else(|| {
-        Failed::refused(format!(
-            "{shown} has none of the files by which baton knows a project: manage.py, app.py, config.ru, *.php, pom.xml, build.gradle, \
-             go.mod, Cargo.toml, package.json, Dockerfile, index.html. Begin with: baton config example baton.toml >baton.toml"
-        ))
+    let refused = |why: String| Failed::refused(format!("{}: {why}", directory.display()));
+    let project = Project(directory.canonicalize().map_err(|it| refused(it.to_string()))?);
+    let found = Recognition::of(&project, &Knowledge::load().map_err(Failed::error)?);
+    let mut proposal = found.map_err(refused)?.ok_or_else(|| {
+        refused(
+            "baton does not know how this project runs in production. `baton new --help` lists the kinds that it knows. Begin with: \
+             baton config example baton.toml >baton.toml"
+                .to_owned(),
+        )
     })?;
-    proposal.add_general_guesses();
+    let ignored = WorkingCopy::of(&project.0).and_then(|it| it.ignored());
+    proposal.exclude_ignored(&ignored.map_err(|it| refused(it.to_string()))?);
     proposal.service = service.map_or_else(|| name_of(&project.0), |it| it.to_string());
     Ok(proposal)
 }

@@ -1,123 +1,293 @@
-//! Proposed `baton.toml`, with what was guessed for it.
+//! Proposed `baton.toml`, with the lines for `node.toml` and what a person must check.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Value, value};
+
+use super::knowledge::{Kind, Rule};
 
 /// Paths that no release needs: secrets, logs and the settings of editors. Names without a slash count at any depth.
 const ALWAYS_EXCLUDED: [&str; 7] =
     [".env", ".env.*", "*.log", "/.github/", "/.idea/", "/.vscode/", ".DS_Store"];
 
+/// Paths that git ignores and that `exclude` names. More would bury the rest of the file.
+const IGNORED_MAX: usize = 100;
+
 /// Proposed `baton.toml`.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct Proposal {
-    /// Kind of the project, for people, such as `Django with migrations`.
-    pub found: String,
-    /// Choices that the files do not prove, and what the servers need.
-    pub guesses: Vec<String>,
     pub(super) service: String,
-    file: DocumentMut,
-    exclude: Vec<String>,
-    assets: Vec<String>,
-    writable: Vec<String>,
+    /// Values of all rules that have applied.
+    all: Rule,
+    parts: Vec<String>,
 }
 
-/// Returns a list of texts as a value of TOML.
-pub(super) fn list<T: AsRef<str>>(words: impl IntoIterator<Item = T>) -> Value {
-    words.into_iter().map(|word| word.as_ref().to_owned()).collect::<Array>().into()
+fn list<T: AsRef<str>>(words: impl IntoIterator<Item = T>) -> Item {
+    value(words.into_iter().map(|word| word.as_ref().to_owned()).collect::<Array>())
 }
 
-/// Returns names with their texts as a value of TOML.
-pub(super) fn pairs(all: &[(&str, &str)]) -> Value {
-    all.iter().copied().collect::<InlineTable>().into()
+fn pairs(all: &BTreeMap<String, String>) -> Item {
+    value(
+        all.iter().map(|(name, text)| (name.as_str(), Value::from(text))).collect::<InlineTable>(),
+    )
+}
+
+/// Returns a table without the keys that have no value, or an empty one.
+fn table<'a>(keys: impl IntoIterator<Item = (&'a str, Option<Item>)>) -> Table {
+    let is_empty = |it: &Item| {
+        it.as_array().is_some_and(Array::is_empty)
+            || it.as_inline_table().is_some_and(InlineTable::is_empty)
+    };
+    let mut table = Table::new();
+    for (key, item) in keys {
+        item.filter(|it| !is_empty(it)).map(|it| table.insert(key, it));
+    }
+    table
+}
+
+fn matcher<'a>(patterns: impl IntoIterator<Item = &'a String>) -> Gitignore {
+    let mut builder = GitignoreBuilder::new("");
+    patterns.into_iter().for_each(|it| _ = builder.add_line(None, it));
+    builder.build().unwrap_or_else(|_| Gitignore::empty())
 }
 
 impl Proposal {
-    pub(super) fn of(found: &str, exclude: &[&str]) -> Self {
-        let exclude = ALWAYS_EXCLUDED.iter().chain(exclude).map(|it| (*it).to_owned()).collect();
-        Self { found: found.to_owned(), exclude, ..Self::default() }
+    /// Adds the values of a rule, whose texts `fill` completes.
+    pub(super) fn take(
+        &mut self,
+        rule: &Rule,
+        fill: impl Fn(&str) -> Result<String, String>,
+    ) -> Result<(), String> {
+        let all = &mut self.all;
+        for (to, from) in [
+            (&mut all.name, &rule.name),
+            (&mut all.output, &rule.output),
+            (&mut all.run, &rule.run),
+            (&mut all.port, &rule.port),
+            (&mut all.probe, &rule.probe),
+            (&mut all.host, &rule.host),
+            (&mut all.interval, &rule.interval),
+            (&mut all.deadline, &rule.deadline),
+            (&mut all.user, &rule.user),
+            (&mut all.secrets, &rule.secrets),
+        ] {
+            *to = from.as_deref().map(&fill).transpose()?.or(to.take());
+        }
+        for (to, from) in [
+            (&mut all.build, &rule.build),
+            (&mut all.assets, &rule.assets),
+            (&mut all.writable, &rule.writable),
+            (&mut all.exclude, &rule.exclude),
+            (&mut all.releases, &rule.releases),
+            (&mut all.results, &rule.results),
+            (&mut all.persist, &rule.persist),
+            (&mut all.assumes, &rule.assumes),
+            (&mut all.unknown, &rule.unknown),
+            (&mut all.warns, &rule.warns),
+        ] {
+            for text in from {
+                let text = fill(text)?.replace("  ", " ");
+                to.extend((!to.contains(&text)).then_some(text));
+            }
+        }
+        for (to, from) in [
+            (&mut all.env, &rule.env),
+            (&mut all.tasks, &rule.tasks),
+            (&mut all.workers, &rule.workers),
+            (&mut all.headers, &rule.headers),
+        ] {
+            for (name, text) in from {
+                to.insert(name.clone(), fill(text)?);
+            }
+        }
+        all.kind = rule.kind.or(all.kind);
+        all.each_server |= rule.each_server;
+        all.grpc |= rule.grpc;
+        self.parts.extend(rule.with.clone());
+        Ok(())
     }
 
-    pub(super) fn add_found(&mut self, part: &str) {
-        self.found += if self.found.contains(" with ") { ", " } else { " with " };
-        self.found += part;
-    }
-
-    pub(super) fn guess(&mut self, text: impl Into<String>) {
-        self.guesses.push(text.into());
-    }
-
-    pub(super) fn add_assets(&mut self, directory: &str) {
-        self.assets.push(directory.to_owned());
-    }
-
-    pub(super) fn add_writable(&mut self, directory: &str) {
-        self.writable.push(directory.to_owned());
-    }
-
-    /// Lets the tasks so far run on each server.
-    pub(super) fn run_on_each_server(&mut self) {
-        let tasks = self.file.get_mut("task").and_then(Item::as_array_of_tables_mut);
-        for task in tasks.into_iter().flat_map(ArrayOfTables::iter_mut) {
-            task.insert("each_server", value(true));
+    /// Excludes the paths that git ignores, each with whether it is a directory, apart from the results of the build.
+    pub(super) fn exclude_ignored(&mut self, ignored: &[(PathBuf, bool)]) {
+        let all = &self.all;
+        // `exclude` applies to the output, all of which is a result.
+        if all.output.is_some() || self.kind() == Kind::Image {
+            return;
+        }
+        let results = Vec::from_iter(
+            all.results.iter().cloned().chain(all.assets.iter().map(|it| format!("/{it}"))),
+        );
+        let settled =
+            matcher(results.iter().chain(&self.excluded()).chain([&"__pycache__".to_owned()]));
+        let left = ignored.iter().filter_map(|(path, is_directory)| {
+            let name = format!("/{}{}", path.to_str()?, if *is_directory { "/" } else { "" });
+            let is_settled = settled.matched_path_or_any_parents(path, *is_directory).is_ignore();
+            let has_result = *is_directory && results.iter().any(|it| it.starts_with(&name));
+            let escape = |c: char| "\\*?[]{} ".contains(c).then_some('\\').into_iter().chain([c]);
+            (!is_settled && !has_result && !name.contains(char::is_control))
+                .then(|| name.chars().flat_map(escape).collect::<String>())
+        });
+        let mut left = Vec::from_iter(left);
+        if left.len() > IGNORED_MAX {
+            self.all.warns.push(format!("git ignores {} paths, and exclude has only the first {IGNORED_MAX}. Add patterns for the others", left.len()));
+            left.truncate(IGNORED_MAX);
+        }
+        if !left.is_empty() {
+            self.all.assumes.push("the release needs nothing that git ignores, apart from the results of the build: see exclude".to_owned());
+            self.all.exclude.extend(left);
         }
     }
 
-    /// Adds a section, unless it is there, and returns it.
-    pub(super) fn section(&mut self, name: &str) -> &mut Item {
-        self.file.entry(name).or_insert_with(|| Item::Table(Table::new()))
+    fn excluded(&self) -> Vec<String> {
+        let usual = ALWAYS_EXCLUDED
+            .map(str::to_owned)
+            .into_iter()
+            .filter(|it| !self.all.releases.contains(it));
+        // A pattern for the top of the sources would hit something else in the output.
+        let own =
+            self.all.exclude.iter().filter(|it| self.all.output.is_none() || !it.starts_with('/'));
+        usual.chain(own.cloned()).collect()
     }
 
-    pub(super) fn set(&mut self, section: &str, key: &str, to: impl Into<Value>) {
-        self.section(section).as_table_mut().map(|table| table.insert(key, value(to)));
+    fn kind(&self) -> Kind {
+        self.all.kind.unwrap_or_default()
     }
 
-    /// Adds a `[[task]]` or a `[[worker]]`.
-    pub(super) fn add(&mut self, section: &str, name: &str, command: &[&str]) {
-        let table = Table::from_iter([("name", Value::from(name)), ("command", list(command))]);
-        let tables = self.file.entry(section).or_insert_with(|| ArrayOfTables::new().into());
-        tables.as_array_of_tables_mut().into_iter().for_each(|tables| tables.push(table.clone()));
-    }
-
-    /// Sets the build to these commands of a shell.
-    pub(super) fn build(&mut self, steps: &[&str]) {
-        self.set("build", "command", list(["sh", "-c", &steps.join(" && ")]));
-    }
-
-    /// Sets the probe to a path that the project has for this, or else to its first page.
-    pub(super) fn probe(&mut self, health: Option<&str>) {
-        self.set("ready", "http", format!("http://127.0.0.1:${{port}}{}", health.unwrap_or("/")));
-        if health.is_none() {
-            self.set("ready", "status", Array::from_iter([200, 302, 401]));
-            self.guess("the service is ready when / answers, also with a login. If it has a health check, name that under [ready]");
+    /// Returns the kind of the project, for people, such as `Django with migrations`.
+    pub fn found(&self) -> String {
+        let name = self.all.name.as_deref().unwrap_or_default();
+        if self.parts.is_empty() {
+            name.to_owned()
+        } else {
+            format!("{name} with {}", self.parts.join(", "))
         }
     }
 
-    pub(super) fn add_general_guesses(&mut self) {
-        if !self.file.contains_key("ready") {
-            self.guess("every release works. To let baton find out, add a [ready] with the address of a page");
-        } else if !self.file.contains_key("container") {
-            self.guess("the application writes only below the paths that `persist` names, beside `directory` in node.toml");
-        }
+    /// Returns the choices that the files do not prove, and what the servers need.
+    pub fn assumptions(&self) -> Vec<String> {
+        let writes = "the application writes only below the paths of `persist` and `writable`";
+        let has_code = self.kind() == Kind::Process || self.all.user.is_some();
+        self.all.assumes.iter().cloned().chain(has_code.then(|| writes.to_owned())).collect()
+    }
+
+    /// Returns what the files do not tell. Each text continues "baton does not know".
+    pub fn unknown(&self) -> Vec<String> {
+        let page = "a health check, so the probe asks for /. If that page redirects or needs a login, name one that answers with 200";
+        let lacks_page = self.all.probe.is_none() && !self.all.grpc;
+        self.all.unknown.iter().cloned().chain(lacks_page.then(|| page.to_owned())).collect()
+    }
+
+    /// Returns faults of the project that would show in production.
+    pub fn warnings(&self) -> &[String] {
+        &self.all.warns
+    }
+
+    fn ready(&self) -> Table {
+        let all = &self.all;
+        let mut ready = match all.grpc {
+            true => table([("grpc", Some(value("127.0.0.1:${port}")))]),
+            false => table([
+                (
+                    "http",
+                    Some(value(format!(
+                        "http://127.0.0.1:${{port}}{}",
+                        all.probe.as_deref().unwrap_or("/")
+                    ))),
+                ),
+                ("host", all.host.as_ref().map(value)),
+                ("headers", Some(pairs(&all.headers))),
+            ]),
+        };
+        all.interval.as_ref().map(|it| ready.insert("interval", value(it)));
+        all.deadline.as_ref().map(|it| ready.insert("deadline", value(it)));
+        ready
+    }
+
+    /// Returns the keys of `[ready]` in one line.
+    pub fn probe(&self) -> String {
+        Vec::from_iter(self.ready().to_string().lines()).join(", ")
+    }
+
+    /// Returns the lines for the `node.toml` of each server.
+    pub fn node_toml(&self) -> String {
+        let (all, service) = (&self.all, &self.service);
+        let (port, parent) =
+            if self.kind() == Kind::Files { ("80", "/var/www") } else { ("8000", "/srv") };
+        let is_image = self.kind() == Kind::Image;
+        let port = all.port.as_deref().filter(|_| !is_image).unwrap_or(port);
+        let keys = table([
+            ("vars", Some(pairs(&BTreeMap::from([("port".to_owned(), port.to_owned())])))),
+            ("directory", (!is_image).then(|| value(format!("{parent}/{service}")))),
+            ("persist", Some(list(&all.persist))),
+            ("user", all.user.as_ref().map(value)),
+        ]);
+        let secrets = all
+            .secrets
+            .as_ref()
+            .map(|it| format!("env_file = \"/etc/{service}.env\" # with {it}\n"));
+        let engine = if is_image { "[groups.web.container]\nengine = \"docker\"\n" } else { "" };
+        format!("[groups.web]\n{keys}{}{engine}", secrets.unwrap_or_default())
     }
 
     /// Returns the command that deploys the project from its directory.
     pub fn next_command(&self) -> &'static str {
-        match (self.file.contains_key("container"), self.file.contains_key("build")) {
-            (true, _) => "baton deploy --image IMAGE",
-            (false, true) => "baton deploy . --build",
-            (false, false) => "baton deploy .",
+        match (self.kind(), self.all.build.is_empty()) {
+            (Kind::Image, _) => "baton deploy --image IMAGE",
+            (_, false) => "baton deploy . --build",
+            (_, true) => "baton deploy .",
         }
     }
 
     /// Returns the text of the file.
     pub fn text(&self) -> String {
-        let mut top = DocumentMut::new();
-        top.insert("service", value(&self.service));
-        top.insert("exclude", value(list(&self.exclude)));
-        for (key, paths) in [("assets", &self.assets), ("writable", &self.writable)] {
-            if !paths.is_empty() {
-                top.insert(key, value(list(paths)));
-            }
-        }
-        format!("# `baton config example baton.toml` explains every key.\n{top}\n{}", self.file)
+        let all = &self.all;
+        let words = |command: &String| list(command.split_whitespace());
+        let commands = |named: &BTreeMap<String, String>, each_server: bool| {
+            let entry = |(name, command)| {
+                table([
+                    ("name", Some(value(name))),
+                    ("command", Some(words(command))),
+                    ("each_server", each_server.then(|| value(true))),
+                ])
+            };
+            (!named.is_empty()).then(|| named.iter().map(entry).collect::<ArrayOfTables>().into())
+        };
+        let env = ("env", Some(pairs(&all.env)));
+        let (section, service) = match self.kind() {
+            Kind::Process => ("run", table([("command", all.run.as_ref().map(words)), env])),
+            Kind::Files => ("files", table([env])),
+            Kind::Image => (
+                "container",
+                table([(
+                    "port",
+                    all.port
+                        .as_ref()
+                        .and_then(|it| it.parse::<u16>().ok())
+                        .map(|it| value(i64::from(it))),
+                )]),
+            ),
+        };
+        let build = table([
+            ("command", Some(list(["sh", "-c", &all.build.join(" && ")]))),
+            ("output", all.output.as_ref().map(value)),
+        ]);
+        // `[ready]` comes last, so that a person can add its keys at the end.
+        let file = table([
+            ("service", Some(value(&self.service))),
+            ("exclude", Some(list(self.excluded()))),
+            ("assets", Some(list(&all.assets))),
+            ("writable", Some(list(&all.writable))),
+            (section, Some(service.into())),
+            ("build", (!all.build.is_empty()).then(|| build.into())),
+            ("task", commands(&all.tasks, all.each_server)),
+            ("worker", commands(&all.workers, false)),
+            ("ready", Some(self.ready().into())),
+        ]);
+        format!(
+            "# `baton config example baton.toml` explains every key.\n{}",
+            DocumentMut::from(file)
+        )
     }
 }

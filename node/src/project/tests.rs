@@ -1,77 +1,268 @@
 use baton_protocol::artifact::service::{Probe, ServiceFile, parse};
 
+use super::knowledge::{Condition, Rule};
 use super::*;
 
-/// Returns the kind of a project with these files, and its proposed file as baton reads it.
-fn proposed(files: &[(&str, &str)]) -> (String, ServiceFile) {
+fn project(files: &[(&str, &str)]) -> (tempfile::TempDir, PathBuf) {
     let root = tempfile::tempdir().unwrap();
     let directory = root.path().join("My Shop (2)");
     for (path, text) in files {
         std::fs::create_dir_all(directory.join(path).parent().unwrap()).unwrap();
         std::fs::write(directory.join(path), text).unwrap();
     }
+    (root, directory)
+}
+
+/// Returns the proposal for a project with these files, and its file as baton reads it.
+fn proposed(files: &[(&str, &str)]) -> (Proposal, ServiceFile) {
+    let (_root, directory) = project(files);
     let proposal = propose(&directory, None).unwrap();
     let path = write(&directory, &proposal).unwrap();
     assert!(write(&directory, &proposal).unwrap_err().message.contains("stays as it is"));
     let file = parse(&std::fs::read_to_string(path).unwrap()).unwrap();
     assert_eq!(file.service.as_ref().unwrap().as_str(), "my-shop-2");
-    assert!(file.exclude.contains(&".env".to_owned()) && !proposal.guesses.is_empty());
-    (proposal.found, file)
+    assert!(proposal.node_toml().parse::<toml::Table>().is_ok());
+    (proposal, file)
+}
+
+const MANAGE: (&str, &str) =
+    ("manage.py", "os.environ.setdefault('DJANGO_SETTINGS_MODULE', 'mysite.settings')");
+
+#[test]
+fn each_entry_has_valid_patterns_and_uses_entries_that_exist() {
+    fn check(rule: &Rule, all: &Knowledge) {
+        for condition in &rule.when {
+            if let Condition::Search(search) = condition {
+                search.has.iter().for_each(|it| _ = recognition::pattern(it).unwrap());
+            }
+        }
+        assert!(rule.uses.iter().all(|it| all.shared.contains_key(it)), "{:?}", rule.uses);
+        rule.first.iter().chain(&rule.also).for_each(|it| check(it, all));
+    }
+    let all = Knowledge::load().unwrap();
+    all.frameworks.iter().chain(all.shared.values()).for_each(|it| check(it, &all));
 }
 
 #[test]
 fn django_is_probed_at_its_health_check_under_an_allowed_name() {
-    let (found, file) = proposed(&[
-        ("manage.py", "os.environ.setdefault('DJANGO_SETTINGS_MODULE', 'mysite.settings')"),
+    let (proposal, file) = proposed(&[
+        MANAGE,
         (
             "mysite/settings.py",
-            "ALLOWED_HOSTS = [\".shop.example\"]\r\nSTATIC_ROOT = BASE_DIR / 'public'",
+            "ALLOWED_HOSTS = [\".shop.example\"]\r\nSTATIC_ROOT = BASE_DIR / 'public'\r\nX = {'NAME': BASE_DIR / 'db.sqlite3'}",
         ),
         ("mysite/urls.py", "# path('up', old)\npath('healthz/', view),"),
         ("mysite/celery.py", ""),
-        ("package.json", "{}"),
+        ("package.json", "{,}"),
     ]);
-    assert_eq!(found, "Django with migrations, Celery, static files");
+    assert_eq!(proposal.found(), "Django with migrations, Celery, static files");
+    assert!(proposal.node_toml().contains("persist = [\"db.sqlite3\"]"));
+    assert_eq!(
+        proposal.probe(),
+        "http = \"http://127.0.0.1:${port}/healthz/\", host = \"shop.example\""
+    );
     let spec = file.spec.unwrap();
-    assert_eq!(spec.ready.probe, Probe::Http("http://127.0.0.1:${port}/healthz/".to_owned()));
-    assert_eq!(spec.ready.question.headers["host"], "shop.example");
     assert_eq!(spec.run.command.last().unwrap(), "mysite.wsgi");
     assert_eq!(spec.assets[0].as_str(), "public");
+    assert!(spec.tasks[0].title.each_server);
 }
 
 #[test]
-fn each_kind_of_project_gets_a_file_that_starts_it() {
-    let vite = r#"{"scripts": {"build": "vite build", "start": "vite"}}"#;
-    let kinds: [(&[_], _, _); 13] = [
-        (&[("app.py", "app = Flask(__name__)")], "Flask", "venv/bin/python"),
-        (&[("adminer.php", "")], "PHP", ""),
-        (&[("wp-login.php", "")], "WordPress", ""),
-        (&[("config.ru", ""), ("Gemfile", ""), ("config/application.rb", "")], "Rails", "bundle"),
-        (&[("config.ru", "")], "a Rack application", "puma"),
+fn only_literal_hosts_and_real_routes_count_and_the_rest_is_named_as_unknown() {
+    let (proposal, _) =
+        proposed(&[MANAGE, ("mysite/settings.py", "ALLOWED_HOSTS = [os.environ['DJANGO_HOST']]")]);
+    assert!(
+        !proposal.probe().contains("host") && proposal.unknown().concat().contains("ALLOWED_HOSTS")
+    );
+    let (proposal, _) = proposed(&[
+        ("package.json", "{}"),
+        ("server.js", "redis.on('ready', go); redis.get('up'); app.listen(port)"),
+    ]);
+    assert_eq!(proposal.probe(), "http = \"http://127.0.0.1:${port}/\"");
+    assert!(
+        ["its port", "a health check"].iter().all(|it| proposal.unknown().concat().contains(it))
+    );
+}
+
+#[test]
+fn each_kind_of_project_gets_a_file_that_starts_and_probes_it() {
+    let npm = |text: &'static str| ("package.json", text);
+    let next = npm(
+        r#"{"dependencies": {"next": "15"}, "scripts": {"build": "next build", "start": "next start"}}"#,
+    );
+    let vite = npm(r#"{"scripts": {"build": "vite build", "start": "vite"}}"#);
+    let angular = r#"{"projects": {"shop": {"builder": "@angular/build:application", "outputPath": {"base": "dist/app"}}}}"#;
+    // The files, and then the kind, the command, the output of the build and the path of the probe.
+    let kinds: &[(&[_], _)] = &[
+        (&[("app.py", "app = Flask(__name__)")], "Flask|--workers 3 app:app||/"),
         (
-            &[("public/index.php", ""), ("artisan", ""), ("package.json", vite)],
-            "Laravel with migrations",
-            "",
+            &[("flaskr/__init__.py", "def create_app():\n  app = Flask(__name__)")],
+            "Flask|flaskr:create_app()||/",
         ),
         (
-            &[("package.json", r#"{"scripts": {"start": "node src/a.js"}}"#), ("Dockerfile", "")],
-            "Node.js",
-            "node",
+            &[("src/shop/main.py", "api = FastAPI()"), ("alembic.ini", "")],
+            "FastAPI with migrations|${port} shop.main:api||/openapi.json",
         ),
-        (&[("package.json", vite), ("index.html", "")], "a static site that npm builds", ""),
-        (&[("pom.xml", "spring-boot-starter-actuator")], "Spring Boot", "java"),
-        (&[("go.mod", ""), ("cmd/api/main.go", "")], "Go", "./server"),
-        (&[("Cargo.toml", "[package]\nname = 'shop'")], "Rust", "./server"),
-        (&[("Dockerfile", "FROM nginx\nexpose 80/tcp\n"), ("index.html", "")], "a Dockerfile", ""),
-        (&[("index.html", "")], "a static site", ""),
+        (&[("server.py", "grpc.server(pool)")], "Python with gRPC|venv/bin/python server.py||"),
+        (&[("adminer.php", "")], "PHP|||/"),
+        (&[("wp-login.php", "")], "WordPress|||/wp-login.php"),
+        (
+            &[
+                ("public/index.php", ""),
+                ("artisan", ""),
+                ("bootstrap/app.php", "health: '/up',"),
+                vite,
+            ],
+            "Laravel with migrations|||/up",
+        ),
+        (
+            &[
+                ("bin/console", ""),
+                ("composer.json", r#"{"require": {"symfony/framework-bundle": "7"}}"#),
+            ],
+            "Symfony|||/",
+        ),
+        (
+            &[
+                ("config.ru", ""),
+                ("Gemfile", ""),
+                ("config/application.rb", ""),
+                ("config/routes.rb", "get \"up\" => 'x'"),
+            ],
+            "Rails|bundle exec puma --bind tcp://0.0.0.0:${port}||/up",
+        ),
+        (&[("config.ru", "")], "a Rack application|puma --bind tcp://0.0.0.0:${port}||/"),
+        (&[("_config.yml", ""), ("Gemfile", "gem 'jekyll'")], "Jekyll||_site|/"),
+        (
+            &[
+                npm(r#"{"scripts": {"start": "node src/a.js"}}"#),
+                ("src/a.js", "app.get('/health', f)"),
+                ("Dockerfile", ""),
+            ],
+            "Node.js|node src/a.js||/health",
+        ),
+        (
+            &[npm(r#"{"scripts": {"start": "nodemon server.js"}}"#), ("server.js", "app.listen()")],
+            "Node.js|node server.js||/",
+        ),
+        (
+            &[
+                npm(r#"{"scripts": {"start": "node --watch server.js"}}"#),
+                ("server.js", "app.listen()"),
+            ],
+            "Node.js|node server.js||/",
+        ),
+        (
+            &[npm(r#"{"scripts": {"start": "webpack serve --open", "build": "webpack"}}"#)],
+            "a static site that npm builds||dist|/",
+        ),
+        (&[vite, ("index.html", "")], "a static site that npm builds||dist|/"),
+        (&[next, ("pages/api/health.ts", "")], "Next.js|next start||/api/health"),
+        (
+            &[next, ("next.config.mjs", "output: 'standalone'")],
+            "Next.js with standalone output|node server.js|.next/standalone|/",
+        ),
+        (&[next, ("next.config.js", "output: \"export\"")], "Next.js with a static export||out|/"),
+        (
+            &[npm(r#"{"dependencies": {"nuxt": "3"}, "scripts": {"build": "nuxt build"}}"#)],
+            "Nuxt|node server/index.mjs|.output|/",
+        ),
+        (
+            &[npm(
+                r#"{"dependencies": {"@nestjs/core": "11"}, "scripts": {"start": "nest start"}}"#,
+            )],
+            "NestJS|node dist/main||/",
+        ),
+        (
+            &[
+                npm(r#"{"scripts": {"start": "ng serve", "build": "ng build"}}"#),
+                ("angular.json", angular),
+            ],
+            "Angular||dist/app/browser|/",
+        ),
+        (&[npm(r#"{"scripts": {"start": "astro dev", "build": "astro build"}}"#)], "Astro||dist|/"),
+        (
+            &[npm(r#"{"scripts": {"start": "gatsby develop", "build": "gatsby build"}}"#)],
+            "Gatsby||public|/",
+        ),
+        (
+            &[npm(r#"{"scripts": {"start": "eleventy --serve", "build": "eleventy"}}"#)],
+            "Eleventy||_site|/",
+        ),
+        (
+            &[npm(r#"{"scripts": {"docs:build": "vitepress build docs"}}"#)],
+            "VitePress||docs/.vitepress/dist|/",
+        ),
+        (
+            &[npm(r#"{"scripts": {"start": "remix-serve ./build/index.js"}}"#)],
+            "React Router or Remix|.bin/remix-serve ./build/index.js||/",
+        ),
+        (&[npm(r#"{"devDependencies": {"@sveltejs/kit": "2"}}"#)], "SvelteKit|node build||/"),
+        (&[("hugo.toml", "baseURL = 'x'"), ("content/a.md", ""), ("go.mod", "")], "Hugo||public|/"),
+        (&[("mkdocs.yml", "")], "MkDocs||site|/"),
+        (
+            &[("pom.xml", "spring-boot-starter-actuator")],
+            "Spring Boot|java -jar app.jar|dist|/actuator/health",
+        ),
+        (
+            &[("go.mod", ""), ("cmd/api/main.go", "mux.HandleFunc(\"GET /healthz\", f)")],
+            "Go|./server|dist|/healthz",
+        ),
+        (&[("Cargo.toml", "[package]\nname = \"shop\"")], "Rust|./server|dist|/"),
+        (&[("Dockerfile", "FROM nginx\nexpose 80/tcp\n"), ("index.html", "")], "a Dockerfile|||/"),
+        (&[("index.html", "")], "a static site|||/"),
     ];
-    for (files, kind, program) in kinds {
-        let (found, file) = proposed(files);
-        let spec = file.spec.unwrap();
+    for (files, wanted) in kinds {
+        let (proposal, file) = proposed(files);
+        let [kind, command, output, path] = wanted.split('|').collect::<Vec<_>>()[..] else {
+            panic!()
+        };
+        let (spec, text) = (file.spec.unwrap(), proposal.text());
+        let probe = match path {
+            "" => Probe::Grpc("127.0.0.1:${port}".to_owned()),
+            path => Probe::Http(format!("http://127.0.0.1:${{port}}{path}")),
+        };
+        assert_eq!((proposal.found().as_str(), &spec.ready.probe), (kind, &probe));
+        let words = spec.run.command.join(" ");
+        assert!(words.ends_with(command) && words.is_empty() == command.is_empty(), "{text}");
         assert_eq!(
-            (found.as_str(), spec.run.command.first().map_or("", String::as_str)),
-            (kind, program)
+            file.build.and_then(|it| it.output).as_ref().map_or("", |it| it.as_str()),
+            output
         );
-        assert!(!spec.needs_own_unit(), "{kind}");
+        assert!(!spec.needs_own_unit() && !spec.ready.question.accepts(302), "{text}");
+        assert_eq!(file.exclude.contains(&".env".to_owned()), kind != "Symfony");
     }
+}
+
+#[test]
+fn what_git_ignores_is_excluded_unless_the_build_makes_it() {
+    let (_, file) = proposed(&[
+        ("package.json", r#"{"scripts": {"start": "node dist/server.js"}}"#),
+        (".gitignore", "*.pem\nnode_modules\ndist\nnotes/\n*.log"),
+        ("config/tls [1].pem", ""),
+        ("config/app.json", ""),
+        ("notes/a", ""),
+        ("debug.log", ""),
+        ("dist/server.js", ""),
+        ("node_modules/a/key.pem", ""),
+    ]);
+    assert_eq!(
+        file.exclude[file.exclude.len() - 3..],
+        ["/coverage/", r"/config/tls\ \[1\].pem", "/notes/"]
+    );
+}
+
+#[test]
+fn a_file_that_cannot_be_read_is_named_with_the_reason() {
+    let (_root, directory) =
+        project(&[("package.json", "{\n\"scripts\": {},\n}"), ("index.html", "")]);
+    let refusal = propose(&directory, None).unwrap_err().message;
+    assert!(refusal.contains("package.json cannot be read: trailing comma at line 3"), "{refusal}");
+}
+
+#[test]
+fn no_name_in_a_project_becomes_a_command_of_the_shell() {
+    let (proposal, _) =
+        proposed(&[("go.mod", ""), ("cmd/a;reboot/main.go", ""), ("cmd/b c/main.go", "")]);
+    assert!(proposal.text().contains("go build -o dist/server .\""), "{}", proposal.text());
 }

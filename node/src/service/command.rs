@@ -16,6 +16,9 @@ use super::secrets::Secrets;
 /// Characters of a line of output that a report or the log quotes.
 const SHOWN: usize = 200;
 
+/// Last lines that a report quotes. The very last one of an exception is often a bracket.
+const LINES: usize = 5;
+
 /// Bytes of a line of output that are kept. Secrets must be found in it before it is shortened.
 const LINE_BYTES_MAX: usize = 16 * 1024;
 
@@ -30,14 +33,15 @@ const OUTPUT_GRACE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct Ended {
     pub(crate) status: ExitStatus,
-    /// Last line that the command wrote: to its standard error, or else to its standard output.
-    pub(crate) line: Option<String>,
+    /// Last lines that the command wrote: to its standard error, or else to its standard output.
+    lines: Vec<String>,
 }
 
 impl Ended {
     /// Describes the end without the secrets in the command's output.
     pub(crate) fn without(self, secrets: &Secrets) -> String {
-        Self { line: self.line.map(|line| secrets.hide(&line)), ..self }.to_string()
+        Self { lines: self.lines.iter().map(|line| secrets.hide(line)).collect(), ..self }
+            .to_string()
     }
 }
 
@@ -52,7 +56,10 @@ impl fmt::Display for Ended {
             Some(code) => write!(f, "exit code {code}")?,
             None => write!(f, "{}", self.status)?,
         }
-        self.line.iter().try_for_each(|line| write!(f, ": {}", shortened(line)))
+        let mut lines = self.lines.iter().enumerate();
+        lines.try_for_each(|(at, line)| {
+            write!(f, "{} {}", if at == 0 { ":" } else { " |" }, shortened(line))
+        })
     }
 }
 
@@ -75,51 +82,52 @@ async fn run_with(
     let mut child = command.spawn()?;
     let group = KillGroupOnDrop::of(&child);
     let output =
-        tokio::spawn(last_line_of(child.stdout.take(), logged_without.cloned()).in_current_span());
+        tokio::spawn(last_lines_of(child.stdout.take(), logged_without.cloned()).in_current_span());
     let errors =
-        tokio::spawn(last_line_of(child.stderr.take(), logged_without.cloned()).in_current_span());
+        tokio::spawn(last_lines_of(child.stderr.take(), logged_without.cloned()).in_current_span());
     let status = child.wait().await?;
-    let (errors, output) = (line(errors).await, line(output).await);
+    let (errors, output) = (lines(errors).await, lines(output).await);
     drop(group);
-    Ok(Ended { status, line: errors.or(output) })
+    Ok(Ended { status, lines: errors.or(output).unwrap_or_default() })
 }
 
-async fn line(reader: JoinHandle<Option<String>>) -> Option<String> {
+async fn lines(reader: JoinHandle<Option<Vec<String>>>) -> Option<Vec<String>> {
     let abort = reader.abort_handle();
-    let line = timeout(OUTPUT_GRACE, reader).await;
+    let lines = timeout(OUTPUT_GRACE, reader).await;
     abort.abort();
-    line.ok()?.ok()?
+    lines.ok()?.ok()?
 }
 
-/// Returns the last line that is not empty. Reads everything, so that a command with much output does not hang,
-/// but keeps no more than one line.
-async fn last_line_of(
+/// Returns the last lines that are not empty, if there is any. Reads everything, so that a command with much output does not hang.
+async fn last_lines_of(
     reader: Option<impl AsyncRead + Unpin>,
     logged_without: Option<Secrets>,
-) -> Option<String> {
-    let mut lines_to_log = LOGGED_MAX;
+) -> Option<Vec<String>> {
+    let (mut lines_to_log, mut last) = (LOGGED_MAX, Vec::new());
     let mut finish = |line: &[u8]| {
-        let output = text(line)?;
+        let Some(output) = text(line) else { return };
         if let Some(secrets) = logged_without.as_ref().filter(|_| lines_to_log > 0) {
             lines_to_log -= 1;
             tracing::info!(output = shortened(&secrets.hide(&output)));
         }
-        Some(output)
+        last.push(output);
+        last.drain(..last.len().saturating_sub(LINES));
     };
     let mut reader = reader?;
-    let (mut last, mut current) = (None, Vec::new());
+    let mut current = Vec::new();
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = reader.read(&mut buffer).await {
         for byte in buffer.iter().take(count) {
             if *byte == b'\n' {
-                last = finish(&current).or(last);
+                finish(&current);
                 current.clear();
             } else if current.len() < LINE_BYTES_MAX {
                 current.push(*byte);
             }
         }
     }
-    finish(&current).or(last)
+    finish(&current);
+    (!last.is_empty()).then_some(last)
 }
 
 fn text(line: &[u8]) -> Option<String> {

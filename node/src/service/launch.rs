@@ -165,7 +165,7 @@ impl Launcher {
         let own = format!(":{}", self.port(Audience::Users).unwrap_or_default());
         let is_own = match ready(Audience::Users)?.probe {
             Probe::Http(_) if ready(Audience::Users)?.question.socket.is_some() => false,
-            Probe::Http(address) | Probe::Tcp(address) => {
+            Probe::Http(address) | Probe::Tcp(address) | Probe::Grpc(address) => {
                 address.split('/').any(|part| part.ends_with(&own))
             }
             Probe::Command(_) => self.load(release)?.isolated().is_some(),

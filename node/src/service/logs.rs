@@ -20,7 +20,17 @@ const READ_ONLY_HINT: &str = "hint: a release is read-only. For a cache, add the
 
 /// Returns advice if the output of a service says that it could not write a file. Node.js and Go print the error in lower case.
 pub fn read_only_hint(output: &str) -> Option<&'static str> {
-    output.to_lowercase().contains("read-only file system").then_some(READ_ONLY_HINT)
+    let output = output.to_lowercase();
+    // A file that the release has belongs to root, and the kernel looks at that first.
+    let is_denied = |line: &str| {
+        line.contains("permission denied")
+            && ["create", "open", "write", "errno 13] permission denied: "]
+                .iter()
+                .any(|it| line.contains(it))
+    };
+    let is_read_only =
+        output.contains("read-only file system") || output.contains("readonly database");
+    (is_read_only || output.lines().any(is_denied)).then_some(READ_ONLY_HINT)
 }
 
 /// Returns the last `lines` lines of the log in `dir`, the oldest first.

@@ -1,6 +1,8 @@
 //! Git repositories as the source of releases.
 
+use std::ffi::OsStr;
 use std::fmt;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -240,6 +242,38 @@ pub fn split_by_lfs(directory: &Path, pointers: Vec<PathBuf>) -> (Vec<PathBuf>, 
 /// Returns whether git tracks a file below `directory`.
 pub fn is_tracked(directory: &Path, path: &Path) -> bool {
     answer(directory, &["ls-files", "--error-unmatch"], Some(path)).is_some()
+}
+
+/// Returns the files below `directory` that git tracks or would add, also those in submodules; `None` outside of a repository.
+pub(super) fn files(directory: &Path) -> Option<Vec<PathBuf>> {
+    let mut git = git(directory);
+    git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
+        .stderr(Stdio::null());
+    let listed = git.output().ok().filter(|it| it.status.success())?.stdout;
+    let paths = listed
+        .split(|byte| *byte == 0)
+        .filter(|it| !it.is_empty())
+        .map(|it| Path::new(OsStr::from_bytes(it)));
+    let with_inner = |path: &Path| {
+        let inner = directory.join(path);
+        let is_repository =
+            inner.symlink_metadata().is_ok_and(|it| it.is_dir()) && inner.join(".git").exists();
+        let inner = is_repository.then(|| files(&inner)).flatten().unwrap_or_default();
+        Vec::from_iter(inner.iter().map(|it| path.join(it)).chain([path.to_owned()]))
+    };
+    Some(paths.flat_map(with_inner).collect())
+}
+
+/// Returns whether `directory` has a file that git neither tracks nor ignores.
+pub(super) fn has_untracked(directory: &Path) -> bool {
+    answer(directory, &["ls-files", "--others", "--exclude-standard"], None)
+        .is_some_and(|it| !it.is_empty())
+}
+
+/// Returns whether `directory` is in a repository about which git does not answer, such as that of another user.
+pub(super) fn is_refused(directory: &Path) -> bool {
+    directory.ancestors().any(|it| it.join(".git").exists())
+        && answer(directory, &["rev-parse"], None).is_none()
 }
 
 /// Returns the commit whose id begins with `text`, in the repository where `directory` is.

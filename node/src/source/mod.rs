@@ -9,7 +9,7 @@ pub mod definition;
 pub mod git;
 pub mod github;
 pub mod image;
-mod working_copy;
+pub(crate) mod working_copy;
 
 use std::path::{Path, PathBuf};
 
@@ -122,7 +122,7 @@ impl Source {
     }
 
     /// Returns a copy of a directory in which its `[build]` can run. The files of a commit are such a copy already.
-    pub fn for_build(self) -> Result<Self, Failed> {
+    pub fn for_build(self, caller: &Caller) -> Result<Self, Failed> {
         let shown = self.path.display().to_string();
         let was_commit = self.is_commit;
         let mut source = Self { is_commit: true, ..self };
@@ -136,8 +136,19 @@ impl Source {
         }
         let checkout = temporary_directory()?;
         let path = checkout.path().join("files");
-        working_copy::copy(&source.path, &path)
-            .map_err(|it| Failed::refused(format!("{shown}: {it}")))?;
+        let refused = |error| Failed::refused(format!("{shown}: {error}"));
+        let files = working_copy::WorkingCopy::of(&source.path).map_err(refused)?;
+        files.copy(&path).map_err(refused)?;
+        if git::is_refused(&source.path) {
+            caller.console.warn(&format!(
+                "warning: git is missing, or refuses {shown}, so the build gets no file that .gitignore names, not even a tracked one"
+            ));
+        }
+        if let Some(origin) = &mut source.origin {
+            origin.is_modified |= !files.is_listed
+                || git::has_untracked(&source.path)
+                || !git::is_tracked(&source.path, SERVICE_FILE.as_ref());
+        }
         let commit = source.origin.as_ref().filter(|it| !it.is_modified).map(Origin::short_commit);
         source.version = commit.and_then(|commit| commit.parse().ok());
         Ok(Self { path, _checkout: Some(checkout), ..source })

@@ -1,32 +1,134 @@
-//! Copy of a project's directory, in which its build runs. The directory itself stays as it is.
+//! The files of a project that a commit would have, and their copy, in which a build runs. The directory itself stays as it is.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ignore::WalkBuilder;
 
+use super::git;
 use crate::store::{HISTORY, SERVICE_FILE};
 
-/// Copies what a commit of the directory would have into the new directory `to`: all files but those that `.gitignore` names. A
-/// virtual environment or `node_modules` from another machine would only mislead the build.
-pub(super) fn copy(directory: &Path, to: &Path) -> io::Result<()> {
-    let mut walk = WalkBuilder::new(directory);
-    walk.standard_filters(false).git_ignore(true).require_git(false);
-    for entry in walk.filter_entry(|entry| entry.file_name() != HISTORY).build() {
-        let entry = entry.map_err(io::Error::other)?;
-        let (from, kind) = (entry.path(), entry.file_type());
-        let to = to.join(from.strip_prefix(directory).map_err(io::Error::other)?);
-        match kind {
-            Some(kind) if kind.is_dir() => fs::create_dir(to)?,
-            Some(kind) if kind.is_symlink() => symlink(fs::read_link(from)?, to)?,
-            Some(kind) if kind.is_file() => drop(fs::copy(from, to)?),
-            _ => {} // git has no sockets or pipes either
+/// Files of a directory that git tracks, or would add.
+pub(crate) struct WorkingCopy<'a> {
+    directory: &'a Path,
+    /// These files, and the directories above them.
+    paths: BTreeSet<PathBuf>,
+    /// Whether git has listed them. Otherwise they follow from the patterns alone.
+    pub(crate) is_listed: bool,
+}
+
+impl<'a> WorkingCopy<'a> {
+    pub(crate) fn of(directory: &'a Path) -> io::Result<Self> {
+        // A repository may ignore the whole directory, which is then no part of it.
+        let listed = git::files(directory).filter(|it| !it.is_empty());
+        let is_listed = listed.is_some();
+        let files = listed.map_or_else(|| by_patterns(directory), Ok)?;
+        Ok(Self {
+            directory,
+            paths: files.iter().flat_map(|it| it.ancestors().map(Path::to_owned)).collect(),
+            is_listed,
+        })
+    }
+
+    /// Calls `visit` for each entry, with whether it belongs to the files. Enters only directories that do, and follows no link.
+    fn walk(
+        &self,
+        mut visit: impl FnMut(&Path, fs::FileType, bool) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut open = vec![PathBuf::new()];
+        while let Some(parent) = open.pop() {
+            for entry in fs::read_dir(self.directory.join(&parent))? {
+                let entry = entry?;
+                let (path, kind) = (parent.join(entry.file_name()), entry.file_type()?);
+                if entry.file_name() == HISTORY {
+                    continue;
+                }
+                let belongs = self.paths.contains(&path);
+                visit(&path, kind, belongs)?;
+                open.extend((belongs && kind.is_dir()).then_some(path));
+            }
         }
+        Ok(())
     }
-    if to.join(SERVICE_FILE).symlink_metadata().is_err() {
-        fs::copy(directory.join(SERVICE_FILE), to.join(SERVICE_FILE))?;
+
+    /// Returns the outermost paths that git ignores, sorted, each with whether it is a directory.
+    pub(crate) fn ignored(&self) -> io::Result<Vec<(PathBuf, bool)>> {
+        let mut found = BTreeSet::new();
+        self.walk(|path, kind, belongs| {
+            // git lists no empty directory, although it does not ignore one.
+            let is_empty =
+                || fs::read_dir(self.directory.join(path)).is_ok_and(|mut it| it.next().is_none());
+            found.extend((!belongs && !is_empty()).then(|| (path.to_owned(), kind.is_dir())));
+            Ok(())
+        })?;
+        Ok(found.into_iter().collect())
     }
-    Ok(())
+
+    /// Copies the files and `baton.toml` into the new directory `to`. A virtual environment or `node_modules` from another machine
+    /// would only mislead the build.
+    pub(super) fn copy(&self, to: &Path) -> io::Result<()> {
+        fs::create_dir(to)?;
+        self.walk(|path, kind, belongs| match (self.directory.join(path), to.join(path)) {
+            _ if !belongs => Ok(()),
+            (_, to) if kind.is_dir() => fs::create_dir(to),
+            (from, to) if kind.is_symlink() => symlink(fs::read_link(from)?, to),
+            (from, to) if kind.is_file() => fs::copy(from, to).map(drop),
+            _ => Ok(()), // git has no sockets or pipes either
+        })?;
+        if to.join(SERVICE_FILE).symlink_metadata().is_err() {
+            fs::copy(self.directory.join(SERVICE_FILE), to.join(SERVICE_FILE))?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the paths that no `.gitignore` names. In a repository, those of the directories above count, too.
+fn by_patterns(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let is_refused = git::is_refused(directory);
+    let mut walk = WalkBuilder::new(directory);
+    walk.standard_filters(false)
+        .git_ignore(true)
+        .require_git(is_refused)
+        .parents(is_refused)
+        .git_exclude(is_refused);
+    let entries = walk.filter_entry(|entry| entry.file_name() != HISTORY).build();
+    let relative = |entry: ignore::DirEntry| {
+        entry.path().strip_prefix(directory).map(Path::to_owned).map_err(io::Error::other)
+    };
+    entries.map(|entry| relative(entry.map_err(io::Error::other)?)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_build_gets_what_git_tracks_or_would_add_and_an_untracked_file_is_a_change() {
+        let root = tempfile::tempdir().unwrap();
+        let shell = |script: &str| {
+            let ended =
+                Command::new("sh").args(["-ec", script]).current_dir(&root).output().unwrap();
+            assert!(ended.status.success(), "{ended:?}");
+            String::from_utf8(ended.stdout).unwrap()
+        };
+        shell(
+            "git init -q repo; cd repo; printf '*.key\nlib/\n' >.gitignore; echo notes >>.git/info/exclude; mkdir -p site/lib site/old; cd site
+            touch baton.toml secret.key notes lib/app.js lib/other.js old/passwd; git add -f baton.toml lib/app.js old ../.gitignore
+            git -c user.name=ann -c user.email=ann@shop.example commit -qm first",
+        );
+        let site = root.path().join("repo/site");
+        assert!(!git::has_untracked(&site));
+        shell("cd repo/site; touch new.html; rm -r old; ln -s /etc old");
+        assert!(git::has_untracked(&site));
+        WorkingCopy::of(&site).unwrap().copy(&root.path().join("copy")).unwrap();
+        assert_eq!(
+            shell("cd copy; find . ! -type d | sort | xargs"),
+            "./baton.toml ./lib/app.js ./new.html ./old\n"
+        );
+    }
 }

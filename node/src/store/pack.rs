@@ -9,6 +9,7 @@ use baton_protocol::artifact::header::{Header, ReleaseSignature, SignedHeader};
 use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::artifact::path::SafePath;
+use baton_protocol::artifact::service::Probe;
 use baton_protocol::artifact::service::ServiceSpec;
 use baton_protocol::codec;
 use baton_protocol::id::{ReleaseId, Sequence, ServiceName, Version};
@@ -163,6 +164,9 @@ impl Store {
             size_bytes: manifest.size_bytes(),
             files: manifest.files(),
             ready_path: manifest.service().and_then(|spec| spec.ready.path()),
+            is_grpc: manifest
+                .service()
+                .is_some_and(|spec| matches!(spec.ready.probe, Probe::Grpc(_))),
             has_assets: manifest.service().is_some_and(|spec| !spec.assets.is_empty()),
             tasks: manifest.service().map(ServiceSpec::titles).unwrap_or_default(),
             origin: request.origin.clone(),

@@ -83,6 +83,7 @@ fn upgrade() -> SignedHeader {
         size_bytes: 1,
         files: 1,
         ready_path: None,
+        is_grpc: false,
         jobs: Vec::new(),
         has_assets: false,
         tasks: Vec::new(),

@@ -45,6 +45,9 @@ pub struct Header {
     /// Scheduled jobs of the release. The leader needs them, too.
     #[serde(with = "Field::<4>")]
     pub jobs: Vec<JobTitle>,
+    /// Whether the release is probed by gRPC, so that a balancer must speak HTTP/2 to it.
+    #[serde(with = "Field::<4>")]
+    pub is_grpc: bool,
 }
 
 /// Reference to a chunk, as manifests use it.

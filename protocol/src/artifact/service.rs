@@ -144,6 +144,8 @@ pub enum Probe {
     Command(Vec<String>),
     /// No question: files are ready once they are in their place.
     Nothing(#[serde(with = "Variant::<3>")] ()),
+    /// gRPC's health service at `host:port`, which may be followed by `/` and the name of a service.
+    Grpc(#[serde(with = "Variant::<4>")] String),
 }
 
 /// Bytes of a probe path that a header carries. Longer paths are unlikely to be health checks.

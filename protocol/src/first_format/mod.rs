@@ -107,6 +107,7 @@ impl From<FirstHeader> for Header {
             size_bytes,
             files,
             ready_path,
+            is_grpc: false,
             has_assets,
             tasks,
             origin,

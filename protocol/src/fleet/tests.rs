@@ -176,6 +176,7 @@ impl Mesh {
             size_bytes: 0,
             files: 0,
             ready_path: None,
+            is_grpc: false,
             jobs: Vec::new(),
             has_assets: false,
             tasks: Vec::new(),

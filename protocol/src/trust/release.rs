@@ -185,6 +185,7 @@ mod tests {
             size_bytes: 1_000_000,
             files: 12,
             ready_path: None,
+            is_grpc: false,
             jobs: Vec::new(),
             has_assets: false,
             tasks: Vec::new(),

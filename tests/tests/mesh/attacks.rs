@@ -62,6 +62,7 @@ fn header(version: &str, sequence: u64) -> Header {
         size_bytes: 7,
         files: 1,
         ready_path: None,
+        is_grpc: false,
         jobs: Vec::new(),
         has_assets: false,
         tasks: Vec::new(),

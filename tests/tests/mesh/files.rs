@@ -17,7 +17,7 @@ fn a_site_is_switched_with_the_assets_of_both_releases_and_keeps_its_uploads() {
     let deploy = |version: &str| {
         shell(&format!(
             "rm -rf site/assets; mkdir -p site/assets; printf {version} | tee site/index.html >site/assets/{version}.css
-            [ -e site/baton.toml ] || baton new site
+            [ -e site/baton.toml ] || (baton new site; sed -i '/^.ready/,$d' site/baton.toml)
             baton deploy ./site -g site --version {version}"
         ))
     };
@@ -43,7 +43,7 @@ fn only_the_built_files_of_a_site_are_published_with_the_definition_of_its_proje
     let shell = |script: &str| run(&mut mesh.shell(0, &format!("set -e; {script}")));
     shell(
         r#"mkdir -p site/dist; printf built >site/dist/index.html
-        echo '{"scripts": {"build": "vite build"}}' >site/package.json; baton new site
+        echo '{"scripts": {"build": "vite build"}}' >site/package.json; baton new site; sed -i '/^.ready/,$d' site/baton.toml
         baton group set site --min-healthy 1s --allow-downtime"#,
     )
     .code(0);

@@ -97,6 +97,7 @@ pub(crate) fn founded() -> (Fleet, Setting) {
             size_bytes: 0,
             files: 0,
             ready_path: None,
+            is_grpc: false,
             jobs: Vec::new(),
             has_assets: false,
             tasks: Vec::new(),

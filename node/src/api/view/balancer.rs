@@ -20,6 +20,9 @@ pub struct BalancerView {
     pub group: String,
     /// Path of the service's HTTP readiness check, if its release defines one.
     pub check_path: Option<String>,
+    /// Whether the servers speak only HTTP/2, as those of gRPC do.
+    #[serde(default)]
+    pub is_http2: bool,
     /// Whether this node reads a balancer in front of the group.
     pub read_here: bool,
     /// Whether any node reads a balancer in front of the group.
@@ -75,6 +78,7 @@ pub fn balancer(
     let header = release.and_then(|release| release.signed.header().ok());
     Some(BalancerView {
         group: name.to_string(),
+        is_http2: header.as_ref().is_some_and(|header| header.is_grpc),
         check_path: header.and_then(|header| header.ready_path),
         watched: !group.watchers.is_empty(),
         read_here: group.watchers.contains(&this.id()),

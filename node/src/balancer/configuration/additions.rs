@@ -88,13 +88,19 @@ impl<'a> Additions<'a> {
     }
 
     /// Returns baton's `default-server` with a person's options, and further such lines.
-    pub fn default_servers(&self) -> impl Iterator<Item = String> {
+    pub fn default_servers(&self, is_http2: bool) -> impl Iterator<Item = String> {
         let (code, comment) = split_comment(self.default_servers.first().unwrap_or(&""));
         let mut added = Vec::from_iter(code.split_whitespace().skip(1));
         for pair in SERVER_DEFAULTS {
             if let Some(at) = added.windows(2).position(|it| it == pair) {
                 added.drain(at..at + 2);
             }
+        }
+        let mut all = self.default_servers.iter().chain(&self.members).flat_map(|line| words(line));
+        let is_chosen = all.any(|it| matches!(it, "proto" | "alpn"))
+            || self.settings.iter().any(|line| words(line).eq(["mode", "tcp"]));
+        if is_http2 && !is_chosen {
+            added.extend(["proto", "h2"]);
         }
         let line = joined(
             format!("    default-server {}", SERVER_DEFAULTS.concat().join(" ")),

@@ -26,7 +26,7 @@ pub fn text(name: &str, view: &BalancerView, check: &HealthCheck<'_>) -> Result<
         lines.extend(UNWATCHED.map(|it| format!("    {it}")));
     }
     lines.extend(added.settings());
-    lines.extend(added.default_servers());
+    lines.extend(added.default_servers(view.is_http2));
     for server in &view.servers {
         lines.push(added.with_options(line(server, &view.group)?));
     }

@@ -39,6 +39,8 @@ pub struct Request {
     pub backend: Option<String>,
     /// Path, or method and path, for an HTTP check in a backend that baton writes.
     pub httpchk: Option<String>,
+    /// Whether a backend that baton writes speaks HTTP/2 to its servers, even if their release is not probed by gRPC.
+    pub http2: bool,
     /// Whether a group with canaries gets no cookie.
     pub no_cookie: bool,
     /// Command that makes HAProxy load its configuration; `None` if the backend is only shown.
@@ -68,6 +70,7 @@ impl Request {
 
     async fn view(&self, caller: &Caller) -> Result<BalancerView, Failed> {
         let mut view = caller.client.balancer(&self.group).await?;
+        view.is_http2 |= self.http2;
         view.watched |= self.reload.is_some() && reader::can_let_node_read(caller);
         Ok(view)
     }

@@ -63,6 +63,9 @@ pub(super) async fn ask(
         None => Either::Right(stream),
     };
     let (response, _connection) = exchange(stream, request).await.map_err(|error| {
+        if error.is_parse() {
+            return format!("{address} does not speak HTTP/1.1. For gRPC, write grpc under [ready], and else tcp or command ({})", in_full(&error));
+        }
         // An engine accepts connections to a published port, even if nothing in the container listens there.
         format!("{address} closes the connection without an answer; does the service listen on another port? ({})", in_full(&error))
     })?;

@@ -1,7 +1,9 @@
 //! Probe of a service: one request, and the reason if it fails.
 //!
 //! * `http`: the request; `tls`: its handshake; `page`: the words of an error page
+//! * `grpc`: the standard health service
 
+mod grpc;
 mod http;
 mod page;
 mod tls;
@@ -25,7 +27,7 @@ use crate::host::user::ProcessUser;
 ///
 /// # Errors
 /// Description of the failure, for people: `connection refused`, `status 503: <text of the page>`, `exit
-/// code 1: <last line of output>`, `no answer in 2s`.
+/// code 1: <last lines of output>`, `no answer in 2s`.
 pub async fn probe(
     ready: &Readiness,
     tree: &Path,
@@ -35,6 +37,7 @@ pub async fn probe(
     let asked = async {
         match &ready.probe {
             Probe::Http(address) => http::ask(address, &ready.question, user, secrets).await,
+            Probe::Grpc(target) => grpc::ask(target, secrets).await,
             Probe::Tcp(address) => connect(address).await.map(drop),
             Probe::Command(command) => run(command, tree, user, secrets).await,
             Probe::Nothing(()) => Ok(()),
@@ -123,7 +126,7 @@ mod tests {
         assert_eq!(asked_http(ill).await, Err("status 503: no database".into()));
         let moved = "HTTP/1.1 302 Found\r\ncontent-length: 0\r\nlocation: /\r\n\r\n";
         assert!(asked_http(moved).await.unwrap_err().starts_with("status 302, to /. Ask for"));
-        assert!(asked_http("hello\r\n").await.unwrap_err().contains("invalid HTTP"));
+        assert!(asked_http("hello\r\n").await.unwrap_err().contains("does not speak HTTP/1.1"));
     }
 
     #[tokio::test]
@@ -187,13 +190,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_runs_in_the_tree_and_its_last_line_is_told() {
+    async fn a_command_runs_in_the_tree_and_its_last_lines_are_told() {
         let tree = tempfile::tempdir().unwrap();
         fs::write(tree.path().join("check"), "").unwrap();
         let there = probe(&shell("test -f check"), tree.path(), 5 * SECOND).await;
         assert_eq!(there, Ok(()));
         let failed = asked(shell("seq 1 100000; echo 'queue is full' >&2; exit 3")).await;
         assert_eq!(failed, Err("exit code 3: queue is full".into()));
+        assert_eq!(
+            asked(shell("seq 1 9; exit 1")).await,
+            Err("exit code 1: 5 | 6 | 7 | 8 | 9".into())
+        );
         let missing = asked(Probe::Command(vec!["/no/such".into()])).await.unwrap_err();
         assert!(missing.starts_with("/no/such: No such file"), "{missing}");
     }

@@ -3,19 +3,6 @@
 /// Elements whose content no reader sees.
 const UNSEEN: [&str; 2] = ["style", "script"];
 
-/// Escapes that error pages use. `&amp;` comes last, so that nothing is replaced twice.
-const ESCAPES: [(&str, &str); 9] = [
-    ("&lt;", "<"),
-    ("&gt;", ">"),
-    ("&quot;", "\""),
-    ("&#39;", "'"),
-    ("&#039;", "'"),
-    ("&#x27;", "'"),
-    ("&rsaquo;", "›"),
-    ("&nbsp;", " "),
-    ("&amp;", "&"),
-];
-
 /// Returns the text of a page without its HTML, or the first line of any other answer. The page may be cut short.
 pub(super) fn text(page: &str) -> String {
     if !page.trim_start().starts_with('<') {
@@ -39,7 +26,8 @@ pub(super) fn text(page: &str) -> String {
             parts.push(part);
         }
     }
-    ESCAPES.iter().fold(parts.join(" "), |text, (escape, sign)| text.replace(escape, sign))
+    html_escape::decode_html_entities(&parts.join(" "))
+        .replace(|c: char| c.is_control() || c.is_whitespace(), " ")
 }
 
 #[cfg(test)]
@@ -52,6 +40,7 @@ mod tests {
             </style><SCRIPT>if (a<b && c>d) go()</SCRIPT></head><body><h1>HTTP Status 500</h1>\n<p><b>Message</b>  no\n \
             &quot;shop&quot; &amp;lt;</p><a hre";
         assert_eq!(text(page), "HTTP Status 500 Message no \"shop\" &lt;");
+        assert_eq!(text("<p>WordPress &rsaquo; it&#8217;s&#10;down"), "WordPress › it’s down");
         assert_eq!(text("\n1 < 2\nmore"), "1 < 2");
     }
 }

@@ -96,7 +96,7 @@ pub fn tail<'a>(units: impl Iterator<Item = &'a str>, lines: usize) -> Vec<Strin
     journal(&units.flat_map(|unit| ["--unit", unit]).collect::<Vec<_>>(), lines)
 }
 
-fn journal(filters: &[&str], lines: usize) -> Vec<String> {
+pub(super) fn journal(filters: &[&str], lines: usize) -> Vec<String> {
     let lines = format!("--lines={lines}");
     let mut command = Command::new("journalctl");
     command.args(["--quiet", "--output=cat", &lines]).args(filters).stdin(Stdio::null());

@@ -2,7 +2,7 @@
 //!
 //! * `drop_in`: file that shows the processes of an adopted unit the files of a release
 //! * `unit_file`: unit of a service that has none of its own; `user`: the user that it runs as; `container`: lines for an image
-//! * `stop`: lines that stop such a service; `journal`: the last lines of a unit
+//! * `stop`: lines that stop such a service; `journal`: the last lines of a unit; `standard_error`: those of one stream
 //! * `environment`: settings and secrets that the server gives to a service
 //! * `task`: unit that runs one task of a release; `inherited`: settings of the service that it shares
 //! * `mounts`: files that a process sees; `socket`: listening socket that two instances share
@@ -14,6 +14,7 @@ mod inherited;
 pub mod journal;
 pub mod mounts;
 pub mod socket;
+pub(crate) mod standard_error;
 pub mod stop;
 pub mod task;
 pub mod unit_file;

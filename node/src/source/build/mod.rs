@@ -83,7 +83,8 @@ async fn earlier(
 /// Uses a release instead of a build. Hardly any build makes the same files twice, and the files of a version never change.
 fn reuse(caller: &Caller, release: &ReleaseView, origin: &Origin) -> Result<Built, Failed> {
     let ReleaseView { service, version, .. } = release;
-    let is_of_commit = |it: &Origin| !it.is_modified && it.commit == origin.commit;
+    let is_of_commit =
+        |it: &Origin| !it.is_modified && !origin.is_modified && it.commit == origin.commit;
     if !release.origin.as_ref().is_some_and(is_of_commit) {
         return Err(Failed::refused(format!(
             "release {service} {version} was made from other files; choose another --version"

@@ -156,7 +156,7 @@ fn settings(
     directory: &Path,
     checkout: &Path,
     build: &BuildSpec,
-) -> [String; 9] {
+) -> [String; 10] {
     let (checkout, directory) = (checkout.display(), directory.display());
     [
         format!("User={}", user::of_builds(group.as_str())),
@@ -164,6 +164,8 @@ fn settings(
         // pip, npm, cargo and others keep their downloads in the home directory.
         format!("CacheDirectory={CACHE}/{group}"),
         format!("Environment=HOME=/var/cache/{CACHE}/{group}"),
+        // Before version 19, Java takes the home from the user's entry, which has none. Maven and Gradle write there.
+        format!("Environment=JAVA_TOOL_OPTIONS=-Duser.home=/var/cache/{CACHE}/{group}"),
         // Python then writes bytecode that stays valid on other servers, where the files have other times.
         format!("Environment=SOURCE_DATE_EPOCH={}", since_1970().as_secs()),
         format!("InaccessiblePaths=-{}", caller.socket.display()),

@@ -46,6 +46,7 @@ pub(super) fn signed(sequence: u64) -> SignedHeader {
         size_bytes: 0,
         files: 0,
         ready_path: None,
+        is_grpc: false,
         jobs: Vec::new(),
         has_assets: false,
         tasks: Vec::new(),

@@ -80,6 +80,7 @@ fn header_of(manifest: &Manifest) -> Header {
         size_bytes: manifest.size_bytes(),
         files: manifest.files(),
         ready_path: None,
+        is_grpc: false,
         jobs: Vec::new(),
         has_assets: false,
         tasks: Vec::new(),

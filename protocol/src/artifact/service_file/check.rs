@@ -51,7 +51,7 @@ impl ServiceSpec {
                 Err(QuestionError::NotHttp.into())
             }
             Probe::Nothing(()) if !self.is_files => Err(SpecError::OneProbe),
-            Probe::Tcp(_) | Probe::Command(_) | Probe::Nothing(()) => Ok(()),
+            Probe::Tcp(_) | Probe::Grpc(_) | Probe::Command(_) | Probe::Nothing(()) => Ok(()),
         }
     }
 

@@ -48,7 +48,7 @@ pub enum SpecError {
     NoSection(&'static str),
     /// The file must have exactly one of the three probes.
     #[error(
-        "ready: give exactly one of http, tcp and command, by which the service proves that it is ready"
+        "ready: give exactly one of http, tcp, grpc and command, by which the service proves that it is ready"
     )]
     OneProbe,
     /// The details of a probe by HTTP are refused.

@@ -138,6 +138,7 @@ struct RawReady {
     status: Option<RawStatus>,
     socket: Option<String>,
     tcp: Option<String>,
+    grpc: Option<String>,
     command: Option<Vec<String>>,
     interval: Option<String>,
     timeout: Option<String>,
@@ -215,8 +216,8 @@ const SECTIONS: [(&str, &[&str]); 10] = [
     (
         "ready",
         &[
-            "http", "tcp", "command", "host", "headers", "status", "socket", "interval", "timeout",
-            "deadline",
+            "http", "tcp", "grpc", "command", "host", "headers", "status", "socket", "interval",
+            "timeout", "deadline",
         ],
     ),
     ("drain", &["listen", "timeout", "on_timeout", "balancer_delay"]),
@@ -423,13 +424,26 @@ fn ready_of(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecError>
     for (name, value) in raw.host.map(|it| ("host".to_owned(), it)).into_iter().chain(raw.headers) {
         question.add_header(&name, value)?;
     }
-    let probe = match (raw.http, raw.tcp, raw.command) {
-        (Some(url), None, None) => {
+    let probe = match (raw.http, raw.tcp, raw.grpc, raw.command) {
+        (Some(url), None, None, None) => {
             check_port("ready.http", &url, http_port(&url))?;
             Probe::Http(url)
         }
-        (None, Some(address), None) => Probe::Tcp(host_port("ready.tcp", address)?),
-        (None, None, Some(command)) if !command.is_empty() => Probe::Command(command),
+        (None, Some(address), None, None) => Probe::Tcp(host_port("ready.tcp", address)?),
+        (None, None, Some(target), None) => {
+            let address = if target.contains("://") {
+                ""
+            } else {
+                target.split('/').next().unwrap_or_default()
+            };
+            match host_port("ready.grpc", address.to_owned()) {
+                Err(SpecError::Address { key, wanted, .. }) => {
+                    return Err(SpecError::Address { key, value: target, wanted });
+                }
+                checked => checked.map(|_| Probe::Grpc(target))?,
+            }
+        }
+        (None, None, None, Some(command)) if !command.is_empty() => Probe::Command(command),
         _ => return Err(SpecError::OneProbe),
     };
     Ok(Readiness {

@@ -125,6 +125,7 @@ fn the_example_names_every_key_and_says_the_defaults() {
         "#writable",
         "#env",
         "#tcp",
+        "#grpc",
         "#command",
         "#host",
         "#headers",
@@ -251,7 +252,7 @@ fn unknown_keys_are_named_with_the_nearest() {
     let said = refused(&LEAST.replace("tcp", "tpc"));
     assert_eq!(
         said,
-        "unknown key \"ready.tpc\"; did you mean \"ready.tcp\"? [ready] may have http, tcp, command, \
+        "unknown key \"ready.tpc\"; did you mean \"ready.tcp\"? [ready] may have http, tcp, grpc, command, \
              host, headers, status, socket, interval, timeout, deadline"
     );
     assert!(refused(&format!("servcie = 'a'\n{LEAST}")).contains("\"service\""));

@@ -57,6 +57,7 @@ pub(super) fn map_texts(
     spec.ready.probe = match &spec.ready.probe {
         Probe::Http(url) => Probe::Http(map(url)?),
         Probe::Tcp(address) => Probe::Tcp(map(address)?),
+        Probe::Grpc(target) => Probe::Grpc(map(target)?),
         Probe::Command(command) => Probe::Command(all(command)?),
         Probe::Nothing(()) => Probe::Nothing(()),
     };

@@ -32,6 +32,7 @@ pub(super) fn release(service: &str, sequence: u64, pieces: usize) -> SignedHead
         size_bytes: 1,
         files: 1,
         ready_path: None,
+        is_grpc: false,
         jobs: Vec::new(),
         has_assets: false,
         tasks: Vec::new(),

@@ -95,6 +95,7 @@ pub(super) fn release(root: u8) -> SignedHeader {
         size_bytes: 7,
         files: 1,
         ready_path: None,
+        is_grpc: false,
         jobs: Vec::new(),
         has_assets: false,
         tasks: Vec::new(),

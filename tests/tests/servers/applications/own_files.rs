@@ -65,7 +65,7 @@ fn a_service_is_probed_at_the_socket_that_systemd_holds_for_it() {
         "/etc/systemd/system/shop.service",
         "[Unit]\nRequires=shop.socket\n[Service]\nUser=www-data\nWorkingDirectory=/srv/shop\nExecStart=python3 /usr/local/lib/shop.py\n",
     );
-    web.output("systemctl daemon-reload && systemctl start shop && systemctl restart baton");
+    web.output("systemctl daemon-reload && systemctl start shop.socket && systemctl restart baton");
     allow_quick_restarts(web);
     web.put_file("/root/build/baton.toml", "service = 'shop'\n[ready]\nhttp = 'http://localhost/VERSION'\nsocket = '/run/shop.sock'\ndeadline = '20s'\n");
     deploy(web, "v1", 0);

@@ -1,7 +1,9 @@
 //! The pages in `docs/guide/applications`, word for word, each with software that others have written.
 
 mod files;
+mod grpc;
 mod java;
+mod next;
 mod php;
 mod scripts;
 

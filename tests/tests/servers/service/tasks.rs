@@ -96,3 +96,17 @@ fn no_server_runs_a_release_whose_task_goes_on() {
     deploy(&lab, "v2", &task("check", "before", &script), 0);
     assert_version(&lab, "v2");
 }
+
+#[test]
+fn a_failed_task_shows_its_error_although_much_output_follows() {
+    let Some(lab) = start(&["web1"], "") else { return };
+    let script = "echo aborted >&2; echo no column price >&2; seq -f 'from line %g' 30 >&2; sleep 1; seq -f 'migrated %g' 50; exit 1";
+    let task = format!("[[task]]\nname = 'migrate'\ncommand = ['sh', '-c', \"{script}\"]");
+    let said = deploy(&lab, "v1", &task, 4);
+    assert!(
+        ["no column price", "from line 30", "migrated 50"].iter().all(|it| said.contains(it)),
+        "{said}"
+    );
+    let (_, more) = said.split_once("All its lines: ").expect(&said);
+    assert!(lab["web1"].output(more.lines().next().unwrap()).contains("from line 15"));
+}

@@ -7,7 +7,7 @@ use baton_protocol::text;
 
 use super::UnitSupervisor;
 use crate::service::logs;
-use crate::service::systemd::{environment, journal};
+use crate::service::systemd::{environment, journal, standard_error, task};
 
 /// Last lines of the service's output in the reason of a failure.
 const LINES: usize = 10;
@@ -31,6 +31,30 @@ impl UnitSupervisor {
         };
         self.restarts = Some(restarts);
         reason
+    }
+
+    /// Like [`Self::said`]. For a task, it adds the standard error, and the command that shows more.
+    pub(super) async fn said_by_task(
+        &mut self,
+        unit: &str,
+        text: &str,
+        invocation: &str,
+    ) -> String {
+        let said = self.said(unit, text, invocation).await;
+        if !task::is_task(unit) {
+            return said;
+        }
+        let errors = self.launcher.secrets.hide(&standard_error::lines(unit).await.join("\n"));
+        let excerpt =
+            standard_error::excerpt(&errors, &said).map(|it| format!("Its standard error:\n{it}"));
+        let hint = logs::read_only_hint(&errors)
+            .filter(|it| !said.contains(it))
+            .map(|it| format!("{it}\n"));
+        let more = String::from_iter([excerpt, hint].into_iter().flatten());
+        text::shorten(
+            &format!("{said}\n{more}All its lines: journalctl -u {unit}"),
+            REASON_BYTES_MAX,
+        )
     }
 
     /// Adds the last lines of one start of a unit to `text`, without any secret.

@@ -10,6 +10,7 @@ use super::{LOOK_EVERY, UnitSupervisor};
 use crate::service::container::Container;
 use crate::service::environment::{ServiceEnvironment, lines};
 use crate::service::launch::{Launch, Occasion, TaskLaunch};
+use crate::service::systemd::standard_error;
 use crate::service::systemd::task::{TaskState, is_task, put, text, unit_name};
 use crate::service::systemd::{container, drop_in, environment, unit_file};
 use crate::service::tasks::{self, lost};
@@ -50,7 +51,7 @@ impl UnitSupervisor {
                         0 => "the env_command in node.toml has failed".to_owned(),
                         code => format!("exit code {code}"),
                     };
-                    let reason = self.said(&name, &what, &invocation).await;
+                    let reason = self.said_by_task(&name, &what, &invocation).await;
                     return TaskOutcome::Failed { reason };
                 }
                 Ok(TaskState::Interrupted { invocation, result }) => {
@@ -60,7 +61,7 @@ impl UnitSupervisor {
                         }
                         _ => format!("{name} has ended with {result}"),
                     };
-                    let reason = self.said(&name, &what, &invocation).await;
+                    let reason = self.said_by_task(&name, &what, &invocation).await;
                     return TaskOutcome::Unknown { reason };
                 }
                 Ok(TaskState::Unknown) => return TaskOutcome::Unknown { reason: lost() },
@@ -92,6 +93,10 @@ impl UnitSupervisor {
         } else {
             unit_file::check(&self.unit, &run)?;
             let command = unit_file::command(&launch.tree, &self.unit.directory, &run.command);
+            let command = match occasion {
+                Occasion::Task(..) => standard_error::marked(command),
+                Occasion::Job(_) => command,
+            };
             (self.settings_of(name, Some(launch), &variables).await?, command)
         };
         let title = format!("{occasion} of {} {}", self.launcher.group, launch.version);

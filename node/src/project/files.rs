@@ -1,0 +1,100 @@
+//! The files of a project, as the conditions of an entry see them.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+/// Bytes of a project's file that are read. Settings and lists of packages are shorter.
+const FILE_BYTES_MAX: u64 = 256 * 1024;
+
+/// Paths that one pattern stands for.
+const MATCHES_MAX: usize = 200;
+
+/// Directories that a `*` does not stand for, because they have the code of others, or tests.
+const FOREIGN: [&str; 6] = ["node_modules", "vendor", "venv", "env", "tests", "test"];
+
+/// Directory with the sources of an application.
+pub(super) struct Project(pub PathBuf);
+
+/// Returns whether a text can stand in a command of the shell as it is, and leads nowhere outside of the project.
+pub(super) fn is_plain(text: &str) -> bool {
+    text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./=:@ ".contains(c))
+        && !text.contains("..")
+}
+
+impl Project {
+    /// Returns the existing paths that match any of the patterns, in the order of these.
+    pub(super) fn find(&self, patterns: &str) -> Vec<String> {
+        let of_pattern = |pattern: &str| {
+            pattern.split('/').fold(vec![PathBuf::new()], |parents, name| {
+                let below = |parent: &PathBuf| {
+                    Vec::from_iter(self.names(parent, name).iter().map(|it| parent.join(it)))
+                };
+                parents.iter().flat_map(below).take(MATCHES_MAX).collect()
+            })
+        };
+        patterns
+            .split_whitespace()
+            .flat_map(of_pattern)
+            .map(|it| it.display().to_string())
+            .collect()
+    }
+
+    /// Returns the sorted names in a directory that match a pattern.
+    fn names(&self, directory: &Path, pattern: &str) -> Vec<String> {
+        let directory = self.0.join(directory);
+        let Some((start, end)) = pattern.split_once('*') else {
+            return Vec::from_iter(directory.join(pattern).exists().then(|| pattern.to_owned()));
+        };
+        let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+        let mut names = Vec::from_iter(entries.filter_map(|it| it.file_name().into_string().ok()));
+        names.retain(|name| {
+            let is_own = !name.starts_with(['.', '-'])
+                && !name.starts_with("test_")
+                && !FOREIGN.contains(&name.as_str());
+            is_own
+                && is_plain(name)
+                && !name.contains(' ')
+                && name.strip_prefix(start).is_some_and(|it| it.ends_with(end))
+        });
+        names.sort();
+        names
+    }
+
+    /// Returns the text of a file without the lines that are comments; empty for anything but a file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or its own tool would refuse it. The message names it.
+    pub(super) fn read(&self, path: &str) -> Result<String, String> {
+        let (full, mut bytes) = (self.0.join(path), Vec::new());
+        if !full.is_file() {
+            return Ok(String::new());
+        }
+        let read = File::open(&full).and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+        let is_whole = read.map_err(|error| format!("{path} cannot be read: {error}"))?
+            < FILE_BYTES_MAX as usize;
+        let text = String::from_utf8_lossy(&bytes);
+        let text = text.trim_start_matches('\u{feff}');
+        let fault = match path {
+            "package.json" | "composer.json" if is_whole => {
+                serde_json::from_str::<serde_json::Value>(text).err().map(|it| it.to_string())
+            }
+            "Cargo.toml" | "pyproject.toml" if is_whole => {
+                text.parse::<toml::Table>().err().map(|it| it.to_string())
+            }
+            _ => None,
+        };
+        if let Some(fault) = fault {
+            return Err(format!("{path} cannot be read: {}", fault.trim_end()));
+        }
+        // `#[` begins an attribute of Rust or PHP.
+        let is_comment = |line: &str| {
+            line.starts_with("//") || (line.starts_with('#') && !line.starts_with("#["))
+        };
+        Ok(text
+            .lines()
+            .filter(|it| !is_comment(it.trim_start()))
+            .flat_map(|it| [it, "\n"])
+            .collect())
+    }
+}

@@ -1,0 +1,130 @@
+//! Applies the entries to a project.
+
+use std::collections::BTreeMap;
+
+use regex_lite::{Captures, Regex, RegexBuilder};
+
+use super::files::{Project, is_plain};
+use super::knowledge::{Condition, Knowledge, Rule, Search};
+use super::proposal::Proposal;
+
+type Facts = BTreeMap<String, String>;
+
+/// A project on its way through the entries.
+pub(super) struct Recognition<'a> {
+    project: &'a Project,
+    knowledge: &'a Knowledge,
+    facts: Facts,
+    proposal: Proposal,
+}
+
+pub(super) fn pattern(text: &str) -> Result<Regex, String> {
+    RegexBuilder::new(text).multi_line(true).build().map_err(|error| format!("{text}: {error}"))
+}
+
+/// Puts the facts into a text.
+fn fill(facts: &Facts, text: &str) -> Result<String, String> {
+    let mut missing = None;
+    let filled = pattern(r"<(\w+)(?:\.(\w+))?>")?.replace_all(text, |found: &Captures<'_>| {
+        let part = |number| found.get(number).map_or("", |it| it.as_str());
+        let Some(value) = facts.get(part(1)) else {
+            missing = Some(format!("baton's entry for this kind of project lacks {}", part(0)));
+            return String::new();
+        };
+        match part(2) {
+            "module" => {
+                let path = value.trim_end_matches(".py").trim_end_matches("/__init__");
+                let is_package = |it: &&str| it.contains('/') || value.ends_with("__init__.py");
+                path.strip_prefix("src/").filter(is_package).unwrap_or(path).replace('/', ".")
+            }
+            "path" => value.replace('.', "/"),
+            "name" => value
+                .rsplit('/')
+                .next()
+                .and_then(|it| it.split('.').next())
+                .unwrap_or_default()
+                .to_owned(),
+            _ => value.clone(),
+        }
+    });
+    missing.map_or(Ok(filled.into_owned()), Err)
+}
+
+impl<'a> Recognition<'a> {
+    /// Returns the proposal of the first entry that fits.
+    ///
+    /// # Errors
+    /// A file that an entry needs cannot be read.
+    pub(super) fn of(
+        project: &'a Project,
+        knowledge: &'a Knowledge,
+    ) -> Result<Option<Proposal>, String> {
+        let mut it =
+            Self { project, knowledge, facts: Facts::new(), proposal: Proposal::default() };
+        it.apply_shared("any")?;
+        Ok(it.apply_first(&knowledge.frameworks)?.then_some(it.proposal))
+    }
+
+    fn apply_shared(&mut self, name: &str) -> Result<(), String> {
+        self.apply(self.knowledge.shared.get(name).ok_or(format!("baton has no entry {name}"))?)
+            .map(drop)
+    }
+
+    fn apply_first(&mut self, rules: &[Rule]) -> Result<bool, String> {
+        for rule in rules {
+            if self.apply(rule)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Applies a rule, and returns whether its conditions hold.
+    fn apply(&mut self, rule: &Rule) -> Result<bool, String> {
+        let mut facts = self.facts.clone();
+        for condition in &rule.when {
+            let holds = match condition {
+                Condition::Exists(paths) => !self.project.find(&fill(&facts, paths)?).is_empty(),
+                Condition::Search(search) => self.search(search, &mut facts)? != search.not,
+            };
+            if !holds {
+                return Ok(false);
+            }
+        }
+        self.facts = facts.clone();
+        for (name, value) in &rule.facts {
+            self.facts.insert(name.clone(), fill(&facts, value)?);
+        }
+        rule.uses.iter().try_for_each(|name| self.apply_shared(name))?;
+        self.proposal.take(rule, |text| fill(&self.facts, text))?;
+        self.apply_first(&rule.first)?;
+        rule.also.iter().try_for_each(|it| self.apply(it).map(drop))?;
+        Ok(true)
+    }
+
+    /// Returns whether a file is found, and adds what it tells to the facts.
+    fn search(&self, search: &Search, facts: &mut Facts) -> Result<bool, String> {
+        let (paths, wanted) = (
+            self.project.find(&fill(facts, &search.file)?),
+            search.has.as_deref().map(pattern).transpose()?,
+        );
+        for path in &paths {
+            if let Some(wanted) = &wanted {
+                let text = self.project.read(path)?;
+                let Some(found) = wanted.captures(&text) else { continue };
+                let named = wanted.capture_names().flatten().filter_map(|name| {
+                    Some((name.to_owned(), found.name(name)?.as_str().to_owned()))
+                });
+                let named = Vec::from_iter(named);
+                if !named.iter().all(|(_, value)| is_plain(value)) {
+                    continue;
+                }
+                facts.extend(named);
+            }
+            facts.extend(search.first.clone().map(|name| (name, path.clone())));
+            facts.extend(search.all.clone().map(|name| (name, paths.join(" "))));
+            return Ok(true);
+        }
+        Ok(false)
+    }
+}
