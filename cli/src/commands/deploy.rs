@@ -55,7 +55,7 @@ pub struct Arguments {
     /// Version of the release that is made from the directory.
     #[arg(long)]
     version: Option<Version>,
-    /// Run the [build] of the directory's baton.toml first, in a copy without the files that .gitignore names. Not with --remote.
+    /// Run the [build] of the directory's baton.toml first, in a copy with the files that git tracks or would add. Not with --remote.
     #[arg(long, conflicts_with_all = ["image", "asset"])]
     build: bool,
     /// Deploy also in a freeze window. The audit log records this. Not with --remote.

@@ -12,6 +12,10 @@ use super::knowledge::{Kind, Rule};
 const ALWAYS_EXCLUDED: [&str; 7] =
     [".env", ".env.*", "*.log", "/.github/", "/.idea/", "/.vscode/", ".DS_Store"];
 
+/// Patterns of what builds usually make, whatever the framework is.
+const USUAL_RESULTS: [&str; 8] =
+    ["dist", "build", "out", "generated", "vendor", "node_modules", "/public/*/", "/static/*/"];
+
 /// Paths that git ignores and that `exclude` names. More would bury the rest of the file.
 const IGNORED_MAX: usize = 100;
 
@@ -119,6 +123,8 @@ impl Proposal {
         let results = Vec::from_iter(
             all.results.iter().cloned().chain(all.assets.iter().map(|it| format!("/{it}"))),
         );
+        let usual = USUAL_RESULTS.map(str::to_owned).into_iter().filter(|_| !all.build.is_empty());
+        let results = Vec::from_iter(results.into_iter().chain(usual));
         let settled =
             matcher(results.iter().chain(&self.excluded()).chain([&"__pycache__".to_owned()]));
         let left = ignored.iter().filter_map(|(path, is_directory)| {
@@ -135,7 +141,11 @@ impl Proposal {
             left.truncate(IGNORED_MAX);
         }
         if !left.is_empty() {
-            self.all.assumes.push("the release needs nothing that git ignores, apart from the results of the build: see exclude".to_owned());
+            self.all.assumes.push(format!(
+                "the release needs none of these paths, which git ignores: {}. Take a result of the build out of exclude, and put a \
+                 file with settings into persist",
+                left.join(", ")
+            ));
             self.all.exclude.extend(left);
         }
     }

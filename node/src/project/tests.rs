@@ -156,7 +156,30 @@ fn each_kind_of_project_gets_a_file_that_starts_and_probes_it() {
             &[npm(r#"{"scripts": {"start": "webpack serve --open", "build": "webpack"}}"#)],
             "a static site that npm builds||dist|/",
         ),
-        (&[vite, ("index.html", "")], "a static site that npm builds||dist|/"),
+        (
+            &[
+                npm(r#"{"scripts": {"start": "node dev.js", "start:prod": "node a.js"}}"#),
+                ("tools/app.py", "Flask()"),
+            ],
+            "Node.js|node a.js||/",
+        ),
+        (
+            &[
+                npm(
+                    r#"{"scripts": {"start": "node scripts/start.js", "build": "node scripts/build.js"}}"#,
+                ),
+                ("scripts/start.js", "require('webpack-dev-server')"),
+            ],
+            "a static site that npm builds||build|/",
+        ),
+        (
+            &[
+                ("app.py", "app = create_app()\napp.run(debug=True)"),
+                ("shop/factory.py", "Flask(name)"),
+            ],
+            "Flask|--workers 3 app:app||/",
+        ),
+        (&[vite, ("index.html", ""), ("rector.php", "")], "a static site that npm builds||dist|/"),
         (&[next, ("pages/api/health.ts", "")], "Next.js|next start||/api/health"),
         (
             &[next, ("next.config.mjs", "output: 'standalone'")],
@@ -249,6 +272,22 @@ fn what_git_ignores_is_excluded_unless_the_build_makes_it() {
     assert_eq!(
         file.exclude[file.exclude.len() - 3..],
         ["/coverage/", r"/config/tls\ \[1\].pem", "/notes/"]
+    );
+}
+
+#[test]
+fn wordpress_keeps_its_ignored_core_and_leaves_out_ignored_secrets() {
+    let (_, file) = proposed(&[
+        (".gitignore", "wp-*"),
+        ("wp-login.php", ""),
+        ("wp-admin/a.php", ""),
+        ("wp-config.php.bak", ""),
+        ("wp-dump/db.sql", ""),
+    ]);
+    assert_eq!(file.exclude.last().unwrap(), "/wp-dump/");
+    assert!(
+        file.exclude.contains(&"/wp-config*".to_owned())
+            && !file.exclude.concat().contains("wp-admin")
     );
 }
 

@@ -43,7 +43,7 @@ fn each_release_has_its_own_cache_and_starts_again_after_a_kill() {
     assert!(said.contains("`writable`") && said.contains("`persist`"), "{said}");
 
     web.output("baton group set web --min-healthy 1m && systemctl restart baton");
-    web.wait_for("baton status | grep 'web1 is starting'");
+    web.wait_for("baton status | grep 'web1 is ready, but'");
     web.output("! baton status | grep 'out of service'");
 }
 

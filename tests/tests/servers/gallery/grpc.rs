@@ -57,7 +57,8 @@ fn grpc_fails_no_call_on_a_channel_that_outlives_three_rollouts() {
     lab["lb1"].output("systemctl enable --now haproxy");
     steps(GUIDE, "Connect HAProxy").iter().for_each(|step| step.follow(&lab, 0));
 
-    web1.output("systemd-run --unit client --setenv PYTHONDONTWRITEBYTECODE=1 $(readlink -f /srv/shop/venv)/bin/python /root/client.py");
+    // gRPC's own resolver asks a name server first, which a lab lacks.
+    web1.output("systemd-run --unit client --setenv GRPC_DNS_RESOLVER=native --setenv PYTHONDONTWRITEBYTECODE=1 $(readlink -f /srv/shop/venv)/bin/python /root/client.py");
     web1.wait_for("test -s answers");
     web1.put_file("/root/shop/VERSION", BAD);
     web1.output("echo 'deadline = \"15s\"' >>shop/baton.toml");
