@@ -85,7 +85,10 @@ impl Arguments {
         let Self { what, group, service, version, ignore_freeze, asset, image, build, .. } = self;
         let mut caller = shared.caller();
         let (group, outside) = match shared.remote.as_slice() {
-            [] => (group.resolve(&caller.client).await?, None),
+            [] => {
+                deploy::await_group(&caller, group.group.as_ref()).await;
+                (group.resolve(&caller.client).await?, None)
+            }
             _ if ignore_freeze => {
                 return Err(Failed::refused(
                     "--ignore-freeze works only on a server of the mesh, without --remote",

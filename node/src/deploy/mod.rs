@@ -28,6 +28,26 @@ use crate::source::git::Repository;
 use crate::source::image::ImageChoice;
 use crate::source::{Source, definition};
 
+/// Time that a daemon gets after its start to join the groups of its `node.toml`.
+const JOINED_WITHIN: Duration = Duration::from_secs(15);
+
+/// Waits until the mesh knows a group that this server's `node.toml` names: the `wanted` one, or any. A script that has just restarted
+/// the daemon is faster than that. If the time runs out, the next request says what is missing.
+pub async fn await_group(caller: &Caller, wanted: Option<&GroupName>) {
+    let named = changes::config_here(&caller.data_dir).map(|it| it.groups).unwrap_or_default();
+    if !named.keys().any(|name| wanted.is_none_or(|it| it == name)) {
+        return;
+    }
+    let is_known = |name: &str| wanted.is_none_or(|it| it.as_str() == name);
+    let appears = async {
+        while caller.client.groups().await.is_ok_and(|all| !all.iter().any(|it| is_known(&it.name)))
+        {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let _ = tokio::time::timeout(JOINED_WITHIN, appears).await;
+}
+
 /// Release that a person wants a group to run.
 #[derive(Clone, Debug)]
 pub struct Request {

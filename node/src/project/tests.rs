@@ -68,6 +68,26 @@ fn django_is_probed_at_its_health_check_under_an_allowed_name() {
 }
 
 #[test]
+fn django_is_judged_by_its_settings_for_production_alone() {
+    let (proposal, _) = proposed(&[
+        ("manage.py", "setdefault('DJANGO_SETTINGS_MODULE', 'mysite.settings.dev')"),
+        ("mysite/settings/dev.py", "DEBUG = True\nSECRET_KEY = 'x'\nALLOWED_HOSTS = ['*']"),
+        ("mysite/settings/production.py", "DEBUG = False"),
+    ]);
+    let warnings = proposal.warnings().concat();
+    assert!(
+        warnings.contains("no SECRET_KEY")
+            && warnings.contains("no ALLOWED_HOSTS")
+            && !warnings.contains("DEBUG"),
+        "{warnings}"
+    );
+    assert!(
+        proposal.node_toml().contains("env_file")
+            && proposal.text().contains("mysite.settings.production")
+    );
+}
+
+#[test]
 fn only_literal_hosts_and_real_routes_count_and_the_rest_is_named_as_unknown() {
     let (proposal, _) =
         proposed(&[MANAGE, ("mysite/settings.py", "ALLOWED_HOSTS = [os.environ['DJANGO_HOST']]")]);
@@ -104,6 +124,10 @@ fn each_kind_of_project_gets_a_file_that_starts_and_probes_it() {
             "FastAPI with migrations|${port} shop.main:api||/openapi.json",
         ),
         (&[("server.py", "grpc.server(pool)")], "Python with gRPC|venv/bin/python server.py||"),
+        (
+            &[npm(r#"{"scripts": {"start": "node-red --userDir ."}}"#)],
+            "Node.js|node_modules/.bin/node-red --userDir .||/",
+        ),
         (&[("adminer.php", "")], "PHP|||/"),
         (&[("wp-login.php", "")], "WordPress|||/wp-login.php"),
         (

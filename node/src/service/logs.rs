@@ -30,6 +30,8 @@ pub fn read_only_hint(output: &str) -> Option<&'static str> {
     };
     let is_read_only =
         output.contains("read-only file system") || output.contains("readonly database");
+    // Node.js says this of a directory that it cannot make with its parents.
+    let is_read_only = is_read_only || output.contains("enoent: no such file or directory, mkdir");
     (is_read_only || output.lines().any(is_denied)).then_some(READ_ONLY_HINT)
 }
 

@@ -143,6 +143,12 @@ async fn judge(
             "status {status}, to {}. Ask for a page that does not redirect, or set host, headers or status under [ready]",
             command::shortened(&location)
         ),
+        (_, text) if status == 400 && !question.headers.contains_key("host") => {
+            let text = if text.is_empty() { text } else { format!(": {text}") };
+            format!(
+                "status 400{text}. If the service accepts only its own names, set host under [ready]"
+            )
+        }
         (_, text) if text.is_empty() => format!("status {status}"),
         (_, text) => format!("status {status}: {text}"),
     })

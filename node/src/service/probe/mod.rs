@@ -150,7 +150,7 @@ mod tests {
         let ask = async |ready: &Readiness, user| {
             super::probe(ready, Path::new("/"), user, &Secrets::default()).await
         };
-        assert_eq!(ask(&ready, None).await, Err("status 400".to_owned()));
+        assert!(ask(&ready, None).await.unwrap_err().ends_with("set host under [ready]"));
         ready.question.headers.insert("host".to_owned(), "shop.example".to_owned());
         assert_eq!(ask(&ready, None).await, Ok(()));
         let refused = ask(&ready, Some(ProcessUser::named("nobody").unwrap())).await.unwrap_err();

@@ -64,8 +64,6 @@ fn a_build_in_java_has_a_home_in_which_it_can_write() {
     let Some(lab) = start() else { return };
     let web1 = &lab["web1"];
     web1.put_file("/etc/baton/node.toml", "[groups.web]\ndirectory = '/srv/shop'\n");
-    web1.output("systemctl restart baton");
-    web1.wait_for("baton group set web --min-healthy 1s");
     // Maven and Gradle find their directories in this way.
     let program = r#"class Build { public static void main(String[] words) throws Exception {
         java.nio.file.Files.createDirectories(java.nio.file.Path.of(System.getProperty("user.home"), ".m2")); } }"#;
@@ -74,7 +72,7 @@ fn a_build_in_java_has_a_home_in_which_it_can_write() {
         "/root/shop/baton.toml",
         "service = 'shop'\n[files]\n[build]\ncommand = ['java', 'Build.java']",
     );
-    web1.output("baton deploy ./shop --build -g web && test -d /var/cache/baton/web/.m2");
+    web1.output("systemctl restart baton && baton deploy ./shop --build && test -d /var/cache/baton/web/.m2");
 }
 
 #[test]
