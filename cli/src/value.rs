@@ -1,5 +1,6 @@
 //! Parsers of option values.
 
+use std::str::FromStr;
 use std::time::Duration;
 
 use baton_protocol::artifact::duration;
@@ -16,5 +17,18 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 pub fn named<T: DeserializeOwned + Clone + Send + Sync + 'static>(
     names: impl Into<PossibleValuesParser>,
 ) -> impl TypedValueParser<Value = T> {
-    names.into().try_map(|name| T::deserialize(StringDeserializer::<Error>::new(name)))
+    names
+        .into()
+        .try_map(|name| T::deserialize(StringDeserializer::<Error>::new(name.to_ascii_lowercase())))
+}
+
+/// Parses a percentage, with or without its sign.
+pub fn parse_percent(text: &str) -> Result<u8, String> {
+    let number = text.trim().trim_end_matches('%').trim_end();
+    number.parse().map_err(|_| "write whole percentages, such as 5,25,100".to_owned())
+}
+
+/// Parses an item of a list, which people write with spaces after the commas.
+pub fn parse_item<T: FromStr>(text: &str) -> Result<T, T::Err> {
+    text.trim().parse()
 }

@@ -24,3 +24,8 @@ pub(crate) fn first_of(paths: &[PathBuf], most: usize) -> String {
         _ => names.join(", "),
     }
 }
+
+/// Returns the output of a program without the codes for a terminal, such as those of colors.
+pub(crate) fn without_colors(output: &str) -> String {
+    anstream::adapter::strip_str(output).to_string()
+}

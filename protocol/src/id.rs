@@ -111,6 +111,16 @@ name!(/// Name of a signing key.
 name!(/// Version of a release, as people write it.
     Version);
 
+impl Version {
+    /// Parses a version as people and tags spell it: `v1.2.3+build.5` and `release/2026-12` get dashes.
+    ///
+    /// # Errors
+    /// The text is no name even so.
+    pub fn spelled(text: &str) -> Result<Self, IdError> {
+        text.trim().replace(['+', '/'], "-").parse().or_else(|_| text.parse())
+    }
+}
+
 macro_rules! bytes32 {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*

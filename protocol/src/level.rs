@@ -51,7 +51,7 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 9] = [
+const FEATURES: [(Level, &str); 10] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -61,6 +61,7 @@ const FEATURES: [(Level, &str); 9] = [
         Level::FOURTH,
         "baton.toml can have scheduled jobs, ready.grpc, writable, tasks on each server, and workers beside [files]",
     ),
+    (Level::FOURTH, "a release can have names that differ only in case"),
     (Level::FOURTH, "a switch of files needs no server that could stand in"),
     (Level::FOURTH, "groups on the same servers do not wait for each other"),
     (Level::FOURTH, "a group can be removed, or given another service"),

@@ -53,7 +53,7 @@ pub struct Arguments {
     #[arg(long)]
     service: Option<ServiceName>,
     /// Version of the release that is made from the directory.
-    #[arg(long)]
+    #[arg(long, value_parser = Version::spelled)]
     version: Option<Version>,
     /// Run the [build] of the directory's baton.toml first, in a copy with the files that git tracks or would add. Not with --remote.
     #[arg(long, conflicts_with_all = ["image", "asset"])]

@@ -92,21 +92,21 @@ fn read_token(arguments: &Arguments) -> Result<JoinToken, Failed> {
         return token.parse().map_err(Failed::refused);
     }
     let failed = |from: &str, error: io::Error| Failed::refused(format!("{from}: {error}"));
-    let mut text = String::new();
-    match &arguments.token_file {
+    let text = match &arguments.token_file {
         Some(path) => {
-            let name = path.display().to_string();
-            let file = std::fs::File::open(path).map_err(|error| failed(&name, error))?;
-            let read = file.take(TOKEN_BYTES_MAX).read_to_string(&mut text);
-            read.map_err(|error| failed(&name, error))?;
+            let read = std::fs::File::open(path).and_then(baton_node::host::file::read_secret);
+            read.map_err(|error| failed(&path.display().to_string(), error))?
         }
         None => {
             if io::stdin().is_terminal() {
                 eprintln!("Token from baton token:");
             }
-            let read = io::stdin().lock().take(TOKEN_BYTES_MAX).read_line(&mut text);
-            read.map_err(|error| failed("standard input", error))?;
+            let mut lines = io::stdin().lock().take(TOKEN_BYTES_MAX).lines();
+            let line = lines.find(|line| {
+                !line.as_ref().is_ok_and(|it| it.trim_start_matches('\u{feff}').trim().is_empty())
+            });
+            line.transpose().map_err(|error| failed("standard input", error))?.unwrap_or_default()
         }
-    }
+    };
     text.parse().map_err(Failed::refused)
 }

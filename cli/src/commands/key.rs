@@ -1,6 +1,6 @@
 //! `baton key`: keys that sign releases and orders, and their rights.
 
-use std::io::{IsTerminal as _, Read as _};
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use baton_node::admission::{credential, token};
@@ -179,8 +179,8 @@ async fn store(shared: &Shared) -> Outcome {
     if std::io::stdin().is_terminal() {
         eprintln!("Paste the key that baton key new has printed, then press Enter and Ctrl-D:");
     }
-    let mut text = String::new();
-    std::io::stdin().read_to_string(&mut text).map_err(Failed::error)?;
+    let text = baton_node::host::file::read_secret(std::io::stdin())
+        .map_err(|it| Failed::refused(format!("standard input: {it}")))?;
     let signer: Signer = text.parse().map_err(Failed::refused)?;
     if signer.credential().mesh != mesh.mesh {
         return Err(Failed::refused(format!("this is a key of another mesh than {}", mesh.name)));

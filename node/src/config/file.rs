@@ -217,6 +217,12 @@ impl Text<'_> {
                     group.socket =
                         matches!(self.value(&key, Shape::Switch, value)?, Value::Switch(true))
                 }
+                _ if table::find(word).is_some() => {
+                    let why =
+                        "this is a key of the server. Move it above the first [table] of the file"
+                            .to_owned();
+                    return Err(ConfigError::Value { at: self.at(name), key, why });
+                }
                 // The likely mistake is a variable outside the `vars` table.
                 _ => {
                     let known = nearest(word, &group::KEYS);
@@ -437,7 +443,16 @@ impl Text<'_> {
         parse: fn(&str) -> Result<T, String>,
     ) -> Result<Vec<T>, ConfigError> {
         let DeValue::Array(items) = value.get_ref() else {
-            return Err(self.wrong(key, value, "a list of texts, such as [\"uploads\"]"));
+            let expected = match key.rsplit('.').next().unwrap_or_default() {
+                "persist" => "a list of paths, such as [\"uploads\"]",
+                "units" | "together" | "reload" => "a list of units, such as [\"nginx.service\"]",
+                "events" => "a list of events, such as [\"rolled-back\"]",
+                "env_command" | "command" => {
+                    "a list with a program and its arguments, such as [\"/usr/local/bin/tool\", \"--quiet\"]"
+                }
+                _ => "a list of texts, such as [\"first\", \"second\"]",
+            };
+            return Err(self.wrong(key, value, expected));
         };
         items.iter().map(|item| self.parsed(key, item, parse)).collect()
     }
@@ -451,11 +466,20 @@ impl Text<'_> {
         let mut texts = BTreeMap::new();
         for (name, value) in self.table(key, value, "a table such as { port = \"8080\" }")? {
             let name = name.get_ref().to_string();
-            let Some(text) = value.get_ref().as_str() else {
-                let expected = "a text in quotes, such as \"8080\"";
-                return Err(self.wrong(&format!("{key}.{name}"), value, expected));
+            let text = match value.get_ref() {
+                DeValue::String(text) => text.to_string(),
+                DeValue::Integer(number) if number.radix() == 10 => number.as_str().to_owned(),
+                DeValue::Boolean(switch) => switch.to_string(),
+                // 1.10 is not the text "1.1".
+                _ => {
+                    return Err(self.wrong(
+                        &format!("{key}.{name}"),
+                        value,
+                        "a text in quotes, such as \"8080\"",
+                    ));
+                }
             };
-            texts.insert(name, text.to_owned());
+            texts.insert(name, text);
         }
         Ok(texts)
     }

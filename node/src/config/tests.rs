@@ -111,6 +111,11 @@ fn what_the_example_has_in_comments_can_be_taken_out_of_them() {
     assert_eq!(config.name.as_str(), "web-1");
     assert_eq!(config.advertise, ["web-1.example:7400"]);
     assert_eq!(config.groups[&"web".parse().unwrap()].vars["port"], "8080");
+    let typed = load("[groups.web]\nvars = { port = 8_080, debug = true }").unwrap();
+    assert_eq!(
+        Vec::from_iter(typed.groups[&"web".parse().unwrap()].vars.values()),
+        ["true", "8080"]
+    );
 }
 
 #[test]
@@ -219,8 +224,8 @@ fn wrong_types_say_what_is_expected() {
         format!(":3: bootstrap is the number 2, {list}")
     );
     assert_eq!(
-        error("[groups.web]\nvars = { port = 8080 }"),
-        ":2: groups.web.vars.port is the number 8080, and must be a text in quotes, such as \"8080\""
+        error("[groups.web]\nvars = { port = 80.5 }"),
+        ":2: groups.web.vars.port is a float, and must be a text in quotes, such as \"8080\""
     );
     assert_eq!(
         error("groups = 1"),

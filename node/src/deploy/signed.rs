@@ -22,7 +22,7 @@ const KEY_VARIABLE: &str = "BATON_KEY";
 /// Reads the key from the file, or from the environment.
 pub fn signer(file: Option<&Path>) -> Result<Signer, Failed> {
     let text = match file {
-        Some(path) => std::fs::read_to_string(path)
+        Some(path) => std::fs::File::open(path).and_then(crate::host::file::read_secret)
             .map_err(|error| Failed::refused(format!("{}: {error}", path.display())))?,
         None => std::env::var(KEY_VARIABLE).map_err(|_| {
             Failed::refused(format!(

@@ -123,6 +123,13 @@ pub async fn start(
         reached_at = node.config().addresses.iter().map(Address::as_str).collect::<Vec<_>>().join(" "),
         "running"
     );
+    for (group, port) in
+        config.groups.iter().filter_map(|(name, it)| Some((name, it.vars.get("port")?)))
+    {
+        if port.parse::<std::num::NonZeroU16>().is_err() {
+            tracing::warn!(%group, "the variable port is {port:?}, and no number from 1 to 65535, so no balancer can send there");
+        }
+    }
     let signs_releases = |it: &Signer| !it.credential().rights.services.is_empty();
     let publisher = identity.signer.filter(signs_releases).map(Arc::new);
     let (packing, contact) = Default::default();

@@ -12,6 +12,23 @@ const BLOCK_BYTES: usize = 64 * 1024;
 /// Links that one path may lead through, as in the kernel.
 pub(crate) const LINKS_MAX: u32 = 40;
 
+/// Bytes of a token, a key or a password.
+const SECRET_BYTES_MAX: u64 = 64 * 1024;
+
+/// Reads a token, a key or a password, without a byte order mark and the white space at its end.
+///
+/// # Errors
+/// The input is too long for one, or no text in UTF-8.
+pub fn read_secret(input: impl io::Read) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if input.take(SECRET_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > SECRET_BYTES_MAX {
+        return Err(io::Error::other(format!("it has more than {SECRET_BYTES_MAX} bytes")));
+    }
+    let text = String::from_utf8(bytes)
+        .map_err(|_| io::Error::other("it is no text in UTF-8. Save it in that encoding"))?;
+    Ok(text.trim_start_matches('\u{feff}').trim_end().to_owned())
+}
+
 /// Returns whether two files have the same content.
 pub(crate) fn has_same_bytes(a: &Path, b: &Path) -> io::Result<bool> {
     let (mut a, mut b) = (File::open(a)?, File::open(b)?);

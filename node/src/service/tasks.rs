@@ -161,7 +161,7 @@ pub(crate) fn clear_earlier(dir: &Path) {
 }
 
 fn outcome(exited: &Exited) -> TaskOutcome {
-    let lines = exited.last_lines.join("\n");
+    let lines = crate::text::without_colors(&exited.last_lines.join("\n"));
     let reason = format!("{}\n{lines}", exited.ended).trim_end().to_owned();
     match exited.ended {
         Ended::Code(0) => TaskOutcome::Succeeded,

@@ -185,6 +185,16 @@ pub enum SourceError {
     /// The program that `baton.toml` names is not a file that can be run.
     #[error("is not executable, but run.command in baton.toml starts it: chmod +x")]
     NotExecutable,
+    /// The first word of a command has spaces, and is no file.
+    #[error(
+        "is no program. In baton.toml, give each word of a command its own quotes, such as [\"sleep\", \"100\"]"
+    )]
+    SeveralWords,
+    /// A script cannot start because of its line ends.
+    #[error(
+        "has the line ends of Windows, with which Linux cannot start a script. Save it with LF, or run dos2unix on it"
+    )]
+    LineEnds,
     /// The service is not named.
     #[error("names no service: write service = \"name\" in baton.toml, or give the name")]
     NoService,

@@ -79,6 +79,13 @@ fn check_program(source: &Path, name: &str, exclusions: &Exclusions) -> Result<(
     let program = source.join(name);
     // A bare name may be one of the system's programs, and each node fills in the variables.
     let own = !name.starts_with('/') && (name.contains('/') || program.is_file());
+    if name.contains(char::is_whitespace)
+        && !name.starts_with('/')
+        && !name.contains('$')
+        && !program.exists()
+    {
+        return Err(StoreError::source(program, SourceError::SeveralWords));
+    }
     if !own || name.contains('$') {
         return Ok(());
     }
@@ -86,10 +93,33 @@ fn check_program(source: &Path, name: &str, exclusions: &Exclusions) -> Result<(
         return Err(StoreError::source(program, SourceError::Excluded));
     }
     match program.metadata() {
-        Ok(file) if file.is_file() && file.permissions().mode() & MAY_RUN != 0 => Ok(()),
+        Ok(file) if file.is_file() && file.permissions().mode() & MAY_RUN != 0 => {
+            match has_crlf(&program) {
+                true => Err(StoreError::source(program, SourceError::LineEnds)),
+                false => Ok(()),
+            }
+        }
         Ok(_) => Err(StoreError::source(program, SourceError::NotExecutable)),
         Err(_) => Err(StoreError::source(program, SourceError::NoProgram)),
     }
+}
+
+/// Returns whether the first line of a script ends with a carriage return, which the kernel takes for a part of the interpreter's name.
+fn has_crlf(program: &Path) -> bool {
+    /// Bytes of that line that the kernel reads.
+    const LINE_BYTES_MAX: u64 = 256;
+    let mut start = Vec::new();
+    let _ = fs::File::open(program)
+        .and_then(|it| io::Read::read_to_end(&mut io::Read::take(it, LINE_BYTES_MAX), &mut start));
+    let line = start
+        .split(|byte| *byte == b'\n')
+        .next()
+        .and_then(|it| it.strip_prefix(b"#!")?.strip_suffix(b"\r"));
+    // After an argument, as in `#!/usr/bin/perl -w`, some interpreters accept it.
+    line.is_some_and(|line| {
+        let words = Vec::from_iter(line.split(|byte| *byte == b' ').filter(|it| !it.is_empty()));
+        matches!(words[..], [_] | [b"/usr/bin/env", _]) && !line.ends_with(b" ")
+    })
 }
 
 /// Returns the service of which a directory would become a release, and its tasks. Refuses what a seed refuses before it reads

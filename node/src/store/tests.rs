@@ -326,8 +326,6 @@ fn what_cannot_be_a_release_is_refused_and_leaves_nothing() {
     assert!(matches!(absolute, SourceError::Tree(ManifestError::LinkTarget { .. })));
     let socket = refused(&|dir| drop(UnixListener::bind(dir.join("s")).unwrap()));
     assert!(matches!(socket, SourceError::Special("socket")));
-    let clash = refused(&|dir| write(dir, "F", b"", 0o644));
-    assert!(matches!(clash, SourceError::Tree(ManifestError::CaseClash(..))));
     let empty = refused(&|dir| fs::remove_file(dir.join("f")).unwrap());
     assert!(matches!(empty, SourceError::Empty));
     let spec = refused(&|dir| write(dir, "baton.toml", b"servce = 'x'", 0o644));

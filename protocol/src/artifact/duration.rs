@@ -1,48 +1,82 @@
-//! Durations as people write them: `500ms`, `10s`, `5m`, `2h`, `1d`.
+//! Durations as people write them: `500ms`, `10s`, `5min`, `1h30m`, `1.5 hours`, `1d`.
 
 use core::time::Duration;
+
+use jiff::SpanRelativeTo;
+use jiff::fmt::friendly::SpanParser;
 
 /// Text that is not a duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "\"{0}\" is not a duration: write a whole number and a unit, such as 500ms, 10s, 5m, 2h or 1d"
+    "\"{0}\" is not a duration: write a number and a unit, such as 500ms, 10s, 5m, 1h30m or 1d"
 )]
 pub struct DurationError(pub String);
 
 /// Parses a duration.
 ///
 /// # Errors
-/// The text is not a whole number with a known unit.
+/// The text has no unit or an unclear one, is negative, or is no whole number of milliseconds.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
     parsed(text.trim()).ok_or_else(|| DurationError(text.to_owned()))
 }
 
 fn parsed(text: &str) -> Option<Duration> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
-    let number: u64 = number.parse().ok()?;
-    let seconds = match unit.trim_start() {
-        "ms" => return Some(Duration::from_millis(number)),
-        "s" => 1,
-        "m" => 60,
-        "h" => 60 * 60,
-        "d" => 24 * 60 * 60,
-        _ => return None,
-    };
-    number.checked_mul(seconds).map(Duration::from_secs)
+    if text == "0" {
+        return Some(Duration::ZERO);
+    }
+    // `5M` may be months, and `1,500s` a second and a half.
+    let has_months = text.split(|c: char| !c.is_ascii_alphabetic()).any(|unit| unit == "M");
+    let has_comma = text.split(',').skip(1).any(|after| !after.starts_with(' '));
+    (!has_months && !has_comma && !text.contains(':')).then_some(())?;
+    let span = SpanParser::new().parse_span(text.to_ascii_lowercase()).ok()?;
+    let duration =
+        Duration::try_from(span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?).ok()?;
+    duration.subsec_nanos().is_multiple_of(1_000_000).then_some(duration)
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
     use super::*;
 
     #[test]
-    fn spans_come_from_text() {
-        assert_eq!(parse("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(parse(" 10 s"), Ok(Duration::from_secs(10)));
-        assert_eq!(parse("2h"), Ok(Duration::from_secs(7200)));
-        for bad in ["", "10", "s", "-1s", "1.5s", "10 parsecs", "99999999999999999999s", "ſs"] {
+    fn an_unclear_duration_is_refused() {
+        assert_eq!(parse("0"), Ok(Duration::ZERO));
+        assert_eq!(parse("1.5m"), Ok(Duration::from_secs(90)));
+        for bad in [
+            "",
+            "10",
+            "s",
+            "-1s",
+            "5M",
+            "1 month",
+            "1,500s",
+            "1:30",
+            "0.5ms",
+            "1h ago",
+            "10 parsecs",
+            "99999999999999999999s",
+            "ſs",
+        ] {
             assert_eq!(parse(bad), Err(DurationError(bad.to_owned())));
         }
         assert!(parse(&format!("{}d", u64::MAX)).is_err());
+    }
+
+    proptest! {
+        #[test]
+        fn each_spelling_gives_the_same_duration(
+            (days, minutes, millis) in (0..400_u64, 0..5_000_u64, 0..5_000_u64),
+            (day, minute) in (select(vec!["d", "D", "day", "days"]), select(vec!["m", "min", "mins", "Minutes"])),
+            (inside, between) in (select(vec!["", " "]), select(vec!["", " ", ", "])),
+        ) {
+            let wanted = Duration::from_millis((days * 24 * 60 + minutes) * 60_000 + millis);
+            let seconds = format!("{}.{:03}s", millis / 1000, millis % 1000);
+            prop_assert_eq!(parse(&format!(" {days}{inside}{day}{between}{minutes}{inside}{minute}{between}{seconds}\r\n")), Ok(wanted));
+            prop_assert_eq!(parse(&format!("{}ms", wanted.as_millis())), Ok(wanted));
+            prop_assert_eq!(parse(&format!("{wanted:?}")), Ok(wanted), "as messages print it");
+        }
     }
 }

@@ -14,6 +14,7 @@ use super::header::{ChunkRef, Header};
 use super::links;
 use super::path::{PathError, SafePath};
 use super::service::{ServiceSpec, SpecError};
+use crate::codec::Field;
 use crate::codec::{self, DecodeError};
 use crate::first_format::{FirstManifest, or_first};
 use crate::id::ChunkHash;
@@ -99,7 +100,7 @@ pub enum ManifestError {
     /// A path occurs twice or is out of order.
     #[error("\"{0}\" occurs twice, or is out of order")]
     Order(SafePath),
-    /// Two paths are the same on a file system that ignores case.
+    /// Two paths are the same on a file system that ignores case, and the manifest lacks the mark for that.
     #[error("\"{0}\" and \"{1}\" differ only in upper and lower case")]
     CaseClash(SafePath, SafePath),
     /// The parent of an entry is not a directory of the release.
@@ -177,6 +178,9 @@ pub struct Manifest {
     params: Params,
     service: Option<ServiceSpec>,
     entries: Vec<ManifestEntry>,
+    /// Whether two paths differ only in case. Daemons before level 4 refuse that, so the mark keeps such a release from them.
+    #[serde(with = "Field::<4>")]
+    needs_case: bool,
     #[serde(skip)]
     unique_chunks: Vec<ChunkRef>,
 }
@@ -187,6 +191,8 @@ pub struct Unverified {
     pub(crate) params: Params,
     pub(crate) service: Option<ServiceSpec>,
     pub(crate) entries: Vec<ManifestEntry<String>>,
+    #[serde(with = "Field::<4>")]
+    pub(crate) needs_case: bool,
 }
 
 impl Unverified {
@@ -210,7 +216,11 @@ impl Unverified {
             Ok(ManifestEntry { path: SafePath::try_from(entry.path)?, kind: entry.kind })
         });
         let entries = parsed.collect::<Result<_, PathError>>()?;
-        Manifest::checked(self.params, self.service, entries)
+        let manifest = Manifest::checked(self.params, self.service, entries)?;
+        if !self.needs_case && manifest.needs_case {
+            check_case(&manifest.entries)?;
+        }
+        Ok(manifest)
     }
 }
 
@@ -251,7 +261,7 @@ impl Manifest {
         entries: Vec<ManifestEntry>,
     ) -> Result<Self, ManifestError> {
         check_order(&entries)?;
-        check_case(&entries)?;
+        let needs_case = check_case(&entries).is_err();
         check_parents(&entries)?;
         check_modes(&entries)?;
         check_sizes(&entries)?;
@@ -261,7 +271,7 @@ impl Manifest {
         if unique_chunks.len() > CHUNKS_MAX as usize {
             return Err(ManifestError::TooManyChunks(unique_chunks.len()));
         }
-        Ok(Self { params, service, entries, unique_chunks })
+        Ok(Self { params, service, entries, needs_case, unique_chunks })
     }
 
     /// Returns the chunking parameters.

@@ -146,6 +146,6 @@ impl From<FirstManifest> for Unverified {
                     jobs: Vec::new(),
                 }
             });
-        Self { params, service, entries }
+        Self { params, service, entries, needs_case: false }
     }
 }

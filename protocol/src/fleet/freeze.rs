@@ -3,7 +3,7 @@
 use core::fmt;
 use core::str::FromStr;
 
-use jiff::civil::{DateTime, Time};
+use jiff::civil::{Date, DateTime, Time};
 use jiff::{Timestamp, Zoned};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,11 @@ pub struct WeekTime {
 }
 
 impl FreezeWindow {
+    /// Returns whether the window has ended for good.
+    pub fn is_over(self, zone: &TimeZone, now: UnixTime) -> bool {
+        matches!((self, zone.local(now)), (Self::Once(_, end), Some(now)) if end <= now)
+    }
+
     fn contains(self, now: DateTime) -> bool {
         let day = now.weekday().to_monday_zero_offset().unsigned_abs().into();
         match self {
@@ -66,30 +71,44 @@ impl FromStr for FreezeWindow {
     type Err = WindowSyntax;
 
     fn from_str(text: &str) -> Result<Self, WindowSyntax> {
-        let time = |text: &str| Time::strptime(TIME_FORMAT, text).ok();
-        let date =
-            |text: &str| DateTime::strptime(DATE_FORMAT, text).ok().filter(|it| it.year() >= 1970);
-        let in_week = |text: &str| {
-            let (day, rest) = text.split_once(' ')?;
-            let day = WEEKDAYS.iter().position(|name| name.eq_ignore_ascii_case(day))?;
-            Some(WeekTime { day, time: time(rest)? })
+        let (start, end) = text.split_once("..").ok_or(WindowSyntax)?;
+        let (start, end) = (start.trim(), end.trim());
+        let daily = || Some(Self::Daily(time(start)?.0, time(end)?.0));
+        let weekly = || Some(Self::Weekly(in_week(start)?, in_week(end)?));
+        // A day without a time counts in full.
+        let once = || Some(Self::Once(date(start, "00:00")?, date(end, "24:00")?));
+        let has_length = |window: &Self| match window {
+            Self::Daily(start, end) => start != end,
+            Self::Weekly(start, end) => start != end,
+            Self::Once(start, end) => start < end,
         };
-        if let Some((start, end)) = ends(text, time) {
-            return Ok(Self::Daily(start, end));
-        }
-        if let Some((start, end)) = ends(text, in_week) {
-            return Ok(Self::Weekly(start, end));
-        }
-        let (start, end) =
-            ends(text, date).filter(|(start, end)| start < end).ok_or(WindowSyntax)?;
-        Ok(Self::Once(start, end))
+        daily().or_else(weekly).or_else(once).filter(has_length).ok_or(WindowSyntax)
     }
 }
 
-/// Parses the start and the end of a window, which must differ.
-fn ends<T: Eq>(text: &str, parse: impl Fn(&str) -> Option<T>) -> Option<(T, T)> {
-    let (start, end) = text.split_once("..")?;
-    parse(start.trim()).zip(parse(end.trim())).filter(|(start, end)| start != end)
+/// Parses a time of day, and returns whether it is the start of the next day.
+fn time(text: &str) -> Option<(Time, bool)> {
+    match text.trim() {
+        "24:00" => Some((Time::midnight(), true)),
+        text => Some((Time::strptime(TIME_FORMAT, text).ok()?, false)),
+    }
+}
+
+fn in_week(text: &str) -> Option<WeekTime> {
+    const IN_FULL: [&str; 7] =
+        ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
+    let (name, rest) = text.split_once(char::is_whitespace)?;
+    let name = Some(name.to_ascii_lowercase()).filter(|it| it.len() >= 3)?;
+    let (day, (time, is_next)) =
+        (IN_FULL.iter().position(|it| it.starts_with(&name))?, time(rest)?);
+    Some(WeekTime { day: (day + usize::from(is_next)) % WEEKDAYS.len(), time })
+}
+
+fn date(text: &str, usual_time: &str) -> Option<DateTime> {
+    let (day, rest) = text.split_once([' ', 'T']).unwrap_or((text, usual_time));
+    let (day, (time, is_next)) = (Date::strptime("%Y-%m-%d", day).ok()?, time(rest)?);
+    let day = if is_next { day.tomorrow().ok()? } else { day };
+    Some(day.to_datetime(time)).filter(|it| it.year() >= 1970)
 }
 
 impl fmt::Display for FreezeWindow {
@@ -203,6 +222,19 @@ mod tests {
             assert_eq!(window.to_string(), text);
             let now = UnixTime(utc.parse::<Timestamp>().unwrap().as_second().unsigned_abs());
             assert_eq!(window.contains(berlin.local(now).unwrap()), expected, "{text} at {utc}");
+        }
+    }
+
+    #[test]
+    fn an_ordinary_spelling_gives_the_same_window() {
+        for (typed, clean) in [
+            ("22:00..24:00", "22:00..00:00"),
+            (" friday  15:00 .. SUN 24:00", "Fri 15:00..Mon 00:00"),
+            ("Tues 8:00..Thursday 09:30", "Tue 08:00..Thu 09:30"),
+            ("2030-12-24..2031-01-02", "2030-12-24 00:00..2031-01-03 00:00"),
+            ("2030-12-24T06:00..2030-12-24", "2030-12-24 06:00..2030-12-25 00:00"),
+        ] {
+            assert_eq!(typed.parse::<FreezeWindow>().unwrap().to_string(), clean);
         }
     }
 

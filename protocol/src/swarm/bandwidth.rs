@@ -36,12 +36,36 @@ impl FromStr for Rate {
     type Err = RateError;
 
     fn from_str(text: &str) -> Result<Self, RateError> {
-        let units = [("Mbit/s", 1e6), ("Gbit/s", 1e9), ("MB/s", 8e6), ("GB/s", 8e9)];
-        let bits = units.iter().find_map(|(unit, bits)| {
-            Some(text.strip_suffix(unit)?.trim().parse::<f64>().ok()? * bits)
-        });
+        let (number, unit) =
+            text.trim().split_at(text.trim().find(char::is_alphabetic).ok_or(RateError)?);
+        let bits = number
+            .trim()
+            .parse::<f64>()
+            .ok()
+            .zip(bits_of(unit))
+            .map(|(number, bits)| number * bits);
         let bits = bits.filter(|bits| bits.is_finite() && *bits >= RATE_MIN);
         bits.and_then(|bits| NonZeroU64::new((bits / 8.0) as u64)).map(Self).ok_or(RateError)
+    }
+}
+
+/// Returns the bits in a second that a unit stands for. `mb/s` may mean bits or bytes, and has none.
+fn bits_of(unit: &str) -> Option<f64> {
+    let prefixes = [
+        ("ki", 1024.0),
+        ("mi", 1_048_576.0),
+        ("gi", 1_073_741_824.0),
+        ("k", 1e3),
+        ("m", 1e6),
+        ("g", 1e9),
+    ];
+    let lower = unit.to_ascii_lowercase();
+    let (prefix, factor) = prefixes.into_iter().find(|(prefix, _)| lower.starts_with(prefix))?;
+    match (unit.get(prefix.len()..)?, lower.get(prefix.len()..)?) {
+        ("B/s" | "Bps", _) | (_, "byte/s" | "bytes/s") => Some(factor * 8.0),
+        ("bps", _) | (_, "bit" | "bit/s" | "bits/s") => Some(factor),
+        ("b/s", _) if unit != lower => Some(factor),
+        _ => None,
     }
 }
 
@@ -78,7 +102,12 @@ mod tests {
     fn a_rate_needs_its_unit() {
         assert_eq!("200 Mbit/s".parse::<Rate>(), "25MB/s".parse());
         assert_eq!("0.2 Gbit/s".parse::<Rate>().unwrap().0.get(), 25_000_000);
-        for wrong in ["200", "200 Mb", "0 Mbit/s", "-5 Mbit/s", "inf Gbit/s", "NaN MB/s", ""] {
+        for same in ["200Mbps", "200mbit", " 200 Mb/s ", "200000 kbit/s", "25 MBps"] {
+            assert_eq!(same.parse::<Rate>(), "25MB/s".parse(), "{same}");
+        }
+        for wrong in
+            ["200", "25 mb/s", "200 Mb", "0 Mbit/s", "-5 Mbit/s", "inf Gbit/s", "NaN MB/s", ""]
+        {
             assert_eq!(wrong.parse::<Rate>(), Err(RateError), "{wrong}");
         }
     }

@@ -22,9 +22,14 @@ pub(super) fn write(prefix: &str, mut bytes: Vec<u8>) -> String {
     format!("{prefix}{}", BASE64URL_NOPAD.encode(&bytes))
 }
 
-/// Returns the bytes of a text of at most `max` letters after its prefix. Surrounding white space is ignored.
+/// Returns the bytes of a text of at most `max` letters after its prefix. Surrounding white space and a byte order mark
+/// are ignored.
 pub(super) fn read(prefix: &str, text: &str, max: usize) -> Result<Vec<u8>, ArmorError> {
-    let text = text.trim().strip_prefix(prefix).ok_or(ArmorError::Prefix)?;
+    let text = text
+        .trim_start_matches('\u{feff}')
+        .trim()
+        .strip_prefix(prefix)
+        .ok_or(ArmorError::Prefix)?;
     if text.len() > max {
         return Err(ArmorError::Damaged);
     }

@@ -2,20 +2,23 @@
 
 mod remove;
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_node::api::request::GroupRequest;
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::service::directory::persist;
+use baton_node::wall_clock::since_1970;
 use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
 use baton_protocol::id::{GateName, GroupName, ServiceName};
+use baton_protocol::time::UnixTime;
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;
 use crate::output::show;
-use crate::value::{named, parse_duration};
+use crate::value::{named, parse_duration, parse_item, parse_percent};
 use crate::views::groups::groups_table;
 
 /// Subcommands of `baton group`.
@@ -62,23 +65,23 @@ pub struct SetArguments {
     min_healthy: Option<Duration>,
     /// Way to the users: server by server (rolling), by shares of the users (canary, with HAProxy), or all at once (blue-green,
     /// with a second_port on each server).
-    #[arg(long, value_parser = named::<Strategy>(["rolling", "canary", "blue-green"]))]
+    #[arg(long, ignore_case = true, value_parser = named::<Strategy>(["rolling", "canary", "blue-green"]))]
     strategy: Option<Strategy>,
     /// Stages of a rollout, as growing percentages: 5,25,100.
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', value_parser = parse_percent)]
     stages: Option<Vec<u8>>,
     /// Length of the pause after each stage but the last, or before the switch to green.
     #[arg(long, value_parser = parse_duration)]
     soak: Option<Duration>,
     /// Gates that a release must pass after each of these pauses, or none. A person passes the gate `approval`, and
     /// servers measure the others: see [gates.NAME] in /etc/baton/node.toml.
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', value_parser = parse_item::<GateName>)]
     gates: Option<Vec<GateName>>,
     /// How long blue keeps running after the switch to green, for a rollback within seconds.
     #[arg(long, value_parser = parse_duration)]
     keep: Option<Duration>,
     /// How a rollout reacts when a node or a gate fails.
-    #[arg(long, value_parser = named::<OnFailure>(["rollback", "pause"]))]
+    #[arg(long, ignore_case = true, value_parser = named::<OnFailure>(["rollback", "pause"]))]
     on_failure: Option<OnFailure>,
     /// Whether a release that fails clearly more requests is stopped, and failed requests raise an alarm. It is on by default.
     #[arg(long, value_parser = clap::builder::BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true)]
@@ -158,6 +161,15 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         watch_ms: arguments.watch.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)),
         service: arguments.service,
     };
+    // No zone is more than a day from UTC.
+    let (zone, yesterday) =
+        (TimeZone::default(), UnixTime(since_1970().as_secs().saturating_sub(24 * 60 * 60)));
+    for window in change.freeze.iter().flatten().filter(|it| it.is_over(&zone, yesterday)) {
+        shared
+            .caller()
+            .console
+            .warn(&format!("warning: the freeze window {window} is in the past"));
+    }
     client.set_group(&group, &GroupRequest { change, person: person() }).await?;
     let groups = client.groups().await?;
     let set: Vec<_> = groups.into_iter().filter(|it| it.name == group.as_str()).collect();
@@ -178,7 +190,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
 
 /// Returns the gates that a person has named. The word `none` stands for no gate.
 fn chosen(gates: Vec<GateName>) -> Vec<GateName> {
-    gates.into_iter().filter(|gate| !gate.is_none()).collect()
+    gates.into_iter().filter(|gate| !gate.as_str().eq_ignore_ascii_case("none")).collect()
 }
 
 /// Parses the freeze windows that a person has named. The word `none` stands for no window.
@@ -186,23 +198,64 @@ fn windows(texts: &[String]) -> Result<Vec<FreezeWindow>, Failed> {
     let parse = |text: &String| {
         text.parse().map_err(|why| Failed::refused(format!("--freeze \"{text}\": {why}")))
     };
-    texts.iter().filter(|text| *text != "none").map(parse).collect()
+    texts.iter().filter(|text| !text.trim().eq_ignore_ascii_case("none")).map(parse).collect()
 }
 
 /// Finds a time zone in the system's database. The last line of its file is its present rule (RFC 8536, section 3.3).
 fn time_zone(name: &str) -> Result<TimeZone, String> {
-    if name == TimeZone::default().name {
+    if name.trim().eq_ignore_ascii_case(&TimeZone::default().name) {
         return Ok(TimeZone::default());
     }
-    let file = std::fs::read(format!("/usr/share/zoneinfo/{name}")).unwrap_or_default();
+    let database = Path::new("/usr/share/zoneinfo");
+    let in_any_case = |parent: PathBuf, part: &str| {
+        let mut names =
+            std::fs::read_dir(database.join(&parent)).ok()?.flatten().map(|it| it.file_name());
+        names.find(|it| it.eq_ignore_ascii_case(part)).map(|it| parent.join(it))
+    };
+    let path = name
+        .trim()
+        .replace(' ', "_")
+        .split('/')
+        .try_fold(PathBuf::new(), in_any_case)
+        .unwrap_or_default();
+    let (file, name) =
+        (std::fs::read(database.join(&path)).unwrap_or_default(), path.display().to_string());
     let rule = String::from_utf8_lossy(&file).lines().last().unwrap_or_default().to_owned();
-    let zone = Some(TimeZone { name: name.to_owned(), rule }).filter(TimeZone::is_valid);
+    let zone = Some(TimeZone { name, rule }).filter(TimeZone::is_valid);
     zone.ok_or_else(|| "this machine has no such time zone; to list those of the package tzdata: timedatectl list-timezones".to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn options_as_people_type_them_mean_the_same_as_clean_ones() {
+        let parsed = |words: &[&str]| {
+            let command = <SetArguments as clap::Args>::augment_args(clap::Command::new("set"));
+            let found = command.no_binary_name(true).try_get_matches_from(words).unwrap();
+            let mut it = <SetArguments as clap::FromArgMatches>::from_arg_matches(&found).unwrap();
+            it.gates = it.gates.map(chosen);
+            format!("{it:?}")
+        };
+        let typed = [
+            "--stages=10%, 100 %",
+            "--gates=smoke, None",
+            "--soak=1h30m",
+            "--strategy=Canary",
+            "--time-zone=utc",
+        ];
+        assert_eq!(
+            parsed(&typed),
+            parsed(&[
+                "--stages=10,100",
+                "--gates=smoke",
+                "--soak=90m",
+                "--strategy=canary",
+                "--time-zone=UTC"
+            ])
+        );
+    }
 
     #[test]
     fn a_server_that_is_off_counts_and_is_not_in_service() {

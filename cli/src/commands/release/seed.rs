@@ -26,7 +26,7 @@ pub struct Arguments {
     #[arg(long)]
     service: Option<ServiceName>,
     /// Version of the release. The content of a version never changes: other content needs another version.
-    #[arg(long)]
+    #[arg(long, value_parser = Version::spelled)]
     version: Option<Version>,
     #[command(flatten)]
     asset: AssetArguments,

@@ -184,9 +184,10 @@ pub fn transfers(this: &Node) -> Vec<Transfer> {
 pub fn find_release(this: &Node, group: &GroupName, text: &str) -> Option<ReleaseId> {
     let fleet = this.fleet();
     let service = fleet.groups().get(group).and_then(|group| group.service.clone());
+    let version = baton_protocol::id::Version::spelled(text).ok();
     let fits = |id: &ReleaseId, header: &Header| {
         let of_service = service.as_ref().is_none_or(|service| *service == header.service);
-        id.to_string() == text || (of_service && header.version.as_str() == text)
+        id.to_string() == text || (of_service && Some(&header.version) == version.as_ref())
     };
     fleet.releases().iter().find(|(id, release)| fits(id, &release.header)).map(|(id, _)| *id)
 }

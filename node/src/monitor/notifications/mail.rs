@@ -63,9 +63,10 @@ fn transport(
     let decoded = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let (user, password) = match (&config.login, url.password()) {
         (Some((user, path)), _) => {
-            let password = std::fs::read_to_string(path)
+            let password = std::fs::File::open(path)
+                .and_then(crate::host::file::read_secret)
                 .map_err(|error| format!("{}: {error}", path.display()))?;
-            (user.clone(), password.trim_end().to_owned())
+            (user.clone(), password)
         }
         (None, Some(password)) => (decoded(url.username()), decoded(password)),
         (None, None) => return Ok((transport, None)),

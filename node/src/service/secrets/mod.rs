@@ -60,7 +60,17 @@ impl Secrets {
     }
 
     /// Replaces each secret in a text by its name, such as `${STRIPE_KEY}`. Shorten the text only afterward.
+    /// It also drops the codes of colors, which may stand inside a secret.
     pub fn hide(&self, text: &str) -> String {
+        let hidden = self.replaced(text);
+        if hidden.contains('\u{1b}') {
+            self.replaced(&crate::text::without_colors(&hidden))
+        } else {
+            hidden
+        }
+    }
+
+    fn replaced(&self, text: &str) -> String {
         let mut known = self.locked();
         known.read();
         let places = |(value, name)| places(text, value).into_iter().map(move |it| (it, name));
@@ -183,6 +193,10 @@ mod tests {
         assert_eq!(secrets.hide("db://ann:secret@host, secret-two"), "${URL}, ${A}${B}");
         assert_eq!(secrets.hide(&format!("{}...", &long[..44])), "${LONG}...");
         assert!(!secrets.hide(&format!("x{long}")).contains("end"));
+        assert_eq!(
+            secrets.hide("\u{1b}[31mbad\u{1b}[0m q83vEjRW\u{1b}[1meJCrze8="),
+            "bad ${tls-key}"
+        );
         assert_eq!(secrets.hide("bad key q83vEjRWeJCrze8="), "bad key ${tls-key}");
     }
 

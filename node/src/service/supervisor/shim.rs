@@ -185,7 +185,7 @@ pub(super) fn in_words(exited: &Exited) -> String {
     let mut text = format!("ended with {}", exited.ended);
     if !exited.last_lines.is_empty() {
         text.push('\n');
-        text.push_str(&exited.last_lines.join("\n"));
+        text.push_str(&crate::text::without_colors(&exited.last_lines.join("\n")));
     }
     text::shorten(&text, REASON_BYTES_MAX)
 }

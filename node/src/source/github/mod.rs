@@ -109,7 +109,9 @@ fn host_of(api: &str) -> &str {
 /// Reads a token from its file.
 pub fn read_token(path: &Path) -> Result<String, Failed> {
     let refused = |why: &str| Failed::refused(format!("{}: {why}", path.display()));
-    let text = std::fs::read_to_string(path).map_err(|error| refused(&error.to_string()))?;
+    let text = std::fs::File::open(path)
+        .and_then(crate::host::file::read_secret)
+        .map_err(|error| refused(&error.to_string()))?;
     let token = text.trim();
     // Another file, such as a private key, must not be sent to GitHub.
     let is_token = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());

@@ -23,7 +23,12 @@ fn link(path: &str, target: &str) -> ManifestEntry<String> {
 }
 
 fn verify(entries: Vec<ManifestEntry<String>>) -> Result<Manifest, ManifestError> {
-    let frame = codec::encode(&Unverified { params: Params::SMALL, service: None, entries });
+    let frame = codec::encode(&Unverified {
+        params: Params::SMALL,
+        service: None,
+        entries,
+        needs_case: false,
+    });
     Unverified::decode(&frame)?.verify()
 }
 
@@ -67,7 +72,9 @@ fn sample() -> Manifest {
         file("empty-file", b""),
         link("latest", "bin/web"),
     ];
-    Unverified { params: Params::SMALL, service: Some(service), entries }.verify().unwrap()
+    Unverified { params: Params::SMALL, service: Some(service), entries, needs_case: false }
+        .verify()
+        .unwrap()
 }
 
 fn header_of(manifest: &Manifest) -> Header {
@@ -146,7 +153,7 @@ fn paths_that_leave_the_tree_are_refused() {
 }
 
 #[test]
-fn doubles_disorder_and_case_clashes_are_refused() {
+fn doubles_disorder_and_unmarked_case_clashes_are_refused() {
     let doubled = verify(vec![file("a", b"1"), file("a", b"2")]);
     assert_eq!(doubled, Err(ManifestError::Order("a".parse().unwrap())));
     assert!(matches!(verify(vec![dir("b"), dir("a")]), Err(ManifestError::Order(_))));
@@ -280,4 +287,21 @@ fn a_service_definition_that_would_harm_a_node_is_refused() {
     assert!(matches!(endless, Err(ManifestError::Service(_))));
     let lines = with(|spec| spec.ready.probe = Probe::Http("http://a/\nserver x".into()));
     assert!(matches!(lines, Err(ManifestError::Service(_))));
+}
+
+#[test]
+fn names_that_differ_only_in_case_need_the_fourth_level() {
+    let level = |names: [&str; 2]| {
+        let entries = names.map(|it| ManifestEntry {
+            path: it.parse().unwrap(),
+            kind: EntryKind::Dir { mode: 0o755 },
+        });
+        let frame = codec::encode(&Manifest::new(Params::SMALL, None, entries.into()).unwrap());
+        assert_eq!(Manifest::decode(&frame).unwrap().entries().len(), 2);
+        crate::level::Level::of_frame(&frame)
+    };
+    assert!(
+        level(["2621A", "2621a"]) == crate::level::Level::FOURTH
+            && level(["a", "b"]) < crate::level::Level::FOURTH
+    );
 }

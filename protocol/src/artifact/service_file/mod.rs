@@ -1,12 +1,14 @@
 //! Parser for `baton.toml`, the service definition.
 //!
 //! * `check`, `addresses`: what a definition must satisfy; `error`: why one is refused; `variables`: the values of each node
+//! * `values`: what people write in more than one way
 
 mod addresses;
 mod check;
 mod error;
 #[cfg(test)]
 mod tests;
+mod values;
 mod variables;
 
 use core::time::Duration;
@@ -27,6 +29,7 @@ use crate::limits::SERVICE_FILE_BYTES_MAX;
 pub use addresses::http_port;
 use addresses::{check_port, host_port, ip_port};
 pub use error::SpecError;
+use values::{RawSignal, signal_of, with_host};
 use variables::map_texts;
 pub use variables::{fill, variables};
 
@@ -94,7 +97,7 @@ struct RawFile {
 
 #[derive(Deserialize)]
 struct RawFiles {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "values::variables")]
     env: BTreeMap<String, String>,
 }
 
@@ -107,19 +110,12 @@ struct RawWorker {
 
 #[derive(Deserialize)]
 struct RawRun {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "values::command")]
     command: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "values::variables")]
     env: BTreeMap<String, String>,
     stop_signal: Option<RawSignal>,
     stop_timeout: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum RawSignal {
-    Number(i64),
-    Name(String),
 }
 
 #[derive(Deserialize)]
@@ -139,6 +135,7 @@ struct RawReady {
     socket: Option<String>,
     tcp: Option<String>,
     grpc: Option<String>,
+    #[serde(default, deserialize_with = "values::command")]
     command: Option<Vec<String>>,
     interval: Option<String>,
     timeout: Option<String>,
@@ -157,6 +154,7 @@ struct RawDrain {
 #[derive(Deserialize)]
 struct RawTask {
     name: String,
+    #[serde(deserialize_with = "values::command")]
     command: Vec<String>,
     when: Option<TaskTime>,
     #[serde(default)]
@@ -168,12 +166,14 @@ struct RawTask {
 struct RawJob {
     name: String,
     schedule: String,
+    #[serde(deserialize_with = "values::command")]
     command: Vec<String>,
     timeout: Option<String>,
 }
 
 #[derive(Deserialize)]
 struct RawBuild {
+    #[serde(deserialize_with = "values::command")]
     command: Vec<String>,
     output: Option<String>,
     timeout: Option<String>,
@@ -424,12 +424,14 @@ fn ready_of(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecError>
     for (name, value) in raw.host.map(|it| ("host".to_owned(), it)).into_iter().chain(raw.headers) {
         question.add_header(&name, value)?;
     }
-    let probe = match (raw.http, raw.tcp, raw.grpc, raw.command) {
+    let probe = match (raw.http, raw.tcp, raw.grpc.map(with_host), raw.command) {
         (Some(url), None, None, None) => {
             check_port("ready.http", &url, http_port(&url))?;
             Probe::Http(url)
         }
-        (None, Some(address), None, None) => Probe::Tcp(host_port("ready.tcp", address)?),
+        (None, Some(address), None, None) => {
+            Probe::Tcp(host_port("ready.tcp", with_host(address))?)
+        }
         (None, None, Some(target), None) => {
             let address = if target.contains("://") {
                 ""
@@ -476,26 +478,4 @@ fn some_span(
 ) -> Result<Duration, SpecError> {
     let span = span(key, text, default)?;
     if span.is_zero() { Err(SpecError::Zero(key)) } else { Ok(span) }
-}
-
-/// Returns the number of a signal on Linux for x86-64 and ARM.
-fn signal_of(raw: RawSignal) -> Result<i32, SpecError> {
-    let (number, said) = match raw {
-        RawSignal::Number(number) => (i32::try_from(number).ok(), number.to_string()),
-        RawSignal::Name(name) => {
-            let number = match name.strip_prefix("SIG").unwrap_or(&name) {
-                "HUP" => Some(1),
-                "INT" => Some(2),
-                "QUIT" => Some(3),
-                "KILL" => Some(9),
-                "USR1" => Some(10),
-                "USR2" => Some(12),
-                "TERM" => Some(15),
-                "WINCH" => Some(28),
-                _ => None,
-            };
-            (number, name)
-        }
-    };
-    number.filter(|number| (1..=64).contains(number)).ok_or(SpecError::Signal(said))
 }

@@ -83,7 +83,7 @@ fn connections_to_the_services_port_are_counted_at_every_address() {
 
 #[test]
 fn what_no_timer_and_no_configuration_file_can_take_is_refused() {
-    let said = refused(&format!("{LEAST}interval = '9999999999999999999s'"));
+    let said = refused(&format!("{LEAST}interval = '99999999999s'"));
     assert_eq!(said, "ready.interval: must be at most 365d");
     let http = |url: &str| LEAST.replace("tcp = '127.0.0.1:80'", &format!("http = \"{url}\""));
     for bad in ["ftp://a/", "http://a/\\n  server evil 10.0.0.9:80", "http://a/x y", "http://a/#x"]
@@ -313,4 +313,28 @@ fn a_job_is_refused_by_its_name_with_what_is_wrong() {
         let error = parse(&format!("{LEAST}{text}")).unwrap_err().to_string();
         assert!(error.contains(words), "{error}");
     }
+}
+
+#[test]
+fn an_ordinary_spelling_gives_the_same_definition() {
+    let file =
+        |run: &str, ready: &str| parse(&format!("[run]\ncommand = ['a']\n{run}\n[ready]\n{ready}"));
+    let clean = file(
+        "env = { A = '8000', B = 'true' }\nstop_signal = 15",
+        "tcp = '127.0.0.1:${port}'\ndeadline = '90s'",
+    )
+    .unwrap();
+    for (signal, address) in [("15", "${port}"), ("sigterm", ":${port}")] {
+        let typed = file(
+            &format!("env = {{ A = 8000, B = true }}\nstop_signal = '{signal}'"),
+            &format!("tcp = '{address}'\ndeadline = '1m 30s'"),
+        );
+        assert_eq!(typed.unwrap(), clean);
+    }
+    assert!(
+        file("env = { A = 1.10 }", "tcp = '80'").unwrap_err().to_string().contains("in quotes")
+    );
+    assert!(
+        file("", "command = 'test -e up'").unwrap_err().to_string().contains("[\"sh\", \"-c\"")
+    );
 }

@@ -1,0 +1,83 @@
+//! Values of `baton.toml` that people write in more than one way.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Deserializer};
+
+use super::SpecError;
+
+/// Value of a variable. A fraction is none, because `1.10` is not the text `1.1`.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "write the value of a variable in quotes, such as \"1.10\"")]
+enum Value {
+    Text(String),
+    Number(i64),
+    Switch(bool),
+}
+
+#[derive(Deserialize)]
+#[serde(
+    untagged,
+    expecting = "invalid type: write a command as a list of texts, such as [\"gunicorn\", \"shop\"], or [\"sh\", \"-c\", \"a line for the shell\"]"
+)]
+enum Command {
+    Words(Vec<String>),
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+pub(super) enum RawSignal {
+    Number(i64),
+    Name(String),
+}
+
+/// Reads variables, and takes whole numbers and switches as their text.
+pub(super) fn variables<'de, D: Deserializer<'de>>(
+    input: D,
+) -> Result<BTreeMap<String, String>, D::Error> {
+    let text = |value| match value {
+        Value::Text(text) => text,
+        Value::Number(number) => number.to_string(),
+        Value::Switch(switch) => switch.to_string(),
+    };
+    Ok(BTreeMap::<String, Value>::deserialize(input)?
+        .into_iter()
+        .map(|(name, value)| (name, text(value)))
+        .collect())
+}
+
+/// Reads a command, and refuses anything else with an example.
+pub(super) fn command<'de, D: Deserializer<'de>, T: From<Vec<String>>>(
+    input: D,
+) -> Result<T, D::Error> {
+    Command::deserialize(input).map(|Command::Words(words)| words.into())
+}
+
+/// Completes the address of a probe that has only a port.
+pub(super) fn with_host(address: String) -> String {
+    let port = address.trim().trim_start_matches(':');
+    let is_port = !address.starts_with("::") && (port == "${port}" || port.parse::<u32>().is_ok());
+    if is_port { format!("127.0.0.1:{port}") } else { address }
+}
+
+/// Returns the number of a signal on Linux for x86-64 and ARM.
+pub(super) fn signal_of(raw: RawSignal) -> Result<i32, SpecError> {
+    let (number, said) = match raw {
+        RawSignal::Number(number) => (i32::try_from(number).ok(), number.to_string()),
+        RawSignal::Name(name) => {
+            let number = match name.trim().to_ascii_uppercase().trim_start_matches("SIG") {
+                "HUP" => Some(1),
+                "INT" => Some(2),
+                "QUIT" => Some(3),
+                "KILL" => Some(9),
+                "USR1" => Some(10),
+                "USR2" => Some(12),
+                "TERM" => Some(15),
+                "WINCH" => Some(28),
+                other => other.parse().ok(),
+            };
+            (number, name)
+        }
+    };
+    number.filter(|number| (1..=64).contains(number)).ok_or(SpecError::Signal(said))
+}
