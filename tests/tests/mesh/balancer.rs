@@ -68,8 +68,10 @@ fn a_server_in_maintenance_counts_as_down_and_stays_there() {
     });
     let prober = Prober::start(&mesh.ports());
     roll_out(&mesh, "v2");
-    let reason = mesh.obstacle(0);
-    assert!(reason.contains("lb's balancer has n2 in MAINT"), "{reason}");
+    // On a busy machine, the reason may for a moment be that a reading of HAProxy is late.
+    wait("it names n2", || {
+        mesh.obstacle(0).contains("lb's balancer has n2 in MAINT").then_some(())
+    });
     assert_eq!(balancer.haproxy.state("n2").split(' ').next(), Some("MAINT"));
     let seen = prober.finish();
     assert!(seen.most_down <= 2, "2 may be down, and n2 is: {seen:?}");

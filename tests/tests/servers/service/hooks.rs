@@ -30,9 +30,9 @@ fn hooks_run_at_each_step_and_one_that_fails_holds_up_its_step() {
     wait("the rollout names the hook that blocks it", || {
         let view = json(&lab["web1"], "rollout status -g web")?;
         let reason = view["reason"].as_str().filter(|_| view["phase"] == "blocked")?;
-        reason.contains("the hook after_ready failed: exit code 7: no route").then_some(())
+        reason.contains("the hook after_ready failed: exit code 7: hello | no route").then_some(())
     });
-    server.wait_for("journalctl --unit baton | grep hello");
+    server.wait_for("journalctl --unit baton | grep 'output=.hello'");
     set("after_ready", "");
     baton(&lab, "rollout status -g web --wait", 0);
     let calls = server.shell(&format!("cat {NOTES}/calls")).stdout;
