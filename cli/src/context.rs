@@ -26,7 +26,7 @@ pub struct Shared {
     #[arg(long, global = true, env = "BATON_REMOTE", value_name = "HOST", value_delimiter = ',')]
     pub remote: Vec<String>,
     /// Output format.
-    #[arg(short, long, global = true, value_enum, default_value = "text")]
+    #[arg(short, long, global = true, value_enum, ignore_case = true, default_value = "text")]
     pub output: Format,
 }
 

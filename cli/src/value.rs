@@ -1,5 +1,6 @@
 //! Parsers of option values.
 
+use std::io::{self, BufRead as _, Read as _};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -31,4 +32,14 @@ pub fn parse_percent(text: &str) -> Result<u8, String> {
 /// Parses an item of a list, which people write with spaces after the commas.
 pub fn parse_item<T: FromStr>(text: &str) -> Result<T, T::Err> {
     text.trim().parse()
+}
+
+/// Reads the first line of standard input that is not empty, without a byte order mark.
+pub fn first_line_of_input() -> io::Result<String> {
+    /// Bytes that are read. Keys and tokens are shorter.
+    const BYTES_MAX: u64 = 64 * 1024;
+    let lines = io::stdin().lock().take(BYTES_MAX).lines();
+    let mut lines =
+        lines.map(|line| line.map(|it| it.trim_start_matches('\u{feff}').trim().to_owned()));
+    lines.find(|line| !line.as_ref().is_ok_and(String::is_empty)).unwrap_or(Ok(String::new()))
 }

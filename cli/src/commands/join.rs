@@ -1,6 +1,6 @@
 //! `baton join`: takes a token, starts the daemon, and waits until the mesh has admitted this server.
 
-use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
+use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
 use baton_node::caller::daemon;
@@ -16,9 +16,6 @@ use serde::Serialize;
 
 use crate::context::Shared;
 use crate::output::{show, tell_line};
-
-/// Maximum number of bytes read from a token file. Every token is shorter.
-const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 
 /// Join a mesh with a token.
 ///
@@ -101,11 +98,7 @@ fn read_token(arguments: &Arguments) -> Result<JoinToken, Failed> {
             if io::stdin().is_terminal() {
                 eprintln!("Token from baton token:");
             }
-            let mut lines = io::stdin().lock().take(TOKEN_BYTES_MAX).lines();
-            let line = lines.find(|line| {
-                !line.as_ref().is_ok_and(|it| it.trim_start_matches('\u{feff}').trim().is_empty())
-            });
-            line.transpose().map_err(|error| failed("standard input", error))?.unwrap_or_default()
+            crate::value::first_line_of_input().map_err(|error| failed("standard input", error))?
         }
     };
     text.parse().map_err(Failed::refused)

@@ -2,7 +2,7 @@
 //! majority of its voters.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead as _, IsTerminal as _};
+use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use baton_node::api::request::TakeoverRequest;
@@ -129,9 +129,7 @@ fn recovery_key() -> Result<String, Failed> {
     if std::io::stdin().is_terminal() {
         eprintln!("Recovery key (14 groups of four letters):");
     }
-    let mut line = String::new();
-    std::io::stdin().lock().read_line(&mut line).map_err(Failed::error)?;
-    Ok(line)
+    crate::value::first_line_of_input().map_err(Failed::error)
 }
 
 /// Returns the leader of the mesh, after the time for an election.

@@ -97,7 +97,7 @@ pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &P
 }
 
 async fn leave_group(caller: &Caller, group: &GroupName, config_file: &Path) -> Result<(), Failed> {
-    let text = std::fs::read_to_string(config_file).map_err(Failed::error)?;
+    let text = crate::config::read(config_file).map_err(Failed::error)?;
     let text = edit::without_group(&text, group).map_err(Failed::error)?;
     leave(caller, group, config_file, &text).await
 }

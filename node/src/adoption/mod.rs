@@ -150,7 +150,7 @@ async fn adopt(caller: &Caller, request: &Request) -> Outcome {
     let status = caller.client.status().await?;
     let known = status.group(group);
     let version = known.and_then(|group| group.version.clone());
-    let before = std::fs::read_to_string(config_file).map_err(|error| {
+    let before = crate::config::read(config_file).map_err(|error| {
         Failed::refused(format!("{}: {error}; name it with --config", config_file.display()))
     })?;
     let after = subject.config(&before, group);

@@ -13,6 +13,7 @@ use crate::service::adopted::changes::in_words;
 use crate::service::adopted::files;
 use crate::service::directory::persist;
 use crate::service::systemd::drop_in;
+use crate::service::systemd::environment::Exports;
 use crate::source::image;
 use crate::store::SERVICE_FILE;
 
@@ -72,7 +73,7 @@ impl Subject {
             Self::Unit(it) => format!(
                 "would write {}:\n\n{}",
                 drop_in::path(&it.unit).display(),
-                drop_in::text(&it.unit, None)
+                drop_in::text(&it.unit, None, Exports::Dropped)
             ),
             Self::Container(it) => {
                 format!("a release of it would have this {SERVICE_FILE}:\n\n{}", it.definition())

@@ -1,5 +1,7 @@
 //! Self-checks of the nodes: what the replicated state does not tell.
 
+use std::collections::BTreeMap;
+
 use baton_protocol::id::GroupName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -40,6 +42,32 @@ pub struct NodeHealth {
     /// Groups whose service on this node is an adopted unit.
     #[serde(default)]
     pub adopted: Vec<GroupName>,
+    /// Problems in the `env_file` and the `env_command` of each group.
+    #[serde(default)]
+    pub variables: BTreeMap<GroupName, Vec<VariablesProblem>>,
+}
+
+/// Line of a file with variables that the service does not get as it is written.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VariablesProblem {
+    /// Consequence.
+    pub gravity: Gravity,
+    /// File, line and variable, with the remedy. It has no value.
+    pub text: String,
+}
+
+/// Consequence of a problem with variables, the worst first.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum Gravity {
+    /// The service cannot start.
+    Fatal,
+    /// The service does not get a variable.
+    Lost,
+    /// The service may get another value than was meant.
+    Unclear,
 }
 
 /// Service that is not ready.

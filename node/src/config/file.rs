@@ -1,8 +1,6 @@
 //! Parser of the config file: TOML whose keys and types are checked against the table of keys.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::id::{GateName, GroupName};
@@ -35,14 +33,12 @@ pub(super) struct Tables {
     pub(super) notifications: Notifications,
 }
 
-/// Reads a text file. Refuses one that is too large, because a truncated file could have another meaning.
-pub(super) fn read(path: &Path) -> std::io::Result<String> {
-    let mut text = String::new();
-    let read = File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)?;
-    if u64::try_from(read).unwrap_or(u64::MAX) > FILE_BYTES_MAX {
-        return Err(std::io::Error::other(format!("it has more than {FILE_BYTES_MAX} bytes")));
-    }
-    Ok(text)
+/// Reads the text of a config file.
+///
+/// # Errors
+/// The file cannot be read, is too large, or has a value that is not in UTF-8.
+pub fn read(path: &Path) -> std::io::Result<String> {
+    crate::host::saved::read_toml(path, FILE_BYTES_MAX)
 }
 
 /// Applies the file over the defaults, and returns its other tables.
@@ -190,7 +186,17 @@ impl Text<'_> {
             let word = name.get_ref().as_ref();
             let key = format!("{key}.{word}");
             match word {
-                "vars" => group.vars = self.texts(&key, value)?,
+                "vars" => {
+                    group.vars = self.texts(&key, value)?;
+                    if let Some(port) = group.vars.get_mut("port") {
+                        let wrong = |why| ConfigError::Value {
+                            at: self.at(value),
+                            key: format!("{key}.port"),
+                            why,
+                        };
+                        *port = group::port_variable(port).map_err(wrong)?;
+                    }
+                }
                 "unit" => group.units.insert(0, self.parsed(&key, value, unit::unit_name)?),
                 "units" => group.units.extend(self.parsed_list(&key, value, unit::unit_name)?),
                 "together" => group.together = self.parsed_list(&key, value, unit::unit_name)?,

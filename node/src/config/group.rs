@@ -252,3 +252,13 @@ impl GroupSettings {
         }
     }
 }
+
+/// Checks the variable `port`. A text that is no number stays as it is, because a release may use it for anything.
+pub(super) fn port_variable(text: &str) -> Result<String, String> {
+    let digits = text.trim();
+    if digits.is_empty() || !digits.bytes().all(|it| it.is_ascii_digit()) {
+        return Ok(text.to_owned());
+    }
+    let why = |_| format!("{digits} is not a port: write a number up to 65535");
+    digits.parse::<u16>().map(|_| digits.to_owned()).map_err(why)
+}

@@ -29,6 +29,7 @@ use baton_protocol::swarm::Bandwidth;
 use baton_protocol::trust::token::{JoinToken, TOKEN_ADDRESS_BYTES_MAX, TokenError};
 
 pub use error::{ConfigError, Source};
+pub use file::read;
 pub use table::{KEYS, Key, Shape};
 
 pub use container::{ContainerConfig, PORT_VARIABLE};
@@ -242,8 +243,8 @@ fn socket_address(text: &str) -> Result<SocketAddr, String> {
 }
 
 fn address_or_off(text: &str) -> Result<Option<SocketAddr>, String> {
-    match text {
-        "off" => Ok(None),
+    match text.trim() {
+        off if off.eq_ignore_ascii_case("off") => Ok(None),
         text => socket_address(text).map(Some).map_err(|why| format!("{why}, or off")),
     }
 }
@@ -256,7 +257,7 @@ fn lost_after(text: &str) -> Result<Duration, String> {
 }
 
 fn log_format(text: &str) -> Result<LogFormat, String> {
-    match text {
+    match text.trim().to_ascii_lowercase().as_str() {
         "auto" => Ok(LogFormat::Auto),
         "text" => Ok(LogFormat::Text),
         "json" => Ok(LogFormat::Json),
@@ -320,7 +321,7 @@ pub struct TokenFile {
 impl TokenFile {
     fn read(text: &str) -> Result<Self, String> {
         let path = PathBuf::from(text);
-        let token = match file::read(&path) {
+        let token = match read(&path) {
             Ok(token) => read_token(&token).map_err(|error| format!("{text}: {error}"))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(format!("{text} cannot be read: {error}")),

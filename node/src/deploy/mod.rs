@@ -223,6 +223,12 @@ pub async fn restart(
     group: &GroupName,
     node: Option<NodeName>,
 ) -> Result<Accepted, Failed> {
+    // Without a plan, the restart is refused, too, and says why.
+    if let Ok(mut plan) = plan::planned(&caller.client, group, None).await {
+        plan.unfit.retain(|name, _| node.as_ref().is_none_or(|only| only.as_str() == name));
+        plan::check_fitness(&plan)?;
+        plan.variables.iter().for_each(|it| caller.tell(|| format!("warning: {it}")));
+    }
     let request = RestartRequest { node, person: person() };
     caller.client.restart(&group, &request).await
 }

@@ -120,12 +120,18 @@ pub fn check_plan(plan: &Plan, request: &Request) -> Result<(), Failed> {
 pub fn announce(caller: &Caller, plan: &Plan) -> Result<(), Failed> {
     check_conflict(plan)?;
     check_freeze(plan)?;
+    check_fitness(plan)?;
     let downtime = plan.blocked.as_ref().filter(|_| plan.only_switches && plan.limit.is_none());
     if let Some(obstacle) = plan.deleted.as_ref().or(plan.share_obstacle.as_ref()).or(downtime) {
         return Err(Failed::refused(obstacle));
     }
     caller.tell(|| in_words(plan));
     Ok(())
+}
+
+/// Refuses a release that would not start on some server.
+pub fn check_fitness(plan: &Plan) -> Result<(), Failed> {
+    plan.unfitness().map_or(Ok(()), |why| Err(Failed::refused(why)))
 }
 
 fn check_conflict(plan: &Plan) -> Result<(), Failed> {
@@ -213,7 +219,9 @@ pub fn in_words(plan: &Plan) -> String {
         let counted = if plan.is_files { "" } else { ", and counted as down" };
         lines.push(format!("not proven to serve at the moment{counted}: {out}"));
     }
-    lines.extend(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.extend(
+        plan.warnings.iter().chain(&plan.variables).map(|warning| format!("warning: {warning}")),
+    );
     lines.extend(plan.blocked.iter().chain(&plan.frozen).map(|why| format!("blocked: {why}")));
     lines.join("\n")
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use baton_protocol::agent::gates::GateResult;
 use baton_protocol::artifact::header::SignedHeader;
 use baton_protocol::artifact::origin::Origin;
-use baton_protocol::id::{GateName, GroupName, NodeId, ReleaseId, ServiceName, Version};
+use baton_protocol::id::{GateName, GroupName, NodeId, ServiceName, Version};
 use baton_protocol::node::{Answer, Failure, Input, Node, Operation};
 use baton_protocol::time::Instant;
 use serde::Serialize;
@@ -238,11 +238,6 @@ impl NodeHandle {
     /// Returns the last lines of a service's output on this node. Blocks.
     pub fn tail(&self, group: &GroupName, lines: u32) -> Vec<String> {
         self.services.tail(group, lines as usize)
-    }
-
-    /// Returns whether a release has no process; `None` if this node lacks it. Blocks.
-    pub(crate) fn is_files(&self, release: ReleaseId) -> Option<bool> {
-        Some(self.store.manifest(release).ok()?.service()?.is_files)
     }
 
     /// Returns the unit that runs a group's service on this node; `None` if systemd runs no such service here.

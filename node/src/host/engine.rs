@@ -18,6 +18,10 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
 /// Time limit for loading or saving an image: enough for 20 GiB on a slow disk.
 const COPIES_WITHIN: Duration = Duration::from_secs(30 * 60);
 
+/// Configuration of the system's containerd, and the bytes of it that are read.
+const CONTAINERD_CONFIG: &str = "/etc/containerd/config.toml";
+const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
+
 /// Program that runs containers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -68,11 +72,12 @@ impl Engine {
 
     /// Returns the directory in which the engine keeps its images.
     pub(crate) async fn storage(self) -> Result<PathBuf, String> {
-        let format = match self {
-            Self::Docker => "--format={{.DockerRootDir}}",
-            Self::Podman => "--format={{.Store.GraphRoot}}",
-        };
-        self.ask(&["info", format]).await.map(PathBuf::from)
+        if self == Self::Podman {
+            return self.ask(&["info", "--format={{.Store.GraphRoot}}"]).await.map(PathBuf::from);
+        }
+        let info = self.ask(&["info", "--format={{.DockerRootDir}}\n{{.DriverStatus}}"]).await?;
+        let config = super::saved::read(Path::new(CONTAINERD_CONFIG), CONFIG_BYTES_MAX);
+        Ok(docker_storage(&info, &config.unwrap_or_default()))
     }
 
     async fn run(
@@ -97,6 +102,19 @@ impl Engine {
     }
 }
 
+/// With the image store of containerd, the default since Docker 29, the images are in the directory of containerd. That lies below
+/// Docker's only if Docker has started containerd itself.
+fn docker_storage(info: &str, containerd_config: &str) -> PathBuf {
+    let (root, driver) = info.split_once('\n').unwrap_or((info, ""));
+    if !driver.contains("io.containerd.snapshotter")
+        || Path::new(root).join("containerd/daemon").is_dir()
+    {
+        return root.into();
+    }
+    let config = containerd_config.parse::<toml::Table>().unwrap_or_default();
+    config.get("root").and_then(|it| it.as_str()).unwrap_or("/var/lib/containerd").into()
+}
+
 impl fmt::Display for Engine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -110,7 +128,24 @@ impl FromStr for Engine {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|engine| engine.to_string() == text);
+        let found = Self::ALL
+            .into_iter()
+            .find(|engine| text.trim().eq_ignore_ascii_case(&engine.to_string()));
         found.ok_or_else(|| format!("\"{text}\" is not an engine: write docker or podman"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_image_store_of_containerd_is_not_in_the_directory_of_docker() {
+        let storage =
+            |driver: &str, config| docker_storage(&format!("/data/docker\n{driver}"), config);
+        assert_eq!(storage("[[Backing Filesystem extfs]]", ""), Path::new("/data/docker"));
+        let driver = "[[driver-type io.containerd.snapshotter.v1]]";
+        assert_eq!(storage(driver, "#root = '/a'\n"), Path::new("/var/lib/containerd"));
+        assert_eq!(storage(driver, "root = '/data/images'\n"), Path::new("/data/images"));
     }
 }

@@ -80,7 +80,7 @@ pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
 pub fn prepare(file: &Path, text: &str) -> io::Result<PathBuf> {
     let mut path = OsString::from(file);
     path.push(".baton-new");
-    let new = write_private(path.as_ref(), text.as_bytes())?;
+    let new = write_private(path.as_ref(), &super::saved::encode(text))?;
     let old = std::fs::metadata(file).ok();
     if let Some(old) = &old {
         // A service may read its file by its group. Only root can give a file away, so for other users this is an attempt.
@@ -105,6 +105,12 @@ pub fn replace(file: &Path, text: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_secret_is_read_without_its_mark_and_only_up_to_its_limit() {
+        assert_eq!(read_secret("\u{feff}s3cret\r\n".as_bytes()).unwrap(), "s3cret");
+        assert!(read_secret(io::repeat(b'a')).unwrap_err().to_string().contains("more than"));
+    }
 
     #[test]
     fn a_file_that_is_replaced_keeps_its_permissions() {

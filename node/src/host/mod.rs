@@ -8,6 +8,7 @@ pub mod paths;
 pub(crate) mod private;
 pub(crate) mod processes;
 pub(crate) mod program;
+pub mod saved;
 pub mod systemctl;
 pub(crate) mod tcp_table;
 pub mod user;

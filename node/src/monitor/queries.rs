@@ -8,17 +8,21 @@ use baton_protocol::monitor::claims::{Claim, Claims, Turn};
 use futures::future::join_all;
 use tokio::sync::Semaphore;
 
-use super::Monitor;
 use super::health::{self, SelfCheck};
 use super::notifications::Notifier;
+use super::{Monitor, fitness};
 use crate::api::Question;
 use crate::api::health::{MeshHealth, NodeHealth};
 use crate::config::Config;
 use crate::driver::{AnswerQuery, LEADER_ANSWERS_WITHIN, QueryReply};
+use crate::service::fitness::Fitness;
 
 /// Self-checks that run at once: one for each person who runs `baton doctor` at the same time. Each one opens a
 /// connection to every other member.
 const SELF_CHECKS_MAX: usize = 4;
+
+/// Questions of plans that are answered at once.
+const LOOKS_MAX: usize = 32;
 
 /// Timeout for a node's answer: its attempts to connect take 2 s, and a balancer's two answers as long.
 const CHECKED_WITHIN: Duration = Duration::from_secs(6);
@@ -26,6 +30,7 @@ const CHECKED_WITHIN: Duration = Duration::from_secs(6);
 /// Returns the function with which this node answers.
 pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
     let (mut claims, self_checks) = (Claims::default(), Arc::new(Semaphore::new(SELF_CHECKS_MAX)));
+    let (config, looks) = (Arc::new(config), Arc::new(Semaphore::new(LOOKS_MAX)));
     Box::new(move |question, node, now| {
         if question == health::QUESTION {
             let Ok(place) = Arc::clone(&self_checks).try_acquire_owned() else {
@@ -36,6 +41,17 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
                 let _place = place;
                 check.run().await
             }));
+        }
+        if let Some(group) = fitness::group_in(question) {
+            let Ok(place) = Arc::clone(&looks).try_acquire_owned() else {
+                return QueryReply::Never;
+            };
+            let config = Arc::clone(&config);
+            let look = tokio::task::spawn_blocking(move || {
+                let _place = place;
+                serde_json::to_vec(&Fitness::of(&config, &group)).unwrap_or_default()
+            });
+            return QueryReply::Later(Box::pin(async move { look.await.unwrap_or_default() }));
         }
         let answer = match serde_json::from_slice(question) {
             Ok(claim) if node.leads() => serde_json::to_vec(&claims.answer(now, claim)).ok(),

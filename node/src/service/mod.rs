@@ -8,6 +8,7 @@
 //! * [`probe`]: whether a service answers; [`drain`]: the connections that it still has; `shutdown`: its end with the machine;
 //!   `removal`: its end with its group
 //! * `hooks`, `tasks`, [`environment`]: commands beside the service; `command`: a short command whose end is waited for
+//! * `variables`: its files of variables; `fitness`: what this server has against a release
 //! * `settings`: changes of its configuration; [`secrets`]: values that no report may quote; [`logs`]: its output
 
 pub mod adopted;
@@ -17,6 +18,7 @@ pub mod container;
 pub mod directory;
 pub mod drain;
 pub mod environment;
+pub(crate) mod fitness;
 pub(crate) mod hooks;
 pub(crate) mod instance;
 pub mod kind;
@@ -36,4 +38,5 @@ pub(crate) mod shutdown;
 pub(crate) mod supervisor;
 pub mod systemd;
 pub(crate) mod tasks;
+pub(crate) mod variables;
 mod writable;

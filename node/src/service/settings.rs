@@ -11,6 +11,8 @@ use baton_protocol::artifact::service::Run;
 use baton_protocol::codec;
 use serde::{Deserialize, Serialize};
 
+use super::variables::entries;
+
 /// Name of the file with the settings of a running service. It is written once the service has started.
 pub(crate) const SETTINGS_FILE: &str = "settings";
 
@@ -95,46 +97,16 @@ fn read(path: &Path) -> Vec<u8> {
     bytes
 }
 
-/// Returns the variables that a text sets. A value in quotes may have several lines, such as a private key. None of them
-/// may pass for a name, because names are shown.
+/// Returns the variables that a text sets, as they are written. A value in quotes may have several lines, such as a private key. None
+/// of them may pass for a name, because names are shown.
 fn variables(text: &str) -> Vec<(&str, String)> {
-    let mut found: Vec<(&str, String)> = Vec::new();
-    let mut open = None;
-    for line in text.lines() {
-        if open.is_some() {
-            if let Some((_, value)) = found.last_mut() {
-                value.extend(["\n", line]);
-            }
-            open = open_quote(line, open);
-            continue;
-        }
-        let is_name = |name: &str| {
-            let letter = |c: char| c.is_ascii_alphanumeric() || c == '_';
-            !name.is_empty() && name.chars().all(letter)
-        };
-        if let Some((name, value)) = line.split_once('=').filter(|(name, _)| is_name(name.trim())) {
-            found.push((name.trim(), value.to_owned()));
-            open = open_quote(value, None);
-        }
-    }
-    found
-}
-
-/// Returns the quotation mark that is open at the end of `text`, if `open` was at its start.
-fn open_quote(text: &str, mut open: Option<char>) -> Option<char> {
-    let mut is_escaped = false;
-    for sign in text.chars() {
-        if core::mem::take(&mut is_escaped) {
-            continue;
-        }
-        match (open, sign) {
-            (None | Some('"'), '\\') => is_escaped = true,
-            (None, '"' | '\'') => open = Some(sign),
-            (Some(quote), sign) if sign == quote => open = None,
-            _ => {}
-        }
-    }
-    open
+    let is_name = |name: &str| {
+        !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
+    };
+    let named = entries(text).into_iter().filter(|entry| is_name(entry.name));
+    named
+        .filter_map(|entry| Some((entry.name, entry.value?.written.replace("\r\n", "\n"))))
+        .collect()
 }
 
 #[cfg(test)]

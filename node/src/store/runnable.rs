@@ -13,6 +13,7 @@ use baton_protocol::limits::SERVICE_FILE_BYTES_MAX;
 use super::error::At;
 use super::walk::walk;
 use super::{Exclusions, HISTORY, SourceError, StoreError, entries, image};
+use crate::host::saved;
 
 /// Name of the service definition at the root of a release.
 pub const SERVICE_FILE: &str = "baton.toml";
@@ -166,7 +167,8 @@ pub fn read_service_file(source: &Path) -> Result<Option<String>, StoreError> {
     if size > SERVICE_FILE_BYTES_MAX {
         return Err(StoreError::source(path, SpecError::TooLarge(size)));
     }
-    fs::read_to_string(&file).at("read", &path).map(Some)
+    let text = saved::read_toml(&file, SERVICE_FILE_BYTES_MAX as u64).at("read", &path)?;
+    Ok(Some(saved::readable(&text)))
 }
 
 #[cfg(test)]

@@ -89,7 +89,8 @@ fn a_token_of_the_default_configuration_leads_other_machines_to_the_mesh() {
     let token = founder.cli(&["token"]).code(0).stdout;
 
     let mut second = Server::new(None);
-    second.join(&token).code(0);
+    // As an editor on Windows saves it, below an empty line.
+    second.join(&format!("\u{feff}\r\n{}\r\n", token.trim())).code(0);
     second.start("web2");
     wait("both are members", || (founder.json("status")?["members"] == 2).then_some(()));
     let nodes = founder.json("nodes").unwrap();

@@ -9,6 +9,7 @@ mod parts;
 mod reference;
 mod released;
 mod scripts;
+mod spellings;
 mod tiers;
 
 use std::path::Path;

@@ -229,32 +229,34 @@ fn time_zone(name: &str) -> Result<TimeZone, String> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn options_as_people_type_them_mean_the_same_as_clean_ones() {
-        let parsed = |words: &[&str]| {
-            let command = <SetArguments as clap::Args>::augment_args(clap::Command::new("set"));
-            let found = command.no_binary_name(true).try_get_matches_from(words).unwrap();
-            let mut it = <SetArguments as clap::FromArgMatches>::from_arg_matches(&found).unwrap();
-            it.gates = it.gates.map(chosen);
-            format!("{it:?}")
-        };
-        let typed = [
-            "--stages=10%, 100 %",
-            "--gates=smoke, None",
-            "--soak=1h30m",
-            "--strategy=Canary",
-            "--time-zone=utc",
-        ];
-        assert_eq!(
-            parsed(&typed),
-            parsed(&[
-                "--stages=10,100",
-                "--gates=smoke",
-                "--soak=90m",
-                "--strategy=canary",
-                "--time-zone=UTC"
-            ])
-        );
+    fn parsed(words: &[String]) -> SetArguments {
+        let command = <SetArguments as clap::Args>::augment_args(clap::Command::new("set"));
+        let found = command.no_binary_name(true).try_get_matches_from(words).unwrap();
+        let mut it = <SetArguments as clap::FromArgMatches>::from_arg_matches(&found).unwrap();
+        it.gates = it.gates.map(chosen);
+        it
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn options_as_people_type_them_mean_the_same_as_clean_ones(
+            stages in proptest::collection::vec(1..=100_u8, 1..5),
+            (sign, comma) in ("( ?%)?", " ?, ?"),
+            (strategy, none) in ("(?i-u)canary", "(?i-u)none"),
+            zone in "(?i-u)utc|europe/berlin|america/new[_ ]york",
+        ) {
+            let list = |sign: &str, comma| Vec::from_iter(stages.iter().map(|it| format!("{it}{sign}"))).join(comma);
+            let zones = ["UTC", "Europe/Berlin", "America/New_York"];
+            let clean_zone = zones.into_iter().find(|it| it[..1].eq_ignore_ascii_case(&zone[..1])).unwrap();
+            let options = |values: [&str; 4]| {
+                let names = ["stages", "gates", "strategy", "time-zone"];
+                parsed(&Vec::from_iter(names.iter().zip(values).map(|(name, value)| format!("--{name}={value}"))))
+            };
+            let typed = options([&list(&sign, &comma), &format!("smoke{comma}{none}"), &strategy, &zone]);
+            let clean = options([&list("", ","), "smoke", "canary", clean_zone]);
+            proptest::prop_assert_eq!(format!("{typed:?}"), format!("{clean:?}"));
+            proptest::prop_assert_eq!((typed.stages, typed.time_zone.unwrap().name), (Some(stages), clean_zone.to_owned()));
+        }
     }
 
     #[test]

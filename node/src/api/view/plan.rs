@@ -1,6 +1,6 @@
 //! Preview of a rollout: what it would restart, and what blocks it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use baton_protocol::agent::balancer::AgentLink;
@@ -101,9 +101,36 @@ pub struct Plan {
     /// Problems, such as at the balancer, each with a remedy.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// Lines of the servers' variables that the service does not get as they are written, each with its servers.
+    #[serde(default)]
+    pub variables: Vec<String>,
+    /// Servers on which the release would not start, each with the reason. The release is refused.
+    #[serde(default)]
+    pub unfit: BTreeMap<String, String>,
 }
 
 impl Plan {
+    /// Returns each text once, behind the names of the servers that say it.
+    pub(crate) fn by_text<'a>(said: impl Iterator<Item = (&'a String, &'a String)>) -> Vec<String> {
+        let mut texts: Vec<(&String, Vec<&str>)> = Vec::new();
+        for (server, text) in said {
+            match texts.iter_mut().find(|(known, _)| *known == text) {
+                Some((_, servers)) if servers.contains(&server.as_str()) => {}
+                Some((_, servers)) => servers.push(server),
+                None => texts.push((text, vec![server])),
+            }
+        }
+        texts
+            .into_iter()
+            .map(|(text, servers)| format!("on {}: {text}", servers.join(", ")))
+            .collect()
+    }
+
+    /// Returns why the release would not start on some servers.
+    pub fn unfitness(&self) -> Option<String> {
+        (!self.unfit.is_empty()).then(|| Self::by_text(self.unfit.iter()).join("; "))
+    }
+
     /// Returns the plan for a release of files, or for one with a process. The log does not say which a release is.
     #[must_use]
     pub fn for_release(mut self, is_files: Option<bool>) -> Self {
@@ -198,6 +225,8 @@ pub fn plan(
         unavailable: None,
         starting: Vec::new(),
         own_files: Vec::new(),
+        variables: Vec::new(),
+        unfit: BTreeMap::new(),
         blocked: None,
         is_provisional: false,
         conflict: fleet

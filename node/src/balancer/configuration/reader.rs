@@ -42,7 +42,7 @@ pub async fn let_node_read(
     if !can_let_node_read(caller) {
         return Ok(());
     }
-    let before = std::fs::read_to_string(file).map_err(|error| failed(&error))?;
+    let before = crate::config::read(file).map_err(|error| failed(&error))?;
     let after =
         edit::with_balancer(&before, group, backend, socket).map_err(|error| failed(&error))?;
     if before != after {

@@ -4,7 +4,7 @@ mod balancer;
 mod reach;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::sync::Arc;
 
 use baton_protocol::agent::report::{Condition, ServiceReport};
 use baton_protocol::fleet::group::{Group, Standing};
@@ -21,6 +21,7 @@ use crate::balancer::HaProxy;
 use crate::clock::wall_ms;
 use crate::config::Config;
 use crate::follow::state;
+use crate::service::fitness::Fitness;
 use crate::service::systemd;
 use crate::store::current_link;
 use reach::Target;
@@ -54,7 +55,7 @@ pub(crate) fn nodes_to_ask(node: &Node) -> Vec<(NodeId, String)> {
 /// Self-check that has not run yet, with the parts of the node's state that it needs.
 pub(crate) struct SelfCheck {
     node: String,
-    data_dir: PathBuf,
+    config: Arc<Config>,
     targets: Vec<Target>,
     services: Vec<ServiceProblem>,
     /// All groups of the mesh. A node can follow a source for any of them.
@@ -70,7 +71,7 @@ impl SelfCheck {
     pub(crate) fn new(
         node: &Node,
         now: Instant,
-        config: &Config,
+        config: &Arc<Config>,
         undelivered: Vec<String>,
     ) -> Self {
         let (fleet, own) = (node.fleet(), node.id());
@@ -93,7 +94,7 @@ impl SelfCheck {
         let groups = fleet.groups().iter().filter(|(name, _)| backends.contains_key(name));
         Self {
             node: fleet.members().get(&own).map_or_else(|| own.short(), |it| it.name.to_string()),
-            data_dir: config.data_dir.clone(),
+            config: Arc::clone(config),
             targets: targets.map(|(_, member)| Target::from(member)).collect(),
             services: services(node, now, config),
             all_groups: fleet.groups().keys().cloned().collect(),
@@ -112,22 +113,33 @@ impl SelfCheck {
         let reached = join_all(self.targets.iter().map(Target::dial));
         let (reached, balancer) =
             tokio::join!(reached, balancer::problems(&self.haproxy, &self.groups));
-        let disk = rustix::fs::statvfs(&self.data_dir).ok();
+        let disk = rustix::fs::statvfs(&self.config.data_dir).ok();
         // A unit stays adopted if somebody only deletes it from `node.toml`.
         let (mounted, mut adopted) = (systemd::drop_in::mounted_links(), self.adopted);
         for group in &self.all_groups {
-            if mounted.contains(&current_link(&self.data_dir, group)) && !adopted.contains(group) {
+            if mounted.contains(&current_link(&self.config.data_dir, group))
+                && !adopted.contains(group)
+            {
                 adopted.push(group.clone());
             }
         }
+        let config = Arc::clone(&self.config);
+        let variables = tokio::task::spawn_blocking(move || {
+            let all = config
+                .groups
+                .keys()
+                .map(|group| (group.clone(), Fitness::of(&config, group).variables));
+            all.filter(|(_, problems)| !problems.is_empty()).collect()
+        });
         let health = NodeHealth {
+            variables: variables.await.unwrap_or_default(),
             node: self.node,
             clock_ahead_ms: 0,
             disk_free_bytes: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
             unreachable: reached.into_iter().flatten().collect(),
             services: self.services,
             balancer,
-            followers: state::load(&self.data_dir, &self.all_groups),
+            followers: state::load(&self.config.data_dir, &self.all_groups),
             version: crate::VERSION.to_owned(),
             undelivered: self.undelivered,
             adopted,

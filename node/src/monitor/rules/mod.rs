@@ -96,6 +96,7 @@ pub async fn examine(caller: &Caller) -> Result<Examination, Failed> {
             findings.extend(judge(&seen));
             advice.extend(seen.status.caveats());
             advice.extend(balancer::http_checks(&seen));
+            advice.extend(servers::unclear_variables(&seen));
         }
     }
     Ok(Examination { well: findings.is_empty(), findings, advice })
@@ -122,6 +123,7 @@ fn judge(seen: &Observations) -> Vec<Finding> {
         servers::clocks,
         servers::disks,
         servers::services,
+        servers::variables,
         servers::followers,
         servers::notifications,
         servers::versions,

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use baton_protocol::id::GroupName;
+
 use super::{Finding, Observations};
-use crate::api::health::{FollowerState, NodeHealth, ServiceProblem};
-use crate::api::view::bytes;
+use crate::api::health::{FollowerState, Gravity, NodeHealth, ServiceProblem, VariablesProblem};
+use crate::api::view::{Plan, bytes};
 
 /// Free space below which a disk is nearly full. A release with its unpacked files often needs that much.
 const DISK_FREE_MIN: u64 = 1 << 30;
@@ -71,6 +73,39 @@ pub fn notifications(seen: &Observations) -> Vec<Finding> {
     };
     let nodes = seen.health.nodes.iter();
     nodes.flat_map(|node| node.undelivered.iter().map(|it| finding(&node.node, it))).collect()
+}
+
+/// Names lines of variables that a service does not get, or that keep it from starting.
+pub fn variables(seen: &Observations) -> Vec<Finding> {
+    let finding = |(node, group, problem): (&String, _, &VariablesProblem)| {
+        Finding::of(
+            "variables",
+            node,
+            &problem.text,
+            format!("on {node}, correct that. Then: baton restart -g {group}"),
+        )
+    };
+    variables_problems(seen)
+        .filter(|(.., it)| it.gravity != Gravity::Unclear)
+        .map(finding)
+        .collect()
+}
+
+/// Names lines of variables that may be meant otherwise than they are read.
+pub fn unclear_variables(seen: &Observations) -> Vec<String> {
+    let unclear = variables_problems(seen).filter(|(.., it)| it.gravity == Gravity::Unclear);
+    Plan::by_text(unclear.map(|(node, _, problem)| (node, &problem.text)))
+}
+
+fn variables_problems(
+    seen: &Observations,
+) -> impl Iterator<Item = (&String, &GroupName, &VariablesProblem)> {
+    let groups = seen
+        .health
+        .nodes
+        .iter()
+        .flat_map(|node| node.variables.iter().map(move |it| (&node.node, it)));
+    groups.flat_map(|(node, (group, problems))| problems.iter().map(move |it| (node, group, it)))
 }
 
 /// Names the versions of baton, if there are several.

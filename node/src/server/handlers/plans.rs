@@ -1,6 +1,6 @@
 //! Calls that preview a rollout.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use axum::Json;
@@ -13,6 +13,9 @@ use crate::api::problem::Problem;
 use crate::api::request::PlanRequest;
 use crate::api::{Question, view};
 use crate::driver::{NodeHandle, SeedError};
+use crate::monitor::fitness;
+use crate::service::fitness::Needs;
+use crate::source::definition;
 use crate::store;
 use crate::store::ReleaseFile;
 
@@ -24,7 +27,7 @@ const PLAN_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 pub(crate) async fn plan(State(node): Node, Body(body): Body<PlanRequest>) -> Reply<view::Plan> {
     let PlanRequest { group, release, directory, service } = body;
-    let mut obstacles = Vec::new();
+    let (mut obstacles, files) = (Vec::new(), directory.clone());
     let planned = match (release, directory) {
         (Some(release), _) => view::Planned::Release(release),
         (None, None) => view::Planned::Nothing,
@@ -48,18 +51,19 @@ pub(crate) async fn plan(State(node): Node, Body(body): Body<PlanRequest>) -> Re
         look(&node, move |this, _| this.check_orders(&group).err().map(|it| it.to_string()))
     };
     obstacles.extend(orders.await?.0);
-    let mut plan = plan_of(&node, group, planned).await?;
+    let mut plan = plan_of(&node, group, planned, files).await?;
     obstacles.extend(plan.blocked.take());
     plan.blocked = (!obstacles.is_empty()).then(|| obstacles.join("; "));
     Ok(Json(plan))
 }
 
 /// Returns the plan for a release. Right after a restart of daemons or an election, it would name obstacles that are about to
-/// vanish, so the mesh gets time to settle.
+/// vanish, so the mesh gets time to settle. `files` is the directory of a new release.
 pub(crate) async fn plan_of(
     node: &NodeHandle,
     group: GroupName,
     planned: view::Planned,
+    files: Option<PathBuf>,
 ) -> Result<view::Plan, Problem> {
     let until = tokio::time::Instant::now() + SETTLES_WITHIN;
     loop {
@@ -68,26 +72,45 @@ pub(crate) async fn plan_of(
         let plan = present_plan(node, group.clone(), planned.clone()).await;
         let is_provisional = is_joining || plan.as_ref().is_ok_and(|plan| plan.is_provisional);
         if !is_provisional || tokio::time::Instant::now() >= until {
-            let plan = plan?;
-            return Ok(plan.for_release(is_files(node, group, planned).await?));
+            let (is_files, needs) = facts(node, group, planned, files).await?;
+            let mut plan = plan?.for_release(is_files);
+            fitness::add_to(&mut plan, node, &needs).await;
+            plan.blocked = plan.blocked.take().or_else(|| plan.unfitness());
+            return Ok(plan);
         }
         tokio::time::sleep(PLAN_AGAIN_AFTER).await;
     }
 }
 
-/// Returns whether a release has no process. The log does not say that, so only a node with the release's files knows it.
-async fn is_files(
+/// Returns whether a release has no process, and what it needs. The log does not say that, so only a node with the release's files knows it.
+async fn facts(
     node: &NodeHandle,
     group: GroupName,
     planned: view::Planned,
-) -> Result<Option<bool>, Problem> {
-    let (view::Planned::Release(text) | view::Planned::NewOrEarlier(text)) = planned else {
-        return Ok(None);
-    };
-    let found = look(node, move |this, _| view::find_release(this, &group, &text)).await?.0;
-    let node = node.clone();
-    let read = tokio::task::spawn_blocking(move || node.is_files(found?));
-    read.await.map_err(Problem::busy)
+    files: Option<PathBuf>,
+) -> Result<(Option<bool>, Needs), Problem> {
+    let found = look(node, move |this, _| {
+        let (view::Planned::Release(text) | view::Planned::NewOrEarlier(text)) = planned else {
+            return None;
+        };
+        let release = view::find_release(this, &group, &text)?;
+        Some((release, this.fleet().groups().get(&group)?.completed.contains(&release)))
+    });
+    let (found, store) = (found.await?.0, node.store());
+    let read = tokio::task::spawn_blocking(move || {
+        let Some((release, has_served)) = found else {
+            return Some((
+                None,
+                files.and_then(|it| Some(Needs::of(&definition::spec_of(&it)?, &it)))?,
+            ));
+        };
+        let manifest = store.manifest(release).ok()?;
+        let spec = manifest.service()?;
+        // Nothing may bar the way back to a release that has served.
+        let tree = store.tree(release).ok().filter(|_| !has_served);
+        Some((Some(spec.is_files), tree.map(|tree| Needs::of(spec, &tree)).unwrap_or_default()))
+    });
+    Ok(read.await.map_err(Problem::busy)?.unwrap_or_default())
 }
 
 /// Returns the plan of the leader, or that of this node if no other node leads.

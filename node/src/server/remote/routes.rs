@@ -187,7 +187,7 @@ async fn plan(
     let RemotePlanRequest { group, release } = body;
     check_group(&node, caller, &group).await?;
     let planned = release.map_or(Planned::Nothing, Planned::NewOrEarlier);
-    plan_of(&node, group, planned).await.map(Json)
+    plan_of(&node, group, planned, None).await.map(Json)
 }
 
 /// Drafts the order to deploy a release, for the other end to sign.

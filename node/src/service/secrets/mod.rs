@@ -2,8 +2,6 @@
 //!
 //! Reports reach every server, the audit log, the web page and notifications. The values stay in the daemon's memory.
 
-mod env_file;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -12,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::systemd::environment::PRINTED;
+use super::variables::readings;
 use crate::config::Environment;
 
 /// Length from which a value is hidden. Shorter ones, such as `true` or `8000`, are parts of ordinary text.
@@ -108,7 +107,7 @@ impl Known {
             .credentials
             .iter()
             .flat_map(|(name, path)| texts(path).into_iter().map(move |text| (name.clone(), text)));
-        for (name, value) in variables.flat_map(|it| env_file::readings(&it)).chain(credentials) {
+        for (name, value) in variables.flat_map(|it| readings(&it)).chain(credentials) {
             // A report may have only the last lines of a key. Logs in JSON, and most languages, print escapes.
             let json = serde_json::Value::from(value.trim()).to_string();
             let escaped = json.get(1..json.len() - 1).unwrap_or_default();

@@ -89,7 +89,7 @@ fn needs(engine: Engine) -> &'static str {
 /// a stopped one. So it is removed both before the client starts and after its end.
 pub fn settings(unit: &UnitConfig, container: &Container) -> String {
     let patient = removal_within(container, ENGINE_TIME);
-    let (removal, printing) = (removal(container), environment::printing(unit));
+    let (removal, (printing, _)) = (removal(container), environment::for_engine(unit));
     format!(
         "UnsetEnvironment=INVOCATION_ID\n{printing}ExecStartPre={patient}\nExecStopPost=-{removal}\n"
     )
@@ -125,9 +125,9 @@ pub fn options(
     variables: &Path,
 ) -> Vec<String> {
     let (given, mut words) = (&unit.environment, container.options(run));
-    let printed = (!given.command.is_empty()).then(|| environment::printed(unit));
-    let files = [Some(variables), given.file.as_deref(), printed.as_deref()];
-    words.extend(files.iter().flatten().map(|file| format!("--env-file={}", file.display())));
+    let (_, copies) = environment::for_engine(unit);
+    let files = [variables].into_iter().chain(copies.iter().map(AsRef::as_ref));
+    words.extend(files.map(|file| format!("--env-file={}", file.display())));
     words.extend(given.credentials.iter().map(|(name, file)| {
         format!("--mount=type=bind,source={},target={CREDENTIALS}/{name},readonly", file.display())
     }));

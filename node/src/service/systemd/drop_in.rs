@@ -4,6 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::environment::Exports;
 use super::{UNITS, environment};
 use crate::config::UnitConfig;
 use crate::service::adopted::WORKERS_LINK;
@@ -21,11 +22,11 @@ pub fn path(unit: &UnitConfig) -> PathBuf {
 
 /// Returns the text of the drop-in file. `release` is the link to the files; without it the service's own files stay
 /// visible.
-pub fn text(unit: &UnitConfig, release: Option<&Path>) -> String {
+pub fn text(unit: &UnitConfig, release: Option<&Path>, exports: Exports) -> String {
     // At a shutdown, baton drains the service before systemd stops it.
     let mut text =
         format!("{WRITTEN_BY_BATON}. `baton unadopt` removes it.\n[Unit]\nBefore=baton.service\n");
-    let service = settings(unit, release);
+    let service = settings(unit, release, exports);
     if let Some(release) = release {
         text.push_str(&format!("RequiresMountsFor={}\n", release.display()));
     }
@@ -36,8 +37,8 @@ pub fn text(unit: &UnitConfig, release: Option<&Path>) -> String {
 }
 
 /// Returns the lines that give a process the server's settings and the files of a release.
-pub fn settings(unit: &UnitConfig, release: Option<&Path>) -> String {
-    let mut lines = environment::lines(unit);
+pub fn settings(unit: &UnitConfig, release: Option<&Path>, exports: Exports) -> String {
+    let mut lines = environment::lines(unit, exports);
     if let Some(release) = release {
         let (release, directory) = (release.display(), unit.directory.display());
         lines.push_str(&format!("BindReadOnlyPaths={release}:{directory}\n"));
@@ -120,10 +121,10 @@ mod tests {
         let persist = ["uploads".to_owned()];
         let unit = UnitConfig::adopted("shop.service", "/srv/shop", &persist).unwrap();
         let link = Path::new("/var/lib/baton/current/web");
-        let text = text(&unit, Some(link));
+        let text = text(&unit, Some(link), Exports::Read);
         assert!(text.contains("\nBindReadOnlyPaths=/var/lib/baton/current/web:/srv/shop\n"));
         assert!(text.ends_with("\nBindPaths=/srv/shop/uploads\n"), "{text}");
-        assert!(!super::text(&unit, None).contains("Bind"));
+        assert!(!super::text(&unit, None, Exports::Read).contains("Bind"));
     }
 
     #[test]
@@ -131,8 +132,11 @@ mod tests {
         let unit = UnitConfig::adopted("shop.service", "/srv/shop", &[]).unwrap();
         for end in ["", "+2", WORKERS_LINK] {
             let link = PathBuf::from(format!("/data/current/web{end}"));
-            assert_eq!(mounted_link(&text(&unit, Some(&link))), Some("/data/current/web".into()));
+            assert_eq!(
+                mounted_link(&text(&unit, Some(&link), Exports::Read)),
+                Some("/data/current/web".into())
+            );
         }
-        assert_eq!(mounted_link(&text(&unit, None)), None);
+        assert_eq!(mounted_link(&text(&unit, None, Exports::Read)), None);
     }
 }

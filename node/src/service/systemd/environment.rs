@@ -1,12 +1,13 @@
 //! Lines of a unit file that give the server's settings and secrets to a service.
 //!
 //! systemd reads the values itself before each start, so that services start without baton, and so that no value stands
-//! in a unit file.
+//! in a unit file. It drops a line with `export`, so a unit first lets `sed` copy such a file into memory without that word.
 
 use std::path::{Path, PathBuf};
 
 use crate::config::{Environment, UnitConfig};
 use crate::host::systemctl::quoted;
+use crate::service::variables::{self, SED_FOR_ENGINES, SED_FOR_SYSTEMD};
 
 /// Directory for the output of the commands that print settings. It is in memory, and only root can open it.
 pub(crate) const PRINTED: &str = "/run/baton-env";
@@ -24,15 +25,54 @@ const KEEP: &str =
 /// Beginning of the names of the units that run a person's command. No report quotes them.
 pub const RUN_PREFIX: &str = "baton-run-";
 
+/// Script that writes the output of `sed` with its arguments to the file `$0`.
+const MEND: &str = "umask 077; /bin/mkdir -p \"${0%/*}\" && exec /bin/sed \"$@\" >\"$0\"";
+
+/// Endings of these copies of `env_file`, and of the output of `env_command`.
+pub(crate) const FILE_COPY: &str = "file.plain";
+pub(crate) const OUTPUT_COPY: &str = "env.plain";
+
+/// Fate of lines that begin with `export` or a byte order mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exports {
+    /// systemd gets the files as they are.
+    Dropped,
+    /// A program of root removes these prefixes.
+    Read,
+}
+
+impl Exports {
+    /// Returns what the text of a unit file does.
+    pub(crate) fn in_unit(text: &str) -> Self {
+        if [FILE_COPY, OUTPUT_COPY].iter().any(|it| text.contains(it)) {
+            Self::Read
+        } else {
+            Self::Dropped
+        }
+    }
+}
+
 /// Returns the lines for the section `[Service]` of a unit file.
-pub(super) fn lines(unit: &UnitConfig) -> String {
+pub(super) fn lines(unit: &UnitConfig, exports: Exports) -> String {
     let Environment { file, command, credentials } = &unit.environment;
+    let mended = |source: &Path, ending| {
+        let copy = copy(unit, ending);
+        format!("{}EnvironmentFile=-{}\n", mending(source, &copy, SED_FOR_SYSTEMD), copy.display())
+    };
     let mut text = String::new();
-    if let Some(file) = file {
-        text.push_str(&format!("EnvironmentFile={}\n", file.display()));
+    match file {
+        Some(file) if exports == Exports::Read && variables::has_prefixes(file) => {
+            text += &mended(file, FILE_COPY)
+        }
+        Some(file) => text += &format!("EnvironmentFile={}\n", file.display()),
+        None => {}
     }
     if !command.is_empty() {
-        text.push_str(&format!("{}EnvironmentFile=-{}\n", printing(unit), printed(unit).display()));
+        text += &printing(unit);
+        text += &match exports {
+            Exports::Read => mended(&printed(unit), OUTPUT_COPY),
+            Exports::Dropped => format!("EnvironmentFile=-{}\n", printed(unit).display()),
+        };
     }
     for (name, path) in credentials {
         text.push_str(&format!("LoadCredential={name}:{}\n", path.display()));
@@ -40,8 +80,33 @@ pub(super) fn lines(unit: &UnitConfig) -> String {
     text
 }
 
+/// Returns the lines that write the files for a container engine, and these files.
+pub(super) fn for_engine(unit: &UnitConfig) -> (String, Vec<PathBuf>) {
+    let Environment { file, command, .. } = &unit.environment;
+    let sources =
+        [(file.clone(), FILE_COPY), ((!command.is_empty()).then(|| printed(unit)), OUTPUT_COPY)];
+    let (mut lines, mut copies) = (printing(unit), Vec::new());
+    for (source, copy) in
+        sources.into_iter().filter_map(|(source, ending)| Some((source?, copy(unit, ending))))
+    {
+        lines += &mending(&source, &copy, SED_FOR_ENGINES);
+        copies.push(copy);
+    }
+    (lines, copies)
+}
+
+fn mending(source: &Path, copy: &Path, sed: [&str; 2]) -> String {
+    let (source, copy) = (source.to_string_lossy(), copy.to_string_lossy());
+    let words = [MEND, &copy, sed[0], sed[1], &source].map(quoted).join(" ");
+    format!("ExecStartPre=+:/usr/bin/env -i /bin/sh -c {words}\nExecStopPost=+-/bin/rm -f {copy}\n")
+}
+
+fn copy(unit: &UnitConfig, ending: &str) -> PathBuf {
+    printed(unit).with_extension(ending)
+}
+
 /// Returns the lines that run the command which prints settings, if there is one.
-pub(super) fn printing(unit: &UnitConfig) -> String {
+fn printing(unit: &UnitConfig) -> String {
     let (command, printed) = (&unit.environment.command, printed(unit).display().to_string());
     if command.is_empty() {
         return String::new();
@@ -58,7 +123,9 @@ pub(super) fn printing(unit: &UnitConfig) -> String {
 pub fn deletion(unit: &UnitConfig) -> String {
     match unit.environment.command.is_empty() {
         true => String::new(),
-        false => format!("ExecStartPost=+-/bin/rm -f {0} {0}.last\n", printed(unit).display()),
+        false => {
+            format!("ExecStartPost=+-/bin/rm -f {0} {0}.last {0}.plain\n", printed(unit).display())
+        }
     }
 }
 
@@ -75,7 +142,12 @@ pub fn forget(unit: &str) {
     }
 }
 
-pub(super) fn printed(unit: &UnitConfig) -> PathBuf {
+/// Returns the file with what the command has printed for the last start of a unit.
+pub(crate) fn last_output(unit: &UnitConfig) -> PathBuf {
+    copy(unit, "env.last")
+}
+
+fn printed(unit: &UnitConfig) -> PathBuf {
     file_of(&unit.name)
 }
 
@@ -90,13 +162,13 @@ mod tests {
     #[test]
     fn a_command_runs_before_each_start_and_its_words_stay_whole() {
         let mut unit = UnitConfig::adopted("shop.service", "/srv/shop", &[]).unwrap();
-        assert_eq!(lines(&unit), "");
+        assert_eq!(lines(&unit, Exports::Read), "");
         unit.environment = Environment {
             file: Some("/etc/shop.env".into()),
             command: vec!["vault".to_owned(), "50% \"a\" $b".to_owned()],
             credentials: [("tls.key".to_owned(), "/etc/tls.key".into())].into(),
         };
-        let lines = lines(&unit);
+        let lines = lines(&unit, Exports::Read);
         let command = r#""/run/baton-env/shop.env" "vault" "50%% \"a\" $b""#;
         assert!(lines.contains(command), "{lines}");
         assert!(lines.starts_with("EnvironmentFile=/etc/shop.env\n"), "{lines}");

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::artifact::service::Run;
 
+use super::environment::Exports;
 use super::stop::Stop;
 use super::{UNITS, environment};
 use crate::config::UnitConfig;
@@ -52,14 +53,17 @@ pub fn check(unit: &UnitConfig, run: &Run) -> Result<(), String> {
             "a command in its baton.toml begins with {program}: write ./{program}"
         ));
     }
-    // These load code into every program, also into the one that runs env_command as root.
-    let loads = |name: &&String| name.starts_with("LD_") || *name == "GCONV_PATH";
-    match run.env.keys().find(loads).filter(|_| !unit.environment.command.is_empty()) {
+    match loader(run).filter(|_| !unit.environment.command.is_empty()) {
         Some(name) => Err(format!(
             "run.env in its baton.toml sets {name}, which is refused where node.toml has an env_command"
         )),
         None => Ok(()),
     }
+}
+
+/// Returns a variable of the release that loads code into every program of its unit, also into one that runs as root.
+pub fn loader(run: &Run) -> Option<&String> {
+    run.env.keys().find(|name| name.starts_with("LD_") || *name == "GCONV_PATH")
 }
 
 /// Returns the text of the unit file. The unit names the directory of one release, and so changes the files and the
@@ -114,6 +118,7 @@ pub(super) fn frame(
 pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
     let Program { tree, writable, user, data_dir, variables, .. } = program;
     let persist = persist::mounts(unit);
+    let exports = if loader(program.run).is_some() { Exports::Dropped } else { Exports::Read };
     let home = program.home.as_ref().map(|home| format!("Environment=HOME={}\n", home.display()));
     let home = home.unwrap_or_default();
     format!(
@@ -132,7 +137,7 @@ pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
         data_dir = data_dir.display(),
         tree = tree.display(),
         variables = variables.display(),
-        environment = environment::lines(unit),
+        environment = environment::lines(unit, exports),
     )
 }
 

@@ -8,10 +8,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::source::checksum::Checksum;
-use crate::store::image::LAYERS_MAX;
-
-/// Largest manifest or configuration in bytes. Registries accept no more.
-const JSON_BYTES_MAX: u64 = 4 * 1024 * 1024;
+use crate::store::image::{JSON_BYTES_MAX, LAYERS_MAX};
 
 /// Indexes that may lie above a manifest. `docker buildx` writes two.
 const DEPTH_MAX: usize = 4;

@@ -19,6 +19,9 @@ use layer::BLOCK_BYTES;
 
 use crate::host::engine::Engine;
 
+/// Largest manifest or configuration in bytes. Registries accept no more.
+pub const JSON_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
 /// Layers of one image. Engines refuse more.
 pub const LAYERS_MAX: usize = 256;
 
@@ -31,6 +34,19 @@ pub fn archive_in(source: &Path) -> Option<PathBuf> {
 /// Returns the path of the image's configuration among the files of a release.
 pub fn config_file(tree: &Path) -> PathBuf {
     tree.join("image/config.json")
+}
+
+/// Returns the processor for which the image of a release is built, such as `amd64`.
+pub(crate) fn processor(tree: &Path) -> Option<String> {
+    #[derive(serde::Deserialize)]
+    struct Config {
+        architecture: String,
+    }
+    let file = BufReader::new(File::open(config_file(tree)).ok()?).take(JSON_BYTES_MAX);
+    let Config { architecture } = serde_json::from_reader(file).ok()?;
+    let is_word =
+        architecture.len() <= 16 && architecture.bytes().all(|it| it.is_ascii_alphanumeric());
+    Some(architecture).filter(|it| is_word && !it.is_empty() && it != "unknown")
 }
 
 /// Returns the paths of a layer's headers and contents.

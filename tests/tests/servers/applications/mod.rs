@@ -8,6 +8,7 @@ mod secrets;
 mod stopping;
 mod streams;
 mod users_files;
+mod variables;
 
 use baton_tests::lab::{Lab, Server};
 

@@ -11,7 +11,7 @@ before_start = ["sh", "-c", "! grep -q hook $BATON_RELEASE_DIR/VERSION || { grep
 "#;
 
 /// systemd ignores the first two lines, and quotes them. The second value is too short to be replaced.
-const VARIABLES: &str = "export TOKEN=s3cr3t-token\nexport PIN=s3cr3\nSTRIPE_KEY='s3cr3t stripe'\n";
+const VARIABLES: &str = "my.token=s3cr3t-token\nmy.pin=s3cr3\nSTRIPE_KEY='s3cr3t stripe'\n";
 
 /// Prints all secrets. Reports shorten a probe's line in the middle of the first one.
 const LEAK: &str =

@@ -40,9 +40,10 @@ fn in_containers(engine: &str) {
     let container = format!(
         "[groups.web.container]\nengine = '{engine}'\nnetwork = 'host'\nvolumes = ['/srv:/srv']\n"
     );
-    let Some(lab) =
-        start(&["web1"], &format!("{GROUP}env_command = ['echo', 'KEY=secret']\n{container}"))
-    else {
+    let Some(lab) = start(
+        &["web1"],
+        &format!("{GROUP}env_command = ['echo', 'export KEY=secret']\n{container}"),
+    ) else {
         return;
     };
     let web = &lab["web1"];
@@ -56,6 +57,12 @@ fn in_containers(engine: &str) {
         format!("shop --image shop:{version}")
     };
     web.output(&format!("baton deploy {} -g web", image("v1")));
+    // The builder of Debian's Docker ignores this option.
+    if engine == "podman" {
+        web.output("podman build --quiet --platform linux/s390x --tag shop:other shop");
+        let why = web.shell("baton deploy shop --image shop:other -g web").code(2).stderr;
+        assert!(why.contains("on web1: the image is for s390x"), "{why}");
+    }
     update_and_fail(web, image);
     assert_eq!(
         web.shell("baton run -g web -- sh -c 'cat /srv/$KEY; exit 7'").code(7).stdout,

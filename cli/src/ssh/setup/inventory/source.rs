@@ -2,11 +2,12 @@
 //! variable overrides which. Its output may come from another machine, because few servers have Ansible.
 
 use std::fmt::Display;
+use std::io;
 use std::path::Path;
 use std::process::Command;
-use std::{fs, io};
 
 use baton_node::exit::Failed;
+use baton_node::host::saved;
 
 use super::Inventory;
 use crate::ssh::{caller, quoted};
@@ -14,23 +15,31 @@ use crate::ssh::{caller, quoted};
 /// Variable that lets `ansible-inventory` fail if it cannot read a file. Otherwise it prints an empty inventory.
 const FAIL_IF_UNREADABLE: &str = "ANSIBLE_INVENTORY_ANY_UNPARSED_IS_FAILED";
 
+/// Largest inventory in bytes: some kilobytes of variables for each of thousands of hosts.
+const INVENTORY_BYTES_MAX: u64 = 32 * 1024 * 1024;
+
 impl Inventory {
     /// Reads an inventory, or the output of `ansible-inventory --list`. The path `-` stands for standard input.
     pub fn read(path: &Path) -> Result<Self, Failed> {
         let failed = |why: &dyn Display| Failed::refused(format!("{}: {why}", path.display()));
         if path == Path::new("-") {
-            let text = io::read_to_string(io::stdin()).map_err(|error| failed(&error))?;
-            return serde_json::from_str(&text).map_err(|_| {
+            let text = saved::read_from(io::stdin(), INVENTORY_BYTES_MAX)
+                .map_err(|error| failed(&error))?;
+            return parse(&text).map_err(|_| {
                 let command = command_elsewhere("hosts.ini");
                 let text = "standard input has no inventory. On your own machine, run";
                 Failed::refused(format!("{text}: {command}"))
             });
         }
-        path.metadata().map_err(|error| failed(&error))?;
         // A directory has no text, and is left to Ansible.
-        let text = fs::read_to_string(path).unwrap_or_default();
-        serde_json::from_str(&text).or_else(|_| list(path).map_err(|why| failed(&why)))
+        let text = (!path.is_dir()).then(|| saved::read(path, INVENTORY_BYTES_MAX)).transpose();
+        parse(&text.map_err(|error| failed(&error))?.unwrap_or_default())
+            .or_else(|_| list(path).map_err(|why| failed(&why)))
     }
+}
+
+fn parse(text: &str) -> serde_json::Result<Inventory> {
+    serde_json::from_str(&saved::readable(text.trim_start_matches('\u{feff}')))
 }
 
 /// Reads an inventory with `ansible-inventory`.

@@ -33,6 +33,7 @@ use crate::service::kind::{self, Sight};
 use crate::service::launch::{Audience, Launch, Launcher};
 use crate::service::settings::{SETTINGS_FILE, SettingsFiles};
 use crate::service::shim::message::Start;
+use crate::service::systemd::environment::Exports;
 use crate::service::systemd::{
     JOB_LOOK_EVERY, Systemd, UnitState, drop_in, environment, mounts, unit_file,
 };
@@ -66,6 +67,8 @@ pub(crate) struct UnitSupervisor {
     workers: Workers,
     /// Whether a unit file may still have the lines that stop a process of the previous release.
     has_old_stop: bool,
+    /// Choice for a drop-in. It changes only with an ordered start, so that an upgrade of baton gives no service further variables.
+    exports: Exports,
 }
 
 impl UnitSupervisor {
@@ -78,7 +81,10 @@ impl UnitSupervisor {
         let mut looks = interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let unit = launcher.config.unit_of(launcher.slot);
+        let exports =
+            Exports::in_unit(&std::fs::read_to_string(drop_in::path(&unit)).unwrap_or_default());
         Self {
+            exports,
             launcher,
             unit,
             dir,
@@ -249,7 +255,8 @@ impl UnitSupervisor {
                 let launch = release.and_then(|it| self.launcher.load(it).ok());
                 let writable =
                     launch.map(|it| self.launcher.writable_mounts(&it)).unwrap_or_default();
-                let text = drop_in::text(&self.unit, release.map(|_| link.as_path())) + &writable;
+                let text = drop_in::text(&self.unit, release.map(|_| link.as_path()), self.exports)
+                    + &writable;
                 let changed = drop_in::put(&self.unit, Some(&text));
                 let path = drop_in::path(&self.unit);
                 let changed = changed.map_err(|error| format!("{}: {error}", path.display()))?;
@@ -276,6 +283,7 @@ impl UnitSupervisor {
                 false => Ok(()),
             };
         }
+        self.exports = Exports::Read;
         let launch = self.launcher.load(start.release)?;
         self.prepare_files(&launch).await?;
         self.prepare_mounts(&launch).await?;

@@ -10,6 +10,7 @@ use super::{LOOK_EVERY, UnitSupervisor};
 use crate::service::container::Container;
 use crate::service::environment::{ServiceEnvironment, lines};
 use crate::service::launch::{Launch, Occasion, TaskLaunch};
+use crate::service::systemd::environment::Exports;
 use crate::service::systemd::standard_error;
 use crate::service::systemd::task::{TaskState, is_task, put, text, unit_name};
 use crate::service::systemd::{container, drop_in, environment, unit_file};
@@ -172,8 +173,10 @@ impl UnitSupervisor {
         if self.has_drop_in() {
             let inherited = inherited.ok_or_else(|| format!("systemd cannot load {service}"))?;
             let tree = launch.map(|launch| self.launcher.mountable(launch)).transpose()?;
-            let (directory, ours) =
-                (unit.directory.display(), drop_in::settings(&unit, tree.as_deref()));
+            let (directory, ours) = (
+                unit.directory.display(),
+                drop_in::settings(&unit, tree.as_deref(), Exports::Read),
+            );
             let writable = launch.map(|it| self.launcher.writable_mounts(it)).unwrap_or_default();
             return Ok(format!(
                 "WorkingDirectory={directory}\n{inherited}{ours}{writable}{deletion}"

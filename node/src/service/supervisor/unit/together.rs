@@ -25,7 +25,7 @@ impl UnitSupervisor {
         }
         let mut has_changed = !removed.is_empty();
         for unit in config.together_units() {
-            let text = link.map(|link| drop_in::text(&unit, Some(link)) + writable);
+            let text = link.map(|link| drop_in::text(&unit, Some(link), self.exports) + writable);
             has_changed |=
                 drop_in::put(&unit, text.as_deref()).map_err(failed_at(&drop_in::path(&unit)))?;
         }

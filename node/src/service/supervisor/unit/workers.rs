@@ -13,6 +13,7 @@ use super::generated::{Process, failed_at};
 use crate::config::UnitConfig;
 use crate::service::adopted::{OwnFiles, WORKERS_LINK};
 use crate::service::launch::Launch;
+use crate::service::systemd::environment::Exports;
 use crate::service::systemd::{SystemdError, UNITS, UnitState, drop_in, environment, unit_file};
 use crate::store::write_atomically;
 
@@ -107,8 +108,10 @@ impl UnitSupervisor {
         let link = store.current_link(&name);
         let stays = !OwnFiles::load(&self.dir).is_some_and(|own| own.leaves);
         for unit in units {
-            let text = stays
-                .then(|| drop_in::text(unit, Some(&link)) + &self.launcher.writable_mounts(launch));
+            let text = stays.then(|| {
+                drop_in::text(unit, Some(&link), Exports::Read)
+                    + &self.launcher.writable_mounts(launch)
+            });
             drop_in::put(unit, text.as_deref()).map_err(failed_at(&drop_in::path(unit)))?;
         }
         Ok(())
@@ -140,7 +143,8 @@ impl UnitSupervisor {
         // systemd could start a crashing worker from its new file, and the restart would then interrupt the first job.
         for unit in units {
             let state = self.systemd.state(&unit.name).await?;
-            if matches!(state, UnitState::Starting | UnitState::Ended { .. }) {
+            let has_crashed = self.systemd.restarts(&unit.name).await.is_ok_and(|it| it > 0);
+            if has_crashed || matches!(state, UnitState::Starting | UnitState::Ended { .. }) {
                 self.systemd.order_stop(&unit.name).await?;
             }
         }

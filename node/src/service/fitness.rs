@@ -1,0 +1,152 @@
+//! Facts about this server that decide whether a release can run here. A plan asks each server for them, before any stops.
+
+use std::fs;
+use std::path::Path;
+
+use baton_protocol::artifact::service::ServiceSpec;
+use baton_protocol::id::GroupName;
+use baton_protocol::slot::Slot;
+use serde::{Deserialize, Serialize};
+
+use super::systemd::environment::{FILE_COPY, OUTPUT_COPY, last_output};
+use super::systemd::{self, drop_in, unit_file};
+use super::variables::{Reader, Source, is_plain_name};
+use crate::api::health::{Gravity, VariablesProblem};
+use crate::config::{Config, GroupConfig};
+use crate::host::engine::Engine;
+use crate::store::{current_link, image};
+
+/// Processors as the kernel and qemu call them, and the images that each runs. The first is its own kind.
+const PROCESSORS: [(&str, &[&str]); 7] = [
+    ("x86_64", &["amd64", "386"]),
+    ("aarch64", &["arm64", "arm"]),
+    ("armv7l", &["arm"]),
+    ("arm", &["arm"]),
+    ("riscv64", &["riscv64"]),
+    ("ppc64le", &["ppc64le"]),
+    ("s390x", &["s390x"]),
+];
+
+/// Directory with a file for each emulator that the kernel uses.
+const EMULATORS: &str = "/proc/sys/fs/binfmt_misc";
+
+/// Facts about one group on one server.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Fitness {
+    pub(crate) variables: Vec<VariablesProblem>,
+    /// Kinds of images that run here. Empty if that is not known.
+    processors: Vec<String>,
+    /// Whether the variables of a release pass through systemd.
+    has_written_unit: bool,
+}
+
+/// Demands of a release on its servers.
+#[derive(Debug, Default)]
+pub(crate) struct Needs {
+    processor: Option<String>,
+    /// Variable whose name systemd would drop.
+    odd_name: Option<String>,
+}
+
+impl Needs {
+    /// Returns the demands of the release with these files. Blocks.
+    pub(crate) fn of(spec: &ServiceSpec, tree: &Path) -> Self {
+        if spec.container.is_some() {
+            return Self { processor: image::processor(tree), odd_name: None };
+        }
+        let mut names =
+            [&spec.run].into_iter().chain(spec.workers.values()).flat_map(|run| run.env.keys());
+        Self { processor: None, odd_name: names.find(|name| !is_plain_name(name)).cloned() }
+    }
+}
+
+impl Fitness {
+    /// Looks at this server. Blocks.
+    pub(crate) fn of(config: &Config, group: &GroupName) -> Self {
+        let settings = config.groups.get(group);
+        let is_new = !current_link(&config.data_dir, group).exists();
+        Self {
+            variables: settings.map(|it| variables(it, is_new)).unwrap_or_default(),
+            processors: processors(),
+            has_written_unit: systemd::runs_this_process()
+                && !settings.is_some_and(|it| it.unit.is_adopted()),
+        }
+    }
+
+    /// Returns why a release would fail here.
+    pub(crate) fn obstacle(&self, needs: &Needs) -> Option<String> {
+        if let Some((image, own)) = needs.processor.as_ref().zip(self.processors.first())
+            && !self.processors.contains(image)
+        {
+            return Some(format!(
+                "the image is for {image}, and the processor is {own}. Build it with --platform linux/{own}"
+            ));
+        }
+        if let Some(name) = needs.odd_name.as_ref().filter(|_| self.has_written_unit) {
+            return Some(format!(
+                "systemd would drop the variable {} of baton.toml. Use a name of letters, digits and _, with no digit first. Spring, for \
+                 example, reads SERVER_PORT as server.port, and .NET reads A__B as A:B",
+                name.escape_debug()
+            ));
+        }
+        self.variables.iter().find(|it| it.gravity == Gravity::Fatal).map(|it| it.text.clone())
+    }
+}
+
+fn variables(group: &GroupConfig, is_new: bool) -> Vec<VariablesProblem> {
+    let reader = match group.container.as_ref().map(|it| it.engine) {
+        None => Reader::Systemd,
+        Some(Engine::Docker) => Reader::Docker,
+        Some(Engine::Podman) => Reader::Podman,
+    };
+    let units = Slot::BOTH.map(|slot| group.unit_of(slot));
+    let written = units
+        .iter()
+        .map(|unit| if unit.is_adopted() { drop_in::path(unit) } else { unit_file::path(unit) });
+    let written: String = written.filter_map(|file| fs::read_to_string(file).ok()).collect();
+    // A group of files has no unit for its service.
+    let is_mended = |copy| written.contains(copy) || (written.is_empty() && !is_new);
+    let mut problems = Vec::new();
+    if let Some(path) = &group.unit.environment.file {
+        problems.extend(
+            Source {
+                path,
+                title: &path.to_string_lossy(),
+                reader,
+                is_mended: is_mended(FILE_COPY),
+            }
+            .problems(),
+        );
+    }
+    let outputs = units.iter().filter(|unit| !unit.environment.command.is_empty()).map(last_output);
+    if let Some(path) = &outputs
+        .max_by_key(|file| file.metadata().and_then(|it| it.modified()).ok())
+        .filter(|file| file.exists())
+    {
+        let source = Source {
+            path,
+            title: "the last output of env_command",
+            reader,
+            is_mended: is_mended(OUTPUT_COPY),
+        };
+        // Its next output may be right, and only a start would show that.
+        problems.extend(
+            source
+                .problems()
+                .into_iter()
+                .map(|it| VariablesProblem { gravity: it.gravity.max(Gravity::Lost), ..it }),
+        );
+    }
+    problems
+}
+
+fn processors() -> Vec<String> {
+    let uname = rustix::system::uname();
+    let own = PROCESSORS.iter().find(|(name, _)| name.as_bytes() == uname.machine().to_bytes());
+    let is_emulated = |(name, _): &&(&str, _)| {
+        own.is_some() && Path::new(EMULATORS).join(format!("qemu-{name}")).exists()
+    };
+    let all = own.into_iter().chain(PROCESSORS.iter().filter(is_emulated));
+    all.flat_map(|(_, images)| images.iter().map(ToString::to_string)).collect()
+}
