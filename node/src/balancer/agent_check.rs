@@ -11,13 +11,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use baton_protocol::slot::{InstanceName, Slot};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -27,6 +27,9 @@ use crate::quota::Places;
 /// Connections that are answered at the same time. HAProxy asks every two seconds and hangs up at once, so even
 /// many balancers stay far below.
 const CONNECTIONS_MAX: usize = 256;
+
+/// Connections that the kernel holds until they are accepted.
+const BACKLOG: u32 = 1024;
 
 /// Timeout for the client's line. Most clients send none.
 const LINE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -98,7 +101,10 @@ impl AgentCheck {
     /// # Errors
     /// The address cannot be bound.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
-        let listener = TcpListener::bind(address).await?;
+        let listener = match address.ip() == Ipv6Addr::UNSPECIFIED {
+            true => listen_everywhere(address.port())?,
+            false => TcpListener::bind(address).await?,
+        };
         let address = listener.local_addr()?;
         let states = States::default();
         let serving = tokio::spawn(serve(listener, states.clone()));
@@ -125,6 +131,20 @@ impl Drop for AgentCheck {
 /// Locks the states. A panic leaves them whole, because each change is one step.
 fn locked(states: &States) -> std::sync::MutexGuard<'_, BTreeMap<InstanceName, AgentState>> {
     states.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Listens on all addresses, whatever `net.ipv6.bindv6only` says. The kernel may be without IPv6.
+fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
+    let (socket, address) = match TcpSocket::new_v6() {
+        Ok(socket) => {
+            socket2::SockRef::from(&socket).set_only_v6(false)?;
+            (socket, SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))
+        }
+        Err(_) => (TcpSocket::new_v4()?, (Ipv4Addr::UNSPECIFIED, port).into()),
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 async fn serve(listener: TcpListener, states: States) {
@@ -257,6 +277,15 @@ mod tests {
         assert_eq!(ask(&agent, "").await, "up 50%\n");
         agent.set("db".parse().unwrap(), down("gone"));
         assert_eq!(ask(&agent, "\n").await, "down #gone\n");
+    }
+
+    #[tokio::test]
+    async fn the_default_address_answers_by_ipv4_and_ipv6() {
+        let agent = AgentCheck::bind((Ipv6Addr::UNSPECIFIED, 0).into()).await.unwrap();
+        let port = agent.local_addr().port();
+        TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
+        let has_ipv6 = std::net::UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
+        assert_eq!(TcpStream::connect((Ipv6Addr::LOCALHOST, port)).await.is_ok(), has_ipv6);
     }
 
     #[tokio::test]

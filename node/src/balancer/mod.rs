@@ -19,7 +19,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_protocol::agent::balancer::{BalancerStatus, Server};
+use baton_protocol::agent::balancer::{AgentLink, BalancerStatus, Server};
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -52,7 +52,7 @@ const SERVERS_STATE: &str = "show servers state\n";
 /// Requests facts about the process, among them its id.
 const INFO: &str = "show info\n";
 
-/// Stats socket of one HAProxy, and the backend that holds the servers of each group.
+/// Stats socket of one HAProxy, and the backend that holds the servers of each group. Further ones follow it, each after a `+`.
 #[derive(Clone, Debug)]
 pub(crate) struct HaProxy {
     pub(crate) socket: PathBuf,
@@ -76,8 +76,9 @@ impl HaProxy {
         loop {
             looks.tick().await;
             let answers = self.read().await;
-            for ((group, backend), file) in self.backends.iter().zip(&mut files) {
-                let (mut status, _) = status_of(backend, &answers);
+            for ((group, backends), file) in self.backends.iter().zip(&mut files) {
+                let ((mut status, _), backend) =
+                    (status_of(backends, &answers), first_of(backends));
                 if let (Ok(answers), BalancerStatus::Seen(servers)) = (&answers, &mut status)
                     && let Err(reason) =
                         self.add_old_requests(&mut old, answers, backend, servers).await
@@ -165,14 +166,31 @@ impl HaProxy {
     }
 }
 
-/// Picks the servers of one backend.
+/// Returns the main one of a group's backends.
+pub(crate) fn first_of(backends: &str) -> &str {
+    backends.split('+').next().unwrap_or(backends)
+}
+
+/// Picks the servers of a group's backend. One that drains is in use for as long as a further backend sends to it.
 fn status_of(
-    backend: &str,
+    backends: &str,
     answers: &Result<Answers, String>,
 ) -> (BalancerStatus, ConfiguredWeights) {
     let read = answers.as_ref().map_err(Clone::clone).and_then(|answers| {
-        let weights = stats::weights(&answers.states, backend);
-        Ok((BalancerStatus::Seen(stats::read(&answers.statistics, backend, &weights)?), weights))
+        let weights = stats::weights(&answers.states, first_of(backends));
+        let mut servers = stats::read(&answers.statistics, first_of(backends), &weights)?;
+        // A further backend that a person has removed sends nothing.
+        let further = backends
+            .split('+')
+            .skip(1)
+            .filter_map(|it| stats::read(&answers.statistics, it, &weights).ok());
+        for (name, other) in further.flatten().filter(|(_, it)| it.agent == AgentLink::Works) {
+            let Some(server) = servers.get_mut(&name) else { continue };
+            server.sends |= other.sends && server.state.starts_with("UP");
+            server.sticky |= other.sticky;
+            server.sessions = server.sessions.saturating_add(other.sessions);
+        }
+        Ok((BalancerStatus::Seen(servers), weights))
     });
     read.unwrap_or_else(|reason| (BalancerStatus::Unreadable { reason }, BTreeMap::new()))
 }

@@ -183,7 +183,13 @@ pub(super) fn read(
              baton lb haproxy -g GROUP --apply /etc/haproxy/haproxy.cfg"
         ));
     }
-    let server = |line| columns.server(line, algorithm.unwrap_or_default(), configured);
+    let server = |line| {
+        let (name, mut server) = columns.server(line, algorithm.unwrap_or_default(), configured)?;
+        // A socket of `level user` hides the algorithm and the cookies. A needless `down` at the end of a drain does no harm.
+        server.sticky |= algorithm == Some("")
+            && ["UP", "DRAIN", "NOLB"].iter().any(|it| server.state.starts_with(it));
+        Some((name, server))
+    };
     let servers: BTreeMap<_, _> = own.into_iter().filter_map(server).collect();
     if servers.len() > BALANCER_SERVERS_MAX {
         return Err(format!("more than {BALANCER_SERVERS_MAX} servers"));

@@ -265,13 +265,13 @@ fn log_format(text: &str) -> Result<LogFormat, String> {
     }
 }
 
-/// Parses a group and the backend with its servers: `web`, or `web=shop`. The backend's name goes into a
+/// Parses a group and the backend with its servers: `web`, `web=shop`, or with further backends `web=shop+api`. The backend's name goes into a
 /// command to HAProxy, and so has only the characters that HAProxy allows.
 fn backend(text: &str) -> Result<(GroupName, String), String> {
     let (group, backend) = text.split_once('=').unwrap_or((text, text));
     let group = group.parse().map_err(say)?;
     let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':');
-    if backend.is_empty() || !backend.chars().all(letter) {
+    if !backend.split('+').all(|name| !name.is_empty() && name.chars().all(letter)) {
         return Err(format!("\"{backend}\" is not the name of a backend: use a-z A-Z 0-9 - _ . :"));
     }
     Ok((group, backend.to_owned()))

@@ -143,9 +143,11 @@ pub const KEYS: &[Key] = &[
     Key {
         name: "agent_check",
         shape: Shape::Text,
-        default: Some("0.0.0.0:7401"),
+        default: Some("[::]:7401"),
         sample: "off",
-        doc: &["Address on which this node answers HAProxy's agent-check: ip:port, or \"off\"."],
+        doc: &[
+            "Address on which this node answers HAProxy's agent-check: ip:port, or \"off\". [::] includes IPv4.",
+        ],
     },
     Key {
         name: "remote_listen",
@@ -225,7 +227,7 @@ pub const KEYS: &[Key] = &[
         doc: &[
             "Groups whose servers are in the HAProxy beside this node, as group or group=backend. The node reads",
             "HAProxy, and a permit closes only when HAProxy sends requests to the server again. In HAProxy, a",
-            "server must have the name of its node.",
+            "server must have the name of its node. With group=backend+other, a drain also waits for the other backend.",
         ],
     },
     Key {

@@ -59,7 +59,7 @@ fn nothing_at_all_gives_the_defaults() {
     assert_eq!(config.api_socket, Path::new("/var/lib/baton/baton.sock"));
     assert_eq!(config.run_dir, Path::new("/var/lib/baton/run"));
     assert_eq!(config.listen.to_string(), "[::]:7400");
-    assert_eq!(config.agent_check.unwrap().to_string(), "0.0.0.0:7401");
+    assert_eq!(config.agent_check.unwrap().to_string(), "[::]:7401");
     assert!(config.advertise.is_empty() && config.bootstrap.is_empty() && !config.witness);
     assert!(config.token_file.is_none() && config.zone.is_none() && config.groups.is_empty());
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();

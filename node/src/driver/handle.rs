@@ -104,8 +104,8 @@ pub struct NodeHandle {
     pub(super) publishes: bool,
     pub(super) store: Arc<Store>,
     pub(super) gates: Arc<BTreeMap<GateName, GateConfig>>,
-    /// Stats socket of the HAProxy beside this node.
-    pub(crate) haproxy_socket: PathBuf,
+    /// HAProxy beside this node.
+    pub(crate) balancer: Arc<crate::config::BalancerConfig>,
 }
 
 impl NodeHandle {

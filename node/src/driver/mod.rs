@@ -146,7 +146,7 @@ pub async fn start(
         publishes: publisher.is_some(),
         store: Arc::clone(&store),
         gates: Arc::new(config.gates.clone()),
-        haproxy_socket: config.balancer.haproxy.clone(),
+        balancer: Arc::new(config.balancer.clone()),
     };
     let Net { handle: net, events, bulk } = net;
     let (store_commands, stored) = storage::start(Arc::clone(&store), Engines::of(&config), bulk)?;

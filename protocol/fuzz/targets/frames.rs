@@ -6,10 +6,10 @@
 
 use core::time::Duration;
 
-use baton_protocol::level::Level;
 use baton_protocol::codec;
 use baton_protocol::fleet::command::Candidate;
 use baton_protocol::id::{BootId, Incarnation, LogIndex, MeshId, MeshName, NodeId};
+use baton_protocol::level::Level;
 use baton_protocol::machine::Machine as _;
 use baton_protocol::membership::ConnectionEvent;
 use baton_protocol::node::{Input, Node, NodeConfig, Output};
@@ -44,7 +44,9 @@ impl Target {
             operator: None,
             mesh,
             certificate: founder(&key(1), [4; 32], node),
-            boot: BootId(1), level: Level::HIGHEST, upgraded_at: UnixTime(0),
+            boot: BootId(1),
+            level: Level::HIGHEST,
+            upgraded_at: UnixTime(0),
             name: "web1".parse().unwrap(),
             zone: None,
             addresses: vec!["10.0.0.1:7400".parse().unwrap()],
@@ -64,7 +66,11 @@ impl Target {
         let peer = NodeId(key(3).public());
         let mut target = Self { node, now: Instant::ZERO, peer };
         target.passes(20);
-        target.tell(Input::Connection(ConnectionEvent::Connected { node: peer, address: None, level: Level::HIGHEST }));
+        target.tell(Input::Connection(ConnectionEvent::Connected {
+            node: peer,
+            address: None,
+            level: Level::HIGHEST,
+        }));
         target
     }
 

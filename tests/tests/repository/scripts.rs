@@ -65,5 +65,10 @@ fn chef_drives_a_mesh() {
 
 #[test]
 fn the_decoders_withstand_a_minute_of_fuzzing_each() {
-    passes(&["c++"], "protocol/fuzz/run 60");
+    passes(&["c++"], "protocol/fuzz/run 60 frames log releases");
+}
+
+#[test]
+fn the_readers_of_files_withstand_a_minute_of_fuzzing_each() {
+    passes(&["c++"], "protocol/fuzz/run 60 baton_toml node_toml variables haproxy_cfg");
 }

@@ -1,60 +1,16 @@
-//! Group data that the configuration of a load balancer needs.
+//! Servers of a group for its load balancer, from the node's state.
 
 use std::path::PathBuf;
 
 use baton_protocol::agent::balancer::BalancerStatus;
 use baton_protocol::fleet::group::Ports;
-use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::fleet::roster::Member;
 use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
 use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
-/// Group, as a load balancer in front of it needs to know it.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub struct BalancerView {
-    /// Name of the group.
-    pub group: String,
-    /// Path of the service's HTTP readiness check, if its release defines one.
-    pub check_path: Option<String>,
-    /// Whether the servers speak only HTTP/2, as those of gRPC do.
-    #[serde(default)]
-    pub is_http2: bool,
-    /// Whether this node reads a balancer in front of the group.
-    pub read_here: bool,
-    /// Whether any node reads a balancer in front of the group.
-    #[serde(default)]
-    pub watched: bool,
-    /// Strategy of the group's rollouts.
-    pub strategy: Strategy,
-    /// Stats socket at which this node expects HAProxy.
-    #[serde(default)]
-    pub socket: PathBuf,
-    /// Server-state file that this node keeps for HAProxy.
-    pub state_file: PathBuf,
-    /// Members of the group.
-    pub servers: Vec<BalancerServer>,
-}
-
-/// Slot of a group member, as a server of a load balancer.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct BalancerServer {
-    /// Name of the server: that of its node, with `:2` for the second slot.
-    pub name: String,
-    /// Slot of the instance.
-    pub slot: Slot,
-    /// Name or address of the node's host.
-    pub host: Option<String>,
-    /// Port on which the service answers.
-    pub port: Option<u16>,
-    /// Port of the node's agent-check.
-    pub agent_port: Option<u16>,
-    /// State in the balancer beside this node.
-    pub state: Option<String>,
-}
+use super::{BalancerServer, BalancerView};
 
 /// Returns a group; `None` if there is none of that name.
 pub fn balancer(
@@ -80,6 +36,8 @@ pub fn balancer(
         group: name.to_string(),
         is_http2: header.as_ref().is_some_and(|header| header.is_grpc),
         check_path: header.and_then(|header| header.ready_path),
+        has_process: group.stable.map(|_| !group.switches_files),
+        backend: String::new(),
         watched: !group.watchers.is_empty(),
         read_here: group.watchers.contains(&this.id()),
         strategy: group.policy.strategy,

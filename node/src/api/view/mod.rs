@@ -3,6 +3,7 @@
 
 mod action;
 mod audit;
+mod balanced;
 mod balancer;
 mod credential;
 mod history;
@@ -22,7 +23,7 @@ mod traffic;
 mod words;
 
 pub use {
-    action::*, audit::*, balancer::*, credential::*, history::*, job::*, join_token::*, level::*,
-    maintenance::*, mesh::*, notice::*, overview::*, permit::*, plan::*, release::*, rollout::*,
-    spread::*, traffic::*, words::*,
+    action::*, audit::*, balanced::*, balancer::*, credential::*, history::*, job::*,
+    join_token::*, level::*, maintenance::*, mesh::*, notice::*, overview::*, permit::*, plan::*,
+    release::*, rollout::*, spread::*, traffic::*, words::*,
 };

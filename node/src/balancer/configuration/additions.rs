@@ -1,8 +1,8 @@
 //! Lines and options that a person has added to a backend that baton writes. They stay when baton writes it again.
 
 use super::canary::MARK;
-use super::existing::{split_comment, words};
 use super::health_check::belongs_to_check;
+use super::syntax::{split_comment, words};
 use crate::api::view::BalancerView;
 
 /// Settings that baton writes, unless a person has chosen another value.

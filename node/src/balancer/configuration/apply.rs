@@ -7,7 +7,7 @@ use baton_protocol::agent::balancer::AgentLink;
 
 use super::installation::Installation;
 use super::trial::{LOADS_WITHIN, Trial, Verdict};
-use super::{Request, existing, reader, section, settings};
+use super::{Edited, Request, reader, settings, socket, syntax};
 use crate::api::view::BalancerView;
 use crate::balancer::checks::Checks;
 use crate::balancer::state_file;
@@ -64,21 +64,26 @@ pub async fn apply(caller: &Caller, request: &Request, file: &Path) -> Result<Ap
     let (is_loaded, warnings) = (false, Vec::new());
     let mut change =
         Change { caller, request, haproxy, original, before, socket, is_loaded, warnings };
+    let mut remarks = Vec::new();
     for _ in 0..ATTEMPTS_MAX {
         let present = change.haproxy.read()?;
-        let (name, after) = request.changed(&change.haproxy, &present, &view)?;
-        let after = change.with_other_groups(after).await?;
-        change.load(&view, &name, &present, &after).await?;
+        let edited = request.edited(caller, &change.haproxy, &present, &view).await?;
+        remarks.extend(edited.remarks.iter().cloned());
+        change.load(&view, &edited.backend, &present, &edited.text).await?;
         if reads {
             // A node that reads a silent HAProxy would block all rollouts of the group.
             change.check_answers(&view).await?;
-            reader::let_node_read(caller, group, &name, other_socket.as_deref()).await?;
+            let backends =
+                [std::slice::from_ref(&edited.backend), &edited.further].concat().join("+");
+            reader::let_node_read(caller, group, &backends, other_socket.as_deref()).await?;
             reader::wait_until_seen(client, &view).await?;
             reader::wait_until_reported(client, group).await?;
         }
-        (view, _) = request.view_for(caller, &change.haproxy, &after).await?;
-        if request.changed(&change.haproxy, &after, &view)?.1 == after {
-            return Ok(change.result(file, name, &after, reads && !was_read));
+        (view, _) = request.view_for(caller, &change.haproxy, &edited.text).await?;
+        // The backend is known by now, also if several have the group's servers.
+        let again = Request { backend: Some(edited.backend.clone()), ..request.clone() };
+        if again.edited(caller, &change.haproxy, &edited.text, &view).await?.text == edited.text {
+            return Ok(change.result(file, Edited { remarks, ..edited }, reads && !was_read));
         }
     }
     Err(Failed::error(format!("the servers of {group} are still changing: repeat this command")))
@@ -221,7 +226,7 @@ impl Change<'_> {
         let mut text = self.original.clone();
         if let Err(refusal) = self.haproxy.write(&text) {
             let plain = Request { httpchk: None, ..self.request.clone() };
-            text = self.with_other_groups(plain.changed(&self.haproxy, &text, view)?.1).await?;
+            text = plain.edited(self.caller, &self.haproxy, &text, view).await?.text;
             if text == tried {
                 return Err(refusal);
             }
@@ -256,34 +261,9 @@ impl Change<'_> {
         answer.map(drop).map_err(|why| not_loaded(&format!("HAProxy does not answer: {why}")))
     }
 
-    /// Adds an empty backend for each other group that a frontend names. HAProxy would refuse the whole file without it.
-    async fn with_other_groups(&self, mut config: String) -> Result<String, Failed> {
-        let status = self.caller.client.status().await?;
-        for name in status.groups.iter().map(|group| &group.name) {
-            let whole = self.haproxy.whole(&config);
-            if existing::is_used(&whole, name) && !existing::has_backend(&whole, name) {
-                let placed =
-                    |text: &str| section::placed(&config, name, text).map_err(Failed::refused);
-                let head = format!("backend {name}");
-                config = match placed(&head)? {
-                    empty if settings::lacks_http_mode(&self.haproxy.whole(&empty), name) => {
-                        placed(&format!("{head}\n    mode http"))?
-                    }
-                    empty => empty,
-                };
-                self.caller.tell(|| {
-                    format!(
-                        "backend {name} has no servers yet: baton lb haproxy -g {name} --apply {}",
-                        self.haproxy.file.display()
-                    )
-                });
-            }
-        }
-        Ok(config)
-    }
-
-    fn result(&self, file: &Path, backend: String, after: &str, begins_to_read: bool) -> Applied {
-        let name = backend.as_str();
+    fn result(&self, file: &Path, edited: Edited, begins_to_read: bool) -> Applied {
+        let Edited { text, backend, further, remarks, warnings: of_text } = edited;
+        let (name, after) = (backend.as_str(), text.as_str());
         let (before, whole) = (self.original.as_str(), self.haproxy.whole(after));
         let state = match (before == after, self.is_loaded) {
             (true, false) => "is unchanged",
@@ -297,12 +277,22 @@ impl Change<'_> {
                 "; from now on, baton reads this HAProxy ([balancer] in {DEFAULT_CONFIG})"
             );
         }
-        for (old, new) in existing::renamed(before, after, name) {
-            words += &format!("\nserver {old} is now called {new}, like its node");
-        }
-        let warnings = [self.warnings.clone(), warnings(&whole, name, [before, after])].concat();
+        words.extend(remarks.iter().map(|remark| format!("\n{remark}")));
+        words.extend(further.iter().map(|other| {
+            format!("\nbackend {other} has the same servers, and is drained with it")
+        }));
+        let limited = self.socket.as_ref().filter(|it| socket::is_limited(&self.haproxy.files, after, it)).map(|it| {
+            format!("the stats socket {} has level user, which hides what canaries need. Give it level operator", it.display())
+        });
+        let warnings = [
+            self.warnings.clone(),
+            of_text,
+            Vec::from_iter(limited),
+            warnings(&whole, name, [before, after]),
+        ]
+        .concat();
         words.extend(warnings.iter().map(|warning| format!("\nwarning: {warning}")));
-        let (changed, used) = (before != after, existing::is_used(&whole, name));
+        let (changed, used) = (before != after, syntax::is_used(&whole, name));
         Applied { backend, changed, used, warnings, words }
     }
 }
@@ -319,11 +309,8 @@ fn lacks_servers(running: &Checks, backend: &str, view: &BalancerView) -> bool {
 
 /// Returns the problems that the configuration shows by itself.
 fn warnings(whole: &str, name: &str, [before, after]: [&str; 2]) -> Vec<String> {
-    let undrained = existing::list_undrained(after, name).into_iter().map(|server| {
-        format!("server {server} has no agent-check. If it is a node of the group, its requests fail during restarts")
-    });
-    let mut warnings: Vec<_> = undrained.collect();
-    if let Some(tool) = existing::manager(after).filter(|_| before != after) {
+    let mut warnings = Vec::new();
+    if let Some(tool) = syntax::manager(after).filter(|_| before != after) {
         warnings.push(format!(
             "{tool} seems to manage this file, and would undo the change. Copy the backend {name} into your template"
         ));
@@ -333,15 +320,14 @@ fn warnings(whole: &str, name: &str, [before, after]: [&str; 2]) -> Vec<String> 
     {
         warnings.push("HAProxy does not start at boot: systemctl enable haproxy".to_owned());
     }
-    if whole.lines().any(|line| existing::words(line).take(2).eq(["frontend", name])) {
+    if whole.lines().any(|line| syntax::words(line).take(2).eq(["frontend", name])) {
         warnings.push(format!(
             "the frontend {name} has the name of the backend, which HAProxy refuses from version 3.3 on. Rename the frontend"
         ));
     }
-    if !existing::is_used(whole, name) {
+    if !syntax::is_used(whole, name) {
         warnings.push(format!(
-            "no frontend names this backend, and baton drains no other: requests through another one will fail. Add to \
-             your frontend: default_backend {name}"
+            "no frontend names this backend. Add to your frontend: default_backend {name}"
         ));
     }
     warnings

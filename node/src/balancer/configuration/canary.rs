@@ -3,8 +3,8 @@
 use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::slot::Slot;
 
-use super::existing::lines_of;
 use super::settings::defaults;
+use super::syntax::{keyword, lines_of};
 use crate::api::view::BalancerView;
 
 /// Comment that marks these lines, so that they can be replaced in a backend that somebody else wrote.
@@ -17,12 +17,13 @@ const BINDS: [&str; 3] = ["cookie", "stick", "use-server"];
 pub fn placed(config: &str, name: &str, view: &BalancerView, with_cookie: bool) -> String {
     let mut lines: Vec<_> = config.lines().collect();
     let Some(section) = lines_of(&lines, name) else { return config.to_owned() };
+    let whole = lines.clone();
     let mut backend: Vec<_> =
         lines.drain(section.clone()).filter(|it| !it.ends_with(MARK)).collect();
     let mut wanted = Vec::new();
     let has_canaries = view.strategy == Strategy::Canary;
     if has_canaries || view.servers.iter().any(|server| server.slot == Slot::Second) {
-        let defaults = defaults(&lines, section.start);
+        let defaults = defaults(&whole, section.start);
         let all: Vec<_> = defaults.iter().chain(&backend).collect();
         let mode = all
             .iter()
@@ -47,10 +48,6 @@ pub fn placed(config: &str, name: &str, view: &BalancerView, with_cookie: bool) 
     backend.splice(end..end, wanted.iter().map(String::as_str));
     lines.splice(section.start..section.start, backend);
     lines.join("\n") + "\n"
-}
-
-fn keyword(line: &str) -> &str {
-    line.split_whitespace().next().unwrap_or_default()
 }
 
 /// Returns rules that keep each user on one server.

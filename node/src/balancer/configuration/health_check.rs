@@ -4,7 +4,7 @@
 //! second question, with other headers and rules than `[ready]`, and could take healthy servers down. But a check that a person has
 //! chosen stays when the backend is written again.
 
-use super::existing::words;
+use super::syntax::words;
 
 /// Line that overrides a check in `defaults`.
 const CONNECTS: &str =

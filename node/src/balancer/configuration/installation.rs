@@ -8,18 +8,23 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use super::files::{self, Files};
 use crate::balancer::{processes, program};
 use crate::exit::Failed;
 use crate::host::file::{commit, prepare};
+use crate::host::saved;
+
+/// Largest file in bytes. Ten thousand backends fit into it.
+const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// HAProxy that loads the file which is to be changed.
 #[derive(Debug, Default)]
 pub struct Installation {
     /// File to change, after all links.
     pub file: PathBuf,
-    /// All files in the order in which HAProxy loads them. The text is missing for the file to change.
-    files: Vec<(PathBuf, Option<String>)>,
-    variables: BTreeMap<String, String>,
+    /// Text of the file when it was first read.
+    saved: String,
+    pub files: Files,
 }
 
 /// Arguments and variables with which HAProxy is started.
@@ -44,18 +49,29 @@ impl Installation {
             Some(start) => (start.files(), start.variables),
             None => (vec![file.clone()], BTreeMap::new()),
         };
-        let with_text = |path: PathBuf| {
-            let bytes = (path != file).then(|| fs::read(&path)).transpose();
-            let bytes = bytes.map_err(|error| unreadable(&path, &error))?;
-            Ok((path, bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())))
+        let with_texts = |paths: &[PathBuf]| {
+            Result::from_iter(paths.iter().map(|path| read(path).map(|text| (path.clone(), text))))
         };
-        let files = paths.into_iter().map(with_text).collect::<Result<_, Failed>>()?;
-        Ok(Self { file, files, variables })
+        let mut parts = paths.splitn(2, |path| *path == file);
+        let (earlier, later) = (
+            with_texts(parts.next().unwrap_or_default())?,
+            with_texts(parts.next().unwrap_or_default())?,
+        );
+        Ok(Self {
+            saved: read(&file)?,
+            file,
+            files: Files { earlier, later, environment: variables },
+        })
     }
 
-    /// Returns the present text of the file.
+    /// Returns the present text of the file, with LF as the end of each line.
     pub fn read(&self) -> Result<String, Failed> {
-        fs::read_to_string(&self.file).map_err(|error| unreadable(&self.file, &error))
+        read(&self.file).map(|text| files::plain(&text))
+    }
+
+    /// Returns the lines that [`Self::write`] would change.
+    pub fn difference(&self, text: &str) -> String {
+        files::difference(&self.saved, &files::in_form_of(&self.saved, text))
     }
 
     /// Returns whether a process of HAProxy has loaded the file.
@@ -64,20 +80,9 @@ impl Installation {
         running.any(|start| start.files().contains(&self.file))
     }
 
-    /// Returns the other files, each with its text.
-    pub fn others(&self) -> impl Iterator<Item = (&Path, &str)> {
-        self.files.iter().filter_map(|(path, text)| Some((path.as_path(), text.as_deref()?)))
-    }
-
     /// Returns the whole configuration, with `own` as the text of the file.
     pub fn whole(&self, own: &str) -> String {
-        let texts = self.files.iter().map(|(_, text)| text.as_deref().unwrap_or(own));
-        texts.collect::<Vec<_>>().join("\n")
-    }
-
-    /// Returns a variable that HAProxy is started with.
-    pub fn variable(&self, name: &str) -> Option<&str> {
-        self.variables.get(name).map(String::as_str)
+        self.files.whole(own)
     }
 
     /// Replaces the file if HAProxy accepts the new text. Otherwise changes nothing.
@@ -85,7 +90,7 @@ impl Installation {
         let file = &self.file;
         let failed =
             |error| Failed::error(format!("{} cannot be written: {error}", file.display()));
-        let new = prepare(file, text).map_err(failed)?;
+        let new = prepare(file, &files::in_form_of(&self.saved, text)).map_err(failed)?;
         let done = self.check(&new, text).and_then(|()| commit(&new, file).map_err(failed));
         if done.is_err() {
             let _ = fs::remove_file(&new); // the error says more
@@ -98,13 +103,15 @@ impl Installation {
             program::find().ok_or_else(|| Failed::error("haproxy is not installed here"))?;
         let (mut check, whole) = (Command::new(program), self.whole(text));
         check.arg("-c");
-        for (path, other) in &self.files {
-            check.arg("-f").arg(if other.is_some() { path } else { new });
+        let [earlier, later] = [&self.files.earlier, &self.files.later]
+            .map(|it| it.iter().map(|(path, _)| path.as_path()));
+        for path in earlier.chain([new]).chain(later) {
+            check.arg("-f").arg(path);
         }
         let is_used = |name: &str| {
             [format!("${name}"), format!("${{{name}")].iter().any(|it| whole.contains(it))
         };
-        check.envs(self.variables.iter().filter(|(name, _)| is_used(name)));
+        check.envs(self.files.environment.iter().filter(|(name, _)| is_used(name)));
         let output = check.output().map_err(|error| Failed::error(format!("haproxy: {error}")))?;
         if output.status.success() {
             return Ok(());
@@ -115,6 +122,10 @@ impl Installation {
             said.trim()
         )))
     }
+}
+
+fn read(file: &Path) -> Result<String, Failed> {
+    saved::read(file, FILE_BYTES_MAX).map_err(|error| unreadable(file, &error))
 }
 
 fn unreadable(file: &Path, error: &std::io::Error) -> Failed {
@@ -146,7 +157,7 @@ impl Start {
         let own = quoted.flat_map(|(at, part)| part.split(move |sign| sign == ' ' && at % 2 == 0));
         let mut variables: BTreeMap<_, _> = assignments(own).collect();
         for file in values("EnvironmentFiles=").filter_map(|line| line.split(" (").next()) {
-            variables.extend(assignments(fs::read_to_string(file).unwrap_or_default().lines()));
+            variables.extend(assignments(read(Path::new(file)).unwrap_or_default().lines()));
         }
         let command = values("ExecStart=").next()?.split_once("argv[]=")?.1.split(" ;").next()?;
         let filled = |word: &str| match word.strip_prefix('$') {

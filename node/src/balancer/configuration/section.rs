@@ -1,15 +1,9 @@
 //! Edits baton's part of a configuration file. It lies between two marker lines, and nothing outside them changes.
 
-use super::existing::backend_name;
+use super::syntax::backend_name;
 
 fn marks(name: &str) -> [String; 2] {
     ["begin", "end"].map(|word| format!("# baton: {word} of backend {name}"))
-}
-
-/// Returns whether baton has written a backend of this name.
-pub fn exists(config: &str, name: &str) -> bool {
-    let [begin, _] = marks(name);
-    config.lines().any(|line| line.trim() == begin)
 }
 
 /// Returns those lines of a backend that stand before its second marker.
@@ -48,21 +42,9 @@ pub fn placed(before: &str, name: &str, text: &str) -> Result<String, String> {
     Ok(all.join("\n") + "\n")
 }
 
-/// Returns all lines from the first difference to the last, each with `-` or `+` before it.
-pub fn difference(before: &str, after: &str) -> String {
-    let (old, new): (Vec<_>, Vec<_>) = (before.lines().collect(), after.lines().collect());
-    let same = |pair: &(&&str, &&str)| pair.0 == pair.1;
-    let first = old.iter().zip(&new).take_while(same).count();
-    let (old, new) = (old.split_at(first).1, new.split_at(first).1);
-    let last = old.iter().rev().zip(new.iter().rev()).take_while(same).count();
-    let kept = |lines: &[&str]| lines.len() - last;
-    let gone = old.iter().take(kept(old)).map(|line| format!("-{line}"));
-    let come = new.iter().take(kept(new)).map(|line| format!("+{line}"));
-    gone.chain(come).collect::<Vec<_>>().join("\n")
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::files::difference;
     use super::*;
 
     const FILE: &str = "global\n  maxconn 10\nfrontend f\n  default_backend web\n";

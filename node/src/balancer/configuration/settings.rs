@@ -3,15 +3,22 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::existing::{begins_section, lines_of, sections, words};
+use super::syntax::{begins_section, lines_of, sections, words};
 
 /// HAProxy's defaults for the pause between two checks, and for the failures after which a server is down.
 const INTER: Duration = Duration::from_secs(2);
 const FALL: u32 = 3;
 
-/// Returns the lines of the last `defaults` before a line, whose settings a section there inherits.
+/// Returns the lines of the `defaults` whose settings the section at this line inherits: the one that it names, or else the last before it.
 pub fn defaults<'a>(lines: &[&'a str], at: usize) -> Vec<&'a str> {
-    let start = lines.iter().take(at).rposition(|line| words(line).next() == Some("defaults"));
+    let named =
+        lines.get(at).and_then(|head| words(head).skip(2).skip_while(|it| *it != "from").nth(1));
+    let is_meant = |line: &&str| {
+        begins_section(line)
+            && words(line).next() == Some("defaults")
+            && named.is_none_or(|it| words(line).nth(1) == Some(it))
+    };
+    let start = lines.iter().take(at).rposition(is_meant);
     let after = lines.iter().skip(start.map_or(usize::MAX, |start| start + 1));
     after.take_while(|line| !begins_section(line)).copied().collect()
 }
@@ -32,10 +39,7 @@ fn mode<'a>(lines: &[&'a str], section: Range<usize>) -> &'a str {
 pub fn lacks_http_mode(config: &str, backend: &str) -> bool {
     let lines: Vec<_> = config.lines().collect();
     let sends = |section: &Range<usize>| {
-        super::existing::is_used(
-            &lines.get(section.clone()).unwrap_or_default().join("\n"),
-            backend,
-        )
+        super::syntax::is_used(&lines.get(section.clone()).unwrap_or_default().join("\n"), backend)
     };
     lines_of(&lines, backend).is_some_and(|section| mode(&lines, section) == "tcp")
         && sections(&lines).into_iter().filter(sends).any(|it| mode(&lines, it) == "http")

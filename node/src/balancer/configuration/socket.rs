@@ -2,14 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use super::existing::words;
+use super::files::Files;
 use super::installation::Installation;
+use super::syntax::{words, written_words};
 use crate::api::view::BalancerView;
 use crate::balancer::checks::Checks;
 
 /// Returns the socket at which to read HAProxy; `None` if the configuration has none that the node could use.
 pub async fn choose(haproxy: &Installation, own: &str, view: &BalancerView) -> Option<PathBuf> {
-    let configured = configured(&haproxy.whole(own), |name| haproxy.variable(name));
+    let configured =
+        Vec::from_iter(configured(&haproxy.files, own).into_iter().map(|(_, path)| path));
     if configured.iter().any(|socket| is_same(socket, &view.socket)) {
         return Some(view.socket.clone());
     }
@@ -28,16 +30,16 @@ fn is_same(a: &Path, b: &Path) -> bool {
     a == b || real(a).is_some_and(|a| Some(a) == real(b))
 }
 
-/// Returns the paths in the lines `stats socket`. Those of `level user` come last, because they hide some columns.
-fn configured<'a>(config: &'a str, variable: impl Fn(&str) -> Option<&'a str>) -> Vec<PathBuf> {
-    let set_by = |keyword: &str, name: &str| {
-        let mut lines = config.lines().filter(|it| words(it).take(2).eq([keyword, name]));
-        lines.next_back().and_then(|line| words(line).nth(2))
-    };
-    let value =
-        |name: &str| set_by("setenv", name).or(variable(name)).or(set_by("presetenv", name));
+/// Returns whether the socket has `level user`, and so hides some columns.
+pub fn is_limited(files: &Files, own: &str, socket: &Path) -> bool {
+    configured(files, own).iter().any(|(is_limited, path)| *is_limited && is_same(path, socket))
+}
+
+/// Returns the paths in the lines `stats socket`, each with whether it has `level user`. These come last.
+fn configured(files: &Files, own: &str) -> Vec<(bool, PathBuf)> {
+    let (config, variables) = (files.whole(own), files.variables(own));
     let socket = |line: &str| {
-        let address = filled(words(line).nth(2)?, value)?;
+        let address = variables.value(written_words(line).nth(2)?)?;
         let path = address.strip_prefix("unix@").unwrap_or(&address);
         let is_limited = words(line).zip(words(line).skip(1)).any(|it| it == ("level", "user"));
         path.starts_with('/').then(|| (is_limited, path.into()))
@@ -45,23 +47,7 @@ fn configured<'a>(config: &'a str, variable: impl Fn(&str) -> Option<&'a str>) -
     let lines = config.lines().filter(|line| words(line).take(2).eq(["stats", "socket"]));
     let mut sockets: Vec<(bool, PathBuf)> = lines.filter_map(socket).collect();
     sockets.sort_by_key(|(is_limited, _)| *is_limited);
-    sockets.into_iter().map(|(_, path)| path).collect()
-}
-
-/// Replaces `$NAME`, `${NAME}` and `${NAME-default}` in a word (configuration manual, section 2.3).
-fn filled<'a>(word: &str, value: impl Fn(&str) -> Option<&'a str>) -> Option<String> {
-    let mut parts = word.split('$');
-    let mut text = parts.next()?.to_owned();
-    for part in parts {
-        let is_end = |sign: char| !sign.is_ascii_alphanumeric() && sign != '_';
-        let (inside, rest) = match part.strip_prefix('{') {
-            Some(part) => part.split_once('}')?,
-            None => part.split_at(part.find(is_end).unwrap_or(part.len())),
-        };
-        let (name, default) = inside.split_once('-').map_or((inside, None), |(a, b)| (a, Some(b)));
-        text.extend([value(name).or(default)?, rest]);
-    }
-    Some(text)
+    sockets
 }
 
 #[cfg(test)]
@@ -73,7 +59,13 @@ mod tests {
         let config = "global\n presetenv NAME b\n stats socket /a level user\n # stats socket /old\n\
                       stats socket ipv4@127.0.0.1:9999 level admin\n stats timeout 30s\n\
                       stats socket \"unix@$RUN/${NAME}.${END-sock}\" user haproxy level admin\n";
-        let found = configured(config, |name| (name == "RUN").then_some("/run"));
-        assert_eq!(found, [Path::new("/run/b.sock"), Path::new("/a")]);
+        let files = Files {
+            environment: [("RUN".to_owned(), "/run".to_owned())].into(),
+            ..Files::default()
+        };
+        assert_eq!(
+            configured(&files, config),
+            [(false, "/run/b.sock".into()), (true, "/a".into())]
+        );
     }
 }

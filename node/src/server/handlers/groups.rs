@@ -20,10 +20,15 @@ pub(crate) async fn balancer(
     Path(group): Path<String>,
 ) -> Reply<view::BalancerView> {
     let name: GroupName = parsed(&group)?;
-    let socket = node.haproxy_socket.clone();
+    let socket = node.balancer.haproxy.clone();
+    let backend =
+        node.balancer.backends.get(&name).map(|it| crate::balancer::first_of(it).to_owned());
     let state_file = state_file::path(&socket, &name);
     let viewed = look(&node, move |this, now| view::balancer(this, now, &name, socket, state_file));
-    let found = viewed.await?.0;
+    let found = viewed
+        .await?
+        .0
+        .map(|view| view::BalancerView { backend: backend.unwrap_or_default(), ..view });
     found.map(Json).ok_or_else(|| Problem::unknown(format!("there is no group {group}")))
 }
 

@@ -62,6 +62,7 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("node/src/service/variables/mod.rs", "FILE_BYTES_MAX", Bytes, "size of an `env_file` whose lines baton checks"),
         ("node/src/host/file.rs", "SECRET_BYTES_MAX", Bytes, "size of a file with a token, a key or a password"),
         ("cli/src/ssh/setup/inventory/source.rs", "INVENTORY_BYTES_MAX", Bytes, "size of an inventory"),
+        ("node/src/balancer/configuration/installation.rs", "FILE_BYTES_MAX", Bytes, "size of a file of HAProxy's configuration"),
         ("node/src/config/mod.rs", "SOCKET_PATH_BYTES_MAX", Bytes, "length of the path of the API's socket"),
         ("node/src/service/secrets/mod.rs", "FILE_BYTES_MAX", Bytes, "part of a file with secrets whose values are hidden in reports"),
         ("protocol/src/agent/service.rs", "RESTARTS_MAX", Count, "restarts in a row of a service under the shim that does not get ready"),

@@ -32,6 +32,18 @@ command = ["python3", "-m", "http.server", "${port}"]
 http = "http://127.0.0.1:${port}/"
 "#;
 
+/// Service that takes some seconds to start.
+const SLOW: &str = r#"
+import http.server, sys, time
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.send_response(200); self.send_header("Content-Length", "0"); self.end_headers()
+    do_POST = do_GET
+time.sleep(4)
+http.server.ThreadingHTTPServer(("", int(sys.argv[1])), Handler).serve_forever()
+"#;
+
 /// Configuration that does not descend from Debian's: no stats socket, a mode only in the frontend, and a check in `defaults`.
 const OWN: &str = "global
     zero-warning
@@ -119,6 +131,46 @@ fn apply_follows_the_haproxy_that_the_server_has() {
     warns_of_an_unreachable_agent(&lab);
     warns_of_the_reboot(&lab);
     assert_up(balancer, "VERSION");
+}
+
+#[test]
+fn no_request_fails_through_a_second_backend_of_the_same_servers() {
+    let Some(lab) = mesh_of(&["web1", "web2", "lb1"], "") else { return };
+    let (web1, balancer) = (&lab["web1"], &lab["lb1"]);
+    web1.put_file("/root/build/slow.py", SLOW);
+    web1.put_file(
+        "/root/build/baton.toml",
+        FILES_RELEASE.replace(r#""-m", "http.server""#, r#""slow.py""#),
+    );
+    web1.wait_for("baton group set web --min-healthy 2s");
+    deploy(web1, "v1", 0);
+    // The names are swapped, and no request gets a second try.
+    let config = format!(
+        "global\n stats socket /run/haproxy/admin.sock level user\ndefaults\n mode http\n retries 0\n timeout connect 5s\n timeout client 30s\n \
+         timeout server 30s\nfrontend public\n bind :80\n use_backend shop if {{ path /shop }}\n default_backend api\nbackend shop\n \
+         server web2 \"{0}:8000\" check\n server web1 ipv4@{1}:8000 check\nbackend api\n cookie S insert\n server a {0}:8000 track shop/web2 cookie a\n \
+         server b {1}:8000 track shop/web1 cookie b\n",
+        web1.address, lab["web2"].address
+    );
+    balancer.put_file(
+        "/srv/haproxy.cfg",
+        [b"# Gr\xf6\xdfe\r\n", config.replace('\n', "\r\n").as_bytes()].concat(),
+    );
+    balancer.output(&format!("cp /srv/haproxy.cfg before && ln -sf /srv/haproxy.cfg {CONFIG} && systemctl restart haproxy"));
+    let shown = balancer.output(DIFF);
+    let said = balancer.output(APPLY);
+    assert!(
+        said.contains("backend api has the same servers") && said.contains("has level user"),
+        "{said}"
+    );
+    let changed = "diff -a before /srv/haproxy.cfg | sed -n 's/\\r$//; s/^< /-/p; s/^> /+/p'";
+    assert_eq!(balancer.output(&format!("test -L {CONFIG} && {changed}")), shown);
+    assert_eq!(balancer.output(DIFF), "");
+
+    let client = Client::browse((balancer.address, 80).into(), 20);
+    web1.output("baton restart -g web");
+    let served = client.finish_after(100);
+    assert_eq!(served.failed, 0, "{served:?}");
 }
 
 fn refuses_what_would_not_work(balancer: &Server) {

@@ -1,0 +1,57 @@
+//! Group data that the configuration of a load balancer needs.
+
+use std::path::PathBuf;
+
+use baton_protocol::fleet::policy::Strategy;
+use baton_protocol::slot::Slot;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Group, as a load balancer in front of it needs to know it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct BalancerView {
+    /// Name of the group.
+    pub group: String,
+    /// Path of the service's HTTP readiness check, if its release defines one.
+    pub check_path: Option<String>,
+    /// Whether the servers speak only HTTP/2, as those of gRPC do.
+    #[serde(default)]
+    pub is_http2: bool,
+    /// Whether the group's release is a process, and not files that a web server shares with other sites; `None` before the first one.
+    #[serde(default)]
+    pub has_process: Option<bool>,
+    /// Backend that this node reads for the group; empty if there is none.
+    #[serde(default)]
+    pub backend: String,
+    /// Whether this node reads a balancer in front of the group.
+    pub read_here: bool,
+    /// Whether any node reads a balancer in front of the group.
+    #[serde(default)]
+    pub watched: bool,
+    /// Strategy of the group's rollouts.
+    pub strategy: Strategy,
+    /// Stats socket at which this node expects HAProxy.
+    #[serde(default)]
+    pub socket: PathBuf,
+    /// Server-state file that this node keeps for HAProxy.
+    pub state_file: PathBuf,
+    /// Members of the group.
+    pub servers: Vec<BalancerServer>,
+}
+
+/// Slot of a group member, as a server of a load balancer.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct BalancerServer {
+    /// Name of the server: that of its node, with `:2` for the second slot.
+    pub name: String,
+    /// Slot of the instance.
+    pub slot: Slot,
+    /// Name or address of the node's host.
+    pub host: Option<String>,
+    /// Port on which the service answers.
+    pub port: Option<u16>,
+    /// Port of the node's agent-check.
+    pub agent_port: Option<u16>,
+    /// State in the balancer beside this node.
+    pub state: Option<String>,
+}

@@ -1,0 +1,156 @@
+//! Choice and change of backends that somebody else wrote.
+
+use super::files::Files;
+use super::*;
+use crate::api::view::BalancerServer;
+
+const AGENT: &str = r#"agent-check agent-port 7401 agent-inter 1s agent-send "web\n""#;
+
+fn view(count: u8) -> BalancerView {
+    let server = |number| BalancerServer {
+        name: format!("web{number}"),
+        host: Some(format!("10.0.0.{number}")),
+        port: Some(80),
+        agent_port: Some(7401),
+        state: None,
+        slot: Default::default(),
+    };
+    BalancerView {
+        group: "web".to_owned(),
+        servers: (1..=count).map(server).collect(),
+        ..BalancerView::default()
+    }
+}
+
+fn edit_in(
+    files: &Files,
+    text: &str,
+    backend: Option<&str>,
+    view: &BalancerView,
+) -> Result<Edited, String> {
+    let (group, backend) = ("web".parse().unwrap(), backend.map(str::to_owned));
+    let request =
+        Request { group, backend, httpchk: None, http2: false, no_cookie: false, reload: None };
+    let edit = Edit {
+        request: &request,
+        files,
+        view,
+        groups: &["web".to_owned()],
+        lookup: &|host| Vec::from_iter(host.parse().ok()),
+    };
+    let edited = edit.of(text)?;
+    assert_eq!(
+        edit.of(&edited.text).map(|it| it.text).as_ref(),
+        Ok(&edited.text),
+        "a second run changes nothing"
+    );
+    Ok(edited)
+}
+
+fn edit(text: &str, backend: Option<&str>) -> Result<Edited, String> {
+    edit_in(&Files::default(), text, backend, &view(2))
+}
+
+fn backend_of(name: &str) -> String {
+    format!("backend {name}\n server web1 a:80\n server web2 b:80\n")
+}
+
+#[test]
+fn only_what_is_missing_is_added_to_the_servers_of_the_group() {
+    let before = "frontend web\n  default_backend shop\nbackend shop\n  server web1 web1:80 check  # rack 1\n  \
+                  server web2 web2:80\n  server old old:80\nbackend api\n  server web1 a:81\n  server web2 b:81\n";
+    let after = before
+        .replace("web1:80 check  #", &format!("web1:80 check weight 100 {AGENT}  #"))
+        .replace("web2:80\n", &format!("web2:80 check weight 100 {AGENT}\n"))
+        .replace("old:80\n", "old:80 weight 100\n");
+    let edited = edit(before, None).unwrap();
+    assert_eq!((edited.backend.as_str(), edited.text), ("shop", after));
+    assert!(edited.warnings.concat().starts_with("server old has no agent-check"));
+}
+
+#[test]
+fn servers_are_found_by_their_addresses_and_new_ones_are_added() {
+    let before = "backend shop\n  server app1 10.0.0.1:80 cookie a\n  server e 10.0.0.2:80 cookie b maxconn 9 track a/b\n";
+    let add = |backend| edit_in(&Files::default(), before, backend, &view(3));
+    assert!(add(None).unwrap_err().contains("has only some servers"));
+    let after = add(Some("shop")).unwrap().text;
+    assert!(
+        after.contains(
+            "  server web2 10.0.0.2:80 cookie b maxconn 9 track a/b weight 100 agent-check"
+        ),
+        "{after}"
+    );
+    assert!(
+        after.contains(&format!(
+            "  server web3 10.0.0.3:80 cookie web3 maxconn 9 check weight 100 {AGENT}\n"
+        )),
+        "{after}"
+    );
+}
+
+#[test]
+fn weights_that_somebody_chose_stay() {
+    let after =
+        edit("backend shop\n  server web1 a:80 weight 5\n  server web2 b:80\n", None).unwrap().text;
+    assert!(after.contains("weight 5 check agent-check") && !after.contains("100"), "{after}");
+}
+
+#[test]
+fn of_the_backends_of_two_sites_the_free_one_or_that_with_the_groups_name_is_meant() {
+    let meant = |before: String| edit(&before, None).unwrap().backend;
+    let both = backend_of("a") + &backend_of("b");
+    assert!(edit(&both, None).unwrap_err().contains("--backend"));
+    assert_eq!(edit(&both, Some("b")).unwrap().backend, "b");
+    assert_eq!(meant(backend_of("web") + &backend_of("blog")), "web");
+    let connected = edit(&backend_of("a"), None).unwrap().text;
+    let taken = connected.replace("web\\n", "blog\\n");
+    assert_eq!(meant(backend_of("b") + &taken), "b");
+    assert!(edit(&taken, None).unwrap_err().contains("--backend web"));
+}
+
+#[test]
+fn a_further_backend_of_the_same_service_is_drained_or_named() {
+    let both = backend_of("web") + &backend_of("api");
+    let with = |has_process| {
+        edit_in(&Files::default(), &both, None, &BalancerView { has_process, ..view(2) }).unwrap()
+    };
+    assert_eq!(
+        (with(Some(true)).further, with(Some(true)).text.matches(AGENT).count()),
+        (vec!["api".to_owned()], 4)
+    );
+    assert!(with(None).warnings.concat().contains("line 5: server web1 a:80"), "{:?}", with(None));
+    assert!(with(Some(false)).warnings.is_empty() && with(Some(false)).further.is_empty());
+    let files = Files { later: vec![("/b.cfg".into(), backend_of("api"))], ..Files::default() };
+    let elsewhere = edit_in(&files, &backend_of("web"), None, &view(2)).unwrap();
+    assert!(elsewhere.warnings.concat().contains("line 2 of /b.cfg"), "{elsewhere:?}");
+}
+
+#[test]
+fn a_line_that_baton_cannot_handle_is_named() {
+    let first = "backend shop\n server a 10.0.0.1:80\n";
+    for (rest, backend, words) in [
+        (" server-template s 2 web.internal:80 check\n", None, "numbers its servers"),
+        (" server b \"${HOST}:80\"\n", Some("shop"), "has a variable"),
+        (" server b 10.0.0.2:80 agent-check agent-port 9999\n", None, "agent-check of its own"),
+        (" server web2 10.0.0.9:81\n", Some("shop"), "name of the node web2"),
+        (" use-server a if { path /a }\n server b 10.0.0.2:80\n", None, "Rename a to web1"),
+        (" acl up srv_is_up(shop/a)\n server b 10.0.0.2:80\n", None, "Rename a to web1"),
+    ] {
+        let why = edit(&format!("{first}{rest}"), backend).unwrap_err();
+        let line = format!("line 3: {}", rest.lines().next().unwrap().trim());
+        assert!(why.contains(&line) && why.contains(words), "{why}");
+    }
+}
+
+#[test]
+fn a_backend_of_batons_own_is_left_to_baton() {
+    let own = format!(
+        "# baton: begin of backend web\n{}# baton: end of backend web\n",
+        backend_of("web")
+    );
+    for text in [own.as_str(), "global\n", ""] {
+        assert!(
+            edit(text, None).unwrap().text.contains("server web1 10.0.0.1:80 check agent-check")
+        );
+    }
+}

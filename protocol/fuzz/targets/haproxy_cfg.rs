@@ -1,0 +1,94 @@
+//! HAProxy's configuration, and its change for a group with canaries and second slots.
+
+#![no_main]
+#![allow(dead_code, unused_imports)]
+
+#[path = "../../../node/src/balancer/configuration/additions.rs"]
+mod additions;
+#[path = "../../../node/src/balancer/configuration/backend.rs"]
+mod backend;
+#[path = "../../../node/src/api/view/balanced.rs"]
+mod balanced;
+#[path = "../../../node/src/balancer/configuration/canary.rs"]
+mod canary;
+#[path = "../../../node/src/balancer/configuration/edit.rs"]
+mod edit;
+#[path = "../../../node/src/balancer/configuration/existing.rs"]
+mod existing;
+#[path = "../../../node/src/balancer/configuration/files.rs"]
+mod files;
+#[path = "../../../node/src/balancer/configuration/health_check.rs"]
+mod health_check;
+#[path = "../../../node/src/balancer/configuration/references.rs"]
+mod references;
+#[path = "../../../node/src/host/saved.rs"]
+mod saved;
+#[path = "../../../node/src/balancer/configuration/section.rs"]
+mod section;
+#[path = "../../../node/src/balancer/configuration/servers.rs"]
+mod servers;
+#[path = "../../../node/src/balancer/configuration/settings.rs"]
+mod settings;
+#[path = "../../../node/src/balancer/configuration/syntax.rs"]
+mod syntax;
+
+mod api {
+    pub(crate) use crate::balanced as view;
+}
+
+mod host {
+    pub(crate) use crate::saved;
+}
+
+use balanced::{BalancerServer, BalancerView};
+use baton_protocol::fleet::policy::Strategy;
+use baton_protocol::slot::Slot;
+use libfuzzer_sys::fuzz_target;
+
+fuzz_target!(|data: &[u8]| {
+    let choice = |bit: usize| data.len() >> bit & 1 == 1;
+    let server = |(name, host, slot): (&str, u8, Slot)| BalancerServer {
+        name: name.to_owned(),
+        slot,
+        host: Some(format!("10.0.0.{host}")),
+        port: Some(slot.pick([80, 81])),
+        agent_port: Some(7401),
+        state: None,
+    };
+    let servers = [("web1", 1, Slot::First), ("web2", 2, Slot::First), ("web1:2", 1, Slot::Second)];
+    let view = BalancerView {
+        group: "web".to_owned(),
+        servers: servers.into_iter().take(if choice(0) { 3 } else { 2 }).map(server).collect(),
+        strategy: if choice(1) { Strategy::Canary } else { Strategy::Rolling },
+        has_process: Some(true),
+        ..BalancerView::default()
+    };
+    let (group, backend) = ("web".parse().unwrap(), choice(2).then(|| "shop".to_owned()));
+    let request = edit::Request {
+        group,
+        backend,
+        httpchk: None,
+        http2: false,
+        no_cookie: false,
+        reload: None,
+    };
+    // A form feed divides the input into files.
+    let text = saved::decode(data);
+    let (own, later) = text.split_once('\x0c').unwrap_or((&text, ""));
+    let files =
+        files::Files { later: vec![("later.cfg".into(), later.to_owned())], ..Default::default() };
+    let lookup = &|host: &str| Vec::from_iter(host.parse().ok());
+    let edit = edit::Edit {
+        request: &request,
+        files: &files,
+        view: &view,
+        groups: &["blog".to_owned()],
+        lookup,
+    };
+    if let Ok(edited) = edit.of(own) {
+        let after = files::in_form_of(own, &edited.text);
+        assert_eq!(files::plain(&after), files::plain(&edited.text));
+        assert_eq!(files::difference(own, &after).is_empty(), own == after);
+        let _ = settings::time_of_checks(&edited.text, &edited.backend);
+    }
+});

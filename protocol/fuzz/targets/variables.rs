@@ -1,0 +1,28 @@
+//! Files with the variables of a service.
+
+#![no_main]
+#![allow(dead_code, unused_imports)]
+
+#[path = "../../../node/src/service/variables/entries.rs"]
+mod entries;
+#[path = "../../../node/src/service/variables/oddities.rs"]
+mod oddities;
+#[path = "../../../node/src/host/saved.rs"]
+mod saved;
+
+mod host {
+    pub(crate) use crate::saved;
+}
+
+use libfuzzer_sys::fuzz_target;
+use oddities::Reader;
+
+fuzz_target!(|data: &[u8]| {
+    let text = saved::decode(data);
+    assert_eq!(saved::encode(&text), data);
+    let _ = entries::readings(&text);
+    for reader in [Reader::Systemd, Reader::Docker] {
+        let lines = oddities::odd_lines(&text, reader);
+        assert!(lines.iter().all(|odd| (1..=text.lines().count()).contains(&odd.line)));
+    }
+});
