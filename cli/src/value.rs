@@ -18,15 +18,45 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 pub fn named<T: DeserializeOwned + Clone + Send + Sync + 'static>(
     names: impl Into<PossibleValuesParser>,
 ) -> impl TypedValueParser<Value = T> {
-    names
-        .into()
-        .try_map(|name| T::deserialize(StringDeserializer::<Error>::new(name.to_ascii_lowercase())))
+    names.into().try_map(|name| {
+        T::deserialize(StringDeserializer::<Error>::new(
+            name.to_ascii_lowercase().replace('_', "-"),
+        ))
+    })
+}
+
+/// Item of a list of percentages.
+#[derive(Clone, Copy, Debug)]
+pub struct Percent {
+    value: u8,
+    has_sign: bool,
 }
 
 /// Parses a percentage, with or without its sign.
-pub fn parse_percent(text: &str) -> Result<u8, String> {
-    let number = text.trim().trim_end_matches('%').trim_end();
-    number.parse().map_err(|_| "write whole percentages, such as 5,25,100".to_owned())
+pub fn parse_percent(text: &str) -> Result<Percent, String> {
+    let value = text.trim().trim_end_matches('%').trim_end().parse();
+    let value = value.map_err(|_| "write whole percentages, such as 5,25,100".to_owned())?;
+    Ok(Percent { value, has_sign: text.contains('%') })
+}
+
+/// Returns the numbers of a list. Refuses one such as `2,5%,100%`, whose first comma may be a decimal one.
+pub fn percentages(list: &[Percent]) -> Result<Vec<u8>, String> {
+    match list.windows(3).find(|it| !it[0].has_sign && it[1].has_sign) {
+        Some(it) => Err(format!(
+            "is {},{}% one stage or two? Write whole percentages, such as 5%,25%,100%",
+            it[0].value, it[1].value
+        )),
+        None => Ok(list.iter().map(|it| it.value).collect()),
+    }
+}
+
+/// Parses a number of servers.
+pub fn parse_count(text: &str) -> Result<u32, String> {
+    text.trim()
+        .parse()
+        .ok()
+        .filter(|it| *it > 0)
+        .ok_or_else(|| "write a number of servers, such as 2".to_owned())
 }
 
 /// Parses an item of a list, which people write with spaces after the commas.

@@ -36,16 +36,16 @@ pub enum Command {
         /// Name of the key, which audit log and errors show.
         name: KeyName,
         /// Service whose releases the key may sign; may be given more than once.
-        #[arg(long = "service", group = "rights")]
+        #[arg(long = "service", group = "rights", value_delimiter = ',', value_parser = crate::value::parse_item::<ServiceName>)]
         services: Vec<ServiceName>,
         /// Let the key sign releases of every service.
         #[arg(long, conflicts_with = "services", group = "rights")]
         all_services: bool,
         /// Group to which the key may deploy releases of these services, and do nothing else; may be given more than once.
-        #[arg(long = "deploy", value_name = "GROUP", group = "rights")]
+        #[arg(long = "deploy", value_name = "GROUP", group = "rights", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
         deployments: Vec<GroupName>,
         /// Group for which the key may sign every order, such as a change of its policy; may be given more than once.
-        #[arg(long = "group", group = "rights")]
+        #[arg(long = "group", group = "rights", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
         groups: Vec<GroupName>,
         /// Let the key sign orders for all groups and servers.
         #[arg(long, conflicts_with = "groups", group = "rights")]

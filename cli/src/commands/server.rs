@@ -61,10 +61,10 @@ enum Command {
         #[arg(value_name = "SERVER")]
         node: NodeName,
         /// Group whose service the server may run; may be given more than once.
-        #[arg(long = "group", group = "rights")]
+        #[arg(long = "group", group = "rights", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
         groups: Vec<GroupName>,
         /// Group whose load balancer the server may read; may be given more than once.
-        #[arg(long = "balancer", group = "rights")]
+        #[arg(long = "balancer", group = "rights", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
         balancers: Vec<GroupName>,
     },
     /// Exclude a server with a lasting problem from the count of a group, or include it again.

@@ -64,11 +64,11 @@ struct Conditions {
     witness: bool,
     /// Group whose service the machines may run; may be given more than once. They get no other releases [default: every
     /// group, unless --balancer is given].
-    #[arg(long = "group")]
+    #[arg(long = "group", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
     groups: Vec<GroupName>,
     /// Group whose load balancer the machines may read; may be given more than once [default: every group, unless --group is
     /// given].
-    #[arg(long = "balancer")]
+    #[arg(long = "balancer", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
     balancers: Vec<GroupName>,
     /// host:port at which joining machines reach a voter; may be given more than once [default: the addresses that
     /// the voters give].

@@ -38,5 +38,9 @@ pub(crate) async fn environment(
 
 /// Returns the settings in `text`, each in one line. `%%` stands for `%` only in unit files.
 pub(crate) fn lines(text: &str) -> Vec<String> {
-    text.replace("%%", "%").lines().map(str::to_owned).collect()
+    text.replace("%%", "%")
+        .lines()
+        .filter(|line| !line.starts_with('['))
+        .map(str::to_owned)
+        .collect()
 }

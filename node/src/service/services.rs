@@ -77,6 +77,9 @@ impl Services {
         agent_check: Option<Arc<AgentCheck>>,
         seed: [u8; 32],
     ) -> Self {
+        if systemd::runs_this_process() {
+            systemd::plain_copy::remove_unused();
+        }
         Self {
             notes: groups.keys().map(|name| (name.clone(), Notes::default())).collect(),
             groups,

@@ -61,28 +61,51 @@ fn is_within<T: Ord>(start: T, now: T, end: T) -> bool {
 
 /// Text that is not a valid freeze window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "a freeze window has a start and an end, such as \"18:00..08:00\", \"Fri 15:00..Mon 08:00\" or \
-     \"2030-12-24 00:00..2031-01-02 08:00\""
-)]
-pub struct WindowSyntax;
+pub enum WindowSyntax {
+    /// The text lacks the sign between its start and its end.
+    #[error("a freeze window has a start and an end, {EXAMPLES}")]
+    NoSpan,
+    /// The start or the end is no time, or they are of different kinds.
+    #[error(
+        "write the start and the end in the same way, with times and dates that exist, {EXAMPLES}"
+    )]
+    Times,
+    /// The window has no length.
+    #[error(
+        "the end must come after the start, and a window that repeats must be shorter than its day or week"
+    )]
+    Empty,
+}
+
+const EXAMPLES: &str =
+    "such as \"18:00..08:00\", \"Fri 15:00..Mon 08:00\" or \"2030-12-24 00:00..2031-01-02 08:00\"";
 
 impl FromStr for FreezeWindow {
     type Err = WindowSyntax;
 
     fn from_str(text: &str) -> Result<Self, WindowSyntax> {
-        let (start, end) = text.split_once("..").ok_or(WindowSyntax)?;
+        let (start, end) = text.split_once("..").ok_or(WindowSyntax::NoSpan)?;
         let (start, end) = (start.trim(), end.trim());
         let daily = || Some(Self::Daily(time(start)?.0, time(end)?.0));
-        let weekly = || Some(Self::Weekly(in_week(start)?, in_week(end)?));
         // A day without a time counts in full.
+        let weekly = || {
+            let start = in_week(start, "00:00")?;
+            let same_day = time(end).filter(|(time, is_next)| *is_next || *time > start.time);
+            let same_day = same_day.map(|(time, is_next)| WeekTime {
+                day: (start.day + usize::from(is_next)) % WEEKDAYS.len(),
+                time,
+            });
+            Some(Self::Weekly(start, in_week(end, "24:00").or(same_day)?))
+        };
         let once = || Some(Self::Once(date(start, "00:00")?, date(end, "24:00")?));
         let has_length = |window: &Self| match window {
             Self::Daily(start, end) => start != end,
             Self::Weekly(start, end) => start != end,
             Self::Once(start, end) => start < end,
         };
-        daily().or_else(weekly).or_else(once).filter(has_length).ok_or(WindowSyntax)
+        Some(daily().or_else(weekly).or_else(once).ok_or(WindowSyntax::Times)?)
+            .filter(has_length)
+            .ok_or(WindowSyntax::Empty)
     }
 }
 
@@ -94,10 +117,10 @@ fn time(text: &str) -> Option<(Time, bool)> {
     }
 }
 
-fn in_week(text: &str) -> Option<WeekTime> {
+fn in_week(text: &str, usual_time: &str) -> Option<WeekTime> {
     const IN_FULL: [&str; 7] =
         ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
-    let (name, rest) = text.split_once(char::is_whitespace)?;
+    let (name, rest) = text.split_once(char::is_whitespace).unwrap_or((text, usual_time));
     let name = Some(name.to_ascii_lowercase()).filter(|it| it.len() >= 3)?;
     let (day, (time, is_next)) =
         (IN_FULL.iter().position(|it| it.starts_with(&name))?, time(rest)?);
@@ -229,6 +252,8 @@ mod tests {
     fn an_ordinary_spelling_gives_the_same_window() {
         for (typed, clean) in [
             ("22:00..24:00", "22:00..00:00"),
+            ("Sat..Sun", "Sat 00:00..Mon 00:00"),
+            ("Fri 15:00..18:00", "Fri 15:00..Fri 18:00"),
             (" friday  15:00 .. SUN 24:00", "Fri 15:00..Mon 00:00"),
             ("Tues 8:00..Thursday 09:30", "Tue 08:00..Thu 09:30"),
             ("2030-12-24..2031-01-02", "2030-12-24 00:00..2031-01-03 00:00"),
@@ -241,8 +266,15 @@ mod tests {
     #[test]
     fn unclear_and_empty_windows_are_refused() {
         let backward = "2031-01-02 00:00..2030-12-24 00:00";
-        for text in ["", "Fri..Mon", "Fri 15:00..08:00", "25:00..08:00", "08:00..08:00", backward] {
-            assert_eq!(text.parse::<FreezeWindow>(), Err(WindowSyntax), "{text}");
+        for (text, why) in [
+            ("", WindowSyntax::NoSpan),
+            ("Fri 15:00..08:00", WindowSyntax::Times),
+            ("25:00..08:00", WindowSyntax::Times),
+            ("2031-02-30..2031-03-02", WindowSyntax::Times),
+            ("08:00..08:00", WindowSyntax::Empty),
+            (backward, WindowSyntax::Empty),
+        ] {
+            assert_eq!(text.parse::<FreezeWindow>(), Err(why), "{text}");
         }
     }
 }

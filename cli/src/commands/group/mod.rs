@@ -14,11 +14,12 @@ use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
 use baton_protocol::id::{GateName, GroupName, ServiceName};
 use baton_protocol::time::UnixTime;
+use clap::builder::{BoolishValueParser, PossibleValue};
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;
 use crate::output::show;
-use crate::value::{named, parse_duration, parse_item, parse_percent};
+use crate::value::{Percent, named, parse_duration, parse_item, parse_percent, percentages};
 use crate::views::groups::groups_table;
 
 /// Subcommands of `baton group`.
@@ -65,11 +66,11 @@ pub struct SetArguments {
     min_healthy: Option<Duration>,
     /// Way to the users: server by server (rolling), by shares of the users (canary, with HAProxy), or all at once (blue-green,
     /// with a second_port on each server).
-    #[arg(long, ignore_case = true, value_parser = named::<Strategy>(["rolling", "canary", "blue-green"]))]
+    #[arg(long, ignore_case = true, value_parser = named::<Strategy>(["rolling".into(), "canary".into(), PossibleValue::new("blue-green").alias("blue_green")]))]
     strategy: Option<Strategy>,
     /// Stages of a rollout, as growing percentages: 5,25,100.
     #[arg(long, value_delimiter = ',', value_parser = parse_percent)]
-    stages: Option<Vec<u8>>,
+    stages: Option<Vec<Percent>>,
     /// Length of the pause after each stage but the last, or before the switch to green.
     #[arg(long, value_parser = parse_duration)]
     soak: Option<Duration>,
@@ -84,7 +85,7 @@ pub struct SetArguments {
     #[arg(long, ignore_case = true, value_parser = named::<OnFailure>(["rollback", "pause"]))]
     on_failure: Option<OnFailure>,
     /// Whether a release that fails clearly more requests is stopped, and failed requests raise an alarm. It is on by default.
-    #[arg(long, value_parser = clap::builder::BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true)]
+    #[arg(long, value_parser = BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true)]
     error_guard: Option<bool>,
     /// How long a rollout stays open after its last server. If the release crashes or fails requests meanwhile, it goes back.
     #[arg(long, value_parser = parse_duration)]
@@ -97,19 +98,19 @@ pub struct SetArguments {
     #[arg(long, value_parser = time_zone)]
     time_zone: Option<TimeZone>,
     /// Whether the group runs the scheduled jobs of its releases.
-    #[arg(long, value_parser = clap::builder::BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true)]
+    #[arg(long, value_parser = BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true)]
     jobs: Option<bool>,
     /// Service whose releases the group takes from now on. The next deployment replaces the present service with it.
     #[arg(long)]
     service: Option<ServiceName>,
     /// Allow half of the group or more to be down at once; `--allow-half=false` revokes this.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
     allow_half: Option<bool>,
     /// Allow the only node of the group to be down; `--allow-downtime=false` revokes this.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
     allow_downtime: Option<bool>,
     /// Accept a min-healthy of 0; `--allow-unproven=false` revokes this.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
     allow_unproven: Option<bool>,
 }
 
@@ -149,7 +150,12 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         min_healthy: arguments.min_healthy,
         allow_unproven: arguments.allow_unproven,
         strategy: arguments.strategy,
-        stages: arguments.stages,
+        stages: arguments
+            .stages
+            .as_deref()
+            .map(percentages)
+            .transpose()
+            .map_err(|why| Failed::refused(format!("--stages: {why}")))?,
         soak: arguments.soak,
         keep: arguments.keep,
         gates: arguments.gates.map(chosen),
@@ -190,7 +196,11 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
 
 /// Returns the gates that a person has named. The word `none` stands for no gate.
 fn chosen(gates: Vec<GateName>) -> Vec<GateName> {
-    gates.into_iter().filter(|gate| !gate.as_str().eq_ignore_ascii_case("none")).collect()
+    let in_small_letters = |gate: &GateName| {
+        gate.as_str().to_ascii_lowercase().parse().ok().filter(GateName::is_approval)
+    };
+    let gates = gates.into_iter().filter(|gate| !gate.as_str().eq_ignore_ascii_case("none"));
+    gates.map(|gate| in_small_letters(&gate).unwrap_or(gate)).collect()
 }
 
 /// Parses the freeze windows that a person has named. The word `none` stands for no window.
@@ -222,7 +232,7 @@ fn time_zone(name: &str) -> Result<TimeZone, String> {
         (std::fs::read(database.join(&path)).unwrap_or_default(), path.display().to_string());
     let rule = String::from_utf8_lossy(&file).lines().last().unwrap_or_default().to_owned();
     let zone = Some(TimeZone { name, rule }).filter(TimeZone::is_valid);
-    zone.ok_or_else(|| "this machine has no such time zone; to list those of the package tzdata: timedatectl list-timezones".to_owned())
+    zone.ok_or_else(|| "this machine has no such time zone. Write a name such as Europe/Berlin; to list those of the package tzdata: timedatectl list-timezones".to_owned())
 }
 
 #[cfg(test)]
@@ -235,6 +245,14 @@ mod tests {
         let mut it = <SetArguments as clap::FromArgMatches>::from_arg_matches(&found).unwrap();
         it.gates = it.gates.map(chosen);
         it
+    }
+
+    #[test]
+    fn a_decimal_comma_is_not_taken_for_a_list() {
+        let stages =
+            |text: &str| percentages(&parsed(&[format!("--stages={text}")]).stages.unwrap());
+        assert_eq!(stages("10,50,100%"), Ok(vec![10, 50, 100]));
+        assert!(stages("2,5%,100%").is_err());
     }
 
     proptest::proptest! {
@@ -252,10 +270,12 @@ mod tests {
                 let names = ["stages", "gates", "strategy", "time-zone"];
                 parsed(&Vec::from_iter(names.iter().zip(values).map(|(name, value)| format!("--{name}={value}"))))
             };
-            let typed = options([&list(&sign, &comma), &format!("smoke{comma}{none}"), &strategy, &zone]);
-            let clean = options([&list("", ","), "smoke", "canary", clean_zone]);
+            let mut typed = options([&list(&sign, &comma), &format!("Approval{comma}{none}"), &strategy, &zone]);
+            let mut clean = options([&list("", ","), "approval", "canary", clean_zone]);
+            let read = percentages(&typed.stages.take().unwrap());
+            clean.stages = None;
             proptest::prop_assert_eq!(format!("{typed:?}"), format!("{clean:?}"));
-            proptest::prop_assert_eq!((typed.stages, typed.time_zone.unwrap().name), (Some(stages), clean_zone.to_owned()));
+            proptest::prop_assert_eq!((read, typed.time_zone.unwrap().name), (Ok(stages), clean_zone.to_owned()));
         }
     }
 

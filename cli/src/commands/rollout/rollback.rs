@@ -36,7 +36,7 @@ pub struct Arguments {
     #[arg(long, value_name = "VERSION")]
     to: Option<String>,
     /// How many servers may go back at once, this one time. It also applies to a rollback that is under way.
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "COUNT", value_parser = crate::value::parse_count)]
     max_unavailable: Option<u32>,
     /// Restart the last serving server, too, although all requests fail meanwhile.
     #[arg(long)]

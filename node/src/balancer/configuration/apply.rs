@@ -325,7 +325,7 @@ fn warnings(whole: &str, name: &str, [before, after]: [&str; 2]) -> Vec<String> 
             "the frontend {name} has the name of the backend, which HAProxy refuses from version 3.3 on. Rename the frontend"
         ));
     }
-    if !syntax::is_used(whole, name) {
+    if !syntax::is_used(whole, name) && !syntax::has_open_target(whole) {
         warnings.push(format!(
             "no frontend names this backend. Add to your frontend: default_backend {name}"
         ));

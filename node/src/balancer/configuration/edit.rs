@@ -8,7 +8,7 @@ use baton_protocol::slot::Slot;
 use super::existing::{self, Refusal};
 use super::files::{Files, plain};
 use super::health_check::{HealthCheck, chooses_kind};
-use super::servers::{Backend, Lookup, Reading, Server};
+use super::servers::{Backend, Kind, Lookup, Reading, Server};
 use super::{backend, canary, references, section, settings, syntax};
 use crate::api::view::BalancerView;
 use crate::host::saved::readable;
@@ -78,6 +78,10 @@ impl Edit<'_> {
         match self.read(&edited.text, |place| self.choose(place))? {
             Some(found) => {
                 self.complete(&mut edited, &found, true)?;
+                let ignored = format!(
+                    "--httpchk has no effect on the backend {found}, which baton has not written"
+                );
+                edited.warnings.extend(self.request.httpchk.as_ref().map(|_| ignored));
                 edited.backend = found;
             }
             None => edited.text = self.with_own_backend(&edited.text)?,
@@ -137,12 +141,21 @@ impl Edit<'_> {
         let rank = |it: &Backend<'_>| {
             let tracks = theirs()
                 .any(|other| other.members().next().is_some() && place.tracks(it, other.name));
-            (place.asks(it), !tracks, it.name == self.view.backend, it.name == *group)
+            (
+                place.asks(it),
+                it.name == self.view.backend,
+                syntax::is_used(place.whole, it.name),
+                !tracks,
+                it.name == *group,
+            )
         };
         let mut found = Vec::from_iter(theirs().filter(serves_group).filter(|it| place.is_own(it)));
         let best = found.iter().map(|it| rank(it)).max();
         found.retain(|it| Some(rank(it)) == best);
         match found[..] {
+            [.., other, last] if other.name == last.name => {
+                Err(place.refusal(last.lines.start, "the file has two backends of this name"))
+            }
             [.., other, last] => Err(format!(
                 "the backends {} and {} both have the servers of {group}: name one with --backend",
                 other.name, last.name
@@ -173,7 +186,21 @@ impl Edit<'_> {
                 ));
             }
             if backend.is_batons {
-                continue;
+                // baton sorts the lines between its markers.
+                let lines = place.reading.lines.iter().enumerate().skip(backend.lines.start);
+                let mut inside =
+                    lines.take_while(|(_, line)| !line.trim().starts_with("# baton: end"));
+                let is_odd = |(at, line): &(usize, &&str)| match *at == backend.lines.start {
+                    true => syntax::words(line).count() > 2,
+                    false => syntax::begins_section(line) || syntax::keyword(line).starts_with('.'),
+                };
+                match inside.find(is_odd) {
+                    Some((at, _)) => return Err(place.refusal(at, "it would be lost between baton's markers. Move it out, or remove the markers")),
+                    None => continue,
+                }
+            }
+            if let Some(why) = place.other_port(backend).filter(|_| other == name) {
+                return Err(why);
             }
             if let Some((server, why)) = backend.unclear() {
                 let new = if other == name {
@@ -187,8 +214,19 @@ impl Edit<'_> {
                 ));
             }
             if has_members {
+                let missing = self
+                    .view
+                    .servers
+                    .iter()
+                    .filter(|it| it.slot == Slot::First && !backend.has(it));
+                let missing =
+                    Vec::from_iter(missing.map(|it| {
+                        format!("{} ({})", it.name, it.host.as_deref().unwrap_or_default())
+                    }))
+                    .join(", ");
                 return Err(format!(
-                    "the backend {other} has only some servers of {group}. To add the others there, repeat this command with --backend {other}"
+                    "the backend {other} has only some servers of {group}: no line has the name or the address of {missing}. If a line \
+                     leads there, give it the node's name. To add the others there, repeat this command with --backend {other}"
                 ));
             }
         }
@@ -236,6 +274,9 @@ impl Edit<'_> {
                     format!("server {} has no agent-check. If it is a node of the group, its requests fail during restarts", it.name)
                 }));
                 continue;
+            }
+            if !syntax::is_used(place.whole, main) && asks == Asks::Nobody {
+                warnings.extend(place.other_port(backend));
             }
             let Some((server, _)) = backend.members().next() else { continue };
             if asks == Asks::Another
@@ -341,6 +382,20 @@ impl Place<'_> {
             if instance == self.reading.view.group { Asks::Group } else { Asks::Another }
         };
         asked.map(asks).max().unwrap_or(Asks::Nobody)
+    }
+
+    /// Names a line of a backend that leads to a node, but not to the group's port.
+    fn other_port(&self, backend: &Backend<'_>) -> Option<String> {
+        let (at, node) = backend.servers.iter().find_map(|it| {
+            if let Kind::Beside(node) = it.kind { Some((it.at, node)) } else { None }
+        })?;
+        let (name, group) = (backend.name, &self.reading.view.group);
+        Some(format!(
+            "the backend {name} sends to {}, but not to the port {} of {group}. If it is meant, correct its port or the group's. See {}",
+            node.name,
+            node.port?,
+            self.quote(at)
+        ))
     }
 
     /// Whether a server of a backend takes its state from one of another backend.

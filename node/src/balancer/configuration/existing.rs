@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use baton_protocol::slot::Slot;
 
 use super::servers::{Backend, Kind, Reading, Server};
+use super::settings::defaults;
 use super::syntax::{with_word_at, with_words, words, written_words};
 use crate::api::view::BalancerServer;
 
@@ -65,41 +66,55 @@ pub fn rewritten(
                 .map_or_else(|| (*text).to_owned(), |it| with_word_at(text, 1, it)),
             server.node(),
         )];
+        let mut has_relative_port = false;
         if let Kind::Member(node, address) = &server.kind {
-            let second = |first: &BalancerServer| {
-                nodes.clone().find(|it| it.name == Slot::Second.of(&first.name).to_string())
+            has_relative_port = address.relative_port.is_some();
+            let second_line = |line: &str, first: &BalancerServer, host: &str| {
+                let second =
+                    nodes.clone().find(|it| it.name == Slot::Second.of(&first.name).to_string())?;
+                Some((
+                    copy_for(backend, line, second, &format!("{host}:{}", second.port?)),
+                    Some(second),
+                ))
             };
-            own.extend(
-                second(node)
-                    .and_then(|it| Some((copy_for(text, it, &address.before_port)?, Some(it)))),
-            );
+            own.extend(second_line(text, node, &address.before_port));
             for first in new.iter().filter(|_| model.is_some_and(|it| it.at == at)) {
-                let copy =
-                    first.host.as_ref().and_then(|host| Some((copy_for(text, first, host)?, host)));
                 let why = || format!("{} has announced no address", first.name);
-                let (line, host) = copy.ok_or_else(|| Refusal { at, why: why() })?;
-                let other =
-                    second(first).and_then(|it| Some((copy_for(&line, it, host)?, Some(it))));
+                let (host, port) = first
+                    .host
+                    .as_ref()
+                    .zip(first.port)
+                    .ok_or_else(|| Refusal { at, why: why() })?;
+                let port = address
+                    .relative_port
+                    .clone()
+                    .filter(|_| first.port == node.port)
+                    .unwrap_or_else(|| port.to_string());
+                let line =
+                    copy_for(backend, text, first, format!("{host}:{port}").trim_end_matches(':'));
+                let other = second_line(&line, first, host);
                 own.extend([(line, Some(*first))].into_iter().chain(other));
             }
         }
-        for (position, (line, node)) in own.iter().enumerate() {
-            let has_port = position > 0
-                || !matches!(&server.kind, Kind::Member(_, address) if !address.has_port);
+        for (line, node) in &own {
+            let port = has_relative_port && node.is_some_and(|it| it.slot == Slot::First);
             let completed = completed(
                 reading,
                 server,
                 line,
                 *node,
-                Lacks { check: is_main, weight: lacks_weights, port: !has_port },
+                Lacks { check: is_main, weight: lacks_weights, port },
             );
             lines.push(completed.map_err(|why| Refusal { at, why })?);
         }
     }
     // HAProxy takes a new server for available until its first check, although its service may not listen yet.
-    if lines.len() > backend.lines.len()
-        && !lines.iter().any(|line| words(line).any(|it| it == "redispatch"))
-    {
+    let mut settings = defaults(reading.lines, backend.lines.start)
+        .into_iter()
+        .chain(lines.iter().map(String::as_str));
+    let is_chosen = settings.any(|line| words(line).any(|it| it == "redispatch"));
+    drop(settings);
+    if lines.len() > backend.lines.len() && !is_chosen {
         lines.insert(1, "    option redispatch 1".to_owned());
     }
     Ok(Rewritten { lines, names })
@@ -121,9 +136,13 @@ fn new_names(
             bearers.insert(&node.name, server.name);
         }
     }
+    // Each branch of a condition may have a line for the node.
+    let is_bearer = |server: &Server<'_>, node: &BalancerServer| {
+        server.is_conditional || bearers.get(node.name.as_str()) == Some(&server.name)
+    };
     let is_needed = |name: &str| bearers.contains_key(name) || new.iter().any(|it| it.name == name);
     let is_in_the_way =
-        |it: &&Server<'_>| is_needed(it.name) && !bearers.values().any(|old| *old == it.name);
+        |it: &&Server<'_>| is_needed(it.name) && !it.node().is_some_and(|node| is_bearer(it, node));
     if let Some(Server { at, name, .. }) = backend.servers.iter().find(is_in_the_way) {
         return Err(Refusal {
             at: *at,
@@ -132,31 +151,35 @@ fn new_names(
             ),
         });
     }
-    Ok(bearers
-        .into_iter()
-        .filter(|(new, old)| new != old)
-        .map(|(new, old)| (old.to_owned(), new.to_owned()))
-        .collect())
+    let renamed = backend
+        .members()
+        .filter(|(server, node)| server.name != node.name && is_bearer(server, node));
+    Ok(renamed.map(|(server, node)| (server.name.to_owned(), node.name.clone())).collect())
 }
 
 /// Returns a line for a new node, or for the second slot of the same node. Options stay, unless they concern only the original.
-fn copy_for(line: &str, new: &BalancerServer, host: &str) -> Option<String> {
-    let indent = line.strip_suffix(line.trim_start())?;
+fn copy_for(backend: &Backend<'_>, line: &str, new: &BalancerServer, address: &str) -> String {
+    let indent = line.strip_suffix(line.trim_start()).unwrap_or_default();
     let (mut copy, mut words) =
-        (format!("{indent}server {} {host}:{}", new.name, new.port?), written_words(line).skip(3));
+        (format!("{indent}server {} {address}", new.name), written_words(line).skip(3));
     while let Some(word) = words.next() {
         match (word, new.slot) {
-            ("cookie", Slot::First) => {
-                copy += &format!(" cookie {}", words.next().and(Some(&new.name))?)
+            ("cookie", slot) => {
+                let second = format!("{}-2", words.next().unwrap_or_default());
+                let mut value = slot.pick([new.name.clone(), second]);
+                while backend.servers.iter().any(|it| it.options().value("cookie") == Some(&value))
+                {
+                    value.push('_');
+                }
+                copy += &format!(" cookie {value}");
             }
-            ("cookie", Slot::Second) => copy += &format!(" cookie {}-2", words.next()?),
             ("addr" | "agent-addr", Slot::First) | ("port", Slot::Second) => drop(words.next()),
             ("id" | "track" | "agent-port" | "agent-send", _) => drop(words.next()),
             ("backup" | "disabled", Slot::First) | ("agent-check" | "no-check", _) => {}
             _ => copy += &format!(" {word}"),
         }
     }
-    Some(copy)
+    copy
 }
 
 /// Options that a line gets unless it has them.
@@ -191,6 +214,14 @@ fn completed<'a>(
     let Some((node, port)) = node.and_then(|it| Some((it, it.agent_port?))) else {
         return Ok(with_words(line, &added));
     };
+    // HAProxy ends a line at an empty word.
+    if options
+        .with_variables()
+        .any(|word| reading.variables.value(word).is_none_or(|it| it.is_empty()))
+        && options.switch("agent-check").is_none()
+    {
+        return Err("an option has a variable that may be empty, or stand for several words. Write the options out".to_owned());
+    }
     let (instance, asked) =
         (node.slot.of(&reading.view.group).to_string(), reading.asks_for(&options));
     let is_at_port = options.value("agent-port").and_then(|it| reading.variables.value(it))
@@ -211,6 +242,16 @@ fn completed<'a>(
         (has_agent || options.value("agent-inter").is_some(), "agent-inter 1s".to_owned()),
         (is_asked, format!("agent-send \"{instance}\\n\"")),
     ];
-    added.extend(wanted.into_iter().filter(|(is_there, _)| !is_there).map(|(_, words)| words));
+    // HAProxy would ask the agent at the address of the check.
+    let is_elsewhere =
+        !has_agent && ["addr", "agent-addr"].iter().any(|it| options.value(it).is_some());
+    let address = node
+        .host
+        .as_ref()
+        .filter(|_| is_elsewhere)
+        .map(|host| format!("agent-addr {}", host.trim_matches(['[', ']'])));
+    added.extend(
+        wanted.into_iter().filter(|(is_there, _)| !is_there).map(|(_, words)| words).chain(address),
+    );
     Ok(with_words(line, &added))
 }

@@ -24,7 +24,13 @@ pub fn find<'a>(
             _ if line.ends_with(MARK) => false,
             "server" if is_own(at) => false,
             "use-server" if is_inside && words(line).nth(1) == Some(old) => true,
-            _ => (is_inside && line.contains(&format!("({old})"))) || parts.any(|it| it == whole),
+            // The service would get another name in this header.
+            "http-send-name-header" => is_inside,
+            _ => {
+                let is_about_servers =
+                    line.contains("srv_name") || (is_inside && line.contains("srv_"));
+                parts.any(|it| it == whole || (is_about_servers && it == old))
+            }
         }
     };
     lines

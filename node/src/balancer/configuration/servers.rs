@@ -1,10 +1,12 @@
 //! Lines of servers in a configuration, and the node that each one leads to.
 
 use std::net::IpAddr;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use super::settings::defaults;
-use super::syntax::{Variables, backend_name, keyword, sections, target, words, written_words};
+use super::syntax::{
+    Variables, backend_name, depths, keyword, sections, target, words, written_words,
+};
 use crate::api::view::{BalancerServer, BalancerView};
 
 /// Function that returns the addresses of a host, the most direct one first.
@@ -36,6 +38,8 @@ pub struct Server<'a> {
 /// Relation of a server to the group.
 pub enum Kind<'a> {
     Member(&'a BalancerServer, Address),
+    /// The server is on the host of this node, at another port.
+    Beside(&'a BalancerServer),
     Foreign,
     /// baton cannot tell, or cannot use the line, for this reason.
     Unclear(&'static str),
@@ -45,8 +49,8 @@ pub enum Kind<'a> {
 pub struct Address {
     /// Text before the port, with a prefix such as `ipv4@`.
     pub before_port: String,
-    /// Whether the line names the port. Otherwise HAProxy goes by the one at which the request has arrived.
-    pub has_port: bool,
+    /// Offset such as `+1000`, or nothing, if HAProxy goes by the port at which the request has arrived.
+    pub relative_port: Option<String>,
 }
 
 impl<'a> Backend<'a> {
@@ -91,6 +95,11 @@ impl<'a> Options<'a> {
         self.0.iter().rev().find(|it| it.trim_start_matches("no-") == name).map(|it| *it == name)
     }
 
+    /// Returns the words with a variable.
+    pub fn with_variables(&self) -> impl Iterator<Item = &'a str> {
+        self.0.iter().copied().filter(|it| it.contains('$'))
+    }
+
     pub fn value(&self, name: &str) -> Option<&'a str> {
         self.0
             .windows(2)
@@ -110,15 +119,7 @@ pub struct Reading<'a> {
 
 impl<'a> Reading<'a> {
     pub fn backends(&self) -> Vec<Backend<'a>> {
-        let mut depth = 0_usize;
-        let is_conditional = Vec::from_iter(self.lines.iter().map(|line| {
-            depth = match keyword(line) {
-                ".if" => depth + 1,
-                ".endif" => depth.saturating_sub(1),
-                _ => depth,
-            };
-            depth
-        }));
+        let depths = depths(self.lines);
         let backend = |lines: Range<usize>| {
             let name = backend_name(self.lines.get(lines.start)?)?;
             let above = lines.start.checked_sub(1).and_then(|at| self.lines.get(at)).unwrap_or(&"");
@@ -132,7 +133,7 @@ impl<'a> Reading<'a> {
                 inherited.extend(options(text));
                 if let Some(kind) = self.kind(name, text) {
                     let (name, inherited) = (words(text).nth(1)?, inherited.clone());
-                    let is_conditional = is_conditional.get(at) > is_conditional.get(lines.start);
+                    let is_conditional = depths.get(at) > depths.get(lines.start);
                     servers.push(Server { at, text, name, kind, inherited, is_conditional });
                 }
             }
@@ -168,15 +169,22 @@ impl<'a> Reading<'a> {
             rest.rsplit_once(':').filter(|_| !rest.ends_with(']')).unwrap_or((rest, ""));
         let before_port = address.split_at(address.len() - rest.len() + host.len()).0.to_owned();
         let has_port = port.starts_with(|it: char| it.is_ascii_digit());
-        let ports = match has_port {
-            true => Vec::from_iter(port.parse().ok()),
-            false => {
-                let offset = if port.is_empty() { Some(0) } else { port.parse().ok() };
-                self.bound_ports(backend).filter_map(|it| it.checked_add_signed(offset?)).collect()
-            }
+        // Without a port, or with a sign before it, HAProxy goes by that of the frontend.
+        let (ports, offset) = match has_port {
+            true => (Vec::from_iter(port.parse().ok().map(|it: u16| it..=it)), Some(0)),
+            false => (
+                self.bound_ports(backend),
+                if port.is_empty() { Some(0) } else { port.parse::<i32>().ok() },
+            ),
+        };
+        let is_reached = |port: u16| {
+            Some(
+                u16::try_from(i32::from(port).checked_sub(offset?)?)
+                    .is_ok_and(|port| ports.iter().any(|it| it.contains(&port))),
+            )
         };
         let at_port = Vec::from_iter(
-            self.view.servers.iter().filter(|it| it.port.is_some_and(|it| ports.contains(&it))),
+            self.view.servers.iter().filter(|it| it.port.and_then(is_reached) == Some(true)),
         );
         if is_template {
             // The records of a service in DNS bring their own ports.
@@ -184,12 +192,19 @@ impl<'a> Reading<'a> {
             let why = "server-template numbers its servers, and baton needs a line `server` for each node";
             return Some(if may_be_group { Kind::Unclear(why) } else { Kind::Foreign });
         }
-        let node = self.node(&at_port, name, host.trim_matches(['[', ']']));
-        Some(
-            node.map_or(Kind::Foreign, |node| {
-                Kind::Member(node, Address { before_port, has_port })
-            }),
-        )
+        let host = host.trim_matches(['[', ']']);
+        if let Some(node) = self.node(&at_port, name, host) {
+            return Some(Kind::Member(
+                node,
+                Address { before_port, relative_port: (!has_port).then(|| port.to_owned()) },
+            ));
+        }
+        // A name is not looked up for this, because a file can have thousands.
+        let is_host = |node: &&BalancerServer| {
+            node.name == host
+                || node.host.as_ref().is_some_and(|it| it.trim_matches(['[', ']']) == host)
+        };
+        Some(self.view.servers.iter().find(is_host).map_or(Kind::Foreign, Kind::Beside))
     }
 
     /// Returns the node at an address, whatever the line calls it. Another address may still lead to the node that it names.
@@ -221,7 +236,7 @@ impl<'a> Reading<'a> {
     }
 
     /// Returns the ports of the frontends that send to a backend.
-    fn bound_ports(&self, backend: &str) -> impl Iterator<Item = u16> {
+    fn bound_ports(&self, backend: &str) -> Vec<RangeInclusive<u16>> {
         let sections = sections(self.lines).into_iter().filter_map(|it| self.lines.get(it));
         let frontends =
             sections.filter(move |lines| lines.iter().any(|line| target(line) == Some(backend)));
@@ -229,13 +244,12 @@ impl<'a> Reading<'a> {
         let addresses = Vec::from_iter(
             binds.filter_map(|line| self.variables.value(written_words(line).nth(1)?)),
         );
-        Vec::from_iter(
-            addresses
-                .iter()
-                .flat_map(|it| it.split(','))
-                .filter_map(|it| it.rsplit_once(':')?.1.parse().ok()),
-        )
-        .into_iter()
+        let range = |address: &str| {
+            let ports = address.rsplit_once(':')?.1;
+            let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
+            Some(first.parse::<u16>().ok()?..=last.parse().ok()?)
+        };
+        Vec::from_iter(addresses.iter().flat_map(|it| it.split(',')).filter_map(range))
     }
 
     /// Returns the instance for which the agent-check of a server asks.

@@ -12,15 +12,26 @@ const FALL: u32 = 3;
 /// Returns the lines of the `defaults` whose settings the section at this line inherits: the one that it names, or else the last before it.
 pub fn defaults<'a>(lines: &[&'a str], at: usize) -> Vec<&'a str> {
     let named =
-        lines.get(at).and_then(|head| words(head).skip(2).skip_while(|it| *it != "from").nth(1));
-    let is_meant = |line: &&str| {
-        begins_section(line)
-            && words(line).next() == Some("defaults")
-            && named.is_none_or(|it| words(line).nth(1) == Some(it))
+        |head: &str| words(head).skip(1).skip_while(|it| *it != "from").nth(1).map(str::to_owned);
+    let find = |before: usize, name: Option<String>| {
+        let is_meant = |line: &&str| {
+            begins_section(line)
+                && words(line).next() == Some("defaults")
+                && name.as_deref().is_none_or(|it| words(line).nth(1) == Some(it))
+        };
+        lines.iter().take(before).rposition(is_meant)
     };
-    let start = lines.iter().take(at).rposition(is_meant);
-    let after = lines.iter().skip(start.map_or(usize::MAX, |start| start + 1));
-    after.take_while(|line| !begins_section(line)).copied().collect()
+    // Such a section may name an earlier one itself.
+    let first =
+        find(at, lines.get(at).filter(|it| begins_section(it)).and_then(|head| named(head)));
+    let starts =
+        Vec::from_iter(std::iter::successors(first, |at| find(*at, Some(named(lines.get(*at)?)?))));
+    starts
+        .iter()
+        .rev()
+        .flat_map(|at| lines.iter().skip(at + 1).take_while(|line| !begins_section(line)))
+        .copied()
+        .collect()
 }
 
 fn with_defaults<'a>(lines: &[&'a str], section: Range<usize>) -> Vec<&'a str> {

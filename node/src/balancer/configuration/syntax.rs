@@ -109,7 +109,8 @@ impl Variables {
     /// Applies `setenv` and `presetenv` to the variables with which HAProxy is started.
     pub fn of(config: &str, environment: &BTreeMap<String, String>) -> Self {
         let mut known = Self(environment.clone());
-        for line in config.lines() {
+        let lines = Vec::from_iter(config.lines());
+        for (line, depth) in lines.iter().zip(depths(&lines)) {
             let [setting @ ("setenv" | "presetenv"), name, word] =
                 written_words(line).collect::<Vec<_>>()[..]
             else {
@@ -117,7 +118,7 @@ impl Variables {
             };
             let name = name.trim_matches(['"', '\'']);
             if setting == "setenv" || !known.0.contains_key(name) {
-                match known.value(word) {
+                match known.value(word).filter(|_| depth == 0) {
                     Some(value) => known.0.insert(name.to_owned(), value),
                     None => known.0.remove(name),
                 };
@@ -162,6 +163,19 @@ impl Variables {
     }
 }
 
+/// Returns the number of `.if` around each line. baton does not know which of their conditions hold.
+pub fn depths(lines: &[&str]) -> Vec<usize> {
+    let after = |depth: &mut usize, line: &&str| {
+        *depth = match keyword(line) {
+            ".if" => *depth + 1,
+            ".endif" => depth.saturating_sub(1),
+            _ => *depth,
+        };
+        Some(*depth)
+    };
+    lines.iter().scan(0, after).collect()
+}
+
 /// Returns whether a line is the first one of a section.
 pub fn begins_section(line: &str) -> bool {
     SECTIONS.contains(&line.split_whitespace().next().unwrap_or_default())
@@ -204,6 +218,11 @@ pub fn target(line: &str) -> Option<&str> {
 /// Returns whether a frontend sends requests to a backend of this name.
 pub fn is_used(config: &str, name: &str) -> bool {
     config.lines().any(|line| target(line) == Some(name))
+}
+
+/// Returns whether a frontend may send to any backend, because it takes the name from a request or a variable.
+pub fn has_open_target(config: &str) -> bool {
+    config.lines().filter_map(target).any(|it| it.contains(['%', '$']))
 }
 
 /// Returns the tool that a comment names as the owner of the configuration.

@@ -134,6 +134,9 @@ fn a_line_that_baton_cannot_handle_is_named() {
         (" server b 10.0.0.2:80 agent-check agent-port 9999\n", None, "agent-check of its own"),
         (" server web2 10.0.0.9:81\n", Some("shop"), "name of the node web2"),
         (" use-server a if { path /a }\n server b 10.0.0.2:80\n", None, "Rename a to web1"),
+        (" http-send-name-header Host\n server b 10.0.0.2:80\n", None, "Rename a to web1"),
+        (" acl x srv_name -m str b\n server b 10.0.0.2:80\n", None, "Rename b to web2"),
+        (" server b 10.0.0.2:80 \"${MORE}\"\n", None, "may be empty"),
         (" acl up srv_is_up(shop/a)\n server b 10.0.0.2:80\n", None, "Rename a to web1"),
     ] {
         let why = edit(&format!("{first}{rest}"), backend).unwrap_err();
@@ -153,4 +156,40 @@ fn a_backend_of_batons_own_is_left_to_baton() {
             edit(text, None).unwrap().text.contains("server web1 10.0.0.1:80 check agent-check")
         );
     }
+}
+
+#[test]
+fn rarer_forms_keep_their_meaning() {
+    let both = " server a 10.0.0.1:80\n server b 10.0.0.2:80\n";
+    let branches = format!(
+        "backend shop\n.if X\n{both}.else\n server c 10.0.0.1:80\n server d 10.0.0.2:80\n.endif\n"
+    );
+    let chain = format!(
+        "defaults a\n default-server weight 9\ndefaults b from a\ndefaults\nbackend shop from b\n{both}"
+    );
+    for (before, wanted, count) in [
+        ("backend shop\n server a 10.0.0.1:80 check addr 10.0.0.9\n", "agent-addr 10.0.0.1", 1),
+        ("backend shop\n server web2 10.0.0.1:80 cookie web2\n", "cookie web2 ", 1),
+        (
+            "listen shop\n bind :79-81\n server a 10.0.0.1\n",
+            "server web2 10.0.0.2 check port 80 ",
+            1,
+        ),
+        ("defaults\n no option redispatch\nbackend shop\n server a 10.0.0.1:80\n", "redispatch", 1),
+        ("backend shop\n acl x hdr(a) -m found\n server a 10.0.0.1:80\n", "hdr(a)", 1),
+        (&branches, "server web2 ", 2),
+        (&chain, "weight 100", 0),
+    ] {
+        let after = edit(before, Some("shop")).unwrap().text;
+        assert_eq!(after.matches(wanted).count(), count, "{after}");
+    }
+}
+
+#[test]
+fn another_port_and_a_section_between_the_markers_are_named() {
+    let beside = "backend shop\n server a 10.0.0.1:8080\n";
+    assert!(edit(beside, Some("shop")).unwrap_err().contains("not to the port 80"));
+    assert!(edit(beside, None).unwrap().warnings.concat().contains("line 2: server a"));
+    let own = edit("", None).unwrap().text.replace("# baton: end", "backend other\n# baton: end");
+    assert!(edit(&own, None).unwrap_err().contains(": backend other\n"));
 }

@@ -5,9 +5,10 @@
 
 use std::path::{Path, PathBuf};
 
+use super::plain_copy;
 use crate::config::{Environment, UnitConfig};
 use crate::host::systemctl::quoted;
-use crate::service::variables::{self, SED_FOR_ENGINES, SED_FOR_SYSTEMD};
+use crate::service::variables::{SED_FOR_ENGINES, SED_FOR_SYSTEMD};
 
 /// Directory for the output of the commands that print settings. It is in memory, and only root can open it.
 pub(crate) const PRINTED: &str = "/run/baton-env";
@@ -25,8 +26,9 @@ const KEEP: &str =
 /// Beginning of the names of the units that run a person's command. No report quotes them.
 pub const RUN_PREFIX: &str = "baton-run-";
 
-/// Script that writes the output of `sed` with its arguments to the file `$0`.
-const MEND: &str = "umask 077; /bin/mkdir -p \"${0%/*}\" && exec /bin/sed \"$@\" >\"$0\"";
+/// Script that writes the output of `sed` with its arguments to the file `$0`. After a failure, no earlier output is left.
+const MEND: &str = "umask 077; /bin/mkdir -p \"${0%/*}\" && /bin/sed \"$@\" >\"$0.new\" && exec /bin/mv -f \"$0.new\" \"$0\"; \
+    /bin/rm -f \"$0\" \"$0.new\"; exit 1";
 
 /// Endings of these copies of `env_file`, and of the output of `env_command`.
 pub(crate) const FILE_COPY: &str = "file.plain";
@@ -55,22 +57,23 @@ impl Exports {
 /// Returns the lines for the section `[Service]` of a unit file.
 pub(super) fn lines(unit: &UnitConfig, exports: Exports) -> String {
     let Environment { file, command, credentials } = &unit.environment;
-    let mended = |source: &Path, ending| {
-        let copy = copy(unit, ending);
-        format!("{}EnvironmentFile=-{}\n", mending(source, &copy, SED_FOR_SYSTEMD), copy.display())
-    };
     let mut text = String::new();
-    match file {
-        Some(file) if exports == Exports::Read && variables::has_prefixes(file) => {
-            text += &mended(file, FILE_COPY)
-        }
-        Some(file) => text += &format!("EnvironmentFile={}\n", file.display()),
-        None => {}
+    if let Some(file) = file {
+        let copied =
+            plain_copy::lines(file, unit.is_adopted()).filter(|_| exports == Exports::Read);
+        text += &copied.unwrap_or_else(|| format!("EnvironmentFile={}\n", file.display()));
     }
     if !command.is_empty() {
         text += &printing(unit);
         text += &match exports {
-            Exports::Read => mended(&printed(unit), OUTPUT_COPY),
+            Exports::Read => {
+                let copy = copy(unit, OUTPUT_COPY);
+                format!(
+                    "{}EnvironmentFile=-{}\n",
+                    mending(&printed(unit), &copy, SED_FOR_SYSTEMD),
+                    copy.display()
+                )
+            }
             Exports::Dropped => format!("EnvironmentFile=-{}\n", printed(unit).display()),
         };
     }
@@ -96,9 +99,20 @@ pub(super) fn for_engine(unit: &UnitConfig) -> (String, Vec<PathBuf>) {
 }
 
 fn mending(source: &Path, copy: &Path, sed: [&str; 2]) -> String {
+    format!(
+        "ExecStartPre=+{}\nExecStopPost=+-/bin/rm -f {}\n",
+        mending_command(source, copy, sed),
+        copy.display()
+    )
+}
+
+/// Returns the command that copies a file with these arguments of `sed`.
+pub(super) fn mending_command(source: &Path, copy: &Path, sed: [&str; 2]) -> String {
     let (source, copy) = (source.to_string_lossy(), copy.to_string_lossy());
-    let words = [MEND, &copy, sed[0], sed[1], &source].map(quoted).join(" ");
-    format!("ExecStartPre=+:/usr/bin/env -i /bin/sh -c {words}\nExecStopPost=+-/bin/rm -f {copy}\n")
+    format!(
+        ":/usr/bin/env -i /bin/sh -c {}",
+        [MEND, &copy, sed[0], sed[1], &source].map(quoted).join(" ")
+    )
 }
 
 fn copy(unit: &UnitConfig, ending: &str) -> PathBuf {

@@ -13,6 +13,7 @@ pub mod environment;
 mod inherited;
 pub mod journal;
 pub mod mounts;
+pub(crate) mod plain_copy;
 pub mod socket;
 pub(crate) mod standard_error;
 pub mod stop;

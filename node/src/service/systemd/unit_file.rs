@@ -62,7 +62,7 @@ pub fn check(unit: &UnitConfig, run: &Run) -> Result<(), String> {
 }
 
 /// Returns a variable of the release that loads code into every program of its unit, also into one that runs as root.
-pub fn loader(run: &Run) -> Option<&String> {
+fn loader(run: &Run) -> Option<&String> {
     run.env.keys().find(|name| name.starts_with("LD_") || *name == "GCONV_PATH")
 }
 
@@ -118,7 +118,6 @@ pub(super) fn frame(
 pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
     let Program { tree, writable, user, data_dir, variables, .. } = program;
     let persist = persist::mounts(unit);
-    let exports = if loader(program.run).is_some() { Exports::Dropped } else { Exports::Read };
     let home = program.home.as_ref().map(|home| format!("Environment=HOME={}\n", home.display()));
     let home = home.unwrap_or_default();
     format!(
@@ -137,7 +136,7 @@ pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
         data_dir = data_dir.display(),
         tree = tree.display(),
         variables = variables.display(),
-        environment = environment::lines(unit, exports),
+        environment = environment::lines(unit, Exports::Read),
     )
 }
 

@@ -133,7 +133,9 @@ struct RawReady {
     headers: BTreeMap<String, String>,
     status: Option<RawStatus>,
     socket: Option<String>,
+    #[serde(default, deserialize_with = "values::address")]
     tcp: Option<String>,
+    #[serde(default, deserialize_with = "values::address")]
     grpc: Option<String>,
     #[serde(default, deserialize_with = "values::command")]
     command: Option<Vec<String>>,
@@ -144,10 +146,11 @@ struct RawReady {
 
 #[derive(Default, Deserialize)]
 struct RawDrain {
+    #[serde(default, deserialize_with = "values::address")]
     listen: Option<String>,
     timeout: Option<String>,
     balancer_delay: Option<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "values::choice")]
     on_timeout: OnTimeout,
 }
 
@@ -156,6 +159,7 @@ struct RawTask {
     name: String,
     #[serde(deserialize_with = "values::command")]
     command: Vec<String>,
+    #[serde(default, deserialize_with = "values::some_choice")]
     when: Option<TaskTime>,
     #[serde(default)]
     each_server: bool,
@@ -241,6 +245,7 @@ pub fn parse(text: &str) -> Result<ServiceFile, SpecError> {
     }
     let malformed = |error: toml::de::Error| SpecError::Toml(error.to_string());
     check_keys(&text.parse().map_err(malformed)?)?;
+    values::check_numbers(text)?;
     let mut raw: RawFile = toml::from_str(text).map_err(malformed)?;
     let service =
         raw.service.take().map(|name| name.parse().map_err(SpecError::Service)).transpose()?;
@@ -459,7 +464,7 @@ fn ready_of(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecError>
 
 fn drain_of(raw: RawDrain) -> Result<Drain, SpecError> {
     Ok(Drain {
-        listen: raw.listen.map(ip_port).transpose()?,
+        listen: raw.listen.map(values::on_all_hosts).map(ip_port).transpose()?,
         timeout: span("drain.timeout", raw.timeout, DRAIN_TIMEOUT)?,
         balancer_delay: span("drain.balancer_delay", raw.balancer_delay, Duration::ZERO)?,
         on_timeout: raw.on_timeout,

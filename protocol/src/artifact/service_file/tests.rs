@@ -270,10 +270,12 @@ fn what_cannot_be_run_is_refused_by_its_key() {
     assert!(refused(&LEAST.replace("127.0.0.1:80", "localhost")).contains("host:port"));
     assert!(refused(&LEAST.replace("bin/web", "${")).contains("needs a name"));
     let drain = |listen: &str| parse(&format!("{LEAST}[drain]\nlisten = '{listen}'"));
-    for good in ["127.0.0.1:80", "[::]:${port}", "${ip}:${port}", "0.0.0.0:${port}", "${address}"] {
+    for good in
+        ["127.0.0.1:80", "[::]:${port}", "${ip}:${port}", "0.0.0.0:${port}", "${address}", ":80"]
+    {
         assert!(drain(good).is_ok(), "{good}");
     }
-    for bad in ["localhost:80", "localhost:${port}", "127.0.0.1", ":80", "127.0.0.1:http"] {
+    for bad in ["localhost:80", "localhost:${port}", "127.0.0.1", ":http", "127.0.0.1:http"] {
         let said = drain(bad).unwrap_err().to_string();
         assert!(said.starts_with("drain.listen: ") && said.contains("IP:port"), "{said}");
     }

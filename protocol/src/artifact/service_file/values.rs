@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use serde::de::IntoDeserializer as _;
 use serde::{Deserialize, Deserializer};
+use toml::de::DeTable;
 
 use super::SpecError;
 
@@ -51,6 +53,63 @@ pub(super) fn command<'de, D: Deserializer<'de>, T: From<Vec<String>>>(
     input: D,
 ) -> Result<T, D::Error> {
     Command::deserialize(input).map(|Command::Words(words)| words.into())
+}
+
+/// Reads an address, which may be a bare number for its port.
+pub(super) fn address<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(
+        untagged,
+        expecting = "invalid type: write an address such as \"127.0.0.1:8000\", or a port"
+    )]
+    enum Address {
+        Text(String),
+        Port(i64),
+    }
+    Address::deserialize(input).map(|it| match it {
+        Address::Text(text) => Some(text),
+        Address::Port(port) => Some(port.to_string()),
+    })
+}
+
+/// Reads the name of a choice in any case.
+pub(super) fn choice<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+) -> Result<T, D::Error> {
+    T::deserialize(String::deserialize(input)?.trim().to_ascii_lowercase().into_deserializer())
+}
+
+/// Like [`choice`], for one that may be missing.
+pub(super) fn some_choice<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+) -> Result<Option<T>, D::Error> {
+    choice(input).map(Some)
+}
+
+/// Refuses a variable such as `UMASK = 0o22`, which the service would get as 18.
+pub(super) fn check_numbers(text: &str) -> Result<(), SpecError> {
+    let Ok(file) = DeTable::parse(text) else { return Ok(()) };
+    let sections = file
+        .get_ref()
+        .values()
+        .flat_map(|it| it.get_ref().as_array().map_or(core::slice::from_ref(it), |all| all));
+    let mut variables =
+        sections.filter_map(|it| it.get_ref().get("env")?.get_ref().as_table()).flatten();
+    match variables
+        .find(|(_, value)| value.get_ref().as_integer().is_some_and(|it| it.radix() != 10))
+    {
+        Some((name, _)) => Err(SpecError::Toml(format!(
+            "env.{}: write this number in quotes, as the service is to get it",
+            name.get_ref()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Completes the address at which connections are counted, if it has only a port.
+pub(super) fn on_all_hosts(address: String) -> String {
+    let completed = with_host(address.clone());
+    if completed == address { address } else { completed.replacen("127.0.0.1", "0.0.0.0", 1) }
 }
 
 /// Completes the address of a probe that has only a port.

@@ -97,3 +97,17 @@ fn a_port_that_is_too_large_is_refused_at_the_start() {
     let why = Config::load(Some(file.path()), |_| None, |_| None).unwrap_err().to_string();
     assert!(why.contains(":2: groups.web.vars.port: 80000 is not a port"), "{why}");
 }
+
+#[test]
+fn choices_and_bare_ports_of_baton_toml_mean_the_same_and_an_octal_variable_is_refused() {
+    let file = |[port, listen, fail, after]: [&str; 4]| {
+        let task = format!("[[task]]\nname = 'a'\ncommand = ['a']\nwhen = '{after}'\n");
+        service::parse(&format!("[run]\ncommand = ['a']\n[ready]\ntcp = {port}\n[drain]\nlisten = {listen}\non_timeout = '{fail}'\n{task}")).unwrap()
+    };
+    assert_eq!(
+        file(["80", "':80'", "Fail", "AFTER"]),
+        file(["'127.0.0.1:80'", "'0.0.0.0:80'", "fail", "after"])
+    );
+    let octal = service::parse("[[worker]]\nname = 'a'\ncommand = ['a']\nenv = { UMASK = 0o22 }\n");
+    assert!(octal.unwrap_err().to_string().contains("env.UMASK"));
+}

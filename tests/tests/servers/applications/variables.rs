@@ -10,7 +10,7 @@ const SETTINGS: &str =
 const VARIABLES: &str = "\u{feff}FIRST=s3cr3t-1\r\nexport TOKEN='s3cr3t 2'\nSCRIPT=\"a\nexport B=b\"\n\
                          PASSWORD=s3\\cr3t\nspring.profiles.active=s3cr3t-3\n";
 
-const RELEASE: &str = "service = 'shop'\n[ready]\ntcp = '${port}'\n[run]\ncommand = ['python3', '-m', 'http.server', '${port}']\n";
+const RELEASE: &str = "service = 'shop'\n[ready]\ntcp = '${port}'\n[[task]]\nname = 'check'\ncommand = ['sh', '-c', 'printenv TOKEN >/dev/null']\n[run]\ncommand = ['python3', '-m', 'http.server', '${port}']\n";
 
 const PROCESS: &str = "systemctl show --value --property MainPID baton-web";
 
@@ -72,4 +72,28 @@ fn variables_arrive_or_are_named_and_mistakes_stop_nothing() {
     refused("v5", RELEASE, "line 2 (NAME) is not in UTF-8");
     assert!(server.shell("baton restart -g web").code(2).stderr.contains("line 2 (NAME)"));
     assert_eq!(server.output(PROCESS), process);
+}
+
+#[test]
+fn an_adopted_unit_gets_exported_variables_only_from_an_ordered_restart_on() {
+    let Some(lab) = mesh_of(&["web1"], "") else { return };
+    let server = &lab["web1"];
+    server.put_file("/srv/shop/index.html", "shop");
+    server.put_file("/etc/shop.env", "PLAIN=1\nexport EXPORTED=2\n");
+    let unit = "[Service]\nWorkingDirectory=/srv/shop\nExecStartPre=/bin/sh -c 'echo $PLAIN $EXPORTED >/run/seen'\n\
+                ExecStart=/usr/bin/python3 -m http.server 8000\n";
+    server.put_file("/etc/systemd/system/shop.service", unit);
+    server.output("systemctl start shop");
+    server.wait_for("curl --silent --fail localhost:8000");
+    server.output("baton adopt shop.service -g web");
+    server.output(r#"sed -i '/^\[groups.web\]/a env_file = "/etc/shop.env"' /etc/baton/node.toml && systemctl restart baton"#);
+    allow_quick_restarts(server);
+    server.wait_for("systemctl show --property EnvironmentFiles shop | grep shop.env");
+    assert_eq!(server.output("systemctl restart shop && cat /run/seen"), "1");
+
+    let said = server.output("baton restart -g web 2>&1");
+    assert!(said.contains("line 2 (EXPORTED) begins with `export`"), "{said}");
+    assert_eq!(server.output("cat /run/seen"), "1 2");
+    let again = "systemctl stop baton && sed -i s/2/3/ /etc/shop.env && systemctl restart shop && cat /run/seen";
+    assert_eq!(server.output(again), "1 3");
 }

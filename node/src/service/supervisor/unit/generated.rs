@@ -14,7 +14,6 @@ use crate::service::kind::Stop;
 use crate::service::launch::Launch;
 use crate::service::settings::SETTINGS_FILE;
 use crate::service::systemd::{SystemdError, container, stop, unit_file};
-use crate::service::variables::has_prefixes;
 use crate::store::write_atomically;
 
 /// Name of the file with the environment variables of a release.
@@ -108,15 +107,6 @@ impl UnitSupervisor {
         let Process { unit, run, container, variables } = *process;
         if container.is_none() {
             unit_file::check(unit, run)?;
-            let file = unit.environment.file.as_ref();
-            if let Some((name, file)) =
-                unit_file::loader(run).zip(file).filter(|(_, file)| has_prefixes(file))
-            {
-                self.launcher.notes.add(format!(
-                    "the lines of {} that begin with `export` or a byte order mark are dropped, because run.env sets {name}. Remove these prefixes",
-                    file.display()
-                ));
-            }
         }
         let variables = &self.variables_file(launch, variables);
         self.write_variables(launch, run, variables)?;

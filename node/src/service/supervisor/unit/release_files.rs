@@ -4,7 +4,7 @@ use super::UnitSupervisor;
 use crate::service::launch::{Launch, Launcher};
 use crate::service::settings::SETTINGS_FILE;
 use crate::service::supervisor::{Supervisor as _, blocking};
-use crate::service::systemd::SystemdError;
+use crate::service::systemd::{SystemdError, plain_copy};
 
 impl UnitSupervisor {
     /// Makes the files of a release usable for the service's user, or for the engine.
@@ -12,6 +12,7 @@ impl UnitSupervisor {
         if launch.container.is_some() {
             return launch.load_image().await;
         }
+        self.provide_variables().await?;
         let own_user = match self.has_drop_in() {
             true => Some(
                 self.systemd.settings(&self.unit.name).await.map_err(|it| it.to_string())?.user,
@@ -34,6 +35,17 @@ impl UnitSupervisor {
             launcher.mountable(&launch).map(drop)
         })
         .await
+    }
+
+    /// Writes the unit that copies the `env_file`, if that needs a copy.
+    pub(super) async fn provide_variables(&mut self) -> Result<(), String> {
+        let Some(file) = &self.unit.environment.file else { return Ok(()) };
+        match plain_copy::provide(file)
+            .map_err(|error| format!("the unit that copies {}: {error}", file.display()))?
+        {
+            true => self.systemd.reload().await.map_err(|it| it.to_string()),
+            false => Ok(()),
+        }
     }
 
     /// Gives the databases their directories, and the tree the latest state of its release. The service is about to restart.

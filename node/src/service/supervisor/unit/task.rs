@@ -160,6 +160,7 @@ impl UnitSupervisor {
         launch: Option<&Launch>,
         variables: &str,
     ) -> Result<String, String> {
+        self.provide_variables().await?;
         // With another name, the settings that a command prints get a file of their own.
         let unit = self.unit.named(name);
         let deletion = environment::deletion(&unit);
