@@ -22,7 +22,7 @@ impl<'de> Deserialize<'de> for GroupRequest {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         struct Both {
-            change: Option<PolicyChange>,
+            change: Option<Map<String, Value>>,
             #[serde(default)]
             person: String,
             #[serde(flatten)]
@@ -34,12 +34,26 @@ impl<'de> Deserialize<'de> for GroupRequest {
                 return Err(D::Error::unknown_field(key, &["change", "person"]));
             }
             (Some(change), None) => change,
-            (None, _) => {
-                PolicyChange::deserialize(Value::Object(beside)).map_err(D::Error::custom)?
-            }
+            (None, _) => beside,
         };
+        let change = PolicyChange::deserialize(Value::Object(in_clean_spelling(change)))
+            .map_err(D::Error::custom)?;
         Ok(Self { change, person })
     }
+}
+
+/// Takes the settings as the options of `baton group set` do: choices in any case, and a cap as a number.
+fn in_clean_spelling(mut change: Map<String, Value>) -> Map<String, Value> {
+    for (key, value) in &mut change {
+        match (key.as_str(), &*value) {
+            ("strategy" | "on_failure", Value::String(text)) => {
+                *value = text.trim().to_ascii_lowercase().replace('_', "-").into()
+            }
+            ("max_unavailable", Value::Number(count)) => *value = count.to_string().into(),
+            _ => {}
+        }
+    }
+    change
 }
 
 #[cfg(test)]
@@ -48,6 +62,15 @@ mod tests {
 
     use super::*;
     use crate::api::request::{DeployRequest, SeedRequest};
+
+    #[test]
+    fn settings_are_taken_in_the_spellings_of_the_options() {
+        let read = |change| from_value::<GroupRequest>(json!({"change": change})).unwrap().change;
+        assert_eq!(
+            read(json!({"strategy": "Blue_Green", "max_unavailable": 2})),
+            read(json!({"strategy": "blue-green", "max_unavailable": "2"}))
+        );
+    }
 
     #[test]
     fn requests_of_the_first_release_mean_what_they_meant() {

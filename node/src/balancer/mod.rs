@@ -25,10 +25,9 @@ use baton_protocol::slot::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use processes::OldProcesses;
+use processes::Counter;
 use state_file::StateFile;
 use stats::ConfiguredWeights;
 pub use stats::FAILS_CHECK;
@@ -72,7 +71,7 @@ impl HaProxy {
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let file = |group| StateFile::new(state_file::path(&self.socket, group));
         let mut files: Vec<_> = self.backends.keys().map(file).collect();
-        let mut old = OldProcesses::default();
+        let mut old = Counter::default();
         loop {
             looks.tick().await;
             let answers = self.read().await;
@@ -102,7 +101,7 @@ impl HaProxy {
     /// Adds the requests that old processes still have on the servers that get no new ones.
     async fn add_old_requests(
         &self,
-        old: &mut OldProcesses,
+        old: &mut Counter,
         answers: &Answers,
         backend: &str,
         servers: &mut BTreeMap<ServerName, Server>,
@@ -120,12 +119,11 @@ impl HaProxy {
             .collect();
         let wanted: HashSet<_> = drained.iter().map(|(address, _)| *address).collect();
         // Asked after the statistics: a reload in between then counts requests twice, instead of not at all.
-        let (answering, mut known) = (self.process().await?, core::mem::take(old));
-        let counting = spawn_blocking(move || (known.connections(answering, &wanted), known));
-        let counts;
-        (counts, *old) = counting.await.map_err(|error| error.to_string())?;
+        let counts = old.count(self.process().await?, wanted).await;
         for (address, server) in &mut drained {
-            server.sessions = server.sessions.saturating_add(*counts.get(address).unwrap_or(&0));
+            // Until the count is there, a drain must go on waiting.
+            let count = counts.as_ref().map_or(1, |counts| *counts.get(address).unwrap_or(&0));
+            server.sessions = server.sessions.saturating_add(count);
         }
         Ok(())
     }

@@ -5,6 +5,10 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
 
 use crate::host::processes::{self, sockets, status};
 use crate::host::tcp_table;
@@ -18,9 +22,48 @@ fn is_haproxy(process: u32) -> bool {
     processes::name(process).is_some_and(|it| it.starts_with("haproxy"))
 }
 
+/// Time for which a reading of HAProxy waits for a count. The kernel can take seconds to list the sockets of a busy machine.
+const COUNTED_WITHIN: Duration = Duration::from_millis(500);
+
+type Counts = BTreeMap<SocketAddr, u32>;
+
+/// Count of the old processes' connections, which may outlast the reading that has begun it.
+#[derive(Default)]
+pub(super) struct Counter {
+    idle: OldProcesses,
+    /// Count under way, with the answering process and the servers for which it was begun.
+    running: Option<(Question, JoinHandle<(Counts, OldProcesses)>)>,
+}
+
+type Question = (u32, HashSet<SocketAddr>);
+
+impl Counter {
+    /// Returns how many connections the old processes have to each of these servers; `None` if that is not known yet. An old process
+    /// takes no new requests, so a count that began earlier is not too low.
+    pub(super) async fn count(
+        &mut self,
+        answering: u32,
+        servers: HashSet<SocketAddr>,
+    ) -> Option<Counts> {
+        let question = (answering, servers);
+        let (_, task) = self.running.get_or_insert_with(|| {
+            let (mut known, servers) = (core::mem::take(&mut self.idle), question.1.clone());
+            (
+                question.clone(),
+                spawn_blocking(move || (known.connections(answering, &servers), known)),
+            )
+        });
+        let counted = timeout(COUNTED_WITHIN, task).await.ok()?;
+        let (asked, _) = self.running.take()?;
+        let counts;
+        (counts, self.idle) = counted.ok()?;
+        (asked == question).then_some(counts)
+    }
+}
+
 /// Processes of HAProxy beside the one that answers at the stats socket.
 #[derive(Debug, Default)]
-pub(super) struct OldProcesses {
+struct OldProcesses {
     /// Id of the process that has answered last. Only a reload changes it, and makes a process old.
     answering: Option<u32>,
     others: Vec<u32>,
@@ -28,7 +71,7 @@ pub(super) struct OldProcesses {
 
 impl OldProcesses {
     /// Returns how many connections the old processes have to each of these servers. Blocks.
-    pub(super) fn connections(
+    fn connections(
         &mut self,
         answering: u32,
         servers: &HashSet<SocketAddr>,

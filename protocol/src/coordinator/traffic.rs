@@ -89,6 +89,16 @@ impl Evidence {
         })
     }
 
+    /// Whether a person has set `node` to maintenance in a balancer. No release changes that.
+    pub fn is_held_out(&self, now: Instant, fleet: &Fleet, name: &GroupName, node: NodeId) -> bool {
+        let Some(called) = server_name(fleet, name, node, self.active_slot(name, node)) else {
+            return false;
+        };
+        self.readings(now, fleet, name).any(|(_, servers)| {
+            servers.get(&called).is_some_and(|it| it.state.starts_with("MAINT"))
+        })
+    }
+
     /// Describes the first problem in reading the balancers of `group`.
     pub fn blindness(
         &self,
@@ -110,7 +120,7 @@ impl Evidence {
                 let why = match report.balancers.get(name).map(|reading| &reading.status) {
                     Some(BalancerStatus::Seen(_)) => return None,
                     Some(BalancerStatus::Unreadable { reason }) => reason,
-                    None => "not looked at yet",
+                    None => "it has no recent reading",
                 };
                 Some(format!("{called} cannot read its balancer for {name}: {why}"))
             },

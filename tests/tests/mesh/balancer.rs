@@ -60,15 +60,17 @@ fn a_permit_closes_only_when_the_balancer_is_seen_to_send_again() {
 fn a_server_in_maintenance_counts_as_down_and_stays_there() {
     let Some((mesh, balancer)) = mesh_behind(5, "2", |text| text) else { return };
     balancer.haproxy.ask("set server web/n2 state maint");
-    // Otherwise n2 could still be the first server of the rollout, which goes alone.
     wait("the leader knows that n2 is in MAINT", || {
         let status = mesh.json(mesh.leader(), "status")?;
         // Until HAProxy has been read for the first time, every server is unavailable for another reason.
         status["groups"][0]["unavailable"]["n2"].as_str()?.contains("MAINT").then_some(())
     });
     let prober = Prober::start(&mesh.ports());
-    roll_out(&mesh, "v2");
-    // On a busy machine, the reason may for a moment be that a reading of HAProxy is late.
+    // With the release, n2 could be the first server of the rollout, which goes alone.
+    mesh.cli(0, &["release", "seed", &mesh.release("v2", ""), "--version", "v2"]).code(0);
+    mesh.cli(1, &["release", "get", "v2", "--to", mesh.dir().join("copy").to_str().unwrap()])
+        .code(0);
+    mesh.cli(0, &["deploy", "v2", "-g", "web", "--no-wait"]).code(0);
     wait("it names n2", || {
         mesh.obstacle(0).contains("lb's balancer has n2 in MAINT").then_some(())
     });

@@ -358,6 +358,11 @@ impl<'a> RolloutEvaluation<'a> {
                 && !self.evidence.is_double(self.now, *node)
                 && self.evidence.balancer_obstacle(self.now, self.fleet, self.name, *node).is_none()
         });
+        // The first server goes alone, and its permit closes only once the balancer sends to it.
+        let is_held_out =
+            |node: &NodeId| self.evidence.is_held_out(self.now, self.fleet, self.name, *node);
+        let needs_another = self.group.awaits_first_proof() && !behind.iter().all(is_held_out);
+        let ready = ready.filter(|node| !(needs_another && is_held_out(node)));
         let (mut idle, mut kept, mut ill, mut well) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for node in ready {
