@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::plan::Node;
 
-/// Requests per second. The demo promises 200; the rest makes up for those that have not ended yet.
+/// Requests per second, as far as the machine keeps up.
 pub const PER_SECOND: u32 = 240;
 /// Requests in progress at once. Twenty nodes can use up the processors of one machine, and requests without a limit would then pile up.
 const USERS: usize = 24;

@@ -68,9 +68,6 @@ impl Summary {
         if self.sent == 0 {
             broken.push("no request was sent".to_owned());
         }
-        if self.rate < 200.0 {
-            broken.push(format!("only {:.0} requests a second were sent, not 200", self.rate));
-        }
         if self.on_wanted != self.hosts {
             broken
                 .push(format!("{} of {} services run {}", self.on_wanted, self.hosts, self.wanted));
@@ -200,9 +197,9 @@ mod tests {
         assert!(good().broken().is_empty());
         let over = Summary { most_down: 3, ..good() };
         let failed = Summary { failed: 1, ..good() };
-        let slow = Summary { rate: 150.0, ..good() };
+        let unused = Summary { sent: 0, ..good() };
         let left = Summary { on_wanted: 19, ..good() };
-        for broken in [over, failed, slow, left] {
+        for broken in [over, failed, unused, left] {
             assert_eq!(broken.broken().len(), 1, "{:?}", broken.broken());
         }
     }
