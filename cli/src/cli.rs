@@ -9,8 +9,8 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
     adopt, audit, config, daemon, deploy, doctor, drain, events, export, follow, gate, group,
-    guard, import, init, job, join, key, lb, level, logs, migrate, new, notify, permit, recover,
-    release, restart, rollout, run, server, status, task, token, top, upgrade, web,
+    guard, import, init, job, join, key, lb, leave, level, logs, migrate, new, notify, permit,
+    recover, release, restart, rollout, run, server, status, task, token, top, upgrade, web,
 };
 use crate::context::Shared;
 use crate::output::tell_line;
@@ -96,6 +96,7 @@ enum Command {
 
     Init(init::Arguments),
     Join(join::Arguments),
+    Leave(leave::Arguments),
     New(new::Arguments),
     Adopt(adopt::Arguments),
     Unadopt(adopt::UnadoptArguments),
@@ -225,6 +226,7 @@ async fn act(Cli { shared, command }: Cli) -> Result<ExitCode, Failed> {
         Command::Events(arguments) => events::run(shared, arguments).await,
         Command::Init(arguments) => init::run(shared, arguments).await,
         Command::Join(arguments) => join::run(shared, arguments).await,
+        Command::Leave(arguments) => leave::run(shared, arguments).await,
         Command::Adopt(arguments) => adopt::run(shared, arguments).await,
         Command::Unadopt(arguments) => adopt::unadopt(shared, arguments).await,
         Command::Upgrade(arguments) => upgrade::run(shared, arguments).await,

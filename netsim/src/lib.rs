@@ -85,6 +85,8 @@ pub fn options_for(mutant: Mutant) -> Options {
         | Mutant::TaskServerSkipped => {
             return Options { hosts: 5, site: true, ..Options::default() };
         }
+        Mutant::StaleServes => return scenario!("rollback-past-the-dead.toml"),
+        Mutant::TooManyAbsent | Mutant::AbsentWhileUsed => return scenario!("absent-servers.toml"),
         Mutant::AnyRolloutReplaced => (5, false),
         _ => (20, false),
     };
@@ -92,7 +94,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 80] = [
+pub const MUTANTS: [Mutant; 83] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -173,4 +175,7 @@ pub const MUTANTS: [Mutant; 80] = [
     Mutant::SwitchOfProcess,
     Mutant::FilesDrained,
     Mutant::TaskServerSkipped,
+    Mutant::StaleServes,
+    Mutant::TooManyAbsent,
+    Mutant::AbsentWhileUsed,
 ];

@@ -42,6 +42,9 @@ struct Args {
     /// Deploy a site of files on the same hosts, in a group of its own.
     #[arg(long, global = true, conflicts_with_all = ["upgrades", "two_slots"])]
     site: bool,
+    /// Let servers come and go, behind a balancer. Odd seeds have no operators.
+    #[arg(long, global = true, conflicts_with_all = ["upgrades", "site"])]
+    churn: bool,
     /// Seeds to run in parallel, or threads for a large mesh. Defaults to the number of processors.
     #[arg(long, global = true)]
     threads: Option<usize>,
@@ -156,6 +159,7 @@ fn main() -> anyhow::Result<()> {
         upgrades: args.upgrades,
         jobs: args.jobs,
         site: args.site,
+        churn: args.churn,
         ..Options::default()
     };
     let processors = || std::thread::available_parallelism().map_or(1, usize::from);

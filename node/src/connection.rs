@@ -1,5 +1,6 @@
 //! TCP and TLS for nodes and for machines outside the mesh. Both ends of a connection prove an Ed25519 key.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use baton_protocol::id::NodeId;
@@ -17,6 +18,9 @@ pub type TlsStream = Compat<tls::TlsStream<Compat<TcpStream>>>;
 
 /// Timeout for reaching a server and for the handshake with it, each.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(10);
+
+/// Timeout for finding out who answers at an address. A daemon at a new address waits this long at its start.
+const PROVED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Default port for deployments from outside.
 pub const REMOTE_PORT: u16 = 7402;
@@ -76,6 +80,20 @@ pub async fn connect(address: &str, signer: &Signer) -> Result<(NodeId, TlsStrea
         .map_err(|error| failed(cause_of(&error)))?;
     let node = node_of_peer(&peer).ok_or_else(|| failed("its key has another type".to_owned()))?;
     Ok((node, stream.compat()))
+}
+
+/// Returns the key that the node at `host:port` proves, and the address to which the host has led. This is only a handshake, with a
+/// key that is used once, so no connection of the mesh is disturbed.
+pub(crate) async fn who_answers(address: &str) -> Option<(NodeId, SocketAddr)> {
+    let mut seed = [0; 32];
+    getrandom::fill(&mut seed).ok()?;
+    let handshake = async {
+        let stream = TcpStream::connect(address).await.ok()?;
+        let reached = stream.peer_addr().ok()?;
+        let (peer, _) = config(seed).ok()?.upgrade_outbound(stream.compat(), "").await.ok()?;
+        Some((node_of_peer(&peer)?, reached))
+    };
+    timeout(PROVED_WITHIN, handshake).await.ok()?
 }
 
 /// Returns the settings of all connections with a key.

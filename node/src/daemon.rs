@@ -1,7 +1,9 @@
 //! Daemon: a node with its API, until a signal ends it.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::routing::get;
@@ -18,7 +20,10 @@ use crate::server::remote::{self, RemoteError};
 use crate::server::{ApiError, Served};
 use crate::service::shim::exec::ShimProgram;
 use crate::web::Site;
-use crate::{http, server};
+use crate::{http, listing, server};
+
+/// Pause between two attempts to make the API's socket on a full disk.
+const ROOM_SOUGHT_EVERY: Duration = Duration::from_secs(1);
 
 /// Reason why the daemon has ended.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +43,7 @@ pub enum DaemonError {
     /// The key of the node cannot be read.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// Signals cannot be received.
+    /// Signals cannot be received, or a thread cannot start.
     #[error("{0}")]
     Signal(#[from] std::io::Error),
 }
@@ -58,7 +63,8 @@ pub async fn run(config: Config) -> Result<(), DaemonError> {
     let monitor = Monitor::start(handle.clone(), notifier, monitoring.lost_after);
     let served = Served { monitor, access: Access::default() };
     serve_page_and_metrics(&served, monitoring).await?;
-    let api = server::serve(socket, served)?;
+    listing::start(handle.clone(), socket.clone())?;
+    let api = serve_api(socket, served);
     if let Some(address) = remote_listen {
         let key = keys::load_or_create(&data_dir, KeyFile::Node)?;
         let remote = remote::serve(address, key.seed(), &data_dir, handle.clone()).await?;
@@ -77,6 +83,22 @@ pub async fn run(config: Config) -> Result<(), DaemonError> {
         result = node => result.map_err(DaemonError::from),
         result = api => result.map_err(DaemonError::from),
         () = asked_to_end => Ok(()),
+    }
+}
+
+/// Serves the API. Its socket needs an inode, and without one the node must still answer the balancer.
+async fn serve_api(socket: PathBuf, served: Served) -> Result<(), ApiError> {
+    let mut told = false;
+    loop {
+        match server::serve(socket.clone(), served.clone()) {
+            Err(error) if error.is_for_lack_of_room() => {
+                if !std::mem::replace(&mut told, true) {
+                    tracing::error!(%error, "the disk has no room or no inodes left, and commands work again when it has");
+                }
+                tokio::time::sleep(ROOM_SOUGHT_EVERY).await;
+            }
+            api => return api?.await,
+        }
     }
 }
 

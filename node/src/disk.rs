@@ -2,8 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use baton_protocol::codec;
 use baton_protocol::disk::{Batch, Key, Token, Value, Write};
@@ -22,6 +26,9 @@ pub const STATE_FILE: &str = "state.redb";
 
 /// Batches that one sync may cover.
 const BATCHES_PER_SYNC: usize = 256;
+
+/// Pause between two attempts to write to a full disk.
+const TRY_EVERY: Duration = Duration::from_secs(1);
 
 /// Reason why the state cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -52,25 +59,77 @@ pub(crate) struct Disk {
     pub(crate) batches: mpsc::UnboundedSender<Batch>,
     /// Tokens of the synced batches. The channel closes when the disk fails.
     pub(crate) synced: mpsc::UnboundedReceiver<Token>,
+    pub(crate) room: Room,
 }
 
-/// Opens the state in `path`, and creates it if it is not there.
+/// Whether the state waits for room on its disk. Clones share this.
+#[derive(Clone)]
+pub(crate) struct Room {
+    directory: PathBuf,
+    is_lacking: Arc<AtomicBool>,
+}
+
+impl Room {
+    /// Says what is full, while the state cannot be written.
+    pub(crate) fn shortage(&self) -> Option<String> {
+        self.is_lacking.load(Ordering::Relaxed).then(|| {
+            let (what, look) = match free_inodes(&self.directory) {
+                Some(0) => ("has no inodes left", "du --inodes -xd2"),
+                _ => ("is full", "du -xahd2"),
+            };
+            format!(
+                "the disk of {0} {what}. The services go on, but this server takes no release until there is room. To see what \
+                 fills it: {look} $(stat -c %m {0}) | sort -h | tail",
+                self.directory.display()
+            )
+        })
+    }
+}
+
+/// Returns the number of files that can still be made on a disk; `None` if its file system has no such limit.
+pub(crate) fn free_inodes(directory: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(directory).ok()?;
+    (disk.f_files > 0).then_some(disk.f_favail)
+}
+
+/// Opens the state in `path`, and creates it if it is not there. On a full disk, the state is only read, and batches wait.
 pub(crate) fn open(path: &Path) -> Result<Disk, DiskError> {
-    let failed = |cause: &dyn Display| unusable(path, cause);
-    // redb itself would create a file that everyone can read.
-    private::open(path).map_err(|it| failed(&it))?;
-    let database = Database::create(path).map_err(|it| failed(&it))?;
-    let stored = decoded(&database, path)?;
+    let (database, stored) = match connect(path) {
+        Ok(database) => {
+            let stored = decoded(&database, path)?;
+            (Some(database), stored)
+        }
+        Err(error) if is_full(&error) && path.exists() => (None, read_copy(path)?),
+        Err(error) => return Err(unusable(path, &error)),
+    };
     // The node limits the waiting batches: a voter's `HELD_MAX`, a journal for each group, an address book and
     // a fleet now and then. If the loop blocked here, it could not take the events
     // that it waits for.
     let (batches, taken) = mpsc::unbounded_channel();
     let (tell, synced) = mpsc::unbounded_channel();
+    let room = Room {
+        directory: path.with_file_name("").components().collect(),
+        is_lacking: Arc::default(),
+    };
+    let writer = Writer { path: path.to_owned(), database, room: room.clone() };
     std::thread::Builder::new()
         .name("disk".to_owned())
-        .spawn(move || write_all(&database, taken, &tell))
-        .map_err(|it| failed(&it))?;
-    Ok(Disk { stored, batches, synced })
+        .spawn(move || writer.write_all(taken, &tell))
+        .map_err(|it| unusable(path, &it))?;
+    Ok(Disk { stored, batches, synced, room })
+}
+
+/// Opens the database, and makes sure that it can be written.
+fn connect(path: &Path) -> Result<Database, redb::Error> {
+    // redb itself would create a file that everyone can read.
+    private::open(path)?;
+    let database = Database::create(path)?;
+    write(&database, &[])?;
+    Ok(database)
+}
+
+fn is_full(error: &redb::Error) -> bool {
+    matches!(error, redb::Error::Io(it) if matches!(it.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }
 
 fn unusable(path: &Path, cause: &dyn Display) -> DiskError {
@@ -118,11 +177,11 @@ pub(crate) fn replace(path: &Path, writes: Vec<Write>) -> Result<(), DiskError> 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
 fn read(database: &Database) -> Result<Pairs, redb::Error> {
-    let setup = database.begin_write()?;
-    setup.open_table(STATE)?;
-    setup.commit()?;
     let transaction = database.begin_read()?;
-    let table = transaction.open_table(STATE)?;
+    let table = match transaction.open_table(STATE) {
+        Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
+        table => table?,
+    };
     let mut pairs = Vec::new();
     for entry in table.iter()? {
         let (key, value) = entry?;
@@ -131,27 +190,50 @@ fn read(database: &Database) -> Result<Pairs, redb::Error> {
     Ok(pairs)
 }
 
-/// Writes batches until the channel closes or the disk fails. After a failure nothing is confirmed, because
-/// later messages would rely on unsaved state.
-fn write_all(
-    database: &Database,
-    mut batches: mpsc::UnboundedReceiver<Batch>,
-    synced: &mpsc::UnboundedSender<Token>,
-) {
-    let mut waiting = Vec::new();
-    while let Some(first) = batches.blocking_recv() {
-        waiting.push(first);
-        while waiting.len() < BATCHES_PER_SYNC {
-            let Ok(next) = batches.try_recv() else { break };
-            waiting.push(next);
+/// Thread that writes the batches.
+struct Writer {
+    path: PathBuf,
+    /// Open database. redb refuses all work after an error, until it is opened again.
+    database: Option<Database>,
+    room: Room,
+}
+
+impl Writer {
+    /// Writes batches until the channel closes or the disk fails. After a failure nothing is confirmed, because
+    /// later messages would rely on unsaved state. A full disk is waited for.
+    fn write_all(
+        mut self,
+        mut batches: mpsc::UnboundedReceiver<Batch>,
+        synced: &mpsc::UnboundedSender<Token>,
+    ) {
+        let mut waiting = Vec::new();
+        while let Some(first) = batches.blocking_recv() {
+            waiting.push(first);
+            while waiting.len() < BATCHES_PER_SYNC {
+                let Ok(next) = batches.try_recv() else { break };
+                waiting.push(next);
+            }
+            while let Err(error) = self.write(&waiting) {
+                if !is_full(&error) || synced.is_closed() {
+                    return tracing::error!(%error, "the state cannot be written");
+                }
+                self.room.is_lacking.store(true, Ordering::Relaxed);
+                std::thread::sleep(TRY_EVERY);
+            }
+            if self.room.is_lacking.swap(false, Ordering::Relaxed) {
+                tracing::info!("the disk has room again");
+            }
+            for batch in waiting.drain(..) {
+                let _ = synced.send(batch.token);
+            }
         }
-        if let Err(error) = write(database, &waiting) {
-            tracing::error!(%error, "the state cannot be written");
-            return;
-        }
-        for batch in waiting.drain(..) {
-            let _ = synced.send(batch.token);
-        }
+    }
+
+    fn write(&mut self, batches: &[Batch]) -> Result<(), redb::Error> {
+        let database = self.database.take().map_or_else(|| connect(&self.path), Ok)?;
+        write(&database, batches)?;
+        self.database = Some(database);
+        Ok(())
     }
 }
 

@@ -19,6 +19,7 @@ pub mod host;
 mod http;
 pub mod joining;
 pub mod keys;
+mod listing;
 pub mod monitor;
 pub mod net;
 pub mod project;

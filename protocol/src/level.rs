@@ -51,7 +51,7 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 10] = [
+const FEATURES: [(Level, &str); 11] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -70,6 +70,10 @@ const FEATURES: [(Level, &str); 10] = [
     (
         Level::FOURTH,
         "a rollback goes past dead servers, and a correction replaces a failed rollout",
+    ),
+    (
+        Level::FOURTH,
+        "stale servers catch up, absent ones leave the count, and servers can leave the mesh",
     ),
 ];
 

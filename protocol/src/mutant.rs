@@ -168,6 +168,12 @@ pub enum Mutant {
     FilesDrained,
     /// A task for each server counts as done after the first one.
     TaskServerSkipped,
+    /// A server that has missed a rollout starts the release that it has.
+    StaleServes,
+    /// More than a third of a group becomes absent.
+    TooManyAbsent,
+    /// A silent server becomes absent although a balancer sends to it.
+    AbsentWhileUsed,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no
     /// bug to detect, but a lie that must do no harm.
     AuthorsUnchecked,

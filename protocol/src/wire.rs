@@ -13,7 +13,8 @@ use crate::consensus::VoterMessage;
 use crate::fleet::command::Candidate;
 use crate::fleet::signed_command::SignedCommand;
 use crate::gossip::GossipMessage;
-use crate::id::{GroupName, LogIndex, PermitId, Round, VoterId};
+use crate::id::{GroupName, LogIndex, NodeId, PermitId, Round, VoterId};
+use crate::membership::Address;
 use crate::node::SignedBatch;
 use crate::replica::LogMessage;
 use crate::swarm::SwarmMessage;
@@ -66,6 +67,8 @@ pub enum Message {
     Upgraded(#[serde(with = "Variant::<3>")] UnixTime),
     /// From the leader to a node whose service fails its probe: whether most servers of the group do, so that it stays in use.
     SharedFailure(GroupName, #[serde(with = "Variant::<4>")] bool),
+    /// Addresses of a member that the roster does not have yet.
+    Addresses(NodeId, #[serde(with = "Variant::<4>")] Vec<Address>),
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ pub mod job;
 pub mod join;
 pub mod key;
 pub mod lb;
+pub mod leave;
 pub mod level;
 pub mod logs;
 pub mod migrate;

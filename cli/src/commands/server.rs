@@ -41,6 +41,9 @@ enum Command {
         /// Server to remove.
         #[arg(value_name = "SERVER")]
         node: NodeName,
+        /// Leave the token valid for other servers, because nobody has broken into this one. This needs a quorum.
+        #[arg(long)]
+        keep_token: bool,
     },
     /// Replace a dead server by a new machine with the same name.
     ///
@@ -53,6 +56,8 @@ enum Command {
         node: NodeName,
     },
     /// Let a server take part in more groups than its join token allows.
+    ///
+    /// A server that is named for a group, here or by its token, also gets into the group's balancer by itself.
     ///
     /// Example:  baton server allow web3 --group billing
     #[command(group = clap::ArgGroup::new("rights").required(true).multiple(true))]
@@ -99,16 +104,28 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             let nodes = client.nodes().await?;
             show(shared.output, &nodes, |nodes| in_rows(nodes));
         }
-        Some(Command::Remove { node }) => {
+        Some(Command::Remove { node, keep_token: true }) => {
+            client.dismiss_node(&node, &ByPerson { person: person() }).await?;
+            let result =
+                json!({"removed": node, "waits_for_quorum": false, "token_withdrawn": false});
+            done(shared.output, result, &format!("removed {node}; its join token stays valid"));
+        }
+        Some(Command::Remove { node, keep_token: false }) => {
             let waits = remove(&client, &node).await?;
             let text = match waits {
-                false => format!("removed {node}"),
+                false => format!(
+                    "removed {node}\nIts join token is withdrawn, and admits no further server. To keep a token that others share, remove a server with --keep-token"
+                ),
                 true => format!(
                     "all servers that this one reaches have cut off {node}. The mesh has no majority of its voters, and records the \
                      removal once it has one. Start the silent voters. Only if they are lost for good: baton recover"
                 ),
             };
-            done(shared.output, json!({"removed": node, "waits_for_quorum": waits}), &text);
+            done(
+                shared.output,
+                json!({"removed": node, "waits_for_quorum": waits, "token_withdrawn": true}),
+                &text,
+            );
         }
         Some(Command::Replace { node }) => replace(shared, &node).await?,
         Some(Command::Allow { node, groups, balancers }) => {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use baton_node::api::view::GroupView;
+use baton_protocol::fleet::absence::AbsentAfter;
 use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::id::GateName;
 
@@ -71,12 +72,25 @@ fn policy_lines(group: &GroupView) -> String {
     if !policy.error_guard {
         lines += &format!("\n{name}: the error guard is off");
     }
+    let time = |ms: u64| match (ms / 60_000, ms % 60_000) {
+        (minutes, 0) => format!("{minutes} min"),
+        _ => format!("{} s", Duration::from_millis(ms).as_secs_f64()),
+    };
     if policy.watch_ms > 0 {
-        let time = match (policy.watch_ms / 60_000, policy.watch_ms % 60_000) {
-            (minutes, 0) => format!("{minutes} min"),
-            _ => format!("{} s", Duration::from_millis(policy.watch_ms).as_secs_f64()),
-        };
-        lines += &format!("\n{name}: a rollout is watched for {time} after its last server");
+        lines += &format!(
+            "\n{name}: a rollout is watched for {} after its last server",
+            time(policy.watch_ms)
+        );
+    }
+    match AbsentAfter::from_millis(policy.absent_after_ms) {
+        usual if usual == AbsentAfter::default() => {}
+        AbsentAfter::Never => lines += &format!("\n{name}: no server becomes absent by itself"),
+        _ => {
+            lines += &format!(
+                "\n{name}: a silent server is absent after {}",
+                time(policy.absent_after_ms)
+            )
+        }
     }
     for window in &policy.freeze {
         lines += &format!("\n{name}: freeze window {window} ({})", policy.time_zone);

@@ -20,6 +20,8 @@ use crate::run::mesh::{group, site};
 /// News for a daemon, which is ignored after the run of the daemon that `daemon_run` names.
 #[derive(Clone, Debug)]
 pub(crate) enum News {
+    /// The daemon has found no other one with its key.
+    NoTwin { daemon_run: u64 },
     /// The daemon's timeout is due.
     Wake { daemon_run: u64 },
     /// The daemon gets the time of its wall clock.
@@ -68,6 +70,9 @@ impl World {
             News::Written { daemon_run, from, object, index } => {
                 self.written(host, daemon_run, from, object, index)
             }
+            News::NoTwin { daemon_run } => self
+                .in_daemon_run(host, daemon_run)
+                .then_some(Input::TwinSought { is_found: false }),
             News::Site { daemon_run, event } => self
                 .in_daemon_run(host, daemon_run)
                 .then(|| Input::Service(Slot::First.of(&site()), event)),

@@ -12,6 +12,8 @@ use baton_protocol::swarm::TransferCommand;
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
+use crate::faults::fault::Fault;
+use crate::faults::timed_effects::TimedEffect;
 use crate::run::mesh::site;
 
 impl World {
@@ -50,6 +52,15 @@ impl World {
             Output::Job(action) => self.job_action(host, action),
             Output::Clear(group) => self.judge.fail(&format!("nobody has removed {group}")),
             Output::Measure(measurement) => self.measure(host, measurement),
+            // No key runs on two hosts here.
+            Output::SeekTwin(_) => {
+                self.after(Duration::from_secs(1), Event::News(host, News::NoTwin { daemon_run }));
+            }
+            Output::Restart => {
+                self.tally.happened("daemon on an old disk starts anew");
+                let wait = Duration::from_secs(1);
+                self.after(Duration::ZERO, Event::Fault(Box::new(Fault::Crash { host, wait })));
+            }
             Output::Answer(id, answer) => self.answered(host, id, answer),
             Output::Note(note) => self.take_note(host, &note),
         }
@@ -93,12 +104,13 @@ impl World {
         let slow = if skipped { 3000 } else { self.hosts[host].sync_millis };
         let delay = Duration::from_micros(300) + self.within(Duration::from_millis(slow));
         let (daemon_run, token) = (self.hosts[host].daemon_run, batch.token);
-        // Check this even if the disk refuses the batch: a leader has already sent what it writes.
         self.judge.written(self.now, &self.hosts, host, &batch);
-        if self.hosts[host].full {
-            return self.disk_refuses(host);
-        }
         let machine = &mut self.hosts[host];
+        if machine.full {
+            // The daemon tries again until there is room.
+            let has_room = machine.effects.extend(TimedEffect::FullDisk, self.now);
+            machine.synced_until = machine.synced_until.max(has_room);
+        }
         machine.disk.write(batch);
         machine.synced_until = machine.synced_until.max(self.now.after(delay));
         let at = machine.synced_until;

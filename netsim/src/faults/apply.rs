@@ -22,6 +22,7 @@ use crate::host::service::Port;
 use crate::host::simulated_host::SYNC_MILLIS;
 use crate::network::bulk::LINK_BYTES_PER_MS;
 use crate::report::tally::count;
+use crate::run::maintenance::LEAVE;
 use crate::run::mesh::group;
 use crate::run::shape::capped;
 
@@ -80,6 +81,19 @@ impl World {
             Fault::Lose { host } => self.lose(host).into(),
             Fault::LoseHolder => self.holder().is_some_and(|host| self.lose(host)).into(),
             Fault::Wipe { host, wait } => self.wipe(host, wait).into(),
+            Fault::Move { host } => self.readdress(host).into(),
+            Fault::MoveAll => {
+                ((0..self.hosts.len()).filter(|it| self.readdress(*it)).count() > 0).into()
+            }
+            Fault::Leave { host } => {
+                let (work, person, kind) = (LEAVE.to_owned(), person(), MaintenanceKind::Work);
+                self.operate(
+                    host,
+                    Operation::Maintain { node: None, work, person, reboots: false, kind },
+                    0,
+                );
+                self.is_member(host).into()
+            }
             Fault::Restore { host, age } => {
                 let disk = Box::new(self.hosts[host].disk.copy());
                 self.after(age, Event::Restore { host, disk });

@@ -70,6 +70,10 @@ pub(crate) enum Fault {
         #[serde(with = "seconds")]
         wait: Duration,
     },
+    /// Gives a machine another address.
+    Move { host: Host },
+    /// Gives all machines other addresses.
+    MoveAll,
     /// Restores the disk of a daemon to its state `age` before.
     Restore {
         host: Host,
@@ -228,6 +232,8 @@ pub(crate) enum Fault {
     Guard { host: Host },
     /// Operator order: reboot a server once it is out of service.
     Reboot { host: Host },
+    /// Order on a server: leave the mesh.
+    Leave { host: Host },
     /// Operator order: upgrade a server under a permit.
     AskForUpgrade { host: Host },
     /// Operator order: raise the level of the mesh.
@@ -252,6 +258,9 @@ impl Fault {
             Self::Lose { .. } => "machine lost for ever",
             Self::LoseHolder => "a permit's holder lost for ever",
             Self::Wipe { .. } => "disk wiped",
+            Self::Move { .. } => "address changed",
+            Self::MoveAll => "all addresses changed",
+            Self::Leave { .. } => "order: leave",
             Self::Restore { .. } | Self::RestoreNonVoter { .. } => RESTORED,
             Self::Sleep { .. } => "clock jumps",
             Self::WallClock { .. } => "wall clock set",
@@ -344,6 +353,9 @@ impl Fault {
             | Self::Downgrade { .. }
             | Self::AskForUpgrade { .. }
             | Self::RaiseLevel
+            | Self::Move { .. }
+            | Self::MoveAll
+            | Self::Leave { .. }
             | Self::Reload
             | Self::PortTaken { .. }
             | Self::Hurry { .. }
@@ -383,6 +395,8 @@ impl Fault {
             | Self::Upgrade { host }
             | Self::Downgrade { host }
             | Self::AskForUpgrade { host }
+            | Self::Move { host }
+            | Self::Leave { host }
             | Self::Reboot { host } => vec![*host],
             Self::PowerCut { hosts, .. } => hosts.clone(),
             Self::Partition { ways, .. } | Self::Clog { ways, .. } => {
@@ -391,6 +405,7 @@ impl Fault {
             Self::CrashLeader { .. }
             | Self::CrashHolder { .. }
             | Self::LoseHolder
+            | Self::MoveAll
             | Self::RestoreNonVoter { .. }
             | Self::LeaderClock { .. }
             | Self::Breaks { .. }

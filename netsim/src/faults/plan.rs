@@ -138,6 +138,45 @@ impl Plan {
         }
     }
 
+    /// Draws servers that come and go during a round. Only the first round loses any, so that a third of the group is enough
+    /// for the absent ones. The last host is the balancer, and stays.
+    pub(crate) fn churn(&mut self, world: &mut World, is_first: bool) {
+        let span = seconds(60..150, &mut self.rng);
+        let first = self.rng.below(self.hosts as u64) as usize;
+        let servers = self.hosts - 1;
+        let [lost, wiped, leaves, moves, parted] = [0, 1, 2, 3, 4].map(|it| (first + it) % servers);
+        let wait = seconds(1..90, &mut self.rng);
+        let mut faults = match is_first {
+            true => vec![
+                Fault::Lose { host: lost },
+                Fault::Wipe { host: wiped, wait },
+                Fault::Leave { host: leaves },
+            ],
+            false => vec![Fault::RestoreNonVoter { age: wait }],
+        };
+        for _ in 0..2 {
+            let host = self.rng.below(servers as u64) as usize;
+            faults.push(Fault::Away { host, wait: seconds(5..150, &mut self.rng) });
+        }
+        faults.push(if self.rng.chance(1, 4) {
+            Fault::MoveAll
+        } else {
+            Fault::Move { host: moves }
+        });
+        faults.push(Fault::CutOff {
+            host: parted,
+            others: 0,
+            wait: seconds(20..70, &mut self.rng),
+        });
+        faults.push(Fault::Steer { order: Order::Rollback });
+        for fault in faults {
+            let at = self.within(span);
+            if self.rng.chance(3, 4) {
+                self.add(world, at, fault);
+            }
+        }
+    }
+
     /// Draws faults while the releases of this round are rolled out.
     pub(crate) fn rollout(&mut self, world: &mut World, deploys: &[Fault]) {
         let span = seconds(60..150, &mut self.rng);

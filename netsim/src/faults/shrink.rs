@@ -12,7 +12,17 @@ impl Failure {
     /// Returns the command that reproduces the failure in a checkout.
     pub fn replay(&self) -> String {
         let Options {
-            hosts, faults, two_slots, upgrades, jobs, site, mutant, without, story, ..
+            hosts,
+            faults,
+            two_slots,
+            upgrades,
+            jobs,
+            site,
+            churn,
+            mutant,
+            without,
+            story,
+            ..
         } = &*self.options;
         let mut words = vec!["cargo run --release -p baton-netsim --".to_owned()];
         match story {
@@ -29,6 +39,7 @@ impl Failure {
                 words.extend(upgrades.then(|| "--upgrades".to_owned()));
                 words.extend(jobs.then(|| "--jobs".to_owned()));
                 words.extend(site.then(|| "--site".to_owned()));
+                words.extend(churn.then(|| "--churn".to_owned()));
             }
         }
         words.extend(mutant.map(|mutant| format!("--mutant {mutant:?}")));

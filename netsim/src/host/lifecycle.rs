@@ -6,6 +6,7 @@ use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::agent::warm_up::WarmUp;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::NodeId;
+use baton_protocol::membership::Address;
 use baton_protocol::node::{Failure, Input, Node};
 use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
@@ -18,16 +19,13 @@ use crate::host::service::{AgentAnswer, Process, Service};
 use crate::host::service_steps::PROBE_EVERY;
 use crate::host::shared_socket::SocketStart;
 use crate::host::simulated_host::{Asker, SimulatedHost};
-use crate::run::mesh::{Voters, mesh_name, name, site};
+use crate::run::mesh::{Voters, address, mesh_name, name, site};
 
 /// Maximum number of inputs that wait for a suspended daemon: more than the kernel's queues hold.
 const WAITING_MAX: usize = 100_000;
 
 /// Time within which peers notice that a daemon is dead.
 const CUT_WITHIN: Duration = Duration::from_millis(200);
-
-/// Pause before a host restarts a daemon that has ended by itself.
-const RESTART_PAUSE: Duration = Duration::from_secs(5);
 
 impl World {
     /// Starts a daemon. The founder's first start founds the mesh.
@@ -231,6 +229,7 @@ impl World {
         let voters = self.voters();
         let mut config = self.mesh.config(host, &voters, &self.shape, &mut self.rng);
         let old = &mut self.hosts[host];
+        config.addresses.clone_from(&old.config.addresses);
         self.names.remove(&old.config.node);
         (config.level, config.upgraded_at) = (old.config.level, old.config.upgraded_at);
         config.name = name(&format!("{}-{}", config.name, old.daemon_run));
@@ -288,10 +287,44 @@ impl World {
         lives
     }
 
-    /// Ends a daemon that cannot write its state, as it may send nothing that is not on disk. The host starts it again
-    /// and again.
-    pub(crate) fn disk_refuses(&mut self, host: Host) {
-        self.note(&format!("host {host} has no room for its state"));
-        self.crash_for(host, RESTART_PAUSE);
+    /// Lets the name in `bootstrap` lead to another member if its server is gone, as the record of an auto-scaling group does.
+    pub(crate) fn keep_name_alive(&mut self) {
+        let name = address(self.hosts.len() - 1);
+        let is_alive = |host: &Host| {
+            let machine = &self.hosts[*host];
+            let admitted = |it: &Node| it.fleet().members().contains_key(&machine.config.node);
+            machine.daemon.as_ref().is_some_and(admitted)
+                && self.judge.newest().members().contains_key(&machine.config.node)
+        };
+        if !self.addresses.get(&name).is_some_and(is_alive)
+            && self.leader().is_none()
+            && let Some(host) = (0..self.hosts.len()).rfind(is_alive)
+        {
+            self.readdress(self.hosts.len() - 1);
+            self.addresses.insert(name, host);
+        }
+    }
+
+    /// Gives a machine another address, which ends its connections. The old address of the witness goes on leading to it, as a
+    /// name in `bootstrap` would.
+    pub(crate) fn readdress(&mut self, host: Host) -> bool {
+        if self.hosts[host].lost {
+            return false;
+        }
+        let old = self.hosts[host].config.addresses.clone();
+        let new = address(self.hosts.len() + self.rng.below(1 << 23) as usize);
+        let is_name = |it: &Address| self.shape.is_witness(host) && *it == address(host);
+        for gone in old.iter().filter(|it| !is_name(it)) {
+            self.addresses.remove(gone);
+        }
+        self.addresses.insert(new.clone(), host);
+        self.hosts[host].config.addresses = vec![new.clone()];
+        for other in self.net.peers_of(host) {
+            if let Some(conn) = self.net.between(host, other) {
+                self.after(Duration::ZERO, Event::Cut { conn });
+            }
+        }
+        self.feed(host, Input::Addresses(vec![new]));
+        true
     }
 }

@@ -134,6 +134,11 @@ impl Service {
         !self.drained && self.is_ready()
     }
 
+    /// Returns whether a drain has ended, so that the balancer is told to send nobody.
+    pub(crate) fn is_out(&self) -> bool {
+        self.drained && self.answer == AgentAnswer::Down
+    }
+
     /// Returns whether a health check succeeds.
     pub(crate) fn is_ready(&self) -> bool {
         matches!(self.process, Process::Running { ready: true, .. })

@@ -155,7 +155,7 @@ fn is_of(fleet: &Fleet, command: &Command, operation: &Operation) -> bool {
         (C::LimitRollback(order), O::LimitRollback { group, limits, .. }) => {
             order.group == *group && order.limits == *limits
         }
-        (C::RaiseLevel(_), O::RaiseLevel { .. }) => true,
+        (C::RaiseLevel(_), O::RaiseLevel { .. }) | (C::Depart(_), O::Leave { .. }) => true,
         _ => false,
     }
 }

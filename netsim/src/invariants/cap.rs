@@ -72,7 +72,8 @@ fn by_policy(fleet: &Fleet) -> u32 {
     };
     let limit = cap.split(',').map(part).min().flatten();
     let limit = limit.unwrap_or_else(|| panic!("what is a cap of {cap}?"));
-    u32::try_from(limit).unwrap_or(u32::MAX)
+    // A percentage that only the absent servers bring down to 0 still lets one go.
+    u32::try_from(limit.max(group.absent().count().min(1))).unwrap_or(u32::MAX)
 }
 
 /// Checks that D has not grown beyond k. If entries were skipped, permits may have come before the cap fell, so the

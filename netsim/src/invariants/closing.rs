@@ -6,6 +6,7 @@
 //! Only the committed command is checked. A request alone closes nothing, and excuses nothing.
 
 use baton_protocol::fleet::command::{CloseProof, Command};
+use baton_protocol::fleet::departure::Departure;
 use baton_protocol::fleet::permit::Permit;
 use baton_protocol::fleet::signed_command::VerifiedCommand;
 
@@ -46,6 +47,10 @@ pub(super) fn check(
         Command::ReportWork { .. } => {
             let touched = permit.has_begun() || judge.moved.contains(&permit.id);
             if touched { because("has begun, and a mere report closes it") } else { Ok(()) }
+        }
+        Command::Depart(Departure::Leave { .. }) if verified.by == permit.node => {
+            let is_drained = permit.maintenance().is_some() && judge.works.contains(&permit.id);
+            if is_drained { Ok(()) } else { because("is closed by a server that leaves undrained") }
         }
         other => because(&format!("is gone by {other:?}")),
     }

@@ -194,6 +194,7 @@ impl Judge {
         if let Some(entry) = entry {
             self.check(self.check_switch(hosts, before, entry));
             self.check(assets::check(self, hosts, before, entry));
+            self.check(self.check_absence(hosts, before, entry));
         }
         let mut results =
             vec![cap::grown(before, &self.newest), first::goes_alone(before, &self.newest)];

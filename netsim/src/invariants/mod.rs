@@ -27,6 +27,7 @@ mod log;
 mod maintenance;
 mod operators;
 mod port;
+mod presence;
 mod proofs;
 mod publishers;
 mod seats;
@@ -118,6 +119,7 @@ pub(crate) struct Judge {
     drains: drain::Drains,
     pub(crate) users: users::Users,
     rollbacks: way_back::Rollbacks,
+    starts: presence::Starts,
     watch: watch::Watch,
     pub(crate) pushes: follow::Pushes,
     /// Release that no publisher has signed, once a liar has made it.
@@ -233,6 +235,7 @@ impl Judge {
     pub(crate) fn found(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
         let Some(machine) = hosts.get(host).filter(|_| !self.sampled) else { return };
         let voter = machine.daemon.as_ref().and_then(|daemon| daemon.voter()).map(Voter::id);
+        self.starts.0.insert(host, machine.local(now));
         let result = self.promises.found(host, voter, machine.disk.kept());
         self.check(result);
         let incarnation = machine
@@ -360,6 +363,9 @@ impl Judge {
             self.check(users::check_action(host, machine.instance(slot), action));
         }
         self.check(port::check(host, machine.instance(slot), action));
+        if slot == machine.service.slot {
+            self.check(self.starts.check(now, (host, machine), action));
+        }
         let worked_on = maintenance::check(self, machine, host, action);
         self.check(worked_on);
         let group = self.newest.groups().get(&group());
@@ -375,6 +381,11 @@ impl Judge {
         if slot != machine.service.slot {
             let drained = self.drains.check(now, (host, slot), machine, action);
             return self.check(drained);
+        }
+        // A stale service that maintenance has taken out of use is replaced without a further permit.
+        let step = site::service_permit(&self.newest, machine.config.node).and_then(|it| it.step());
+        if *action == ServiceAction::Stop && machine.service.is_out() && step.is_none() {
+            return;
         }
         let stepped = steps::check(self, machine, now, host, action);
         self.check(stepped);

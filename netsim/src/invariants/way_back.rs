@@ -132,7 +132,7 @@ pub(super) fn check_correction(before: &Fleet, after: &Fleet) -> Result<(), Stri
     let has_open_task =
         before.permits().values().any(|it| it.task().is_some_and(|run| run.group == group()))
             || old.tasks.iter().any(|it| matches!(it.outcome, Some(TaskOutcome::Unknown { .. })));
-    match stands_still && !has_open_task {
+    match (stands_still || old.catches_up) && !has_open_task {
         true => Ok(()),
         false => Err(format!("rule Correction: a deployment replaces {old:?}")),
     }

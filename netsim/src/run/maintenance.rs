@@ -17,6 +17,9 @@ const WORK_MAX: Duration = Duration::from_secs(20);
 /// Longest time that a server is off during a reboot.
 const OFF_MAX: Duration = Duration::from_secs(10);
 
+/// Work after which a server leaves the mesh.
+pub(crate) const LEAVE: &str = "leave";
+
 impl Director {
     /// Begins the work on servers that nobody uses any more, and ends it after a while. Some commands fail, and some
     /// are killed before they can report anything.
@@ -82,6 +85,10 @@ impl Director {
             return;
         }
         self.works.insert(permit, world.now.after(WORK_MAX));
+        if world.judge.newest().maintenance_of(node).is_some_and(|it| it.work == LEAVE) {
+            world.tally.happened("server leaves");
+            return ask(world, host, Operation::Leave { person: "ann".to_owned() });
+        }
         let state = match permit.granted_at.0 % 4 {
             0 => return,
             1 => WorkState::Failed { reason: "exit code 1".to_owned() },

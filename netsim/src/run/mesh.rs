@@ -130,7 +130,8 @@ impl Mesh {
                 self.token(host, rng).certify(node, role).expect("Invariant: the token is whole")
             }
         };
-        let bootstrap = voters.bootstrap();
+        let mut bootstrap = voters.bootstrap();
+        bootstrap.extend(shape.churn.map(|_| address(shape.hosts - 1)));
         NodeConfig {
             node,
             key,

@@ -6,7 +6,7 @@
 //! * `source`: pushes that followers deploy; `site`: deployments of a second group; `settled`: the required end
 
 pub mod guard_trial;
-mod maintenance;
+pub(crate) mod maintenance;
 pub mod mesh;
 pub mod operators;
 pub mod requests;

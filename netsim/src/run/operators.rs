@@ -51,6 +51,7 @@ impl Director {
                 }
                 ask(world, host, deploy_of(release));
             }
+            Some(_) if self.shape.is_unattended() => {}
             Some((_, RolloutPhase::Paused { reason, .. })) if reason.contains(freeze::WINDOW) => {
                 world.tally.happened("stage held by a freeze window");
                 let order = if world.rng.chance(1, 3) { Order::Promote } else { Order::Resume };
@@ -131,6 +132,9 @@ impl Director {
             world.start(host);
         }
         self.clear_away(world);
+        if self.shape.is_unattended() {
+            return self.seed_again(world);
+        }
         self.return_servers(world);
         for host in 0..self.options.hosts {
             self.put_back(world, host);
@@ -226,12 +230,14 @@ impl Director {
     /// Powers off nodes that are lost or were removed, states this when it overrides their permits, and removes them
     /// from the mesh. Some machines return as new nodes.
     fn clear_away(&self, world: &mut World) {
+        if self.shape.churn.is_some() {
+            world.keep_name_alive();
+        }
         for host in 0..self.options.hosts {
             let node = world.hosts[host].config.node;
             let removed = world.judge.newest().removed().contains_key(&node);
             let (odd, known) = (host % 2 == 1, world.gone.contains_key(&node));
-            let outlived = self.is_outlived(world, host);
-            if (removed && !known && odd) || outlived {
+            if removed && !known && odd {
                 world.wipe(host, Duration::from_secs(1));
             } else if removed && !known {
                 world.lose(host);
@@ -259,24 +265,12 @@ impl Director {
         }
     }
 
-    /// Returns whether the restored disk of a host is so old that the mesh knows a later incarnation.
-    fn is_outlived(&self, world: &World, host: Host) -> bool {
-        let machine = &world.hosts[host];
-        let known =
-            world.judge.newest().members().get(&machine.config.node).map(|it| it.incarnation);
-        let own = machine
-            .daemon
-            .as_ref()
-            .map(|it| it.agent().report(machine.local(world.now)).incarnation);
-        machine.restored && own.is_some() && own < known
-    }
-
     fn fence(&self, world: &mut World, node: NodeId, name: NodeName) {
         let asked = self.anybody(world);
         let person = "ann".to_owned();
         let fleet = world.judge.newest();
         let permit = fleet.permit_of(node).map(|permit| permit.id);
-        let member = fleet.members().contains_key(&node);
+        let member = fleet.members().contains_key(&node) && !self.shape.is_unattended();
         // Some operators remove the node first, others override its permit first.
         let remove_first = node.0[0].is_multiple_of(2);
         if member && (permit.is_none() || remove_first) {
@@ -302,8 +296,8 @@ impl Director {
 
     pub(crate) fn is_mended(&self, world: &World) -> bool {
         let fleet = world.judge.newest();
-        let left =
-            |node: &NodeId| fleet.members().contains_key(node) || fleet.permit_of(*node).is_some();
+        let is_to_remove = |node| fleet.members().contains_key(node) && !self.shape.is_unattended();
+        let left = |node| is_to_remove(node) || fleet.permit_of(*node).is_some();
         !world.gone.keys().any(left)
     }
 }

@@ -42,6 +42,8 @@ pub struct Options {
     pub jobs: bool,
     /// Whether a site of files is deployed on the same hosts.
     pub site: bool,
+    /// Whether servers come and go. Odd seeds then have no operators.
+    pub churn: bool,
     /// Deliberate mistake to make.
     pub mutant: Option<Mutant>,
     /// Items of the fault plan to leave out.
@@ -63,6 +65,7 @@ impl Default for Options {
             upgrades: false,
             jobs: false,
             site: false,
+            churn: false,
             mutant: None,
             without: BTreeSet::new(),
             story: None,
@@ -144,6 +147,9 @@ fn run_to_end(seed: u64, options: &Options) -> Result<Summary, Failure> {
     if options.faults && options.story.is_none() {
         shape.balancer = Traits::drawn(seed, &shape);
         shape.draw_options(seed);
+    }
+    if options.churn {
+        shape.add_churn(seed);
     }
     if options.two_slots {
         shape.draw_slots(seed);

@@ -6,7 +6,7 @@ use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::fleet::group::Standing;
 use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::fleet::way_back::CATCH_UP;
+use baton_protocol::level::Level;
 
 use crate::engine::event::Host;
 use crate::engine::world::World;
@@ -43,7 +43,7 @@ impl Director {
             if applied != Some(fleet.applied()) {
                 return Some(format!("host {host} is at entry {applied:?} of {}", fleet.applied()));
             }
-            let same = even && !self.returned.contains(&host);
+            let same = even && (fleet.level() >= Level::FOURTH || !self.returned.contains(&host));
             if self.shape.is_witness(host) { None } else { unserved(fleet, host, machine, same) }
         })
     }
@@ -52,7 +52,7 @@ impl Director {
     pub(crate) fn compare(&self, world: &mut World) {
         let group = world.judge.newest().groups().get(&group());
         let last = group
-            .and_then(|it| it.rollouts.iter().rfind(|it| it.person != CATCH_UP))
+            .and_then(|it| it.rollouts.iter().rfind(|it| !it.catches_up))
             .map(|it| End::of(&it.phase));
         let Some(story) = &self.options.story else { return };
         let reached = world.judge.users.reached.len();

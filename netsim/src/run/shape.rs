@@ -23,6 +23,18 @@ const DRIFT_PPM_MAX: u64 = 200;
 /// Time for which some balancers ignore weights: usually until the second rollout has begun.
 const UNWEIGHTED_FOR: Duration = Duration::from_secs(150);
 
+/// Silence after which a server of a mesh with churn is absent, in milliseconds.
+const ABSENT_AFTER_MS: u64 = 30_000;
+
+/// People around a mesh whose servers come and go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Churn {
+    /// All other faults happen too, and operators repair what they leave.
+    Attended,
+    /// Nobody does anything but deploy, and close the permit of a lost server, which never expires.
+    Unattended,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Shape {
     pub(crate) hosts: usize,
@@ -64,6 +76,8 @@ pub(crate) struct Shape {
     pub(crate) level: Level,
     /// Whether the level rises by itself a minute after the last upgrade.
     pub(crate) has_short_week: bool,
+    /// Whether servers come and go, and who looks after the mesh then.
+    pub(crate) churn: Option<Churn>,
 }
 
 impl Shape {
@@ -91,6 +105,7 @@ impl Shape {
             job_timeout: None,
             level: Level::HIGHEST,
             has_short_week: false,
+            churn: None,
         }
     }
 
@@ -134,6 +149,7 @@ impl Shape {
             job_timeout: None,
             level: Level::HIGHEST,
             has_short_week: false,
+            churn: None,
         }
     }
 
@@ -195,6 +211,24 @@ impl Shape {
             self.policy.max_unavailable = Some(Cap { percent: Some(50), ..Cap::default() });
             self.policy.allow_half = Some(true);
         }
+    }
+
+    /// Puts a balancer on a witness, by whose readings servers become absent. Odd seeds have no operators, and nothing that asks
+    /// for one.
+    pub(crate) fn add_churn(&mut self, seed: u64) {
+        self.witness = true;
+        self.balancer = Some(Traits::haproxy(self.hosts - 1, Some(Load::default()), seed));
+        self.churn = Some(if seed % 2 == 1 { Churn::Unattended } else { Churn::Attended });
+        if self.is_unattended() {
+            (self.policy, self.restarted_first) = (capped(Cap::default()), false);
+            self.policy.max_unavailable =
+                (seed % 4 == 1).then(|| Cap { count: Some(2), ..Cap::default() });
+        }
+        self.policy.absent_after_ms = Some(ABSENT_AFTER_MS);
+    }
+
+    pub(crate) fn is_unattended(&self) -> bool {
+        self.churn == Some(Churn::Unattended)
     }
 
     pub(crate) fn is_witness(&self, host: Host) -> bool {

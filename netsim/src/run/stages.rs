@@ -78,7 +78,7 @@ pub(crate) struct Director {
     sequence: u64,
     /// Rollout that had paused by itself, and how often operators have resumed it.
     pub(crate) resumed: (RolloutId, u32),
-    /// Hosts that returned from quarantine since the last rollouts began, and may run an older release.
+    /// Hosts that returned from quarantine since the last rollouts began. Below the fourth level, they may keep an older release.
     pub(crate) returned: BTreeSet<Host>,
     joined: Duration,
     rollouts: [Duration; 2],
@@ -266,7 +266,11 @@ impl Director {
         let host = origin.unwrap_or_else(|| self.anybody(world));
         let mut rng = world.rng.fork();
         self.sequence += 1;
-        let tasks = if self.is_drawn() { tasks(&mut rng) } else { Vec::new() };
+        let tasks = if self.is_drawn() && !self.shape.is_unattended() {
+            tasks(&mut rng)
+        } else {
+            Vec::new()
+        };
         let made = world.mesh.release(self.sequence, behavior, tasks, &mut rng);
         let (release, header) = (made.signed.id(), made.signed.clone());
         world.seed(host, made);
@@ -302,6 +306,7 @@ impl Director {
 
     /// Begins a round: one or two releases, with faults while they are rolled out.
     fn round(&mut self, world: &mut World) {
+        let is_first = self.stage == Stage::First;
         self.releases.clear();
         self.returned.clear();
         self.go_on(world, Stage::Later);
@@ -310,10 +315,16 @@ impl Director {
         }
         let calm = || vec![ReleaseBehavior::Good];
         let releases = if self.options.faults { self.plan.releases() } else { calm() };
+        // Errors of the last servers pause a rollout, until a person decides.
+        let pauses = |it| it == ReleaseBehavior::Errs;
         for behavior in releases {
-            self.deploy(world, behavior);
+            let is_replaced = self.shape.is_unattended() && pauses(behavior);
+            self.deploy(world, if is_replaced { ReleaseBehavior::Dies } else { behavior });
         }
-        if self.options.faults {
+        if self.shape.churn.is_some() && self.options.faults {
+            self.plan.churn(world, is_first);
+        }
+        if self.options.faults && !self.shape.is_unattended() {
             let deploys = self.releases.iter().map(|release| Fault::Deploy { release: *release });
             let deploys: Vec<_> = deploys.collect();
             self.plan.rollout(world, &deploys);

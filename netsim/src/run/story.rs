@@ -45,6 +45,9 @@ pub struct Story {
     /// Time for which a rollout is watched after its last server.
     #[serde(default, with = "seconds")]
     watch: Duration,
+    /// Silence after which a server is absent, instead of the default.
+    #[serde(default, with = "seconds")]
+    absent_after: Duration,
     /// Highest number of servers that may get a permit for any release but the first.
     pub(crate) reaches: Option<usize>,
     /// Whether hooks take the services out of use and put them back.
@@ -244,7 +247,9 @@ impl Story {
     pub(crate) fn shape(&self, seed: u64) -> Shape {
         let cap = Cap { count: Some(self.cap), ..Cap::default() };
         let watch_ms = Some(self.watch.as_millis() as u64).filter(|it| *it > 0);
-        let (witness, policy) = (self.witness, PolicyChange { watch_ms, ..capped(cap) });
+        let absent_after_ms = Some(self.absent_after.as_millis() as u64).filter(|it| *it > 0);
+        let (witness, policy) =
+            (self.witness, PolicyChange { watch_ms, absent_after_ms, ..capped(cap) });
         let level = if self.upgrades { Level::LOWEST } else { Level::HIGHEST };
         let (balancer, hooks) =
             (self.balancer.map(|host| Traits::haproxy(host, self.users.clone(), seed)), self.hooks);

@@ -70,6 +70,11 @@ fn every_property_holds_under_faults_with_a_site_of_files_on_the_same_hosts() {
     }
 }
 
+#[test]
+fn every_property_holds_while_servers_come_and_go() {
+    hold_with(&Options { hosts: 9, churn: true, ..Options::default() }, 1..=SEEDS / 2);
+}
+
 /// `netsim false-alarms` runs 5,000 of them.
 #[test]
 fn errors_with_other_causes_take_no_good_release_back() {
@@ -160,6 +165,9 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::FilesDrained
         | Mutant::TaskServerSkipped
         | Mutant::ForeignPortBelieved
+        | Mutant::StaleServes
+        | Mutant::TooManyAbsent
+        | Mutant::AbsentWhileUsed
         | Mutant::VoterIdReused => 10,
         // A third of all seeds catch the first one, and by chance none of the first thirteen.
         Mutant::PermitExpires

@@ -1,6 +1,7 @@
 //! Self-checks of the nodes: what the replicated state does not tell.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use baton_protocol::id::GroupName;
 use schemars::JsonSchema;
@@ -24,6 +25,12 @@ pub struct NodeHealth {
     pub clock_ahead_ms: i64,
     /// Free bytes on the disk with the data directory, if known.
     pub disk_free_bytes: Option<u64>,
+    /// Number of files that can still be made on that disk, if it has such a limit.
+    #[serde(default)]
+    pub disk_free_inodes: Option<u64>,
+    /// IP addresses of the machine.
+    #[serde(default)]
+    pub addresses: Vec<IpAddr>,
     /// Members that accept no new connection from this node.
     pub unreachable: Vec<Unreachable>,
     /// Services of this node that are not ready.
@@ -116,6 +123,16 @@ pub enum BalancerFault {
     AgentUnreachable {
         /// Name of the server.
         server: String,
+        /// Address that HAProxy has for the server.
+        #[serde(default)]
+        address: Option<IpAddr>,
+    },
+    /// The node does not change the backend as the group would have it.
+    NotFollowed {
+        /// Reason.
+        problem: String,
+        /// Command that helps.
+        fix: String,
     },
     /// The server line lacks `weight 100`.
     Weight {

@@ -156,6 +156,10 @@ routes! {
     POST "/v1/nodes/{name}/quarantine" quarantine(name) with QuarantineRequest -> Accepted;
     "Remove a server"
     DELETE "/v1/nodes/{name}" remove_node(name) with ByPerson -> Accepted;
+    "Remove a server, and leave its join token valid"
+    POST "/v1/nodes/{name}/dismiss" dismiss_node(name) with ByPerson -> Accepted;
+    "Take this server out of the mesh, once it is out of service for maintenance"
+    POST "/v1/leave" leave() with ByPerson -> Accepted;
     "Allow a server more groups"
     POST "/v1/nodes/{name}/rights" extend_rights(name) with RightsRequest -> Accepted;
     "Show the last lines of a service"

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use baton_protocol::agent::balancer::Server;
 use baton_protocol::slot::ServerName;
@@ -28,6 +29,14 @@ pub struct CheckedServer {
     pub address: Option<SocketAddr>,
     /// State, with the reason if a check has taken the server down.
     pub seen: Server,
+}
+
+/// Returns a time by which the HAProxy at a stats socket had read its files.
+pub(super) async fn loaded_by(socket: &Path) -> Result<SystemTime, String> {
+    let haproxy = HaProxy { socket: socket.to_owned(), backends: [].into() };
+    let seconds = haproxy.about_process("Uptime_sec: ").await?;
+    // HAProxy subtracts whole seconds, which can give one too many.
+    Ok(SystemTime::now() - Duration::from_secs(seconds.saturating_sub(1).into()))
 }
 
 impl Checks {

@@ -130,9 +130,14 @@ impl HaProxy {
 
     /// Returns the id of the process that answers.
     async fn process(&self) -> Result<u32, String> {
+        self.about_process("Pid: ").await
+    }
+
+    /// Returns the number after `label` in what the answering process says of itself.
+    async fn about_process(&self, label: &str) -> Result<u32, String> {
         let info = self.look(INFO).await?;
-        let id = info.lines().find_map(|line| line.strip_prefix("Pid: ")?.parse().ok());
-        id.ok_or_else(|| format!("{} names no process", self.socket.display()))
+        let number = info.lines().find_map(|line| line.strip_prefix(label)?.parse().ok());
+        number.ok_or_else(|| format!("{} names no process", self.socket.display()))
     }
 
     /// Returns the servers of a group's backend, and the configured weight of each.

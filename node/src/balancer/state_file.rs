@@ -8,7 +8,7 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use baton_protocol::agent::balancer::Server;
+use baton_protocol::agent::balancer::{AgentLink, Server};
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::ServerName;
 
@@ -116,7 +116,7 @@ impl Drop for StateFile {
 }
 
 /// Returns the content of the file. HAProxy prefers the addresses and ports in the file to those in its configuration. So
-/// the file has no addresses, and only the servers that an agent keeps from their full weight.
+/// the file has no addresses, and only the servers that an agent keeps from their full weight, or whose machine is gone.
 fn text(states: &str, backend: &str, servers: &BTreeMap<ServerName, Server>) -> String {
     let kept = |line: &str| {
         let mut fields: [&str; FIELDS] =
@@ -124,8 +124,9 @@ fn text(states: &str, backend: &str, servers: &BTreeMap<ServerName, Server>) -> 
         let server = servers.get(&fields[NAME].parse().ok()?)?;
         let is_limited =
             fields[WEIGHT] != fields[CONFIGURED_WEIGHT] || server.state == "DOWN (agent)";
+        let is_gone = server.state.starts_with("DOWN") && server.agent == AgentLink::Unreachable;
         fields[ADDRESS] = "-";
-        (fields[BACKEND] == backend && is_limited).then(|| fields.join(" ") + "\n")
+        (fields[BACKEND] == backend && (is_limited || is_gone)).then(|| fields.join(" ") + "\n")
     };
     let lines = states.split_once('\n').filter(|(version, _)| *version == VERSION);
     let lines: String = lines.into_iter().flat_map(|(_, it)| it.lines()).filter_map(kept).collect();

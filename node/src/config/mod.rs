@@ -125,6 +125,8 @@ pub struct BalancerConfig {
     pub haproxy: PathBuf,
     /// HAProxy backend of each group whose servers the balancer has. If empty, the balancer is not read.
     pub backends: BTreeMap<GroupName, String>,
+    /// Whether the node changes the servers of the backends that `--apply` has given to it.
+    pub follows: bool,
 }
 
 impl Config {
@@ -195,6 +197,7 @@ impl Config {
             balancer: BalancerConfig {
                 haproxy: layers.need("balancer.haproxy", path)?,
                 backends: layers.list("balancer.groups", backend)?.into_iter().collect(),
+                follows: layers.switch("balancer.follow"),
             },
             groups,
             gates: tables.gates,

@@ -220,6 +220,16 @@ pub const KEYS: &[Key] = &[
         ],
     },
     Key {
+        name: "balancer.follow",
+        shape: Shape::Switch,
+        default: Some("true"),
+        sample: "false",
+        doc: &[
+            "Whether this node adds, moves and removes a group's servers in HAProxy's file, once baton lb haproxy --apply",
+            "has given it the backend. Turn it off where Ansible, Puppet or Chef owns that file.",
+        ],
+    },
+    Key {
         name: "balancer.groups",
         shape: Shape::List,
         default: Some(""),

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use baton_protocol::id::GroupName;
+use baton_protocol::membership::Address;
 use baton_protocol::node::StartError;
 
 use crate::disk::{DiskError, STATE_FILE};
@@ -62,6 +63,18 @@ pub enum NodeError {
          address of another server)", .0.display()
     )]
     StateGone(PathBuf),
+    /// The data directory is a copy of one that is in use.
+    #[error(
+        "this server's data directory is a copy: its original runs at {original}, and keeps its place in the mesh. To let this \
+         server join as a new one, give it a name of its own, delete its data directory (rm -r /var/lib/baton), and run: baton join"
+    )]
+    Copy {
+        /// Address of the original.
+        original: Address,
+    },
+    /// The mesh knew a later state of this node. The daemon has caught up with that, and must start again.
+    #[error("this server's disk was restored from an older copy; the daemon starts again")]
+    StartsAgain,
     /// The state on disk is invalid.
     #[error(transparent)]
     Unreadable(#[from] StartError),

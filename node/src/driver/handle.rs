@@ -101,6 +101,8 @@ pub struct NodeHandle {
     pub(super) services: Arc<Services>,
     pub(super) packing: Packing,
     pub(super) contact: Contact,
+    /// Whether the disk has room for the state.
+    pub(crate) room: crate::disk::Room,
     pub(super) publishes: bool,
     pub(super) store: Arc<Store>,
     pub(super) gates: Arc<BTreeMap<GateName, GateConfig>>,

@@ -1,6 +1,6 @@
 //! Loop of a node. Turns events into inputs of the [`Node`] and its outputs into I/O. Decides nothing.
 //!
-//! * `identity`, `beginning`, `own_addresses`: keys, first state and addresses of a node that starts
+//! * `identity`, `beginning`, `own_addresses`: keys, first state and addresses of a node that starts; `whereabouts`: its later ones, and its copies
 //! * `network`, `uploads`, `storage`, `seeding`: events of the network, outgoing chunks, releases on the disk, and new ones
 //! * `requests`, `queries`: requests from the rest of the daemon, and questions between nodes
 //! * `work`: tasks, jobs, and the end of a removed group
@@ -25,6 +25,7 @@ mod storage;
 mod tests;
 mod upgraded;
 mod uploads;
+mod whereabouts;
 mod work;
 
 pub use contact::Contact;
@@ -50,7 +51,7 @@ use baton_protocol::slot::{InstanceName, Slot};
 use baton_protocol::swarm::{TransferCommand, TransferEvent};
 use baton_protocol::time::Instant;
 use baton_protocol::trust::credential::Signer;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::balancer::agent_check::AgentCheck;
@@ -58,6 +59,7 @@ use crate::balancer::{HaProxy, state_file};
 use crate::config::{BalancerConfig, Config};
 use crate::disk::STATE_FILE;
 use crate::net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
+use crate::service::boot;
 use crate::service::container::Engines;
 use crate::service::instance::Instance;
 use crate::service::kind::Init;
@@ -73,6 +75,7 @@ use queries::Queries;
 use requests::Operations;
 use storage::Stored;
 use uploads::{Upload, Uploads};
+use whereabouts::Home;
 
 /// Requests from the API that may wait.
 const REQUESTS_MAX: usize = 64;
@@ -108,6 +111,7 @@ pub async fn start(
         return Err(NodeError::SlotInUse(group));
     }
     beginning::check_state(&config.data_dir.join(STATE_FILE))?;
+    let home = Home::check(&config.data_dir, identity.node).await?;
     let disk = disk::open(&config.data_dir.join(STATE_FILE))?;
     let agent_check = listen_for_agent_checks(&config).await?;
     let listen = own_addresses::listen_on(config.listen);
@@ -143,6 +147,7 @@ pub async fn start(
         services: Arc::clone(&services),
         packing: Packing::clone(&packing),
         contact: Contact::clone(&contact),
+        room: disk.room.clone(),
         publishes: publisher.is_some(),
         store: Arc::clone(&store),
         gates: Arc::new(config.gates.clone()),
@@ -155,11 +160,17 @@ pub async fn start(
     let (tell_gate, gates) = mpsc::channel(GATES_MAX);
     let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone());
     let readings = read_balancer(&config.balancer, init);
+    let (addresses, own) = watch::channel(node.config().addresses.clone());
+    let original = home.watch(own, net.listen_addresses().to_vec());
     let driver = Driver {
+        addresses,
+        awaits_boot: init == Init::Systemd && boot::is_waiting(),
+        must_restart: false,
+        disk_warn_at: clock::now(),
         config,
         node,
         instances: BTreeMap::new(),
-        means: Means { store, services, net, contact, publisher, answer_query },
+        means: Means { store, services, net, contact, room: disk.room, publisher, answer_query },
         batches: disk.batches,
         store_commands,
         tell_service,
@@ -184,7 +195,13 @@ pub async fn start(
         failed_uploads,
         requested,
     };
-    Ok((handle, driver.run(sources, founds)))
+    let run = async move {
+        tokio::select! {
+            result = driver.run(sources, founds) => result,
+            error = original => Err(error),
+        }
+    };
+    Ok((handle, run))
 }
 
 async fn listen_for_agent_checks(config: &Config) -> Result<Option<Arc<AgentCheck>>, NodeError> {
@@ -232,6 +249,7 @@ struct Means {
     services: Arc<Services>,
     net: NetHandle,
     contact: Contact,
+    room: disk::Room,
     publisher: Option<Arc<Signer>>,
     answer_query: AnswerQuery,
 }
@@ -257,6 +275,14 @@ struct Driver {
     queries: Queries,
     /// Time of the next warning that this node reaches no other node.
     warn_at: Instant,
+    /// Time of the next warning that the disk is full.
+    disk_warn_at: Instant,
+    /// Addresses at which others reach this node.
+    addresses: watch::Sender<Vec<Address>>,
+    /// Whether the machine boots, and the units of the services wait for this daemon.
+    awaits_boot: bool,
+    /// Whether the node has asked for a new daemon.
+    must_restart: bool,
 }
 
 impl Drop for Driver {
@@ -270,13 +296,16 @@ impl Driver {
     async fn run(mut self, mut from: Sources, founds: bool) -> Result<(), NodeError> {
         let mut wall = interval(Duration::from_secs(1));
         wall.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut addresses = interval(whereabouts::LOOK_EVERY);
+        addresses.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.instances = self.means.services.start(&self.tell_service);
         self.present();
         self.apply_outputs();
         if founds {
             self.found(&mut from.synced).await?;
         }
-        loop {
+        while !self.must_restart {
+            self.follow_boot();
             let wake = self.sleep();
             tokio::select! {
                 biased;
@@ -301,11 +330,26 @@ impl Driver {
                 Some(request) = from.requested.recv() => self.take_request(request),
                 _ = wall.tick() => {
                     self.warn_if_alone();
+                    self.tend_full_disk();
                     self.feed(Input::WallClock(clock::wall()));
                     self.reserve_places();
                 }
+                _ = addresses.tick() => self.follow_addresses(),
                 () = wake => self.feed(Input::Timeout),
             }
+        }
+        Err(NodeError::StartsAgain)
+    }
+
+    /// Lets the services start after a boot, once the node knows which of them are stale.
+    fn follow_boot(&mut self) {
+        if !self.awaits_boot {
+            return;
+        }
+        let has_none = self.config.groups.is_empty();
+        if let Some(stale) = self.node.agent().stale_groups().or(has_none.then(Default::default)) {
+            self.awaits_boot = false;
+            boot::go_on(self.config.groups.iter().filter(|(name, _)| stale.contains(*name)));
         }
     }
 
@@ -388,6 +432,8 @@ impl Driver {
             Output::Job(action) => self.run_job(action),
             Output::Clear(group) => self.clear(group),
             Output::Measure(measurement) => self.measure(measurement),
+            Output::SeekTwin(addresses) => self.seek_twin(addresses),
+            Output::Restart => self.must_restart = true,
             Output::Answer(request, answer) => self.operations.answered(request, answer),
             Output::Query { from, number, question } => self.answer_query(from, number, &question),
             Output::QueryAnswer { from, number, answer } => {

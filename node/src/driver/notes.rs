@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use baton_protocol::node::Note;
+use baton_protocol::agent::releases::StoreEvent;
+use baton_protocol::node::{Input, Note};
 
 use super::Driver;
 use crate::config::TokenFile;
@@ -50,6 +51,16 @@ impl Driver {
         }
     }
 
+    /// While the state cannot be written: deletes a release that nothing needs, and says each minute what is full.
+    pub(super) fn tend_full_disk(&mut self) {
+        let Some(text) = self.means.room.shortage() else { return };
+        self.feed(Input::Store(StoreEvent::NoRoomToSeed { missing: 1 }));
+        if clock::now() >= self.disk_warn_at {
+            self.disk_warn_at = clock::now().after(WARN_EVERY);
+            tracing::error!("{text}");
+        }
+    }
+
     /// Logs each minute which addresses do not answer, while this node is connected to no other one.
     pub(super) fn warn_if_alone(&mut self) {
         let now = clock::now();
@@ -78,10 +89,9 @@ fn write(note: &Note) {
         Note::Rollout { group, rollout, phase } => {
             tracing::debug!(%group, %rollout, phase, "rollout"); // people get events instead
         }
-        Note::Outlived { by } => tracing::error!(
+        Note::Outlived { by } => tracing::warn!(
             incarnation = by.0,
-            "this server's disk is an old copy, so baton will not change any service here. Start with an empty \
-             data directory and a new token"
+            "the mesh knows a later start of this server than its disk does. Unless a copy of it runs, it takes its place again"
         ),
         Note::LogStopped { index, level } => tracing::error!(
             %index,

@@ -34,6 +34,18 @@ pub(super) fn find(listening: &[SocketAddr], bootstrap: &[Address]) -> Vec<Addre
     choose(listening, &candidates)
 }
 
+/// Returns whether only this machine can reach an address.
+pub(super) fn is_loopback(address: &Address) -> bool {
+    address.as_str().parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
+}
+
+/// Returns whether a connection to `address` leads to a daemon that listens on `listening` on this machine.
+pub(super) fn is_listened_on(address: SocketAddr, listening: &[SocketAddr]) -> bool {
+    // Only an address of this machine can be bound.
+    listening.iter().any(|it| it.port() == address.port())
+        && UdpSocket::bind((address.ip(), 0)).is_ok()
+}
+
 fn choose(listening: &[SocketAddr], candidates: &[IpAddr]) -> Vec<Address> {
     let mut chosen: Vec<SocketAddr> = Vec::new();
     let specific = listening.iter().filter(|address| !address.ip().is_unspecified());

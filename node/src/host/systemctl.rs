@@ -31,9 +31,16 @@ pub fn runs_daemon_for(socket: &Path) -> bool {
 
 /// Runs `systemctl`, and returns its error.
 pub fn systemctl(arguments: &[&str]) -> Result<(), String> {
+    systemctl_output(arguments).map(drop)
+}
+
+/// Runs `systemctl`, and returns what it prints, or its error.
+pub fn systemctl_output(arguments: &[&str]) -> Result<String, String> {
     let ended = Command::new("systemctl").args(arguments).stdin(Stdio::null()).output();
     match ended {
-        Ok(ended) if ended.status.success() => Ok(()),
+        Ok(ended) if ended.status.success() => {
+            Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
+        }
         Ok(ended) => Err(String::from_utf8_lossy(&ended.stderr).trim().to_owned()),
         Err(error) => Err(format!("systemctl: {error}")),
     }

@@ -41,5 +41,6 @@ async fn complete(
     let groups: Vec<_> = status.groups.iter().filter_map(|group| group.name.parse().ok()).collect();
     status.followers = state::load(&monitor.node.data_dir, &groups);
     status.undelivered = monitor.notifier.failures();
+    status.full_disk = monitor.node.room.shortage();
     Ok(status.with_notices())
 }

@@ -53,6 +53,14 @@ pub enum ApiError {
     Ended(std::io::Error),
 }
 
+impl ApiError {
+    /// Returns whether the socket's disk is full or has no inodes left.
+    pub(crate) fn is_for_lack_of_room(&self) -> bool {
+        use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+        matches!(self, Self::Socket { cause, .. } if matches!(cause.kind(), StorageFull | QuotaExceeded))
+    }
+}
+
 /// Binds the socket and answers on it while the returned future is polled. Replaces a socket that a dead daemon
 /// has left.
 ///

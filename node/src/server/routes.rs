@@ -77,6 +77,8 @@ pub(super) fn all() -> Api {
         .add(routes::report_work(), members::report_work)
         .add(routes::quarantine(), members::quarantine)
         .add(routes::remove_node(), members::remove)
+        .add(routes::dismiss_node(), members::dismiss)
+        .add(routes::leave(), members::leave)
         .add(routes::extend_rights(), members::extend_rights)
         .add(routes::logs(), groups::logs)
         .add(routes::environment(), groups::environment)

@@ -5,7 +5,7 @@
 //! * `supervisor`: owners of the processes, by [`systemd`] or by a [`shim`]
 //! * [`directory`]: the release as other programs of the server see it; `preparation`, `writable`: what a release needs there
 //! * [`adopted`]: the own files of a service that ran before baton; [`container`]: releases that are images
-//! * [`probe`]: whether a service answers; [`drain`]: the connections that it still has; `shutdown`: its end with the machine;
+//! * [`probe`]: whether a service answers; [`drain`]: the connections that it still has; `boot`, `shutdown`: its start and its end with the machine;
 //!   `removal`: its end with its group
 //! * `hooks`, `tasks`, [`environment`]: commands beside the service; `command`: a short command whose end is waited for
 //! * `variables`: its files of variables; `fitness`: what this server has against a release
@@ -13,6 +13,7 @@
 
 pub mod adopted;
 pub(crate) mod attempts;
+pub(crate) mod boot;
 pub(crate) mod command;
 pub mod container;
 pub mod directory;

@@ -76,7 +76,7 @@ impl DesiredState {
         desired.inherited = fleet.inherited().map(|(id, it)| (id, it.signed.clone())).collect();
         for (name, group) in fleet.groups() {
             if let Some(member) = group.members.get(&node) {
-                desired.add(fleet, name, group, member, fleet.permit_in(name, node));
+                desired.add(fleet, (name, group), (node, member));
             }
         }
         desired
@@ -95,16 +95,16 @@ impl DesiredState {
     fn add(
         &mut self,
         fleet: &Fleet,
-        name: &GroupName,
-        group: &Group,
-        member: &GroupMember,
-        permit: Option<&Permit>,
+        (name, group): (&GroupName, &Group),
+        (node, member): (NodeId, &GroupMember),
     ) {
+        let permit = fleet.permit_in(name, node);
         let held = permit.and_then(|permit| Some((permit, permit.step()?)));
         let held = held.filter(|(_, step)| step.group == *name);
         let assignment = Assignment {
             standing: member.standing,
             installable: group.installable(),
+            wanted: fleet.wanted_release(name, node),
             target: group.active().and_then(Rollout::target),
             last_rollout: group.last_rollout(),
             min_healthy: fleet.min_healthy(group),

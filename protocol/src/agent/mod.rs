@@ -5,6 +5,7 @@
 //!   [`journal`]: its state that survives a crash
 //! * [`desired_state`]: the part of the log for this node; [`report`]: this node's evidence for the leader
 //! * [`maintenance`]: work of people on this server; [`task`]: commands of a release; `begin`: the first step of both
+//! * [`log_wait`]: the start of services after a boot; [`listing`]: the servers that the balancer beside this node is to have
 //! * [`jobs`]: runs of scheduled jobs; [`removed_groups`]: the end of a service
 //! * [`balancer`]: traffic that load balancers send to a service, and their [`requests`]; [`gates`]: checks that a release must pass
 //! * [`shutdown`]: the drain when the machine shuts down; [`warm_up`]: when probes on a shared socket count; [`port`]: whether
@@ -17,6 +18,8 @@ pub mod desired_state;
 pub mod gates;
 pub mod jobs;
 pub mod journal;
+pub mod listing;
+pub mod log_wait;
 pub mod maintenance;
 pub mod port;
 pub mod releases;
@@ -58,6 +61,7 @@ use desired_state::DesiredState;
 use gates::{GateMonitor, GateResult, Measurement};
 use jobs::{JobAction, JobHolder, JobOutput};
 use journal::Journal;
+use log_wait::LogWait;
 use maintenance::MaintenanceHolder;
 use releases::{ReleaseManager, ReleaseOutput, StoreCommand, StoreEvent};
 use removed_groups::{Remains, RemovedGroups};
@@ -162,6 +166,7 @@ pub struct Agent {
     incarnation: Incarnation,
     journals: BTreeMap<GroupName, Journal>,
     desired: DesiredState,
+    log_wait: LogWait,
     maintenance: MaintenanceHolder,
     task: TaskHolder,
     jobs: JobHolder,
@@ -217,6 +222,7 @@ impl Agent {
             incarnation,
             journals,
             desired: DesiredState::default(),
+            log_wait: LogWait::Unbegun,
             maintenance: MaintenanceHolder::new(incarnation, maintenance, nonce),
             task: TaskHolder::new(nonce),
             jobs: JobHolder::new(nonce),
@@ -241,6 +247,17 @@ impl Agent {
     /// Returns the manager of this node's releases.
     pub fn library(&self) -> &ReleaseManager {
         &self.library
+    }
+
+    /// Returns whether this node has applied all entries from before the start of its daemon.
+    pub fn has_current_log(&self) -> bool {
+        self.confirmed_incarnation().is_some()
+    }
+
+    /// Returns the groups whose installed releases must not start after a boot; `None` while the log is awaited.
+    pub fn stale_groups(&self) -> Option<BTreeSet<GroupName>> {
+        let stale = self.controllers.iter().filter(|(_, it)| it.missed().is_some());
+        (self.log_wait == LogWait::Over).then(|| stale.map(|(name, _)| name.clone()).collect())
     }
 
     /// Returns the report for the leader.
@@ -278,7 +295,9 @@ impl Agent {
     /// Takes the due steps of the maintenance, and withdraws or returns the services.
     fn advance_maintenance(&mut self, now: Instant) {
         let incarnation = self.confirmed_incarnation();
-        let at = Context { now, incarnation, round: self.round, library: &self.library };
+        let awaits_log = self.log_wait != LogWait::Over;
+        let at =
+            Context { now, incarnation, awaits_log, round: self.round, library: &self.library };
         let unready = self.controllers.iter().filter(|(_, controller)| !controller.is_restored(at));
         let unready = unready.map(|(name, _)| name.clone()).collect();
         self.maintenance.advance(now, incarnation, &unready);
@@ -348,6 +367,11 @@ impl Agent {
             self.library.check(*release);
         }
         self.desired = desired;
+        if self.has_current_log() {
+            self.log_wait = LogWait::Over;
+        } else {
+            self.desired.assignments.values_mut().for_each(|it| it.wanted = None);
+        }
         self.maintenance.follow(self.desired.maintenance.clone());
         self.task.follow(self.desired.task.clone());
         self.jobs.follow(now, &self.desired.runs);
@@ -416,7 +440,11 @@ impl Agent {
     ) {
         let incarnation = self.confirmed_incarnation();
         let Some(controller) = self.controllers.get_mut(name) else { return };
-        act(controller, Context { now, incarnation, round: self.round, library: &self.library });
+        let awaits_log = self.log_wait != LogWait::Over;
+        act(
+            controller,
+            Context { now, incarnation, awaits_log, round: self.round, library: &self.library },
+        );
         self.collect_controller(name);
     }
 
@@ -604,6 +632,9 @@ impl Machine for Agent {
     fn handle(&mut self, now: Instant, input: Input) {
         self.requested.retain(|_, until| now < *until);
         let asked = matches!(input, Input::Asked(..));
+        if self.log_wait.expires(now) {
+            self.with_all_controllers(now, ServiceController::advance);
+        }
         match input {
             Input::Timeout => {
                 self.library.wake(now);
@@ -682,7 +713,14 @@ impl Machine for Agent {
         let gates = self.gates.poll_timeout();
         let jobs = confirmed.and_then(|_| self.jobs.poll_timeout());
         controllers
-            .chain([maintenance, task, jobs, self.removed.poll_timeout(), gates])
+            .chain([
+                maintenance,
+                task,
+                jobs,
+                self.removed.poll_timeout(),
+                gates,
+                self.log_wait.due(),
+            ])
             .fold(self.library.poll_timeout(), earliest)
     }
 

@@ -47,6 +47,7 @@ fn desired(groups: &[GroupName]) -> Input {
     let assignment = Assignment {
         standing: Standing::Counted,
         installable: None,
+        wanted: None,
         last_rollout: None,
         min_healthy: Duration::ZERO,
         attempt: None,
@@ -141,6 +142,7 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
     let assignment = Assignment {
         standing: Standing::Counted,
         installable: None,
+        wanted: None,
         last_rollout: None,
         min_healthy: Duration::from_secs(1),
         attempt: None,

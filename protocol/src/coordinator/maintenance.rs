@@ -59,7 +59,7 @@ pub fn judge(
     if evidence.is_double(now, node) {
         return Err(format!("{} is there twice, from a cloned disk", fleet.called(node)));
     }
-    if evidence.fresh(now, fleet, node).is_none() {
+    if evidence.fresh(now, fleet, node).is_none() || fleet.is_absent(node) {
         return Err(format!("{} is silent", fleet.called(node)));
     }
     let mut grant = MaintenanceGrant {

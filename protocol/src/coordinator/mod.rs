@@ -16,6 +16,7 @@ pub mod judge;
 pub mod left_open;
 pub mod maintenance;
 pub mod outage;
+mod presence;
 mod returns;
 mod services;
 pub mod traffic;
@@ -116,6 +117,8 @@ pub struct Coordinator {
     /// Last word on a shared failure for each failing service, and its round.
     words: BTreeMap<(NodeId, GroupName), (bool, Round)>,
     checkup_at: Instant,
+    /// Members that have left, and since when that is known here.
+    left: BTreeMap<NodeId, Instant>,
     voters: VoterManager,
     jobs: Scheduler,
     asked_at: Option<Instant>,
@@ -143,6 +146,7 @@ impl Coordinator {
             told: BTreeMap::new(),
             words: BTreeMap::new(),
             checkup_at: now,
+            left: BTreeMap::new(),
             voters: VoterManager::new(now),
             jobs: Scheduler::default(),
             asked_at: None,

@@ -1,12 +1,13 @@
-//! Care of the services, with or without a rollout: the word on shared failures, alarms, and servers that have missed a rollback.
+//! Care of the services, with or without a rollout: the word on shared failures, alarms, and servers that come and go.
 
 use core::time::Duration;
 
 use super::alarms::Checkup;
+use super::presence::FAREWELL;
 use super::{Coordinator, Output};
 use crate::fleet::Fleet;
 use crate::fleet::command::Command;
-use crate::id::NodeId;
+use crate::fleet::departure::Departure;
 use crate::level::Level;
 use crate::time::{Instant, UnixTime};
 
@@ -39,7 +40,7 @@ impl Coordinator {
         }
     }
 
-    /// Records crashes and alarms, and starts a rollout for a server that has missed a rollback and answers again.
+    /// Records crashes and alarms, and follows the servers that come and go.
     pub(super) fn check_services(&mut self, (now, wall): (Instant, UnixTime), fleet: &Fleet) {
         if fleet.level() < Level::FOURTH
             || now < self.checkup_at
@@ -54,12 +55,23 @@ impl Coordinator {
             let news = Checkup { now, wall, fleet, evidence, name, group }
                 .news()
                 .map(Command::RecordHealth);
-            let is_back = |node: NodeId| {
-                evidence.fresh(now, fleet, node).is_some() && !fleet.is_in_maintenance(node)
-            };
-            let may_begin = group.left_behind().any(is_back) && group.planned_limit().is_ok();
-            let catch_up = may_begin.then(|| Command::CatchUp(name.clone()));
-            self.outputs.extend(news.into_iter().chain(catch_up).map(Output::Propose));
+            // The first of these changes the generation of the group, which the second names.
+            let presence = evidence.presence(now, fleet, (name, group)).map(Command::SetPresence);
+            let step = presence
+                .or_else(|| evidence.catch_up(now, fleet, (name, group)).map(Command::CatchUp));
+            self.outputs.extend(news.into_iter().chain(step).map(Output::Propose));
+        }
+        self.remove_leavers(now, fleet);
+    }
+
+    /// Removes the members that have left, once they have had time to hear of that.
+    fn remove_leavers(&mut self, now: Instant, fleet: &Fleet) {
+        self.left.retain(|node, _| fleet.has_left(*node));
+        for (node, _) in fleet.members().iter().filter(|(_, member)| member.has_left) {
+            if now.since(*self.left.entry(*node).or_insert(now)) >= FAREWELL {
+                self.outputs
+                    .push_back(Output::Propose(Command::Depart(Departure::Complete(*node))));
+            }
         }
     }
 }

@@ -87,9 +87,7 @@ impl Evidence {
         fleet: &Fleet,
         (name, group): (&GroupName, &Group),
     ) -> Vec<NodeId> {
-        let has_ended = group.rollouts.last().is_some_and(|it| {
-            matches!(it.phase, RolloutPhase::Done | RolloutPhase::RolledBack { .. })
-        });
+        let has_ended = group.is_settled();
         let is_stale = |node: &NodeId| {
             self.service(now, fleet, name, *node).is_some_and(|it| it.release != group.stable)
                 && self.is_available(now, fleet, name, *node)

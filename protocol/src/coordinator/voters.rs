@@ -239,7 +239,8 @@ impl VoterManager {
         evidence: &'a Evidence,
     ) -> impl Iterator<Item = NodeId> + 'a {
         let members = fleet.members().keys().copied();
-        let stays = members.filter(|node| !self.leaving.contains_key(node));
+        let stays =
+            members.filter(|node| !self.leaving.contains_key(node) && !fleet.has_left(*node));
         stays.filter(move |node| evidence.fresh(now, fleet, *node).is_some())
     }
 }

@@ -133,6 +133,8 @@ impl From<FirstMember> for Member {
             rights: ServerRights::all(),
             voter,
             last_maintenance,
+            admitted_to: Default::default(),
+            has_left: false,
         }
     }
 }
@@ -241,6 +243,7 @@ impl From<FirstRollout> for Rollout {
             urgent,
             tasks,
             skips_guard: false,
+            catches_up: false,
             resumed_at: Default::default(),
             findings: Default::default(),
             limits: Default::default(),

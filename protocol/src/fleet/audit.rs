@@ -6,7 +6,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::Fleet;
+use crate::fleet::absence::Presence;
 use crate::fleet::command::{CloseProof, Command, Direction, Verdict};
+use crate::fleet::departure::Departure;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::maintenance::WorkState;
 use crate::fleet::removed_group::GroupRemoval;
@@ -127,8 +129,17 @@ pub(super) fn describe(
         Command::RemoveGroup(GroupRemoval::Order { group, person }) => {
             (Some(person), format!("remove group {group}"))
         }
-        Command::CatchUp(group) => {
-            (None, format!("bring back the servers of {group} that have missed its rollback"))
+        Command::CatchUp(stale) => {
+            let servers = Vec::from_iter(stale.servers.iter().map(node)).join(", ");
+            (None, format!("bring {servers} to the release of {}", stale.group))
+        }
+        Command::SetPresence(Presence { group, node: server, is_absent }) => {
+            let verb = if *is_absent { "is absent from" } else { "is back in" };
+            (None, format!("{} {verb} {group}", node(server)))
+        }
+        Command::Depart(Departure::Leave { person }) => (Some(person), "leave the mesh".to_owned()),
+        Command::Depart(Departure::Dismiss { node: gone, person }) => {
+            (Some(person), format!("remove {} from the mesh, and keep its token", node(gone)))
         }
         Command::LimitRollback(order) => {
             let count = order
@@ -257,6 +268,7 @@ pub(super) fn describe(
         | Command::Fail { .. }
         | Command::Outdated { .. }
         | Command::Enroll { .. }
+        | Command::Depart(Departure::Complete(_))
         | Command::RemoveGroup(GroupRemoval::Cleared(_))
         | Command::Job(_)
         | Command::RecordHealth(_)

@@ -3,6 +3,7 @@
 
 use crate::fleet::Fleet;
 use crate::fleet::command::{Command, Direction, NewRollout};
+use crate::fleet::departure::Departure;
 use crate::fleet::event::Refusal;
 use crate::fleet::job::JobCommand;
 use crate::fleet::level::Rise;
@@ -52,6 +53,7 @@ impl Command {
             | Self::AnnounceToken { .. }
             | Self::RemoveGroup(GroupRemoval::Cleared(_))
             | Self::Job(JobCommand::Report(..))
+            | Self::Depart(Departure::Leave { .. })
             | Self::TakeOver { .. } => Authority::Member,
             // A server may take itself out of service, within the cap.
             Self::Restart { only: Some(node), .. }
@@ -66,6 +68,8 @@ impl Command {
             | Self::GrantMaintenance(_)
             | Self::RecordHealth(_)
             | Self::CatchUp(_)
+            | Self::SetPresence(_)
+            | Self::Depart(Departure::Complete(_))
             | Self::Job(_) => Authority::Voter,
             Self::LimitRollback(order) => Authority::Operator(Some(&order.group)),
             Self::RaiseLevel(Rise { person: None, .. }) => Authority::Voter,
@@ -82,6 +86,7 @@ impl Command {
             Self::Override { .. }
             | Self::RaiseLevel(_)
             | Self::Remove { .. }
+            | Self::Depart(Departure::Dismiss { .. })
             | Self::WithdrawToken { .. }
             | Self::ExtendRights { .. }
             | Self::RequestMaintenance { .. }
@@ -100,6 +105,9 @@ impl Member {
             }
             _ => return Ok(()),
         };
+        if self.has_left {
+            return Err(Refusal::NotMember);
+        }
         if scope.contains(group) {
             return Ok(());
         }

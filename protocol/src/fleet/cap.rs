@@ -76,7 +76,16 @@ impl Group {
     /// # Errors
     /// With the present members, the cap allows nobody to go.
     pub fn limit(&self) -> Result<u32, CapError> {
-        self.cap().limit(self.counted().count())
+        self.limit_of(self.cap(), self.counted().count())
+    }
+
+    /// Returns the limit for so many members. A cap that only the absent ones make impossible, such as 25 % of three, lets
+    /// one go at a time.
+    fn limit_of(&self, cap: Cap, members: usize) -> Result<u32, CapError> {
+        cap.limit(members).or_else(|error| match self.absent().count() {
+            absent if members > 1 && cap.limit(members + absent).is_ok() => Ok(1),
+            _ => Err(error),
+        })
     }
 
     /// Returns k(S) as it will be once every new member counts. People plan with this number.
@@ -87,7 +96,7 @@ impl Group {
     pub fn planned_limit(&self) -> Result<u32, CapError> {
         let cap = self.cap();
         let in_service = self.counted().count();
-        match cap.limit(self.present().count()) {
+        match self.limit_of(cap, self.present().count()) {
             Err(CapError::Alone) if in_service == 0 || self.switches_files => Ok(1),
             limit => limit,
         }
@@ -98,7 +107,7 @@ impl Group {
     /// # Errors
     /// With the present members, the cap allows nobody to go.
     pub fn maintenance_limit(&self) -> Result<u32, CapError> {
-        self.policy.max_unavailable.limit(self.counted().count())
+        self.limit_of(self.policy.max_unavailable, self.counted().count())
     }
 }
 

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::artifact::header::SignedHeader;
 use crate::codec::{self, Field, Variant};
+use crate::fleet::absence::Presence;
+use crate::fleet::convergence::CatchUp;
+use crate::fleet::departure::Departure;
 use crate::fleet::findings::Findings;
 use crate::fleet::group::Ports;
 use crate::fleet::health::HealthRecord;
@@ -120,7 +123,8 @@ pub enum Command {
         /// Observed error, for people.
         reason: String,
     },
-    /// Counts a new member from now on, because its service has proved ready for the first time.
+    /// Counts a new member from now on, because its service has proved ready for the first time. From a stale member, this
+    /// records the release that it has installed by itself.
     Enroll {
         /// Group of the member.
         group: GroupName,
@@ -303,8 +307,12 @@ pub enum Command {
     RecordHealth(#[serde(with = "Variant::<4>")] HealthRecord),
     /// Sets the limits of one rollback.
     LimitRollback(#[serde(with = "Variant::<4>")] LimitsOrder),
-    /// Starts a rollout for the servers of a group that have missed its rollback.
-    CatchUp(#[serde(with = "Variant::<4>")] GroupName),
+    /// Starts a rollout for servers that serve another release than their group.
+    CatchUp(#[serde(with = "Variant::<4>")] CatchUp),
+    /// Takes an absent server out of the count of a group, or counts it again.
+    SetPresence(#[serde(with = "Variant::<4>")] Presence),
+    /// Takes a server out of the mesh, and leaves its join token valid.
+    Depart(#[serde(with = "Variant::<4>")] Departure),
 }
 
 impl Command {
@@ -325,6 +333,7 @@ impl Command {
             | Self::RemoveGroup(GroupRemoval::Order { person, .. })
             | Self::LimitRollback(LimitsOrder { person, .. })
             | Self::Remove { person, .. }
+            | Self::Depart(Departure::Leave { person } | Departure::Dismiss { person, .. })
             | Self::Quarantine { person, .. } => (Some(person), None),
             Self::CreateRollout(new) => (Some(&new.person), None),
             Self::RaiseLevel(rise) => (rise.person.as_ref(), None),
@@ -460,7 +469,7 @@ pub enum Verdict {
     },
     /// Takes the previous instances out of use, because the balancers are seen to send to their successors.
     CompleteSwitch,
-    /// Continues after a shared failure. Servers that have failed meanwhile try again.
+    /// Continues after a shared failure, or a rollback after its failed server has recovered. Servers that have failed meanwhile try again.
     Retry(#[serde(with = "Variant::<4>")] ()),
 }
 

@@ -22,7 +22,7 @@ pub struct Findings {
     pub errors: Option<ErrorRecord>,
     /// Whether the rollout is paused because something has failed, and not for an approval or a freeze window.
     pub has_failed: bool,
-    /// Silent servers without which a rollback has ended.
+    /// Silent servers without which the rollout has ended.
     pub left_behind: BTreeSet<NodeId>,
     /// Whether the rollout ends with a release of files, which every server can replace by a switch.
     pub switches_files: bool,
@@ -74,8 +74,6 @@ impl Fleet {
         let Some(rollout) = group.active().filter(|_| self.level >= Level::FOURTH) else {
             return false;
         };
-        // Nobody knows the state of the database then.
-        let is_unknown = |task: &Task| matches!(task.outcome, Some(TaskOutcome::Unknown { .. }));
         if self.task_permit(&rollout.group).is_some() || rollout.tasks.iter().any(is_unknown) {
             return false;
         }
@@ -98,6 +96,15 @@ impl Fleet {
         group: &'a Group,
         release: Option<ReleaseId>,
     ) -> Option<&'a Rollout> {
-        group.active().filter(|it| Some(it.release) == release || !self.awaits_correction(group))
+        let gives_way = |it: &Rollout| match it.catches_up {
+            true => self.task_permit(&it.group).is_none() && !it.tasks.iter().any(is_unknown),
+            false => Some(it.release) != release && self.awaits_correction(group),
+        };
+        group.active().filter(|it| !gives_way(it))
     }
+}
+
+/// Returns whether nobody knows how a task has ended, and so in which state the database is.
+fn is_unknown(task: &Task) -> bool {
+    matches!(task.outcome, Some(TaskOutcome::Unknown { .. }))
 }

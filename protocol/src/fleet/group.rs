@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::artifact::task::TaskTime;
 use crate::codec::Field;
 use crate::fleet::Fleet;
+use crate::fleet::absence::ABSENT_AFTER_MIN;
 use crate::fleet::command::Direction;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::health::Health;
@@ -129,6 +130,8 @@ pub enum Standing {
     Counted,
     /// Member that a person has excluded from the count, because it is unhealthy for long.
     Quarantined,
+    /// Member that has been silent for long, and gets no users. It counts again when it is back.
+    Absent,
 }
 
 impl fmt::Display for Standing {
@@ -162,9 +165,11 @@ impl Group {
         self.members.iter().filter(counted).map(|(node, _)| *node)
     }
 
-    /// Returns the members that count now or will count: all except the quarantined ones.
+    /// Returns the members that count now or will count: all except the quarantined and the absent ones.
     pub fn present(&self) -> impl Iterator<Item = NodeId> {
-        let present = |(_, it): &(&NodeId, &GroupMember)| it.standing != Standing::Quarantined;
+        let present = |(_, it): &(&NodeId, &GroupMember)| {
+            matches!(it.standing, Standing::New | Standing::Counted)
+        };
         self.members.iter().filter(present).map(|(node, _)| *node)
     }
 
@@ -234,7 +239,8 @@ impl Group {
     /// Returns the release to which a rollback of the last rollout goes. A repeated rollback must not bring back the release
     /// from which the first one has saved the group. A restart changes no release, so the rollout before it counts.
     pub fn rollback_target(&self) -> Option<ReleaseId> {
-        let changes = |it: &Rollout| it.previous.is_some() || !it.phase.is_over();
+        let changes =
+            |it: &Rollout| it.previous.is_some() || !(it.phase.is_over() || it.catches_up);
         let at = self.rollouts.iter().rposition(changes)?;
         let (earlier, [last, restarts @ ..]) = self.rollouts.split_at_checked(at)? else {
             return None;
@@ -422,7 +428,7 @@ impl Fleet {
         let member = group.members_mut().get_mut(&node);
         let member = member.ok_or_else(|| Refusal::Unknown(format!("node {node:?} in {name}")))?;
         if member.standing != Standing::New {
-            return Ok(Vec::new());
+            return Ok(self.caught_up(name, node, release));
         }
         // The release to install has changed since the member sent this. A new member needs no permit to install a
         // release, so it may have stopped its service already. Counting it now would exceed the cap.
@@ -489,6 +495,10 @@ fn check_policy(policy: &Policy) -> Result<(), Refusal> {
     if policy.freeze.len() > FREEZE_WINDOWS_MAX || !policy.time_zone.is_valid() {
         let text =
             format!("a group has up to {FREEZE_WINDOWS_MAX} freeze windows, in a valid time zone");
+        return Err(Refusal::Policy(text));
+    }
+    if policy.absent_after.time().is_some_and(|time| time < ABSENT_AFTER_MIN) {
+        let text = format!("absent_after is at least {ABSENT_AFTER_MIN:?}, or never");
         return Err(Refusal::Policy(text));
     }
     if policy.min_healthy.is_zero() && !policy.allow_unproven {

@@ -218,6 +218,9 @@ impl Fleet {
         if let Some(open) = self.permit_of(node) {
             return Err(Refusal::Permit(open.id));
         }
+        if self.is_absent(node) {
+            return Err(Refusal::Order(format!("{} is still absent", self.called(node))));
+        }
         self.admit_to_cap(node, (None, PermitKind::Restart), &grant.unavailable)?;
         self.admit_among_voters(node, &grant.silent_voters)?;
         self.admit_among_watchers(node)?;

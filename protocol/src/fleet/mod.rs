@@ -11,17 +11,21 @@
 //! * [`rollout`] with [`rollout_lifecycle`]: rollouts; [`permit`] with [`permit_lifecycle`]: permits
 //! * [`canary`]: weights that give a release a share of the users; [`gate`]: checks between two stages
 //! * [`findings`]: what the leader has seen in a rollout; [`health`]: crashes and alarms; [`way_back`]: rules of a rollback
+//! * [`convergence`]: servers that have missed a rollout; [`absence`]: those that are gone for a while; [`departure`]: for good
 //! * [`switch`]: the step of blue-green rollouts that moves all servers at once
 //! * [`maintenance`]: work of people on whole servers; [`task`]: commands that run once for each release; [`job`]: those
 //!   that run at set times
 //! * [`level`]: formats and rules that the mesh uses; `inheritance`: the state that a new log begins with
 //! * [`cap`]: members out of service in each protected set; `takeover`: return after the majority of the voters was lost
 
+pub mod absence;
 pub mod audit;
 pub mod authority;
 pub mod canary;
 pub mod cap;
 pub mod command;
+pub mod convergence;
+pub mod departure;
 pub mod event;
 pub mod findings;
 pub mod freeze;
@@ -224,7 +228,9 @@ impl Fleet {
             Command::Job(command) => self.apply_job((index, verified.at), by, command),
             Command::RecordHealth(record) => self.record_health((index, verified.at), record),
             Command::LimitRollback(order) => self.set_rollback_limits(order),
-            Command::CatchUp(group) => self.catch_up(index, verified, group),
+            Command::CatchUp(stale) => self.catch_up(index, verified, stale),
+            Command::SetPresence(presence) => self.set_presence(presence),
+            Command::Depart(departure) => self.depart(by, departure),
             Command::Admit(candidate) => self.admit(candidate, verified.at),
             Command::Describe { addresses, incarnation } => {
                 self.check_incarnation(by, *incarnation)?;
@@ -232,7 +238,7 @@ impl Fleet {
             }
             Command::Live { incarnation } => self.live(by, *incarnation),
             Command::AllotVoter { node } => self.allot_voter(index, *node),
-            Command::Remove { node, .. } => self.remove(*node),
+            Command::Remove { node, .. } => self.remove(*node, roster::Token::Withdrawn),
             Command::SetGroup { group, change, .. } => self.set_group(group, change),
             Command::JoinGroup { group, ports, incarnation } => {
                 self.check_incarnation(by, *incarnation)?;

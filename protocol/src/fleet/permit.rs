@@ -17,7 +17,7 @@ pub struct Permit {
     pub id: PermitId,
     /// Node that holds the permit.
     pub node: NodeId,
-    /// Groups that counted the holder when it was removed. The holder stays in their D.
+    /// Groups that counted the holder when it was removed, or became absent. The holder stays in their D.
     pub also_in: BTreeSet<GroupName>,
     /// Purpose of the permit.
     pub purpose: Purpose,

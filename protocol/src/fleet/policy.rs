@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::Field;
+use crate::fleet::absence::AbsentAfter;
 use crate::fleet::freeze::{FreezeWindow, TimeZone};
 use crate::id::{GateName, ServiceName};
 use crate::readable;
@@ -47,6 +48,9 @@ pub struct Policy {
     /// Time for which a rollout stays open after its last server, and goes back by itself if the release fails.
     #[serde(with = "Field::<4>")]
     pub watch: Duration,
+    /// Silence after which a server that gets no users leaves the count.
+    #[serde(with = "Field::<4>")]
+    pub absent_after: AbsentAfter,
 }
 
 /// Way in which a new release reaches the users.
@@ -89,6 +93,7 @@ impl Default for Policy {
             jobs_off: false,
             error_guard_off: false,
             watch: Duration::ZERO,
+            absent_after: AbsentAfter::default(),
         }
     }
 }
@@ -147,6 +152,10 @@ pub struct PolicyChange {
     #[serde(with = "Field::<4>")]
     #[schemars(with = "Option<u64>")]
     pub watch_ms: Option<u64>,
+    /// Milliseconds of silence after which a server that gets no users leaves the count; 0 for never.
+    #[serde(with = "Field::<4>")]
+    #[schemars(with = "Option<u64>")]
+    pub absent_after_ms: Option<u64>,
 }
 
 impl PolicyChange {
@@ -172,6 +181,9 @@ impl PolicyChange {
             jobs_off: self.jobs.map_or(before.jobs_off, |on| !on),
             error_guard_off: self.error_guard.map_or(before.error_guard_off, |on| !on),
             watch: self.watch_ms.map_or(before.watch, Duration::from_millis),
+            absent_after: self
+                .absent_after_ms
+                .map_or(before.absent_after, AbsentAfter::from_millis),
         }
     }
 }

@@ -73,6 +73,9 @@ pub struct Rollout {
     /// Correction that has ended this rollout.
     #[serde(with = "Field::<4>")]
     pub replaced_by: Option<ReleaseId>,
+    /// Whether the leader has begun the rollout for stale servers. Any deployment or rollback replaces it.
+    #[serde(with = "Field::<4>")]
+    pub catches_up: bool,
 }
 
 /// State of a rollout.

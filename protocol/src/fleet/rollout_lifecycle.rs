@@ -80,6 +80,7 @@ impl Fleet {
             findings: Findings::default(),
             limits: RollbackLimits::default(),
             replaced_by: None,
+            catches_up: false,
         };
         rollout.pause_for_task(None);
         // A restart must not undo the choice of another service whose first release is still to come.
@@ -136,7 +137,8 @@ impl Fleet {
         let release = group.stable.ok_or_else(nothing)?;
         let is_new = group.active().is_none();
         let other = |it: &GroupMember| it.running.is_some_and(|running| running != release);
-        if is_new && group.members.values().any(other) {
+        if is_new && group.members.values().filter(|it| it.standing != Standing::Absent).any(other)
+        {
             let text =
                 format!("{name} runs more than one release: deploy one of them everywhere first");
             return Err(Refusal::Order(text));
@@ -500,8 +502,8 @@ impl Fleet {
         rollout: RolloutId,
         release: ReleaseId,
     ) -> Result<(), Refusal> {
-        let open = self.permits.values().any(|permit| permit.is_of(rollout));
         let (group, left) = (self.group(name)?, &self.active(name)?.findings.left_behind);
+        let open = self.awaited_permits(group, rollout).next().is_some();
         let behind = self
             .behind(group, release)
             .any(|node| !(self.is_on_way_back(group) && left.contains(&node)));
@@ -509,6 +511,15 @@ impl Fleet {
             return Err(Refusal::Order("not every member is there yet".to_owned()));
         }
         Ok(())
+    }
+
+    /// Returns the open permits that keep a rollout from its end. That of an absent holder only uses up the cap.
+    pub fn awaited_permits<'a>(
+        &'a self,
+        group: &'a Group,
+        rollout: RolloutId,
+    ) -> impl Iterator<Item = &'a Permit> {
+        self.permits.values().filter(move |it| it.is_of(rollout) && !group.is_absent(it.node))
     }
 
     /// Returns whether all servers run a new release, and its rollout stays open for the time of the group's watch.
@@ -546,6 +557,7 @@ impl Fleet {
         let group = self.group(name)?;
         let revoked = self.check_active(group).err();
         let is_complete = self.is_stage_complete(group) || self.is_under_watch(group);
+        let is_fourth = self.level >= Level::FOURTH;
         let rollout = self.active_mut(name)?;
         if rollout.id != id {
             return Err(rollout.conflict());
@@ -570,7 +582,8 @@ impl Fleet {
             return Err(Refusal::Order(text));
         }
         let is_paused = matches!(rollout.phase, RolloutPhase::Paused { .. });
-        if *order == Order::Resume || (promotes && is_paused) {
+        let has_gone_on = is_fourth && !is_paused && rollout.is_back() && rollout.resumed > 0;
+        if (*order == Order::Resume && !has_gone_on) || (promotes && is_paused) {
             if let Some(error) = revoked {
                 return Err(Refusal::Untrusted(error.to_string()));
             }

@@ -1,15 +1,18 @@
 //! Members and voters.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::Field;
 use crate::consensus::VoterSet;
 use crate::fleet::Fleet;
 use crate::fleet::command::Candidate;
 use crate::fleet::event::{Event, Refusal};
 use crate::id::{
-    Incarnation, LogIndex, MeshId, MeshName, NodeId, NodeName, ReleaseId, VoterId, ZoneName,
+    GroupName, Incarnation, LogIndex, MeshId, MeshName, NodeId, NodeName, ReleaseId, VoterId,
+    ZoneName,
 };
 use crate::level::Level;
 use crate::limits::NODES_MAX;
@@ -18,9 +21,10 @@ use crate::mutant::{self, Mutant};
 use crate::time::UnixTime;
 use crate::trust::certificate::{Certificate, MemberRole, ServerRights};
 use crate::trust::chain;
+use crate::trust::credential::Scope;
 
 /// Maximum number of addresses of one member.
-const ADDRESSES_MAX: usize = 4;
+pub(crate) const ADDRESSES_MAX: usize = 4;
 
 /// Member of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +47,29 @@ pub struct Member {
     pub voter: Option<VoterId>,
     /// Number of the last request for maintenance that this member sent.
     pub last_maintenance: u64,
+    /// Groups for which an operator has named the member.
+    #[serde(with = "Field::<4>")]
+    pub admitted_to: BTreeSet<GroupName>,
+    /// Whether the member has left, and waits for its removal.
+    #[serde(with = "Field::<4>")]
+    pub has_left: bool,
+}
+
+impl Member {
+    /// Returns whether an operator or a token has named this very group for the member. A right to all groups is not enough:
+    /// root on a staging server could then get the users of production.
+    pub fn is_admitted_to(&self, group: &GroupName) -> bool {
+        self.admitted_to.contains(group)
+            || matches!(&self.rights.groups, Scope::Only(named) if named.contains(group))
+    }
+}
+
+/// Fate of the join token of a member that is removed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Token {
+    /// Whoever controls the server may have its token.
+    Withdrawn,
+    Stays,
 }
 
 impl Fleet {
@@ -110,6 +137,8 @@ impl Fleet {
             rights,
             voter: None,
             last_maintenance: 0,
+            admitted_to: BTreeSet::new(),
+            has_left: false,
         };
         Arc::make_mut(&mut self.members).insert(candidate.certificate.node, member);
     }
@@ -119,7 +148,11 @@ impl Fleet {
         node: NodeId,
         rights: &ServerRights,
     ) -> Result<Vec<Event>, Refusal> {
+        let admits = self.level >= Level::FOURTH;
         let member = self.member_mut(node)?;
+        if let (Scope::Only(named), true) = (&rights.groups, admits) {
+            member.admitted_to.extend(named.iter().cloned());
+        }
         member.rights = member.rights.clone().and(rights.clone());
         Ok(Vec::new())
     }
@@ -153,6 +186,9 @@ impl Fleet {
         node: NodeId,
     ) -> Result<Vec<Event>, Refusal> {
         let present = self.votes(node);
+        if self.has_left(node) {
+            return Err(Refusal::NotMember);
+        }
         // The cap of the voters was checked when the permit was granted, and the node did not vote then.
         if let Some(permit) = self.permit_of(node).filter(|it| it.maintenance().is_some()) {
             return Err(Refusal::Permit(permit.id));
@@ -167,24 +203,29 @@ impl Fleet {
         Ok(vec![Event::VoterAllotted(voter, node), Event::RosterChanged])
     }
 
-    pub(super) fn remove(&mut self, node: NodeId) -> Result<Vec<Event>, Refusal> {
+    /// Refuses a voter, which the others would cut off while they still need it.
+    pub(super) fn check_no_voter(&self, node: NodeId) -> Result<(), Refusal> {
+        if !self.votes(node) {
+            return Ok(());
+        }
+        let text = match self.voters.voters.len() {
+            0 | 1 => {
+                "this node is the only voter: let two more nodes join first, of which one may be a \
+                 witness"
+            }
+            _ => "this node is a voter still; try again",
+        };
+        Err(Refusal::Order(text.to_owned()))
+    }
+
+    pub(super) fn remove(&mut self, node: NodeId, fate: Token) -> Result<Vec<Event>, Refusal> {
         if self.removed.contains_key(&node) {
             return Ok(Vec::new()); // the leader may record the order before the person's own request arrives
         }
-        if self.votes(node) {
-            let text = match self.voters.voters.len() {
-                0 | 1 => {
-                    "this node is the only voter: let two more nodes join first, of which one may be a \
-                     witness"
-                }
-                _ => "this node is a voter still; try again",
-            };
-            return Err(Refusal::Order(text.to_owned()));
-        }
+        self.check_no_voter(node)?;
         let member = Arc::make_mut(&mut self.members).remove(&node);
         let member = member.ok_or_else(|| unknown(node))?;
-        // Whoever controls the server may have its token.
-        if let Ok(grant) = member.certificate.grant()
+        if let (Ok(grant), Token::Withdrawn) = (member.certificate.grant(), fate)
             && let Some(token) = self.tokens.get_mut(&grant.token)
         {
             token.is_withdrawn = true;
@@ -194,7 +235,12 @@ impl Fleet {
         if mutant::active(Mutant::RemovedForgotten) {
             self.permits.retain(|_, permit| permit.node != node);
         }
-        let mut events = vec![Event::RosterChanged];
+        Ok([vec![Event::RosterChanged], self.leave_all_groups(node)].concat())
+    }
+
+    /// Takes `node` out of the members and the watchers of each group. Its open permits go on counting there.
+    pub(super) fn leave_all_groups(&mut self, node: NodeId) -> Vec<Event> {
+        let mut events = Vec::new();
         for (name, group) in &mut self.groups {
             for permit in
                 self.permits.values_mut().filter(|it| it.node == node && group.counts(node))
@@ -208,7 +254,7 @@ impl Fleet {
                 events.push(Event::GroupChanged(name.clone()));
             }
         }
-        Ok(events)
+        events
     }
 
     /// Deliberate mistake that the simulator must find: returns the lowest id that no voter has at the moment.

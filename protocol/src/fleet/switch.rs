@@ -148,7 +148,7 @@ impl Fleet {
         let names_all = self.behind(group, release).all(|node| servers.contains(&node));
         let is_proven =
             group.completed.contains(&release) || (names_all && self.is_stage_complete(group));
-        let is_open = self.permits.values().any(|permit| permit.is_of(rollout.id));
+        let is_open = self.awaited_permits(group, rollout.id).next().is_some();
         if !rollout.prepares()
             || !rollout.may_start()
             || rollout.awaits_first_task()

@@ -3,6 +3,7 @@
 use crate::consensus::VoterSet;
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
+use crate::fleet::roster::Token;
 use crate::id::LogIndex;
 use crate::trust::takeover::SignedTakeover;
 
@@ -27,7 +28,7 @@ impl Fleet {
         let mut events = vec![Event::RosterChanged];
         for node in takeover.lost {
             if self.members.contains_key(&node) && !self.votes(node) {
-                events.extend(self.remove(node)?);
+                events.extend(self.remove(node, Token::Withdrawn)?);
                 while let Some((id, phase)) = self.permit_of(node).map(|it| (it.id, it.phase)) {
                     events.extend(self.close_by_override(id, phase, true)?);
                 }

@@ -248,7 +248,9 @@ impl Fleet {
         let server = self.called(permit.node);
         let Some(group) = self.groups.get_mut(&run.group) else { return Vec::new() };
         let outcome = outcome.shortened();
-        for rollout in group.rollouts.iter_mut().filter(|it| it.release == run.release) {
+        let is_open =
+            |it: &&mut Rollout| it.release == run.release && it.phase != RolloutPhase::Done;
+        for rollout in group.rollouts.iter_mut().filter(is_open) {
             let mut tasks = rollout.tasks.iter_mut();
             if let Some(task) = tasks.find(|task| task.title.name == run.name) {
                 task.permit = Some(permit.id);

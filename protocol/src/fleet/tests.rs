@@ -910,13 +910,19 @@ fn forms_of_health_and_rollbacks() -> Vec<(&'static str, Vec<u8>)> {
     let decision = Decision { verdict: Some(Verdict::Retry(())), findings, ..mesh.decision() };
     let limits = RollbackLimits { max_unavailable: Some(2), allow_downtime: true };
     let limits = LimitsOrder { group: group.clone(), rollout, limits, person: "ann".into() };
+    let (expected, servers) = (crate::id::Generation(7), [node(3)].into());
+    let stale = super::convergence::CatchUp { group: group.clone(), expected, servers };
+    let presence = super::absence::Presence { group, node: node(3), is_absent: true };
+    let dismissal = super::departure::Departure::Dismiss { node: node(3), person: "ann".into() };
     vec![
         ("RaiseLevel, level 4", codec::encode(&rise)),
         ("state, level 4", state),
         ("RecordHealth", codec::encode(&Command::RecordHealth(health))),
         ("Decide, level 4", codec::encode(&Command::Decide(decision))),
         ("LimitRollback", codec::encode(&Command::LimitRollback(limits))),
-        ("CatchUp", codec::encode(&Command::CatchUp(group))),
+        ("CatchUp", codec::encode(&Command::CatchUp(stale))),
+        ("SetPresence", codec::encode(&Command::SetPresence(presence))),
+        ("Depart", codec::encode(&Command::Depart(dismissal))),
     ]
 }
 

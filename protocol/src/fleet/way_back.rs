@@ -8,22 +8,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::fleet::Fleet;
 use crate::fleet::cap::has_room;
-use crate::fleet::command::{Direction, NewRollout};
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::findings::GuardResult;
 use crate::fleet::group::Group;
 use crate::fleet::health::AlarmKind;
 use crate::fleet::policy::CapError;
 use crate::fleet::rollout::{Rollout, RolloutPhase};
-use crate::fleet::signed_command::VerifiedCommand;
-use crate::id::{GroupName, LogIndex, NodeId, RolloutId};
+use crate::id::{GroupName, NodeId, RolloutId};
 use crate::level::Level;
 use crate::mutant::{self, Mutant};
 
 /// Longest `min_healthy` for a release that has served before: enough for a process that dies just after its start.
 pub const SHORT_PROOF: Duration = Duration::from_secs(2);
-/// Name that stands for a person in a rollout that the leader has begun.
-pub const CATCH_UP: &str = "baton, for servers that had missed a rollback";
 
 /// Limits that a person has set for one rollback.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,15 +101,6 @@ impl Group {
             it.id < rollout.id && it.release == rollout.release && it.phase == RolloutPhase::Done
         })
     }
-
-    /// Returns the servers that the last rollout has left behind, as far as they have not caught up.
-    pub fn left_behind(&self) -> impl Iterator<Item = NodeId> {
-        let left =
-            self.rollouts.last().into_iter().flat_map(|it| &it.findings.left_behind).copied();
-        left.filter(|node| {
-            self.counts(*node) && self.members.get(node).is_some_and(|it| it.running != self.stable)
-        })
-    }
 }
 
 impl Fleet {
@@ -155,27 +142,5 @@ impl Fleet {
         rollout.limits.allow_downtime |= limits.allow_downtime;
         group.generation = group.generation.next();
         Ok(vec![Event::RolloutChanged(*id)])
-    }
-
-    /// Rolls the release in service out again, for the servers that have missed the way back to it.
-    pub(super) fn catch_up(
-        &mut self,
-        index: LogIndex,
-        verified: &VerifiedCommand,
-        name: &GroupName,
-    ) -> Result<Vec<Event>, Refusal> {
-        let group = self.group(name)?;
-        let release = group.left_behind().next().and(group.stable);
-        let release =
-            release.ok_or_else(|| Refusal::Order(format!("no server of {name} is left behind")))?;
-        let new = NewRollout {
-            group: name.clone(),
-            release,
-            expected: group.generation,
-            direction: Direction::Back,
-            person: CATCH_UP.to_owned(),
-            skips_guard: false,
-        };
-        self.create_rollout(index, verified, &new)
     }
 }

@@ -73,6 +73,13 @@ pub enum Input {
         /// Sender of the frame.
         node: NodeId,
     },
+    /// A member has other addresses than the roster says.
+    Moved {
+        /// Member that has moved, which may be this node.
+        node: NodeId,
+        /// Present addresses of that member.
+        addresses: Vec<Address>,
+    },
     /// Current leader of the log, if known.
     Leader(Option<NodeId>),
 }

@@ -113,6 +113,8 @@ pub struct Membership {
     bootstrap_at: Instant,
     alone_since: Option<Instant>,
     book: AddressBook,
+    /// Addresses that are newer than those in the roster.
+    moved: BTreeMap<NodeId, Vec<Address>>,
     dialer: Dialer,
     now: Instant,
     look_at: Instant,
@@ -133,6 +135,7 @@ impl Membership {
             bootstrap_at: Instant::ZERO,
             alone_since: None,
             book: AddressBook::default(),
+            moved: BTreeMap::new(),
             dialer: Dialer::new(Rng::new(seed)),
             now: Instant::ZERO,
             look_at: Instant::ZERO,
@@ -163,6 +166,13 @@ impl Membership {
         for node in self.links.keys().copied().filter(gone).collect::<Vec<_>>() {
             self.hang_up(node, "it is no member any more");
         }
+        let roster = &self.roster;
+        self.moved.retain(|node, _| {
+            roster
+                .get(*node)
+                .zip(before.get(*node))
+                .is_some_and(|(a, b)| a.addresses == b.addresses)
+        });
         self.view = view::choose(self.me, &self.roster);
         self.book.follow(self.me, &self.roster, &self.view);
         let members = self.links.keys().copied().filter(|it| self.roster.get(*it).is_some());
@@ -263,11 +273,12 @@ impl Membership {
 
     /// Returns the addresses at which `node` may be reached, best first.
     fn addresses(&self, node: NodeId) -> Vec<Address> {
-        match self.book.addresses(node) {
+        let known = match self.book.addresses(node) {
             [] => self.roster.get(node).map(|it| address_book::merge(&it.addresses, &[])),
             known => Some(known.to_vec()),
-        }
-        .unwrap_or_default()
+        };
+        let moved = self.moved.get(&node).into_iter().flatten().cloned();
+        moved.chain(known.unwrap_or_default()).collect()
     }
 
     // --- dialing and hanging up -------------------------------------------------------------------
@@ -366,7 +377,8 @@ impl Membership {
     }
 
     fn dial(&mut self, now: Instant, address: Address, expect: Option<NodeId>) -> bool {
-        let own = self.roster.get(self.me).is_some_and(|it| it.addresses.contains(&address));
+        let recorded = self.roster.get(self.me).map(|it| &it.addresses);
+        let own = self.moved.get(&self.me).or(recorded).is_some_and(|it| it.contains(&address));
         let may = !own && self.dialer.may_dial(now, &address);
         if may {
             let dial = ConnectionCommand::Dial { address, expect };
@@ -418,6 +430,10 @@ impl Machine for Membership {
                 if let Some(link) = self.links.get_mut(&node) {
                     link.heard = now;
                 }
+            }
+            Input::Moved { node, addresses } => {
+                self.moved.insert(node, addresses);
+                self.look_at = now;
             }
             Input::Leader(leader) => {
                 self.leader = leader;

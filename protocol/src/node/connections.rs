@@ -73,6 +73,7 @@ impl Node {
         self.tell_voter(now, consensus::Input::PeerConnected(node));
         self.tell_removals(node);
         self.tell_takeover(node);
+        self.tell_addresses(node);
         if !self.is_member() {
             self.apply_to(now, node);
         }

@@ -22,7 +22,7 @@ use crate::id::{
     RequestId, RolloutId, TaskName,
 };
 use crate::level::Level;
-use crate::membership::{ConnectionCommand, ConnectionEvent};
+use crate::membership::{Address, ConnectionCommand, ConnectionEvent};
 use crate::slot::InstanceName;
 use crate::swarm::{TransferCommand, TransferEvent};
 use crate::time::UnixTime;
@@ -64,6 +64,13 @@ pub enum Input {
     Balancer(GroupName, BalancerStatus),
     /// The runtime has measured a gate.
     Measured(Measurement, GateResult),
+    /// This machine has other addresses now.
+    Addresses(Vec<Address>),
+    /// The runtime has looked for another daemon with the key of this node.
+    TwinSought {
+        /// Whether one has answered.
+        is_found: bool,
+    },
     /// A person wants a release of the log on this node, whether a group needs it or not.
     Fetch(ReleaseId),
     /// A person wants all releases on this node checked, and repaired.
@@ -102,6 +109,10 @@ pub enum Output {
     Clear(GroupName),
     /// Measure a gate. Answered by `Measured`.
     Measure(Measurement),
+    /// Find out whether a daemon with the key of this node answers at one of these addresses. Answered by `TwinSought`.
+    SeekTwin(Vec<Address>),
+    /// End this daemon, and start another one.
+    Restart,
     /// Answer a request of a person.
     Answer(RequestId, Result<Answer, Failure>),
     /// Answer a query of a person on another node, by [`Message::QueryAnswer`](crate::wire::Message).
@@ -344,6 +355,18 @@ pub enum Operation {
     Remove {
         /// Node to remove.
         node: NodeName,
+        /// Person who asked.
+        person: String,
+    },
+    /// Remove a node from the mesh, and leave its join token valid.
+    Dismiss {
+        /// Node to remove.
+        node: NodeName,
+        /// Person who asked.
+        person: String,
+    },
+    /// Leave the mesh. This server must be out of service for maintenance.
+    Leave {
         /// Person who asked.
         person: String,
     },

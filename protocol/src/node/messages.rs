@@ -108,6 +108,10 @@ impl Node {
             Message::Query(number, question) => {
                 self.outputs.push_back(Output::Query { from, number, question });
             }
+            Message::Addresses(node, addresses) if node != self.config.node => {
+                self.take_addresses(now, from, (node, addresses));
+            }
+            Message::Addresses(..) => {}
             Message::Removal(signed) => self.take_removal(from, signed),
             Message::Takeover(signed) => self.take_takeover(now, from, signed),
             Message::QueryAnswer(number, answer) => {

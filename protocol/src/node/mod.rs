@@ -13,7 +13,7 @@
 //!
 //! * [`event`]: inputs and outputs; `wiring`: outputs of one machine that are inputs of another
 //! * `start`: a new incarnation; `stored`: its state on disk; `admission`: how a node joins the mesh; `registration`:
-//!   what a member announces about itself
+//!   what a member announces about itself; `whereabouts`: new addresses, and copies of this node
 //! * `connections` and [`sessions`]: open connections, and how far each is trusted; `messages`: what comes over them
 //! * `operations`: requests of people; [`requests`]: their repetition; `proposals`: commands on their way into the log;
 //!   `updates`: changes of the replicated state that the machines of this node must still be told
@@ -47,6 +47,7 @@ mod takeover;
 mod tests;
 mod updates;
 mod voters;
+mod whereabouts;
 mod wiring;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -85,6 +86,7 @@ use requests::Requests;
 use sessions::Sessions;
 use updates::PendingUpdates;
 use voters::VoterSearch;
+use whereabouts::Whereabouts;
 
 /// Maximum number of rounds in which outputs are passed between machines for one input. The rest waits for the next
 /// input. Normal operation stays far below this limit, which keeps an endless loop from blocking the node.
@@ -95,6 +97,8 @@ const ROUNDS_MAX: usize = 10_000;
 enum Owner {
     Agent(Token),
     Voter(VoterId, Token),
+    /// The daemon starts again.
+    Restart,
     Nobody,
 }
 
@@ -124,6 +128,7 @@ pub struct Node {
     role: VoterRole,
     wall_clock: UnixTime,
     registration: Registration,
+    whereabouts: Whereabouts,
     pending_updates: PendingUpdates,
     application: Application,
     removals: Removals,
@@ -234,6 +239,7 @@ impl Node {
                     voter.handle(now, consensus::Input::Persisted(token));
                 }
             }
+            Some(Owner::Restart) => self.outputs.push_back(Output::Restart),
             Some(Owner::Nobody) | None => {}
         }
     }
@@ -270,6 +276,8 @@ impl Node {
                     self.agent.handle(now, agent::Input::Requested(known.signed.clone()));
                 }
             }
+            Input::Addresses(addresses) => self.move_to(now, addresses),
+            Input::TwinSought { is_found } => self.take_twin(is_found),
             Input::Scrub => self.agent.handle(now, agent::Input::Scrub),
             Input::Operate(request, operation) => self.operate(now, request, operation),
         }

@@ -3,6 +3,7 @@
 use crate::codec;
 use crate::fleet::Applied;
 use crate::fleet::command::{Command, NewRollout};
+use crate::fleet::departure::Departure;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
 use crate::fleet::level::Rise;
@@ -154,6 +155,10 @@ impl Node {
             Operation::Remove { node, person } => {
                 Command::Remove { node: self.named(&node)?, person }
             }
+            Operation::Dismiss { node, person } => {
+                Command::Depart(Departure::Dismiss { node: self.named(&node)?, person })
+            }
+            Operation::Leave { person } => Command::Depart(Departure::Leave { person }),
             Operation::Quarantine { group, node, on, person } => {
                 Command::Quarantine { group, node: self.named(&node)?, on, person }
             }

@@ -93,11 +93,16 @@ impl Node {
         let Some(coordinator) = &mut self.coordinator else {
             return Err("this node does not lead the log".to_owned());
         };
-        if let Command::Remove { node, .. } = command
-            && self.replica.fleet().votes(*node)
-            && self.replica.fleet().voters().voters.values().any(|voter| voter != node)
+        let goes = match command {
+            Command::Remove { node, .. } => Some(*node),
+            Command::Depart(departure) => Some(departure.node(by)),
+            _ => None,
+        };
+        if let Some(node) = goes
+            && self.replica.fleet().votes(node)
+            && self.replica.fleet().voters().voters.values().any(|voter| *voter != node)
         {
-            coordinator.unseat(now, self.replica.fleet(), *node)?;
+            coordinator.unseat(now, self.replica.fleet(), node)?;
             return Err("the other voters are taking over from it".to_owned());
         }
         if let Command::Begin { permit, .. } = command

@@ -25,7 +25,6 @@ const REPEAT_EVERY: Duration = Duration::from_secs(1);
 pub(super) struct Registration {
     pub(super) again_at: Instant,
     member_noted: bool,
-    outlived_noted: bool,
     progress_at: Instant,
 }
 
@@ -54,14 +53,16 @@ impl Node {
             let name = member.name.clone();
             self.outputs.push_back(Output::Note(Note::Member { name }));
         }
+        if member.addresses != self.config.addresses {
+            self.note_own_addresses(now);
+        }
         if member.incarnation < self.incarnation {
             self.propose(now, Command::Live { incarnation: self.incarnation });
         } else if member.incarnation > self.incarnation {
-            if !self.registration.outlived_noted {
-                self.registration.outlived_noted = true;
-                self.outputs.push_back(Output::Note(Note::Outlived { by: member.incarnation }));
-            }
-            return; // the log would refuse everything else
+            return self.seek_twin(now, &member); // the log would refuse everything else
+        }
+        if member.has_left {
+            return;
         }
         if member.addresses != self.config.addresses {
             let (addresses, incarnation) = (self.config.addresses.clone(), self.incarnation);

@@ -28,6 +28,7 @@ use crate::node::sessions::Sessions;
 use crate::node::stored::{StartError, StoredNode};
 use crate::node::updates::PendingUpdates;
 use crate::node::voters::VoterSearch;
+use crate::node::whereabouts::Whereabouts;
 use crate::node::{Node, Owner};
 use crate::replica::Replica;
 use crate::rng::Rng;
@@ -282,6 +283,7 @@ impl Node {
             takeover: stored.takeover,
             entries_from: None,
             registration: Registration::new(now),
+            whereabouts: Whereabouts::default(),
             pending_updates: PendingUpdates::all(),
             tokens: BTreeMap::new(),
             last_token: crate::disk::Token::default(),

@@ -36,8 +36,8 @@ impl FromStr for Rate {
     type Err = RateError;
 
     fn from_str(text: &str) -> Result<Self, RateError> {
-        let (number, unit) =
-            text.trim().split_at(text.trim().find(char::is_alphabetic).ok_or(RateError)?);
+        let begins_unit = |sign: char| sign.is_alphabetic() && !matches!(sign, 'e' | 'E');
+        let (number, unit) = text.trim().split_at(text.trim().find(begins_unit).ok_or(RateError)?);
         let bits = number
             .trim()
             .parse::<f64>()
@@ -102,7 +102,7 @@ mod tests {
     fn a_rate_needs_its_unit() {
         assert_eq!("200 Mbit/s".parse::<Rate>(), "25MB/s".parse());
         assert_eq!("0.2 Gbit/s".parse::<Rate>().unwrap().0.get(), 25_000_000);
-        for same in ["200Mbps", "200mbit", " 200 Mb/s ", "200000 kbit/s", "25 MBps"] {
+        for same in ["200Mbps", "200mbit", " 200 Mb/s ", "200000 kbit/s", "25 MBps", "2e2 Mbit/s"] {
             assert_eq!(same.parse::<Rate>(), "25MB/s".parse(), "{same}");
         }
         for wrong in

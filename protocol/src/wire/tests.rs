@@ -181,6 +181,7 @@ fn leaders() -> Vec<(&'static str, Message)> {
         ("pull-batches", Message::PullBatches(LogIndex(7))),
         ("batches", Message::Batches(vec![batch])),
         ("upgraded", Message::Upgraded(UnixTime(50))),
+        ("addresses", Message::Addresses(NodeId([1; 32]), vec!["web1:7400".parse().unwrap()])),
     ]
 }
 

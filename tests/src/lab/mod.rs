@@ -36,8 +36,8 @@ const FIRST_ADDRESS: u8 = 11;
 /// Servers of one lab. The limit keeps their addresses in one network.
 const SERVERS_MAX: usize = 200;
 
-/// Unit of the daemon, as the package has it.
-const UNIT: &str = include_str!("../../../debian/baton.service");
+/// Directory of the units and scripts that the package has.
+const PACKAGED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../debian");
 
 /// Configuration that the package brings.
 const CONFIG: &str = include_str!("../../../debian/node.toml");
@@ -143,12 +143,32 @@ impl Lab {
 
     /// Installs the program under test on all servers that are on, with a unit that is not started yet.
     pub fn install_baton(&self) {
-        for server in self.servers.iter().filter(|server| server.is_on()) {
-            server.copy_file(baton(), "/usr/bin/baton");
-            server.put_file("/etc/systemd/system/baton.service", UNIT);
-            server.put_file("/etc/baton/node.toml", CONFIG);
-            server.shell("systemctl daemon-reload").code(0);
+        self.servers.iter().filter(|server| server.is_on()).for_each(Self::install_baton_on);
+    }
+
+    /// Like [`Self::install_baton`], for one server.
+    pub fn install_baton_on(server: &Server) {
+        server.copy_file(baton(), "/usr/bin/baton");
+        let units = "/etc/systemd/system";
+        for (file, place) in [
+            ("baton.service", units),
+            ("baton-boot.service", units),
+            ("await-log", "/usr/share/baton"),
+        ] {
+            server.copy_file(&Path::new(PACKAGED).join(file), &format!("{place}/{file}"));
         }
+        server.put_file("/etc/baton/node.toml", CONFIG);
+        server.shell("systemctl daemon-reload").code(0);
+    }
+
+    /// Gives a server the address that it has not had, as DHCP would. Its name leads there from now on.
+    #[track_caller]
+    pub fn readdress(&mut self, name: &str) {
+        let at = self.servers.iter().position(|it| it.name == name).expect("the server exists");
+        let new = address(self.slot, SERVERS_MAX - 1 - at);
+        network::readdress(self.slot, name, new).unwrap();
+        self.servers[at].address = new;
+        self.write_hosts();
     }
 
     /// Forms a mesh that the first server founds. `lb1` joins it as a witness, if there is one.

@@ -26,15 +26,22 @@ pub(super) fn create(slot: Slot) -> Result<(), String> {
 
 /// Makes the network namespace of a server and connects it to the switch.
 pub(super) fn connect(slot: Slot, server: &str, address: Ipv4Addr) -> Result<(), String> {
-    let (lab, router) = (slot.name(), slot.address(ROUTER));
+    let lab = slot.name();
     let inside = format!("{lab}-{server}");
     ip(&format!("netns add {inside}"))?;
     ip(&format!("-n {lab} link add {server} type veth peer name eth0 netns {inside}"))?;
     ip(&format!("-n {inside} link set lo up"))?;
-    ip(&format!("-n {inside} addr add {address}/24 dev eth0"))?;
     ip(&format!("-n {inside} link set eth0 up"))?;
-    ip(&format!("-n {inside} route add default via {router}"))?;
+    readdress(slot, server, address)?;
     plug(slot, server)
+}
+
+/// Replaces the address of a server.
+pub(super) fn readdress(slot: Slot, server: &str, address: Ipv4Addr) -> Result<(), String> {
+    let (inside, router) = (format!("{}-{server}", slot.name()), slot.address(ROUTER));
+    ip(&format!("-n {inside} -4 addr flush dev eth0"))?;
+    ip(&format!("-n {inside} addr add {address}/24 dev eth0"))?;
+    ip(&format!("-n {inside} route replace default via {router}"))
 }
 
 /// Connects a server to the switch again.

@@ -23,13 +23,19 @@ fn keys() -> impl Iterator<Item = &'static Key> {
     KEYS.iter().filter(|key| !SHARED.contains(&key.name))
 }
 
+/// Returns whether the flag stands alone. That of a switch which is on by default takes a value.
+fn is_turned_on(key: &Key) -> bool {
+    key.default != Some("true")
+}
+
 fn flag(key: &'static Key) -> Arg {
     let help = key.doc.join(" ");
     let flag = Arg::new(key.name).long(key.flag()).help(help);
     match key.shape {
         Shape::Text => flag.value_name("VALUE"),
         Shape::List => flag.value_name("VALUE").value_delimiter(',').action(ArgAction::Append),
-        Shape::Switch => flag.action(ArgAction::SetTrue),
+        Shape::Switch if is_turned_on(key) => flag.action(ArgAction::SetTrue),
+        Shape::Switch => flag.value_name("true|false"),
     }
 }
 
@@ -46,8 +52,10 @@ impl Args for KeyFlags {
 impl FromArgMatches for KeyFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
         let value = |key: &Key| match key.shape {
-            Shape::Switch => matches.get_flag(key.name).then(|| "true".to_owned()),
-            Shape::Text | Shape::List => {
+            Shape::Switch if is_turned_on(key) => {
+                matches.get_flag(key.name).then(|| "true".to_owned())
+            }
+            Shape::Switch | Shape::Text | Shape::List => {
                 let values = matches.get_many::<String>(key.name)?;
                 Some(values.map(String::as_str).collect::<Vec<_>>().join(","))
             }
@@ -75,12 +83,12 @@ mod tests {
 
     #[test]
     fn each_key_has_a_flag_and_lists_take_several() {
-        let words =
-            "node --name web1 --witness --bootstrap a:1 --bootstrap b:2,c:3 --balancer-groups web";
+        let words = "node --name web1 --witness --bootstrap a:1 --bootstrap b:2,c:3 --balancer-groups web --balancer-follow false";
         let keys = Program::parse_from(words.split(' ')).keys;
         let value = |key| keys.get(key).unwrap_or_default();
         assert_eq!([value("name"), value("witness")], ["web1", "true"]);
         assert_eq!([value("bootstrap"), value("balancer.groups")], ["a:1,b:2,c:3", "web"]);
+        assert_eq!(value("balancer.follow"), "false");
         assert_eq!(keys.get("listen"), None);
     }
 }

@@ -3,7 +3,9 @@
 mod key_flags;
 mod logging;
 
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
+use std::process::Command;
 
 use baton_node::config::Config;
 use baton_node::daemon::DaemonError;
@@ -58,7 +60,20 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             |key| if key == "token" { token.clone() } else { keys.get(key) },
         )?;
     logging::start(config.monitoring.log_format);
-    baton_node::daemon::run(config).await.map_err(|error| Failed {
+    let ended = baton_node::daemon::run(config).await;
+    if let Err(error @ DaemonError::Node(NodeError::StartsAgain)) = &ended {
+        tell_line(&error.to_string());
+        // Not every daemon has a service manager that would start it again.
+        let mut words = std::env::args_os();
+        let name = words.next().unwrap_or_default();
+        return Err(Failed::error(
+            Command::new(std::env::current_exe().map_err(Failed::error)?)
+                .arg0(name)
+                .args(words)
+                .exec(),
+        ));
+    }
+    ended.map_err(|error| Failed {
         message: error.to_string(),
         exit: match error {
             // This code keeps a service manager from restarting the daemon before a person has acted.
@@ -67,6 +82,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
                 | NodeError::NoTokenFile(_)
                 | NodeError::Keys(KeyError::FirstFormat(_)),
             ) => Exit::Paused,
+            DaemonError::Node(NodeError::Copy { .. }) => Exit::Refused,
             _ => Exit::Error,
         },
     })?;

@@ -10,6 +10,7 @@ use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::service::directory::persist;
 use baton_node::wall_clock::since_1970;
+use baton_protocol::fleet::absence::ABSENT_AFTER_MIN;
 use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
 use baton_protocol::id::{GateName, GroupName, ServiceName};
@@ -90,6 +91,9 @@ pub struct SetArguments {
     /// How long a rollout stays open after its last server. If the release crashes or fails requests meanwhile, it goes back.
     #[arg(long, value_parser = parse_duration)]
     watch: Option<Duration>,
+    /// Silence after which a server that gets no users leaves the count, so that rollouts go on without it, or never [default: 10m].
+    #[arg(long, value_parser = parse_absent_after)]
+    absent_after: Option<Duration>,
     /// Times at which the group takes no new release, separated by commas, or none: "18:00..08:00", "Fri 15:00..Mon 08:00"
     /// or "2030-12-24 00:00..2031-01-02 08:00". They replace the earlier ones.
     #[arg(long, value_delimiter = ',', value_name = "WINDOWS")]
@@ -165,6 +169,9 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         jobs: arguments.jobs,
         error_guard: arguments.error_guard,
         watch_ms: arguments.watch.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)),
+        absent_after_ms: arguments
+            .absent_after
+            .map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)),
         service: arguments.service,
     };
     // No zone is more than a day from UTC.
@@ -233,6 +240,17 @@ fn time_zone(name: &str) -> Result<TimeZone, String> {
     let rule = String::from_utf8_lossy(&file).lines().last().unwrap_or_default().to_owned();
     let zone = Some(TimeZone { name, rule }).filter(TimeZone::is_valid);
     zone.ok_or_else(|| "this machine has no such time zone. Write a name such as Europe/Berlin; to list those of the package tzdata: timedatectl list-timezones".to_owned())
+}
+
+/// Reads a time or `never`, for which the API has 0.
+fn parse_absent_after(text: &str) -> Result<Duration, String> {
+    if text.trim().eq_ignore_ascii_case("never") {
+        return Ok(Duration::ZERO);
+    }
+    match parse_duration(text) {
+        Ok(time) if time >= ABSENT_AFTER_MIN => Ok(time),
+        _ => Err(format!("write a time of at least {ABSENT_AFTER_MIN:?}, such as 10m, or never")),
+    }
 }
 
 #[cfg(test)]

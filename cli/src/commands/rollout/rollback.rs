@@ -73,7 +73,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let target = last.previous.as_ref().filter(|_| last.back).unwrap_or(&last.version);
     // Another order would turn the group toward the release that it is leaving.
     let is_ordered = has_limits && last.goes_back && to.as_ref().is_none_or(|to| to == target);
-    if is_ordered || (to.is_none() && !last.over) {
+    // A catch-up changes no release, so the rollout before it is the one to take back.
+    if is_ordered || (to.is_none() && !last.over && !last.catches_up) {
         if !is_ordered {
             order(shared, &group, Order::Rollback).await?;
         }

@@ -28,6 +28,9 @@ pub struct BalancerView {
     /// Whether any node reads a balancer in front of the group.
     #[serde(default)]
     pub watched: bool,
+    /// Whether the configuration of this node lets it change the servers of a backend.
+    #[serde(default)]
+    pub may_follow: bool,
     /// Strategy of the group's rollouts.
     pub strategy: Strategy,
     /// Stats socket at which this node expects HAProxy.

@@ -40,6 +40,7 @@ pub fn balancer(
         backend: String::new(),
         watched: !group.watchers.is_empty(),
         read_here: group.watchers.contains(&this.id()),
+        may_follow: false,
         strategy: group.policy.strategy,
         state_file,
         socket,

@@ -88,6 +88,9 @@ pub struct Status {
     /// Destinations to which this node fails to send notifications, each with the error.
     #[serde(default)]
     pub undelivered: Vec<String>,
+    /// Words on what is full, while this node cannot write its state.
+    #[serde(default)]
+    pub full_disk: Option<String>,
     /// Problems, activities and advice, in this order. All is well if there is no problem.
     #[serde(default)]
     pub notices: Vec<Notice>,
@@ -199,6 +202,9 @@ pub struct GroupView {
     /// Members that a person has quarantined.
     #[serde(default)]
     pub quarantined: Vec<String>,
+    /// Members that have left the count, because they are silent and get no users.
+    #[serde(default)]
+    pub absent: Vec<String>,
     /// Configured cap.
     pub max_unavailable: String,
     /// Other rules for rollouts; `None` if an older version of baton has answered.
@@ -296,6 +302,9 @@ pub struct PolicyView {
     /// Time for which a rollout is watched after its last server, in milliseconds.
     #[serde(default)]
     pub watch_ms: u64,
+    /// Silence after which a server that gets no users leaves the count, in milliseconds; 0 for never.
+    #[serde(default)]
+    pub absent_after_ms: u64,
 }
 
 /// Returns the default of a switch that an older daemon does not name.
@@ -322,6 +331,7 @@ impl From<&Policy> for PolicyView {
             jobs: !policy.jobs_off,
             error_guard: !policy.error_guard_off,
             watch_ms: milliseconds(policy.watch),
+            absent_after_ms: policy.absent_after.time().map_or(0, milliseconds),
         }
     }
 }
@@ -364,6 +374,7 @@ pub fn status(this: &Node, now: Instant) -> Status {
         }),
         spreading: spreading(this, now),
         undelivered: Vec::new(),
+        full_disk: None,
         notices: Vec::new(),
         groups: groups(this, now),
     }
@@ -531,6 +542,7 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             unavailable: unavailable.unwrap_or_default(),
             members: group.members.len(),
             quarantined: quarantined.map(|node| fleet.called(*node)).collect(),
+            absent: group.absent().map(|node| fleet.called(node)).collect(),
             max_unavailable: group.policy.max_unavailable.to_string(),
             policy: Some(PolicyView::from(&group.policy)),
             limit: limit.as_ref().ok().copied(),

@@ -249,7 +249,7 @@ pub fn plan(
                 plan.warnings.extend(memory_warning(this, now, group_name, *node));
                 &mut plan.restarts
             }
-            Standing::Quarantined => continue,
+            Standing::Quarantined | Standing::Absent => continue,
         };
         list.push(fleet.called(*node));
     }

@@ -37,6 +37,9 @@ pub struct RolloutView {
     /// Whether services are restarted on the version that they already run.
     #[serde(default)]
     pub restart: bool,
+    /// Whether the leader has begun the rollout for servers that had missed one. Any deployment or rollback replaces it.
+    #[serde(default)]
+    pub catches_up: bool,
     /// Current phase.
     pub phase: RolloutState,
     /// Reason of the phase, if it has one.
@@ -60,7 +63,7 @@ pub struct RolloutView {
     /// Whether the rollout is under way to a release that has served before.
     #[serde(default)]
     pub goes_back: bool,
-    /// Silent servers without which a rollback has ended. They follow when they answer again.
+    /// Silent servers without which the rollout has ended. They follow when they answer again.
     #[serde(default)]
     pub left_behind: Vec<String>,
     /// Judgment of the error guard, as of the last decision.
@@ -470,6 +473,7 @@ pub fn rollout_summary(
         version: fleet.version_of(rollout.release),
         previous: rollout.previous.map(|release| fleet.version_of(release)),
         restart: rollout.restart,
+        catches_up: rollout.catches_up,
         awaits_approval: phase == RolloutState::Paused
             && reason.as_deref().is_some_and(is_approval),
         awaits_dependency: phase == RolloutState::Blocked

@@ -41,6 +41,7 @@ impl RolloutView {
         match (&self.previous, self.back && !self.over) {
             (Some(previous), true) => format!("rollback from {} to {previous}", self.version),
             _ if self.restart => format!("restart of {}", self.version),
+            _ if self.catches_up => format!("catch-up with {}", self.version),
             _ => format!("rollout of {}", self.version),
         }
     }

@@ -5,9 +5,10 @@ use std::process::Command;
 
 use baton_protocol::agent::balancer::AgentLink;
 
+use super::handover::hand_over;
 use super::installation::Installation;
 use super::trial::{LOADS_WITHIN, Trial, Verdict};
-use super::{Edited, Request, reader, settings, socket, syntax};
+use super::{Edited, Request, mandate, reader, settings, socket, syntax};
 use crate::api::view::BalancerView;
 use crate::balancer::checks::Checks;
 use crate::balancer::state_file;
@@ -15,6 +16,7 @@ use crate::caller::Caller;
 use crate::exit::Failed;
 use crate::host::paths::DEFAULT_CONFIG;
 use crate::host::systemctl::systemctl;
+use crate::keys::MeshFile;
 
 /// Default of `--reload`. It starts no HAProxy that is stopped: another program may be the balancer here.
 pub const RELOAD: &str = "systemctl try-reload-or-restart haproxy";
@@ -52,6 +54,11 @@ struct Change<'a> {
 
 /// Writes the backend into the file, lets HAProxy load it, and lets the node read HAProxy.
 pub async fn apply(caller: &Caller, request: &Request, file: &Path) -> Result<Applied, Failed> {
+    // Only the node of this data directory can be given the backend.
+    let is_local = matches!(MeshFile::mesh_in(&caller.data_dir), Ok(Some(_)));
+    let lock = is_local.then(|| mandate::lock(&caller.data_dir)).transpose();
+    let _lock =
+        lock.map_err(|error| Failed::error(format!("{}: {error}", caller.data_dir.display())))?;
     let (client, group, haproxy) = (&caller.client, &request.group, Installation::of(file)?);
     let original = haproxy.read()?;
     let (mut view, socket) = request.view_for(caller, &haproxy, &original).await?;
@@ -83,6 +90,10 @@ pub async fn apply(caller: &Caller, request: &Request, file: &Path) -> Result<Ap
         // The backend is known by now, also if several have the group's servers.
         let again = Request { backend: Some(edited.backend.clone()), ..request.clone() };
         if again.edited(caller, &change.haproxy, &edited.text, &view).await?.text == edited.text {
+            if reads && is_local {
+                remarks
+                    .extend(hand_over(caller, request, &change.haproxy, (&view, &edited)).await?);
+            }
             return Ok(change.result(file, Edited { remarks, ..edited }, reads && !was_read));
         }
     }
@@ -340,12 +351,16 @@ fn not_loaded(why: &str) -> Failed {
     ))
 }
 
-/// Runs the command that makes HAProxy load its configuration, without a shell.
 fn reload(command: &str) -> Result<(), Failed> {
+    run_reload(command).map_err(|why| not_loaded(&why))
+}
+
+/// Runs the command that makes HAProxy load its configuration, without a shell.
+pub(super) fn run_reload(command: &str) -> Result<(), String> {
     if command == RELOAD && systemctl(&["is-active", "haproxy"]).is_err() {
-        return Err(not_loaded("haproxy.service does not run, and baton does not start it"));
+        return Err("haproxy.service does not run, and baton does not start it".to_owned());
     }
-    let failed = |why: String| not_loaded(&format!("{command}: {why}"));
+    let failed = |why: String| format!("{command}: {why}");
     let mut words = command.split_whitespace();
     let program = words.next().ok_or_else(|| failed("an empty command".to_owned()))?;
     let output = Command::new(program).args(words).output();

@@ -37,6 +37,7 @@ impl Request {
 }
 
 /// Everything that decides a change.
+#[derive(Clone, Copy)]
 pub struct Edit<'a> {
     /// Wishes of the person.
     pub request: &'a Request,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::SystemTime;
 
 use super::files::{self, Files};
 use crate::balancer::{processes, program};
@@ -78,6 +79,13 @@ impl Installation {
     pub fn runs(&self) -> bool {
         let mut running = processes::all().into_iter().filter_map(Start::of_process);
         running.any(|start| start.files().contains(&self.file))
+    }
+
+    /// Returns one of the files that was changed after `time`.
+    pub fn changed_after(&self, time: SystemTime) -> Option<&PathBuf> {
+        let others = self.files.earlier.iter().chain(&self.files.later).map(|(path, _)| path);
+        let changed = |path| fs::metadata(path).and_then(|it| it.modified());
+        others.chain([&self.file]).find(|path| changed(*path).is_ok_and(|at| at > time))
     }
 
     /// Returns the whole configuration, with `own` as the text of the file.

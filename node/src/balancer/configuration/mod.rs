@@ -5,6 +5,7 @@
 //! * `existing`, `references`: backends of other people
 //! * `installation`, `socket`, `hosts`: the HAProxy of this machine
 //! * `apply`: changes a running HAProxy, with a `trial`; `reader`: lets the node read it from then on
+//! * `handover`, `mandate`: the backend becomes the node's; `relist`, `server_list`: the node changes its servers
 
 mod additions;
 mod apply;
@@ -13,12 +14,16 @@ mod canary;
 mod edit;
 mod existing;
 pub mod files;
+mod handover;
 mod health_check;
 mod hosts;
 mod installation;
+pub(crate) mod mandate;
 mod reader;
 mod references;
+pub(crate) mod relist;
 mod section;
+mod server_list;
 mod servers;
 mod settings;
 mod socket;

@@ -7,7 +7,10 @@ use baton_protocol::id::GroupName;
 use baton_protocol::slot::{ServerName, Slot};
 
 use crate::api::health::{BalancerFault, BalancerProblem};
-use crate::balancer::HaProxy;
+use crate::balancer::checks::Checks;
+use crate::balancer::configuration::mandate::Mandate;
+use crate::balancer::{HaProxy, first_of};
+use crate::config::Config;
 
 /// Weight that each server line needs. The agent's answer is a percentage of it.
 const WEIGHT: u32 = 100;
@@ -16,14 +19,37 @@ const WEIGHT: u32 = 100;
 pub(super) async fn problems(
     haproxy: &HaProxy,
     groups: &BTreeMap<GroupName, BTreeSet<ServerName>>,
+    config: &Config,
 ) -> Vec<BalancerProblem> {
     let mut problems = Vec::new();
     for (group, members) in groups {
         let (status, weights) = haproxy.inspect(group).await;
-        let faults = faults(members, &status, &weights).into_iter();
+        let mut faults = faults(members, &status, &weights);
+        add_addresses(haproxy, group, &mut faults).await;
+        let mandate = Mandate::load(&config.data_dir, group)
+            .ok()
+            .flatten()
+            .filter(|_| config.balancer.follows);
+        let unfollowed = mandate.into_iter().flat_map(|it| it.problems);
+        let faults = unfollowed
+            .map(|(problem, fix)| BalancerFault::NotFollowed { problem, fix })
+            .chain(faults);
         problems.extend(faults.map(|fault| BalancerProblem { group: group.to_string(), fault }));
     }
     problems
+}
+
+/// Adds the address at which HAProxy looks for each agent that it does not reach.
+async fn add_addresses(haproxy: &HaProxy, group: &GroupName, faults: &mut [BalancerFault]) {
+    let Ok(checks) = Checks::read(&haproxy.socket).await else { return };
+    let backend = haproxy.backends.get(group).map(|it| first_of(it));
+    for fault in faults {
+        if let BalancerFault::AgentUnreachable { server, address } = fault {
+            let mut own = checks.servers.iter().filter(|it| Some(&*it.backend) == backend);
+            *address =
+                own.find(|it| it.name.to_string() == *server).and_then(|it| Some(it.address?.ip()));
+        }
+    }
 }
 
 fn faults(
@@ -44,9 +70,8 @@ fn faults(
         };
         match (seen.agent, weights.get(name)) {
             (AgentLink::Missing, _) => Some(BalancerFault::NoAgentCheck { server }),
-            (AgentLink::Unreachable, _) => {
-                (name.slot == Slot::First).then_some(BalancerFault::AgentUnreachable { server })
-            }
+            (AgentLink::Unreachable, _) => (name.slot == Slot::First)
+                .then_some(BalancerFault::AgentUnreachable { server, address: None }),
             (AgentLink::Works, Some(weight)) if *weight != WEIGHT => {
                 Some(BalancerFault::Weight { server, weight: *weight })
             }
@@ -83,7 +108,7 @@ mod tests {
             [
                 BalancerFault::Weight { server: server("web2"), weight: 1 },
                 BalancerFault::NoAgentCheck { server: server("web3") },
-                BalancerFault::AgentUnreachable { server: server("web4") },
+                BalancerFault::AgentUnreachable { server: server("web4"), address: None },
                 BalancerFault::MissingServer { server: server("web5") },
             ]
         );

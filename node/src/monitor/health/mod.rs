@@ -112,7 +112,7 @@ impl SelfCheck {
     pub(crate) async fn run(self) -> Vec<u8> {
         let reached = join_all(self.targets.iter().map(Target::dial));
         let (reached, balancer) =
-            tokio::join!(reached, balancer::problems(&self.haproxy, &self.groups));
+            tokio::join!(reached, balancer::problems(&self.haproxy, &self.groups, &self.config));
         let disk = rustix::fs::statvfs(&self.config.data_dir).ok();
         // A unit stays adopted if somebody only deletes it from `node.toml`.
         let (mounted, mut adopted) = (systemd::drop_in::mounted_links(), self.adopted);
@@ -136,6 +136,12 @@ impl SelfCheck {
             node: self.node,
             clock_ahead_ms: 0,
             disk_free_bytes: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
+            disk_free_inodes: crate::disk::free_inodes(&self.config.data_dir),
+            addresses: if_addrs::get_if_addrs()
+                .unwrap_or_default()
+                .iter()
+                .map(if_addrs::Interface::ip)
+                .collect(),
             unreachable: reached.into_iter().flatten().collect(),
             services: self.services,
             balancer,

@@ -10,7 +10,7 @@ pub fn check(seen: &Observations) -> Vec<Finding> {
     let nodes = seen.health.nodes.iter();
     let problems = nodes.flat_map(|node| node.balancer.iter().map(|it| (node.node.as_str(), it)));
     let findings = problems.filter(|(_, it)| !is_silent(seen, it));
-    findings.map(|(node, problem)| judge(node, problem)).collect()
+    findings.map(|(node, problem)| judge(seen, node, problem)).collect()
 }
 
 /// Names servers whose service is ready, and that HAProxy's own check has taken down.
@@ -52,10 +52,14 @@ pub fn reboots(seen: &Observations) -> Vec<Finding> {
 
 /// Returns whether the fault only follows from a daemon that does not run.
 fn is_silent(seen: &Observations, problem: &BalancerProblem) -> bool {
-    matches!(&problem.fault, BalancerFault::AgentUnreachable { server } if seen.health.silent.contains(server))
+    matches!(&problem.fault, BalancerFault::AgentUnreachable { server, .. } if seen.health.silent.contains(server))
 }
 
-fn judge(node: &str, BalancerProblem { group, fault }: &BalancerProblem) -> Finding {
+fn judge(
+    seen: &Observations,
+    node: &str,
+    BalancerProblem { group, fault }: &BalancerProblem,
+) -> Finding {
     let command = format!("baton lb haproxy -g {group} --apply /etc/haproxy/haproxy.cfg");
     let write = format!("on {node}: {command}");
     let (problem, fix) = match fault {
@@ -72,10 +76,21 @@ fn judge(node: &str, BalancerProblem { group, fault }: &BalancerProblem) -> Find
             ),
             write,
         ),
-        BalancerFault::AgentUnreachable { server } => (
-            format!("HAProxy cannot connect to the agent-check of {server}"),
-            format!("on {server}: ufw allow 7401/tcp, or the same in another firewall"),
-        ),
+        BalancerFault::AgentUnreachable { server, address } => {
+            match address.and_then(|it| Some((it, seen.instead_of(server, it)?))) {
+                Some((old, new)) => (
+                    format!(
+                        "{server} has changed its address: HAProxy has {old}, and the server has {new}"
+                    ),
+                    write,
+                ),
+                None => (
+                    format!("HAProxy cannot connect to the agent-check of {server}"),
+                    format!("on {server}: ufw allow 7401/tcp, or the same in another firewall"),
+                ),
+            }
+        }
+        BalancerFault::NotFollowed { problem, fix } => (problem.clone(), fix.clone()),
         BalancerFault::Weight { server, weight } => (
             format!(
                 "the line of server {server} has weight {weight}: the agent-check needs weight 100"
@@ -94,6 +109,8 @@ mod tests {
     fn findings(fault: BalancerFault, silent: &[&str]) -> Vec<String> {
         let mut seen = three_servers();
         seen.health.silent = silent.iter().map(|name| (*name).to_owned()).collect();
+        seen.health.nodes[1].addresses =
+            ["127.0.0.1", "10.0.0.1"].map(|it| it.parse().unwrap()).into();
         seen.health.nodes[0].balancer = vec![BalancerProblem { group: "web".to_owned(), fault }];
         check(&seen).iter().map(Finding::to_text).collect()
     }
@@ -107,8 +124,24 @@ mod tests {
     }
 
     #[test]
+    fn a_changed_address_differs_from_a_closed_port() {
+        let at = |ip: &str| BalancerFault::AgentUnreachable {
+            server: "web1".to_owned(),
+            address: ip.parse().ok(),
+        };
+        assert!(findings(at("10.0.0.1"), &[])[0].contains("ufw allow 7401"));
+        let found = &findings(at("10.0.0.9"), &[])[0];
+        assert!(
+            found.contains(
+                "HAProxy has 10.0.0.9, and the server has 10.0.0.1\n    on lb1: baton lb"
+            ),
+            "{found}"
+        );
+    }
+
+    #[test]
     fn an_agent_check_is_only_blamed_if_its_daemon_runs() {
-        let fault = BalancerFault::AgentUnreachable { server: "web1".to_owned() };
+        let fault = BalancerFault::AgentUnreachable { server: "web1".to_owned(), address: None };
         assert!(findings(fault.clone(), &[])[0].contains("7401"));
         assert_eq!(findings(fault, &["web1"]), [""; 0]);
     }

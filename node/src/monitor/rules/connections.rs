@@ -24,6 +24,18 @@ fn judge(seen: &Observations, name: &str) -> Finding {
     let answers = seen.health.nodes.iter().find(|node| node.node == name);
     match (answers, attempts.as_slice()) {
         (Some(own), [(_, first), ..]) => {
+            let announced = first.address.parse::<std::net::SocketAddr>().ok();
+            if let Some(present) = announced.and_then(|it| seen.instead_of(name, it.ip())) {
+                let problem = format!(
+                    "the others know it at {}, and do not reach it there. Its address is {present}",
+                    first.address
+                );
+                let fix = format!(
+                    "on {name}: correct or remove `advertise` in node.toml, then: systemctl restart baton. Behind NAT, forward {}",
+                    port(first)
+                );
+                return Finding::of(CHECK, name, problem, fix);
+            }
             let from: Vec<_> = attempts.iter().map(|(from, _)| *from).collect();
             let back = |from: &&str| own.unreachable.iter().all(|it| it.node != *from);
             closed(name, &from, first, from.iter().any(back))

@@ -13,6 +13,7 @@ mod mesh;
 mod servers;
 mod state;
 
+use std::net::IpAddr;
 use std::path::Path;
 
 use serde::Serialize;
@@ -72,6 +73,14 @@ impl Observations {
         let status = client.status().await?;
         let health = client.health().await?;
         Ok(Self { status, health, reboots_by_timer: Path::new(REBOOT_TIMER).is_symlink() })
+    }
+
+    /// Returns the addresses that a server has of the same family, if it says that `address` is not among them.
+    fn instead_of(&self, server: &str, address: IpAddr) -> Option<String> {
+        let own = &self.health.nodes.iter().find(|it| it.node == server)?.addresses;
+        let others = own.iter().filter(|it| !it.is_loopback() && it.is_ipv4() == address.is_ipv4());
+        let others = Vec::from_iter(others.map(ToString::to_string));
+        (!own.contains(&address) && !others.is_empty()).then(|| others.join(" and "))
     }
 }
 

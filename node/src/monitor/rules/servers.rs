@@ -11,6 +11,9 @@ use crate::api::view::{Plan, bytes};
 /// Free space below which a disk is nearly full. A release with its unpacked files often needs that much.
 const DISK_FREE_MIN: u64 = 1 << 30;
 
+/// Number of free inodes below which a disk runs out of them. Few releases have fewer files.
+const INODES_FREE_MIN: u64 = 1_000;
+
 /// Accepted difference between two clocks. The answers of the servers take up to a second to arrive.
 const CLOCK_DIFFERENCE_MAX_MS: u64 = 5_000;
 
@@ -35,6 +38,15 @@ pub fn clocks(seen: &Observations) -> Vec<Finding> {
 /// Names servers whose disk is nearly full.
 pub fn disks(seen: &Observations) -> Vec<Finding> {
     let finding = |node: &NodeHealth| {
+        if let Some(free) = node.disk_free_inodes.filter(|free| *free < INODES_FREE_MIN) {
+            let problem =
+                format!("the disk of the data directory is running out of inodes: {free} are free");
+            let fix = format!(
+                "on {}: to see what uses them: du --inodes -xd2 $(stat -c %m /var/lib/baton) | sort -h | tail",
+                node.node
+            );
+            return Some(Finding::of("disks", &node.node, problem, fix));
+        }
         let free = node.disk_free_bytes.filter(|free| *free < DISK_FREE_MIN)?;
         let (free, least) = (bytes(free), bytes(DISK_FREE_MIN));
         let problem = format!(

@@ -135,12 +135,13 @@ impl Notices {
         }
         for name in status.there_twice.iter().flatten() {
             let problem = "runs twice, from a copied or restored disk, and gets no permit";
-            let fix = "on the copy: systemctl disable --now baton, then rm -r /var/lib/baton";
+            let fix = "on the copy: systemctl disable --now baton, then rm -r /var/lib/baton. The original takes its place again by itself";
             self.problem(
                 format!("{name} is running twice, from a cloned or restored disk, and gets no permit until one copy is stopped"),
                 Finding::of("copies", name, problem, fix),
             );
         }
+        status.full_disk.iter().for_each(|it| self.symptom("disks", it, STATUS, &["disks"]));
         status.refused_groups.iter().for_each(|it| self.symptom("groups", it, STATUS, &[]));
         for it in &status.undelivered {
             self.symptom("notifications", it, STATUS, &["notifications"]);
@@ -193,7 +194,9 @@ impl Notices {
         for text in group.failed_transfers.iter().take(NAMED_MAX) {
             self.symptom("transfers", &format!("{name}: {text}"), STATUS, &["disks"]);
         }
-        let new = group.members.saturating_sub(group.counted + group.quarantined.len());
+        let new = group
+            .members
+            .saturating_sub(group.counted + group.quarantined.len() + group.absent.len());
         if new > 0 && group.version.is_some() && status.silent.is_some() {
             let has_failed = group.states.iter().any(|(node, state)| {
                 *state == ServiceState::Down && !group.unavailable.contains_key(node)
@@ -215,6 +218,12 @@ impl Notices {
         }
         for text in group.job_problems.iter().take(NAMED_MAX) {
             self.symptom("jobs", &format!("{name}: {text}"), STATUS, &[]);
+        }
+        if let Some(first) = group.absent.first() {
+            self.advice(format!(
+                "{name}: rollouts go on without {}: an absent server catches up when it is back. If it is gone for good: baton server remove {first} --keep-token",
+                named(&group.absent)
+            ));
         }
         if !group.outdated.is_empty() {
             let names = named(&group.outdated);
@@ -238,11 +247,14 @@ impl Notices {
         }
         if let Some(version) = group.version.as_ref().filter(|_| !group.stale.is_empty()) {
             let quarantined = group.stale.iter().find(|it| group.quarantined.contains(it));
-            let first = quarantined
-                .map(|it| format!("baton server quarantine {it} -g {name} --end, then "))
-                .unwrap_or_default();
+            let remedy = match quarantined {
+                Some(server) => {
+                    format!("baton server quarantine {server} -g {name} --end. If that lasts")
+                }
+                None => "if that lasts".to_owned(),
+            };
             let text = format!(
-                "{name}: users get another release than {version} on {}: {first}baton deploy {version} -g {name}",
+                "{name}: users get another release than {version} on {}: {remedy}: baton deploy {version} -g {name}",
                 named(&group.stale)
             );
             self.symptom("releases", &text, STATUS, &[]);

@@ -115,3 +115,16 @@ pub(crate) async fn remove(
     let node: NodeName = parsed(&name)?;
     operate(&handle, Operation::Remove { node, person: body.person }).await
 }
+
+pub(crate) async fn dismiss(
+    State(handle): Node,
+    Path(name): Path<String>,
+    Body(body): Body<ByPerson>,
+) -> Reply<Accepted> {
+    let node: NodeName = parsed(&name)?;
+    operate(&handle, Operation::Dismiss { node, person: body.person }).await
+}
+
+pub(crate) async fn leave(State(node): Node, Body(body): Body<ByPerson>) -> Reply<Accepted> {
+    operate(&node, Operation::Leave { person: body.person }).await
+}

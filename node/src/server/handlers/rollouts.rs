@@ -115,7 +115,10 @@ pub(crate) async fn start_rollout(
     let state = async || {
         let name = group.clone();
         let of = |group: &Group| {
-            group.active().is_none().then(|| (group.generation, group.last_rollout()))
+            group
+                .active()
+                .is_none_or(|it| it.catches_up)
+                .then(|| (group.generation, group.last_rollout()))
         };
         node.look(move |this, _| of(this.fleet().groups().get(&name)?)).await.flatten()
     };

@@ -23,6 +23,7 @@ use baton_protocol::time;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
+use super::boot;
 use super::hooks::Hooks;
 use super::launch::{Audience, Launch, Launcher};
 use super::leaving::Leaving;
@@ -358,6 +359,9 @@ impl<S: Supervisor> Service<S> {
             command: launch.spec.run.command.clone(),
             env: launch.spec.run.env.clone(),
         };
+        let Launcher { config, slot, .. } = &self.setup.launcher;
+        let other_slot = config.second.map(|_| config.unit_of(slot.other()).name);
+        boot::release(&self.setup.group, other_slot.as_deref());
         let started = self.supervisor.start(&start, audience).await;
         match audience {
             Audience::Probes => self.warm_up.started_trial(self.awake_time()),

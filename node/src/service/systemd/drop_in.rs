@@ -8,6 +8,7 @@ use super::environment::Exports;
 use super::{UNITS, environment};
 use crate::config::UnitConfig;
 use crate::service::adopted::WORKERS_LINK;
+use crate::service::boot::UNIT_LINES;
 use crate::service::directory::persist;
 use crate::store::write_atomically;
 
@@ -24,8 +25,9 @@ pub fn path(unit: &UnitConfig) -> PathBuf {
 /// visible.
 pub fn text(unit: &UnitConfig, release: Option<&Path>, exports: Exports) -> String {
     // At a shutdown, baton drains the service before systemd stops it.
-    let mut text =
-        format!("{WRITTEN_BY_BATON}. `baton unadopt` removes it.\n[Unit]\nBefore=baton.service\n");
+    let mut text = format!(
+        "{WRITTEN_BY_BATON}. `baton unadopt` removes it.\n[Unit]\nBefore=baton.service\n{UNIT_LINES}"
+    );
     let service = settings(unit, release, exports);
     if let Some(release) = release {
         text.push_str(&format!("RequiresMountsFor={}\n", release.display()));

@@ -13,6 +13,7 @@ use super::stop::Stop;
 use super::{UNITS, environment};
 use crate::config::UnitConfig;
 use crate::host::systemctl::quoted;
+use crate::service::boot::UNIT_LINES;
 use crate::service::directory::persist;
 use crate::store::write_atomically;
 
@@ -96,6 +97,7 @@ pub(super) fn frame(
          After={needs}\n\
          # At a shutdown, baton drains the service before systemd stops it.\n\
          Before=baton.service\n\
+         {UNIT_LINES}\
          RequiresMountsFor={data_dir}\n\
          StartLimitIntervalSec=0\n\
          \n\

@@ -16,6 +16,8 @@ pub struct Assignment {
     pub standing: Standing,
     /// Release that a new member installs.
     pub installable: Option<ReleaseId>,
+    /// Release with which a service that has no users is to come back; `None` unless the log is current.
+    pub wanted: Option<ReleaseId>,
     /// Release to which the rollout under way leads.
     pub target: Option<ReleaseId>,
     /// Rollout that was ordered last.

@@ -85,6 +85,9 @@ impl ServiceController {
         if self.journal.installed.is_none() {
             return Condition::Absent;
         }
+        if let Some(condition) = self.stale_condition() {
+            return condition;
+        }
         let proven_at = self.installed_ready_since().map(|ready| {
             match self.active.proven_since == Some(ready) {
                 true => ready,

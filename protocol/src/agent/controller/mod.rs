@@ -8,7 +8,7 @@
 //!   report
 //! * [`withdrawal`]: out of use during maintenance; `traffic`: instructions to the balancers, and their effect;
 //!   `weight`: share of the users; `hooks`: commands that change the traffic; `ailment`: failed probes and crashes
-//! * `supervision`: without a permit; `permit`: from the grant to the first disruptive step; `replacement`: from the
+//! * `supervision`: without a permit; `catch_up`: after a missed rollout; `permit`: from the grant to the first disruptive step; `replacement`: from the
 //!   old release to the new one; `drain`: until no balancer sends to the old one; `readiness`: until the new one is proven
 //!   ready
 //! * `instance`: the service in one slot; `side_by_side`: the new instance starts first, and takes over; `spare`: the instance
@@ -18,6 +18,7 @@
 pub(crate) mod ailment;
 mod assets;
 pub mod assignment;
+mod catch_up;
 mod condition;
 mod drain;
 mod files;
@@ -74,6 +75,8 @@ pub struct Context<'a> {
     pub now: Instant,
     /// Incarnation of the node, once the log has confirmed it.
     pub incarnation: Option<Incarnation>,
+    /// Whether the daemon has just started, and still hopes for a current log.
+    pub awaits_log: bool,
     /// Last round in which a leader asked this node.
     pub round: Round,
     /// Releases on this node, with their service definitions.
@@ -294,7 +297,13 @@ impl ServiceController {
     pub fn needs(&self) -> impl Iterator<Item = ReleaseId> {
         let held = self.assignment.held.as_ref().map(|held| held.release);
         let all = [self.journal.installed, self.active.process.release(), self.target, held];
-        all.into_iter().chain([self.assignment.installable, self.spare.process.release()]).flatten()
+        all.into_iter()
+            .chain([
+                self.assignment.installable,
+                self.assignment.wanted,
+                self.spare.process.release(),
+            ])
+            .flatten()
     }
 
     fn installed_ready_since(&self) -> Option<Instant> {

@@ -36,7 +36,7 @@ pub(in crate::agent) const ASKS_FOR: Duration = Duration::from_secs(10);
 impl ServiceController {
     /// Takes the next step under a permit, if nothing was moved in this incarnation.
     pub(super) fn evaluate(&mut self, at: Context<'_>, held: &HeldPermit) {
-        self.keep_running(at.now); // until it may move, however long that takes
+        self.keep_running(at); // until it may move, however long that takes
         let untouched = self.is_untouched(at, held) || mutant::active(Mutant::MoveForgotten);
         let is_there = self.active.process.ready_since(held.release).is_some() && !held.restart;
         let is_off = matches!(self.active.process, Process::SwitchedOff { .. });
@@ -98,7 +98,7 @@ impl ServiceController {
     /// Keeps the service running until the question is on disk.
     pub(super) fn recording_question(&mut self, at: Context<'_>) {
         self.follow_readiness(at);
-        self.keep_running(at.now);
+        self.keep_running(at);
     }
 
     fn close_unbegun(&mut self, at: Context<'_>, permit: PermitId) {
@@ -187,7 +187,7 @@ impl ServiceController {
         if !in_time {
             return self.ask(at, &held, first);
         }
-        self.keep_running(at.now);
+        self.keep_running(at);
         if at.now >= again_at {
             let again_at = at.now.after(REPEAT);
             self.enter(ServiceState::Asking { permit, nonce, first, since, again_at, rejections });

@@ -144,7 +144,7 @@ impl ServiceController {
         } else if held.failed {
             if !held.may_start {
                 // The rollout is paused or over, so nothing else would restart a dead service.
-                self.keep_running(at.now);
+                self.keep_running(at);
             }
             self.repeat_at = at.now.after(REPEAT);
         } else if told {

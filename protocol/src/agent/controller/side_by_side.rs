@@ -53,7 +53,7 @@ impl ServiceController {
             return self.replace_in_place(at);
         }
         self.follow_readiness(at);
-        self.keep_running(at.now);
+        self.keep_running(at);
         if !self.can_shift(at) {
             return self.give_up(at, self.lack_of_balancer());
         }
@@ -140,7 +140,9 @@ impl ServiceController {
 
     /// Returns the release to which the log has switched this node, unless it is installed already.
     pub(super) fn switched_to(&self) -> Option<ReleaseId> {
-        let may_follow = self.assignment.side_by_side.is_some() && self.assignment.held.is_none();
+        let may_follow = self.assignment.side_by_side.is_some()
+            && self.assignment.held.is_none()
+            && !self.has_caught_up();
         self.assignment
             .running
             .filter(|release| may_follow && self.journal.installed != Some(*release))

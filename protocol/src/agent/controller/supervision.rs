@@ -4,7 +4,6 @@ use crate::agent::journal::{Journal, JournalStep};
 use crate::agent::service::Process;
 use crate::fleet::command::Command;
 use crate::fleet::group::Standing;
-use crate::time::Instant;
 
 use super::output::{Balance, ServiceAction};
 use super::state::AfterRecording;
@@ -16,7 +15,8 @@ impl ServiceController {
     }
 
     fn may_enroll(&self) -> bool {
-        self.assignment.standing == Standing::New && self.installed_ready_since().is_some()
+        (self.assignment.standing == Standing::New || self.has_caught_up())
+            && self.installed_ready_since().is_some()
     }
 
     pub(super) fn steady(&mut self, at: Context<'_>) {
@@ -37,11 +37,12 @@ impl ServiceController {
             if self.adopts_what_runs(at)
                 || self.installs_without_permit(at)
                 || self.follows_switch(at)
+                || self.catches_up(at)
             {
                 return;
             }
         }
-        self.keep_running(at.now);
+        self.keep_running(at);
         self.enroll(at);
         self.tell_outdated(at);
     }
@@ -101,9 +102,9 @@ impl ServiceController {
         true
     }
 
-    pub(super) fn keep_running(&mut self, now: Instant) {
+    pub(super) fn keep_running(&mut self, at: Context<'_>) {
         let Some(installed) = self.journal.installed else { return };
-        if self.active.starts(now, installed) {
+        if self.may_start_installed(at) && self.active.starts(at.now, installed) {
             self.service(ServiceAction::Start { release: installed });
         }
     }

@@ -39,10 +39,11 @@ impl ServiceController {
         self.advance(at);
     }
 
-    /// Instructs the balancers. During maintenance, they are never told to send.
+    /// Instructs the balancers. During maintenance, and for a stale service after it, they are never told to send.
     pub(super) fn tell_balancer(&mut self, now: Instant, round: Round, balance: Balance) {
         let balance = match (self.usage, balance) {
             (Usage::Undecided, Balance::Up) => return,
+            _ if self.stays_withdrawn() => return,
             // A drain would let the clients with a cookie back in.
             (Usage::Withdrawn, _) | (_, Balance::Drain) if self.active.is_told(&Balance::Out) => {
                 return;

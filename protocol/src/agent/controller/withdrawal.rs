@@ -64,8 +64,14 @@ impl ServiceController {
         let proven = ready.is_some_and(|ready| at.now >= self.proven_at(ready, spec));
         // A server that has missed a switch shifts as it returns. Its balancers know nothing of the new slot yet.
         let is_shifting = self.state == ServiceState::Recording(AfterRecording::Shift);
-        let is_used = self.usage == Usage::InUse && !is_shifting && self.is_sent_to(at.now);
-        self.assignment.standing != Standing::Counted || (proven && is_used)
+        let is_used = self.usage == Usage::InUse
+            && !is_shifting
+            && !self.stays_withdrawn()
+            && self.state != ServiceState::Stopping
+            && self.is_sent_to(at.now);
+        // An absent server counts again as soon as the leader hears of it.
+        matches!(self.assignment.standing, Standing::New | Standing::Quarantined)
+            || (proven && is_used)
     }
 
     /// Returns the drain for maintenance, unless it has ended.

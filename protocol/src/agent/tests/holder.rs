@@ -133,6 +133,7 @@ impl Holder {
             assignment: Assignment {
                 standing: Standing::Counted,
                 installable: Some(old.id()),
+                wanted: None,
                 last_rollout: None,
                 min_healthy: Duration::from_secs(1),
                 attempt: None,

@@ -177,8 +177,20 @@ impl<'a> RolloutEvaluation<'a> {
         }
         let first = ill.first().copied().or_else(|| self.places().next().map(|it| it.node))?;
         let wider = self.places().next().and_then(|_| self.wider_cap()).unwrap_or_default();
+        let is_awaited = self.is_silent(first)
+            && self.group.counts(first)
+            && self.group.can_spare_one()
+            && self.evidence.is_cut_off(self.now, self.fleet, name, first);
+        let after = self.group.policy.absent_after.time();
+        let advice = match after.filter(|_| is_awaited && self.fleet.level() >= Level::FOURTH) {
+            Some(after) => format!(
+                "after {} s of silence, the rollout goes on without it. To go on now",
+                after.as_secs()
+            ),
+            None => "mend it, or take it out of the count".to_owned(),
+        };
         Some(format!(
-            "{out}; mend it, or take it out of the count: baton server quarantine {} -g {name}{wider}",
+            "{out}; {advice}: baton server quarantine {} -g {name}{wider}",
             self.called(first)
         ))
     }

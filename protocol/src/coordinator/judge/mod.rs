@@ -79,7 +79,7 @@ impl<'a> RolloutEvaluation<'a> {
         progress.start(self.now, self.rollout);
         progress.pace.follow(self.now, &self.permits().map(|permit| permit.id).collect());
         if !self.rollout.may_start() {
-            return self.during_approval(progress);
+            return self.after_recovery().or_else(|| self.during_approval(progress));
         }
         if self.is_interrupted() {
             return self.sit_out(progress);
@@ -118,11 +118,10 @@ impl<'a> RolloutEvaluation<'a> {
             return Findings::default();
         }
         let ends = matches!(verdict, Some(Verdict::Done | Verdict::RolledBack));
-        let behind = self
-            .rollout
-            .target()
-            .filter(|_| ends)
-            .map(|it| self.fleet.behind(self.group, it).collect());
+        let behind =
+            self.rollout.target().filter(|_| ends).map(|it| {
+                self.fleet.behind(self.group, it).chain(self.absent_without(it)).collect()
+            });
         Findings {
             errors: progress.guard.record,
             has_failed: matches!(verdict, Some(Verdict::Pause { reason }) if !is_approval(reason)),
@@ -130,6 +129,12 @@ impl<'a> RolloutEvaluation<'a> {
             switches_files: verdict == Some(&Verdict::Done)
                 && self.all_switch_to(self.rollout.release),
         }
+    }
+
+    /// Returns the absent members that do not have `release`.
+    fn absent_without(self, release: ReleaseId) -> impl Iterator<Item = NodeId> + 'a {
+        let running = move |node: &NodeId| self.group.members.get(node).and_then(|it| it.running);
+        self.group.absent().filter(move |node| running(node) != Some(release))
     }
 
     /// Whether all servers that report go to `release` by a switch of files, and there is one.
@@ -202,7 +207,7 @@ impl<'a> RolloutEvaluation<'a> {
     ///
     /// A server that a person has removed says nothing more about the release. Only its permit still counts.
     fn start(self, node: NodeId) -> Start {
-        if self.fleet.removed().contains_key(&node) {
+        if self.fleet.removed().contains_key(&node) || self.group.is_absent(node) {
             return Start::Left;
         }
         let release = self.rollout.release;
@@ -235,7 +240,10 @@ impl<'a> RolloutEvaluation<'a> {
     /// Whether new members are still working on their first proof. One that has never reported is not waited for.
     fn awaits_newcomers(self, progress: &mut RolloutProgress) -> bool {
         let early = progress.is_early(self.now);
-        let gone = self.gone();
+        let mut gone = self.gone();
+        if self.fleet.level() >= Level::FOURTH && self.newcomers().next().is_some() {
+            gone.extend(self.evidence.missing(self.now, self.fleet, (self.name, self.group)));
+        }
         self.newcomers()
             .filter(|node| !gone.contains(node))
             .any(|node| early || self.evidence.last_report(node).is_some())
@@ -454,8 +462,7 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     fn permits(self) -> impl Iterator<Item = &'a Permit> {
-        let id = self.rollout.id;
-        self.fleet.permits().values().filter(move |permit| permit.is_of(id))
+        self.fleet.awaited_permits(self.group, self.rollout.id)
     }
 
     fn verdict(self, verdict: Verdict) -> Decision {

@@ -4,14 +4,40 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use super::{RolloutEvaluation, RolloutProgress, WORDS_BYTES_MAX};
+use crate::agent::report::Condition;
 use crate::fleet::command::{Decision, Verdict};
+use crate::fleet::rollout::RolloutPhase;
 use crate::id::{NodeId, ReleaseId};
+use crate::level::Level;
 use crate::text;
 
 /// Silence after which a rollback ends without a server. A restart of its daemon takes less.
 const GONE_AFTER: Duration = Duration::from_secs(10);
 
+/// Beginning of the reason why a rollback has paused at a server.
+const INCOMPLETE: &str = "rollback incomplete";
+
 impl RolloutEvaluation<'_> {
+    /// Continues a rollback that has paused at a server, once that server has proved ready after all, as after a power failure.
+    pub(super) fn after_recovery(self) -> Option<Decision> {
+        let is_stuck = matches!(
+            &self.rollout.phase,
+            RolloutPhase::Paused { reason, ordered: false, back: Some(_) } if reason.starts_with(INCOMPLETE)
+        );
+        let fails = |node| {
+            let service = self.service(node);
+            service.is_some_and(|it| {
+                matches!(it.condition, Condition::Unready { .. } | Condition::Dead { .. })
+            })
+        };
+        let goes_on = is_stuck
+            && self.fleet.level() >= Level::FOURTH
+            && self.rollout.switch.is_none()
+            && self.permits().all(|permit| permit.failure().is_none())
+            && !self.group.counted().any(fails);
+        goes_on.then(|| self.verdict(Verdict::Retry(())))
+    }
+
     pub(super) fn back(self, progress: &mut RolloutProgress) -> Option<Decision> {
         let target = self.rollout.previous?;
         let failed =
@@ -19,7 +45,7 @@ impl RolloutEvaluation<'_> {
         if let Some((node, failure)) = failed.or_else(|| self.dead_spare(progress, target)) {
             let failure = text::shorten(&failure, WORDS_BYTES_MAX);
             let reason = format!(
-                "rollback incomplete: {} is not ready on the release before either: {failure}\nMend it, then continue the rollback with: \
+                "{INCOMPLETE}: {} is not ready on the release before either: {failure}\nMend it, then continue the rollback with: \
                  baton rollout resume -g {}",
                 self.called(node),
                 self.name

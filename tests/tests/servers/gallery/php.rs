@@ -75,8 +75,10 @@ fn a_running_wordpress_keeps_its_uploads_and_fails_no_request() {
         upload: None,
         is_drained: false,
     };
+    // The database is in memory: on the disk that all labs share, its syncs can hold up every request for seconds.
     lab["lb1"].output(
-        "sed -i /^bind-address/d /etc/mysql/mariadb.conf.d/50-server.cnf && systemctl start mariadb \
+        "sed -i /^bind-address/d /etc/mysql/mariadb.conf.d/50-server.cnf \
+        && cp -a /var/lib/mysql /dev/shm && mount --bind /dev/shm/mysql /var/lib/mysql && systemctl start mariadb \
         && mariadb -e \"create database shop; grant all on shop.* to shop identified by 'secret'\"",
     );
     for server in web_servers(&lab) {

@@ -28,6 +28,7 @@ use super::{ProcessState, Supervisor, blocking};
 use crate::config::{UnitConfig, UnitOrigin};
 use crate::host::user;
 use crate::service::adopted::OwnFiles;
+use crate::service::boot;
 use crate::service::container::release_of_client;
 use crate::service::kind::{self, Sight};
 use crate::service::launch::{Audience, Launch, Launcher};
@@ -154,7 +155,9 @@ impl UnitSupervisor {
             UnitState::Failed { invocation, result } => ProcessState::GivenUp(
                 self.said(name, &format!("{name} has failed ({result})"), invocation).await,
             ),
-            UnitState::Inactive if !self.was_started() => ProcessState::Ended(None),
+            UnitState::Inactive if !self.was_started() || boot::is_held_back(name) => {
+                ProcessState::Ended(None)
+            }
             UnitState::Inactive => ProcessState::SwitchedOff(format!(
                 "stopped, and not by baton: systemctl start {name}"
             )),
@@ -166,7 +169,15 @@ impl UnitSupervisor {
         let until = Instant::now() + SETTLES_WITHIN;
         self.leave_slot_link().await?;
         loop {
+            // The order matters: a job that is over has set the state.
+            let has_job =
+                self.systemd.has_job(&self.unit.name).await.map_err(|it| it.to_string())?;
             let unit = self.systemd.state(&self.unit.name).await.map_err(|it| it.to_string())?;
+            // At boot, the daemon runs before the unit's turn has come.
+            if has_job && unit == UnitState::Inactive {
+                sleep(JOB_LOOK_EVERY).await;
+                continue;
+            }
             if !matches!(unit, UnitState::Starting | UnitState::Ended { .. }) {
                 if let UnitState::Running { process, .. } = unit {
                     let mounted = self.mounted(process)?;

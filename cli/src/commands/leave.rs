@@ -1,0 +1,81 @@
+//! `baton leave`: drains this server, and takes it out of the mesh.
+
+use std::time::Duration;
+
+use baton_node::admission::token;
+use baton_node::api::request::ByPerson;
+use baton_node::caller::person;
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_protocol::fleet::maintenance::WorkState;
+use baton_protocol::level::Level;
+use serde_json::json;
+
+use crate::context::Shared;
+use crate::maintenance::permit::{await_permit, report_surely};
+use crate::maintenance::{Work, request};
+use crate::output::done;
+use crate::signals::Signals;
+use crate::value::parse_duration;
+
+/// Words by which every status names the maintenance.
+const WORK: &str = "leaves the mesh";
+
+/// Attempts to get the order into the log. A leader that leaves is replaced first, which can outlast one.
+const ATTEMPTS_MAX: usize = 3;
+
+/// Drain this server and take it out of the mesh, before its machine is deleted.
+///
+/// Waits until its groups can do without it, and its balancers send no more requests. Its join token stays valid for other servers.
+/// To come back, the machine must join anew, with an empty data directory.
+///
+/// Example:  baton leave
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// How long to wait for the drain. After this time, the server stays in service.
+    #[arg(long, default_value = "1h", value_parser = parse_duration)]
+    timeout: Duration,
+}
+
+/// Takes this server out of the mesh.
+pub async fn run(shared: &Shared, Arguments { timeout }: Arguments) -> Outcome {
+    let client = shared.client();
+    let status = client.status().await?;
+    let server = status.node.clone().ok_or_else(|| Failed::refused(status.why_no_member()))?;
+    if token::can_issue(&shared.caller()) {
+        return Err(Failed::refused(format!(
+            "{server} has the mesh's key, without which nobody can make a token or a signing key. Move {} to the data directory of \
+             a server that stays, and repeat this command",
+            shared.data_dir.join("root.key").display()
+        )));
+    }
+    if status.level.is_some_and(|level| level.mesh < Level::FOURTH.0) {
+        return Err(Failed::refused(format!(
+            "a server can leave from level 4 on: baton level. Until then: baton drain {server}, and baton server remove {server}"
+        )));
+    }
+    let mut signals = Signals::catch()?;
+    // An earlier command may have been killed.
+    let earlier = status.maintenance.iter().find(|it| it.node == server && it.work == WORK);
+    let id = match earlier {
+        Some(maintenance) => maintenance.id,
+        None => request(&client, None, Work::Described(WORK.to_owned())).await?,
+    };
+    await_permit(shared, &mut signals, (&server, id), "the server stays", timeout).await?;
+    let mut left = client.leave(&ByPerson { person: person() }).await;
+    for _ in 1..ATTEMPTS_MAX {
+        if left.as_ref().is_err_and(|it| it.exit == Exit::NoQuorum) {
+            left = client.leave(&ByPerson { person: person() }).await;
+        }
+    }
+    if let Err(failed) = left {
+        report_surely(shared, id, WorkState::Returned, &server).await?;
+        return Err(Failed {
+            message: format!("{server} has not left: {}", failed.message),
+            ..failed
+        });
+    }
+    let words =
+        format!("{server} has left the mesh, and gets no users. Its machine can be deleted");
+    done(shared.output, json!({"left": server}), &words);
+    Ok(Exit::Done)
+}

@@ -1,0 +1,105 @@
+//! Rules Convergence and Absence: a server that comes back brings no stale release to the users, and only a few servers leave the
+//! count by themselves, none of which gets users.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use baton_protocol::agent::controller::{Balance, ServiceAction};
+use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::group::Standing;
+use baton_protocol::fleet::rollout::RolloutPhase;
+use baton_protocol::id::NodeId;
+use baton_protocol::level::Level;
+use baton_protocol::slot::Slot;
+use baton_protocol::time::Instant;
+
+use super::Judge;
+use super::log::Committed;
+use crate::engine::event::Host;
+use crate::host::service::Process;
+use crate::host::simulated_host::SimulatedHost;
+use crate::run::mesh::group;
+
+/// Time for which a server without a current log starts nothing.
+const LOG_AWAITED_FOR: Duration = Duration::from_secs(10);
+
+/// Start of each host's daemon, by its own clock.
+#[derive(Debug, Default)]
+pub(super) struct Starts(pub(super) BTreeMap<Host, Instant>);
+
+impl Starts {
+    /// Checks an action by which a service that has no users comes back.
+    pub(super) fn check(
+        &self,
+        now: Instant,
+        (host, machine): (Host, &SimulatedHost),
+        action: &ServiceAction,
+    ) -> Result<(), String> {
+        let service = &machine.service;
+        let release = match action {
+            ServiceAction::Start { release } if service.process == Process::None => Some(*release),
+            ServiceAction::Balance(Balance::Up) if service.drained => service.release(),
+            _ => None,
+        };
+        let Some((daemon, release)) = machine.daemon.as_ref().zip(release) else { return Ok(()) };
+        let (fleet, node, local) = (daemon.fleet(), machine.config.node, machine.local(now));
+        let confirmed = fleet.members().get(&node).map(|it| it.incarnation);
+        if confirmed != Some(daemon.agent().report(local).incarnation) {
+            let is_early = self.0.get(&host).is_some_and(|it| local.since(*it) < LOG_AWAITED_FOR);
+            return match is_early && matches!(action, ServiceAction::Start { .. }) {
+                true => Err(format!("rule Convergence: host {host} does not wait for the log")),
+                false => Ok(()),
+            };
+        }
+        let Some(group) = fleet.groups().get(&group()) else { return Ok(()) };
+        let has_ended = group.rollouts.last().is_some_and(|it| {
+            matches!(it.phase, RolloutPhase::Done | RolloutPhase::RolledBack { .. })
+        });
+        // A step that was under way at the end of the rollout is completed first.
+        let moves = service.taken || fleet.permits_of(node).any(|it| it.step().is_some());
+        let is_step = moves && fleet.permit_of(node).is_none_or(|it| it.maintenance().is_none());
+        let is_new = group.members.get(&node).is_none_or(|it| it.standing == Standing::New);
+        let is_exempt = is_step || is_new || machine.spare.release() == group.stable;
+        match has_ended
+            && fleet.level() >= Level::FOURTH
+            && Some(release) != group.stable
+            && !is_exempt
+        {
+            true => Err(format!("rule Convergence: host {host} comes back with a stale release")),
+            false => Ok(()),
+        }
+    }
+}
+
+fn with_standing(fleet: &Fleet, standing: Standing) -> Vec<NodeId> {
+    let members = fleet.groups().get(&group()).into_iter().flat_map(|it| it.members.iter());
+    members.filter(|(_, it)| it.standing == standing).map(|(node, _)| *node).collect()
+}
+
+impl Judge {
+    /// Checks the server that one entry has made absent.
+    pub(super) fn check_absence(
+        &self,
+        hosts: &[SimulatedHost],
+        before: &Fleet,
+        entry: &Committed<'_>,
+    ) -> Result<(), String> {
+        let [was, is] = [before, &self.newest].map(|it| with_standing(it, Standing::Absent));
+        let Some(node) = is.iter().find(|node| !was.contains(node)) else { return Ok(()) };
+        let all = is.len() + with_standing(&self.newest, Standing::Counted).len();
+        if is.len() > 1 && 3 * is.len() > all {
+            return Err(format!("rule Absence: {} of {all} servers are absent", is.len()));
+        }
+        let Some(host) = hosts.iter().position(|it| it.config.node == *node) else { return Ok(()) };
+        let decided = entry.decided.as_ref().map_or(self.now, |it| it.at);
+        let slots = if hosts[host].shares_socket() { 1 } else { hosts[host].slots().count() };
+        match Slot::BOTH
+            .into_iter()
+            .take(slots)
+            .any(|it| self.drains.is_sent_to(decided, (host, it)))
+        {
+            true => Err(format!("rule Absence: host {host} becomes absent while it gets users")),
+            false => Ok(()),
+        }
+    }
+}

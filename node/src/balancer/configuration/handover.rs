@@ -1,0 +1,65 @@
+//! End of an `--apply`: the node beside HAProxy gets the backend, and keeps its servers up to date from then on.
+
+use baton_protocol::agent::listing::{Entry, List};
+use baton_protocol::fleet::group::Ports;
+use baton_protocol::slot::{SideBySide, Slot};
+
+use super::installation::Installation;
+use super::mandate::Mandate;
+use super::{Edited, RELOAD, Request, lookup, syntax};
+use crate::api::view::{BalancerView, NodeView};
+use crate::caller::Caller;
+use crate::exit::Failed;
+
+/// Writes the mandate, and returns what a person should know if it is the first one. A file that a tool manages gets none.
+pub(super) async fn hand_over(
+    caller: &Caller,
+    request: &Request,
+    haproxy: &Installation,
+    (view, edited): (&BalancerView, &Edited),
+) -> Result<Option<String>, Failed> {
+    let (data_dir, group) = (&caller.data_dir, &request.group);
+    let failed = |error| Failed::error(format!("{}: {error}", data_dir.display()));
+    if !view.may_follow || syntax::manager(&edited.text).is_some() {
+        return Mandate::withdraw(data_dir, group).map(|()| None).map_err(failed);
+    }
+    let list = list_of(view, &caller.client.nodes().await?);
+    let is_first = !matches!(Mandate::load(data_dir, group), Ok(Some(_)));
+    let mut ports = Vec::from_iter(list.values().map(|entry| entry.ports));
+    ports.dedup();
+    let mandate = Mandate {
+        file: haproxy.file.clone(),
+        backend: edited.backend.clone(),
+        further: edited.further.clone(),
+        no_cookie: request.no_cookie,
+        reload: request.reload.clone().unwrap_or_else(|| RELOAD.to_owned()),
+        ports,
+        list,
+        untried: None,
+        problems: Vec::new(),
+    };
+    mandate.store(data_dir, group).map_err(failed)?;
+    Ok(is_first.then(|| {
+        format!(
+            "this node now adds, moves and removes the servers of {group} in this backend by itself"
+        )
+    }))
+}
+
+fn list_of(view: &BalancerView, nodes: &[NodeView]) -> List {
+    let lookup = lookup();
+    let entry = |node: &NodeView| {
+        let of_slot =
+            |slot: Slot| view.servers.iter().find(|it| it.name == slot.of(&node.name).to_string());
+        let (first, second) = (of_slot(Slot::First)?, of_slot(Slot::Second).and_then(|it| it.port));
+        let ports = Ports {
+            service: first.port,
+            agent_check: first.agent_port,
+            side_by_side: second.map(SideBySide::Port),
+        };
+        let host = first.host.clone()?;
+        let ip = lookup(host.trim_matches(['[', ']'])).first().copied();
+        Some((node.name.parse().ok()?, Entry { node: node.id.parse().ok()?, host, ip, ports }))
+    };
+    nodes.iter().filter_map(entry).collect()
+}

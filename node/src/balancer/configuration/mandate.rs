@@ -1,0 +1,74 @@
+//! Mandate that `--apply` gives to the node beside HAProxy: one backend of one file, whose servers the node keeps up to date.
+//!
+//! Each group has a file in the data directory. Older daemons ignore it.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use baton_protocol::agent::listing::List;
+use baton_protocol::fleet::group::Ports;
+use baton_protocol::id::GroupName;
+use rustix::fs::{FlockOperation, flock};
+use serde::{Deserialize, Serialize};
+
+use crate::host::{file, private};
+
+const DIRECTORY: &str = "balancer";
+
+/// Backend that the node keeps up to date.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Mandate {
+    /// Configuration file of HAProxy.
+    pub(crate) file: PathBuf,
+    /// Main backend of the group.
+    pub(crate) backend: String,
+    /// Other backends that are drained with it.
+    pub(crate) further: Vec<String>,
+    pub(crate) no_cookie: bool,
+    /// Command that makes HAProxy load the file.
+    pub(crate) reload: String,
+    /// Ports that the servers had at the `--apply`. No server gets in with others.
+    pub(crate) ports: Vec<Ports>,
+    /// Servers that the backend has.
+    pub(crate) list: List,
+    /// Texts of the file before and after a change whose trial has not ended.
+    pub(crate) untried: Option<[String; 2]>,
+    /// Reasons why the list does not follow the group, each with the command that helps.
+    pub(crate) problems: Vec<(String, String)>,
+}
+
+fn path(data_dir: &Path, group: &GroupName) -> PathBuf {
+    data_dir.join(DIRECTORY).join(format!("{group}.json"))
+}
+
+impl Mandate {
+    /// Returns the mandate for a group, if there is one.
+    pub(crate) fn load(data_dir: &Path, group: &GroupName) -> io::Result<Option<Self>> {
+        match fs::read(path(data_dir, group)) {
+            Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) fn store(&self, data_dir: &Path, group: &GroupName) -> io::Result<()> {
+        file::replace(&path(data_dir, group), &serde_json::to_string_pretty(self)?)
+    }
+
+    pub(super) fn withdraw(data_dir: &Path, group: &GroupName) -> io::Result<()> {
+        match fs::remove_file(path(data_dir, group)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Waits until neither a command nor the daemon changes HAProxy's files. They wait in turn until the result is dropped.
+pub(crate) fn lock(data_dir: &Path) -> io::Result<File> {
+    let directory = data_dir.join(DIRECTORY);
+    fs::create_dir_all(&directory)?;
+    let file = private::open(&directory.join("lock"))?;
+    flock(&file, FlockOperation::LockExclusive)?;
+    Ok(file)
+}

@@ -1,0 +1,123 @@
+//! Change of the servers in a running HAProxy by the node beside it, under a [`Mandate`].
+
+use std::path::Path;
+
+use baton_protocol::agent::listing::List;
+use baton_protocol::id::GroupName;
+
+use super::apply::run_reload;
+use super::installation::Installation;
+use super::mandate::Mandate;
+use super::trial::{LOADS_WITHIN, Trial, Verdict};
+use super::{Edit, Request, lookup, server_list, settings};
+use crate::api::client::Client;
+use crate::api::view::BalancerView;
+use crate::balancer::checks::{Checks, loaded_by};
+
+/// Backend of one group, while the lock is held.
+pub(crate) struct Relisting<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) data_dir: &'a Path,
+    pub(crate) group: &'a GroupName,
+    pub(crate) mandate: Mandate,
+}
+
+impl Relisting<'_> {
+    /// Gives the backend the servers of `next`. HAProxy checks the file first. If a ready server then goes down, the old file returns.
+    ///
+    /// # Errors
+    /// The list is as it was, for this reason.
+    pub(crate) async fn change(&mut self, next: &List) -> Result<(), String> {
+        let haproxy = Installation::of(&self.mandate.file).map_err(|it| it.message)?;
+        let before = haproxy.read().map_err(|it| it.message)?;
+        let view = self.client.balancer(self.group).await.map_err(|it| it.message)?;
+        // The reload would put a person's unfinished edit into use, and the way back would have it, too.
+        if let Some(file) = haproxy.changed_after(loaded_by(&view.socket).await?) {
+            return Err(format!("{} has an edit that HAProxy has not loaded", file.display()));
+        }
+        let view = BalancerView { servers: server_list::servers(next), ..view };
+        let after = self.edited(&haproxy, &before, &view, next).await?;
+        let running = Checks::read(&view.socket).await?;
+        let checks_take = settings::time_of_checks(&haproxy.whole(&after), &self.mandate.backend);
+        self.mandate.untried = Some([before, after.clone()]);
+        self.store()?;
+        let tried = async {
+            haproxy.write(&after).map_err(|it| it.message)?;
+            run_reload(&self.mandate.reload)?;
+            let (client, backend) = (self.client, &self.mandate.backend);
+            let trial = Trial {
+                client,
+                view: &view,
+                socket: &view.socket,
+                backend,
+                before: Some(&running),
+            };
+            match trial.run(Some(running.process), checks_take).await {
+                Verdict::Passes(_) => Ok(()),
+                Verdict::Harms(harm) => {
+                    Err(format!("with the new file, {harm}, although its service is ready"))
+                }
+                Verdict::NotLoaded => {
+                    Err(format!("no new process of HAProxy has answered within {LOADS_WITHIN:?}"))
+                }
+            }
+        };
+        if let Err(why) = tried.await {
+            return Err(match self.undo() {
+                Ok(()) => format!("{why}. The old file stays in use"),
+                Err(second) => format!("{why}. The old file could not be restored: {second}"),
+            });
+        }
+        (self.mandate.list, self.mandate.untried) = (next.clone(), None);
+        self.store()
+    }
+
+    async fn edited(
+        &self,
+        haproxy: &Installation,
+        text: &str,
+        view: &BalancerView,
+        next: &List,
+    ) -> Result<String, String> {
+        let Mandate { backend, further, no_cookie, list, .. } = &self.mandate;
+        let request = Request {
+            group: self.group.clone(),
+            backend: Some(backend.clone()),
+            httpchk: None,
+            http2: false,
+            no_cookie: *no_cookie,
+            reload: None,
+        };
+        let groups = self.client.status().await.map_err(|it| it.message)?.groups;
+        let groups = Vec::from_iter(groups.into_iter().map(|group| group.name));
+        let edit = Edit {
+            request: &request,
+            files: &haproxy.files,
+            view,
+            groups: &groups,
+            lookup: &lookup(),
+        };
+        let backends = Vec::from_iter([backend].into_iter().chain(further).map(String::as_str));
+        server_list::changed(&edit, text, &backends, [list, next])
+    }
+
+    /// Takes back a change whose trial has failed, or was cut short by the end of a daemon. A person's later edit stays.
+    ///
+    /// # Errors
+    /// HAProxy does not get the old file.
+    pub(crate) fn undo(&mut self) -> Result<(), String> {
+        let Some([before, after]) = self.mandate.untried.clone() else { return Ok(()) };
+        let haproxy = Installation::of(&self.mandate.file).map_err(|it| it.message)?;
+        if haproxy.read().map_err(|it| it.message)? == after {
+            haproxy.write(&before).map_err(|it| it.message)?;
+            run_reload(&self.mandate.reload)?;
+        }
+        self.mandate.untried = None;
+        self.store()
+    }
+
+    pub(crate) fn store(&self) -> Result<(), String> {
+        let stored = self.mandate.store(self.data_dir, self.group);
+        stored.map_err(|error| format!("{}: {error}", self.data_dir.display()))
+    }
+}

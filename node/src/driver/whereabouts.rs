@@ -1,0 +1,119 @@
+//! Addresses of this machine while the daemon runs, and other machines with the key of this node.
+//!
+//! A disk that appears at another address has moved there, or was copied. It is a copy if the key still answers at the old
+//! address. The copy then ends, so that the original keeps its place.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use baton_protocol::id::NodeId;
+use baton_protocol::membership::Address;
+use baton_protocol::node::Input;
+use futures::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::{Driver, NodeError, own_addresses};
+use crate::connection::who_answers;
+use crate::store::write_atomically;
+
+/// File in the data directory with the addresses at which this node has run last, one in a line. Older daemons ignore it.
+const FILE: &str = "addresses";
+
+/// Interval at which the addresses of this machine are read, and the former ones are tried.
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(3);
+
+/// Time for which a node tries its former addresses. The original may have been off while its disk was copied.
+const FORMER_TRIED_FOR: Duration = Duration::from_secs(600);
+
+/// Addresses at which an earlier daemon of this data directory has run.
+pub(super) struct Home {
+    file: PathBuf,
+    node: NodeId,
+    earlier: Vec<Address>,
+}
+
+impl Home {
+    /// Reads the addresses. This node must not listen yet, or it would find itself.
+    ///
+    /// # Errors
+    /// The original of this disk runs.
+    pub(super) async fn check(data_dir: &Path, node: NodeId) -> Result<Self, NodeError> {
+        let file = data_dir.join(FILE);
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let earlier = Vec::from_iter(text.lines().filter_map(|line| line.parse().ok()));
+        match find(node, &earlier, &[]).await {
+            Some(original) => Err(NodeError::Copy { original }),
+            None => Ok(Self { file, node, earlier }),
+        }
+    }
+
+    /// Keeps the file up to date. Returns only if the original comes back at a former address.
+    pub(super) async fn watch(
+        mut self,
+        own: watch::Receiver<Vec<Address>>,
+        listening: Vec<SocketAddr>,
+    ) -> NodeError {
+        let (began, mut written) = (Instant::now(), self.earlier.clone());
+        loop {
+            let present = own.borrow().clone();
+            self.earlier.retain(|it| !present.contains(it) && began.elapsed() < FORMER_TRIED_FOR);
+            let all = [present, self.earlier.clone()].concat();
+            if all != written && self.write(&all) {
+                written = all;
+            }
+            if let Some(original) = find(self.node, &self.earlier, &listening).await {
+                return NodeError::Copy { original };
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    fn write(&self, addresses: &[Address]) -> bool {
+        let text = String::from_iter(addresses.iter().map(|it| format!("{it}\n")));
+        write_atomically(&self.file, text.as_bytes()).is_ok() // a full disk has its own message
+    }
+}
+
+/// Returns the first of these addresses at which a daemon on another machine, or at another port, proves the key of `node`.
+async fn find(node: NodeId, addresses: &[Address], listening: &[SocketAddr]) -> Option<Address> {
+    let answers = join_all(addresses.iter().map(|it| who_answers(it.as_str()))).await;
+    let is_twin = |answer: Option<(NodeId, SocketAddr)>| {
+        answer.is_some_and(|(found, at)| {
+            found == node && !own_addresses::is_listened_on(at, listening)
+        })
+    };
+    addresses.iter().zip(answers).find(|(_, answer)| is_twin(*answer)).map(|(it, _)| it.clone())
+}
+
+impl Driver {
+    /// Tells the node if this machine has got other addresses.
+    pub(super) fn follow_addresses(&mut self) {
+        let config = self.node.config();
+        let found = own_addresses::find(self.means.net.listen_addresses(), &config.bootstrap);
+        // Without any network, the last addresses are the best guess.
+        let is_offline = found.iter().all(own_addresses::is_loopback);
+        if self.config.advertise.is_empty() && found != config.addresses && !is_offline {
+            let reached_at = Vec::from_iter(found.iter().map(Address::as_str)).join(" ");
+            tracing::info!(reached_at, "this server has other addresses now");
+            self.addresses.send_replace(found.clone());
+            self.feed(Input::Addresses(found));
+        }
+    }
+
+    /// Looks for another daemon with the key of this node.
+    pub(super) fn seek_twin(&self, addresses: Vec<Address>) {
+        let (node, tell) = (self.node.id(), self.tell_result.clone());
+        let listening = self.means.net.listen_addresses().to_vec();
+        tokio::spawn(async move {
+            let twin = find(node, &addresses, &listening).await;
+            if let Some(twin) = &twin {
+                tracing::error!(
+                    "a copy of this server runs at {twin}, and the mesh takes it for this one. On the copy: systemctl disable --now baton"
+                );
+            }
+            let _ = tell.send(Input::TwinSought { is_found: twin.is_some() }).await;
+        });
+    }
+}

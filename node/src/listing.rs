@@ -1,0 +1,193 @@
+//! Loop of the node beside HAProxy that lets the servers of each backend follow their group. `protocol` chooses the list, and
+//! `balancer/configuration/` changes the file.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use baton_protocol::agent::listing::{Applicant, Batch, List, Obstacle, next_list};
+use baton_protocol::id::{GroupName, NodeId, NodeName};
+use baton_protocol::time::Instant;
+use futures::StreamExt as _;
+
+use crate::api::client::Client;
+use crate::balancer::configuration::mandate::{self, Mandate};
+use crate::balancer::configuration::relist::Relisting;
+use crate::clock;
+use crate::connection::who_answers;
+use crate::driver::NodeHandle;
+
+/// Pause between two comparisons of a list with its group.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Pause before a member is asked for its key again at the same host. A name may lead elsewhere by then.
+const PROVE_EVERY: Duration = Duration::from_secs(5);
+
+/// Number of members that are asked at once.
+const PROOFS_MAX: usize = 32;
+
+/// Starts the loop on a thread of its own, because it waits for HAProxy's program and for locks.
+pub(crate) fn start(node: NodeHandle, socket: PathBuf) -> std::io::Result<()> {
+    if !node.balancer.follows || node.balancer.backends.is_empty() {
+        return Ok(());
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let run = async move || {
+        let client = Client::Local(socket);
+        let mut keepers = Vec::from_iter(node.balancer.backends.keys().cloned().map(Keeper::new));
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            for keeper in &mut keepers {
+                let error = keeper.look(&node, &client).await.err();
+                if let Some(error) = error.as_ref().filter(|_| error != keeper.logged) {
+                    tracing::error!(group = %keeper.group, error, "HAProxy's servers do not follow the group");
+                }
+                keeper.logged = error;
+            }
+        }
+    };
+    std::thread::Builder::new()
+        .name("listing".to_owned())
+        .spawn(move || runtime.block_on(run()))
+        .map(drop)
+}
+
+/// State of the list of one group.
+struct Keeper {
+    group: GroupName,
+    batch: Batch,
+    /// Last attempt to find each member at its host: the time, the host, and the address at which its key has answered.
+    proofs: BTreeMap<NodeId, (Instant, String, Option<IpAddr>)>,
+    /// Reason why the last change has failed.
+    failure: Option<String>,
+    logged: Option<String>,
+}
+
+impl Keeper {
+    fn new(group: GroupName) -> Self {
+        Self {
+            group,
+            batch: Batch::default(),
+            proofs: BTreeMap::new(),
+            failure: None,
+            logged: None,
+        }
+    }
+
+    async fn look(&mut self, node: &NodeHandle, client: &Client) -> Result<(), String> {
+        let (data_dir, group) = (&node.data_dir, self.group.clone());
+        let load = || {
+            Mandate::load(data_dir, &group)
+                .map_err(|error| format!("its record of --apply: {error}"))
+        };
+        let Some(seen) = load()? else { return Ok(()) };
+        // An old log, as from a restored disk, would remove servers.
+        let name = group.clone();
+        let members = node.look(move |this, _| {
+            Applicant::all(this.fleet(), &name).filter(|_| this.agent().has_current_log())
+        });
+        let Some(members) = members.await.flatten() else { return Ok(()) };
+        let proven = self.prove(&members, &seen.list).await;
+        let (next, obstacles) = next_list((&seen.list, &seen.ports), &members, &proven);
+        let is_due = self.batch.is_due(clock::now(), &seen.list, &next);
+        self.failure.take_if(|_| next == seen.list);
+        if !is_due && seen.untried.is_none() && seen.problems == self.problems(&seen, &obstacles) {
+            return Ok(());
+        }
+        let _lock = mandate::lock(data_dir).map_err(|error| error.to_string())?;
+        if load()?.as_ref() != Some(&seen) {
+            return Ok(()); // a person has run `--apply` meanwhile
+        }
+        let mut backend = Relisting { client, data_dir, group: &group, mandate: seen };
+        backend.undo()?;
+        if is_due {
+            let change = in_words(&backend.mandate.list, &next);
+            self.failure =
+                backend.change(&next).await.err().map(|why| format!("cannot {change}: {why}"));
+            match &self.failure {
+                None => tracing::info!(%group, change, "HAProxy's servers follow the group"),
+                Some(_) => self.batch.failed(clock::now()),
+            }
+        }
+        let problems = self.problems(&backend.mandate, &obstacles);
+        for (problem, fix) in problems.iter().filter(|it| !backend.mandate.problems.contains(it)) {
+            tracing::warn!(%group, "{problem}; {fix}");
+        }
+        backend.mandate.problems = problems;
+        backend.store()
+    }
+
+    /// Returns the addresses at which members have proved their keys. Those that the list has at their present IP address are not asked.
+    async fn prove(&mut self, members: &[Applicant], list: &List) -> BTreeMap<NodeId, IpAddr> {
+        let needs_proof = |it: &&Applicant| match it.listed(list) {
+            Some(entry) => {
+                Some(&*entry.host) != it.host()
+                    || entry.ports != it.ports
+                    || entry.host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
+            }
+            None => it.is_admitted && it.has_served,
+        };
+        let (now, mut earlier) = (clock::now(), std::mem::take(&mut self.proofs));
+        let attempts = members.iter().filter(needs_proof).filter_map(|member| {
+            let address = member.address.as_ref()?.to_string();
+            let recent = earlier
+                .remove(&member.node)
+                .filter(|(at, tried, _)| *tried == address && now.since(*at) < PROVE_EVERY);
+            Some(async move {
+                if let Some(proof) = recent {
+                    return (member.node, proof);
+                }
+                let found = who_answers(&address).await.filter(|(node, _)| *node == member.node);
+                (member.node, (now, address, found.map(|(_, at)| at.ip().to_canonical())))
+            })
+        });
+        self.proofs = futures::stream::iter(attempts).buffer_unordered(PROOFS_MAX).collect().await;
+        self.proofs.iter().filter_map(|(node, (.., ip))| Some((*node, (*ip)?))).collect()
+    }
+
+    /// Returns each reason why the list differs from the group, with its remedy.
+    fn problems(
+        &self,
+        mandate: &Mandate,
+        obstacles: &BTreeMap<NodeName, Obstacle>,
+    ) -> Vec<(String, String)> {
+        let group = &self.group;
+        let apply = format!("baton lb haproxy -g {group} --apply {}", mandate.file.display());
+        let problem = |(server, obstacle): (&NodeName, &Obstacle)| match obstacle {
+            Obstacle::NotAdmitted => (
+                format!(
+                    "{server} has joined {group} by its own configuration, and so does not get into HAProxy"
+                ),
+                format!("if it belongs there: baton server allow {server} --group {group}"),
+            ),
+            Obstacle::OtherPort => (
+                format!("{server} names other ports than the servers of {group} have in HAProxy"),
+                format!("if they are right, beside HAProxy: {apply}"),
+            ),
+            Obstacle::Unproven => (
+                format!(
+                    "{server} does not answer with its key at the address that it has announced, so HAProxy does not get that address"
+                ),
+                format!(
+                    "on {server}: start baton, open its port to HAProxy's machine, or correct `advertise`"
+                ),
+            ),
+        };
+        let failure = self
+            .failure
+            .clone()
+            .map(|why| (why, format!("correct that, then beside HAProxy: {apply}")));
+        obstacles.iter().map(problem).chain(failure).collect()
+    }
+}
+
+/// Describes a change, as in "add web3, remove web1".
+fn in_words(old: &List, new: &List) -> String {
+    let gone = old.keys().filter(|it| !new.contains_key(*it)).map(|name| format!("remove {name}"));
+    let others = new.iter().filter_map(|(name, entry)| match old.get(name) {
+        None => Some(format!("add {name}")),
+        Some(old) => (old != entry).then(|| format!("move {name} to {}", entry.host)),
+    });
+    Vec::from_iter(others.chain(gone)).join(", ")
+}

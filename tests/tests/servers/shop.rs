@@ -1,0 +1,159 @@
+//! Shop that runs in gunicorn behind HAProxy, with baton's default settings unless a test says otherwise.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use baton_tests::client::Client;
+use baton_tests::lab::{Lab, Server};
+
+pub const EIGHT: [&str; 9] =
+    ["web1", "web2", "web3", "web4", "web5", "web6", "web7", "web8", "lb1"];
+pub const FOUR: [&str; 5] = ["web1", "web2", "web3", "web4", "lb1"];
+pub const THREE: [&str; 4] = ["web1", "web2", "web3", "lb1"];
+
+const RELEASE: &str = r#"
+service = "shop"
+[run]
+command = ["gunicorn", "--threads", "8", "--bind", "0.0.0.0:${port}", "shop:app"]
+[ready]
+http = "http://127.0.0.1:${port}/ready"
+"#;
+
+/// Service whose `/ready` and `/cart` need Redis, and whose other pages do not. Its release sets the variables.
+const SHOP: &str = r#"
+import os, random, socket, threading, time
+FAILS, FAILS_LATE, CRASHES_AFTER, HANGS, NEEDS_DATABASE = 0, False, None, False, True
+exec(open("settings.py").read())
+if CRASHES_AFTER:
+    timer = threading.Timer(CRASHES_AFTER, os.kill, [os.getppid(), 9])
+    timer.daemon = True
+    timer.start()
+
+def has_database():
+    try:
+        socket.create_connection(("lb1", 6379), 1).close()
+        return True
+    except OSError:
+        return False
+
+def app(request, answer):
+    request["wsgi.input"].read()
+    if HANGS and os.path.exists("/etc/hang"):
+        time.sleep(3600)
+    path = request["PATH_INFO"]
+    lacks = NEEDS_DATABASE and path in ("/ready", "/cart") and not has_database()
+    share = 1 if FAILS_LATE and os.path.exists("/etc/late") else FAILS
+    fails = lacks or (path != "/ready" and random.random() < share)
+    answer("500 Error" if fails else "200 OK", [("Content-Length", str(len(VERSION))), ("X-Server", socket.gethostname())])
+    return [VERSION.encode()]
+"#;
+
+/// Servers that run the shop.
+pub struct Shop(pub Lab);
+
+impl Shop {
+    /// Deploys `v1` with these settings. `config` begins the `node.toml` of each server.
+    pub fn open(
+        names: &[&str],
+        settings: &str,
+        config: impl FnOnce(&Lab) -> String,
+    ) -> Option<Self> {
+        let shop = Self(Lab::start(names.iter().copied())?);
+        shop.0.install_baton();
+        let config = config(&shop.0);
+        shop.0["lb1"].put_file("/etc/baton/node.toml", &config);
+        for server in shop.webs() {
+            let group = "[groups.web]\nvars = { port = '8000' }\n";
+            server.put_file("/etc/baton/node.toml", format!("{config}{group}"));
+        }
+        shop.0.form_mesh();
+        let members = shop.webs().count();
+        shop.0["web1"].wait_for(&format!(
+            "baton group show web -o json | grep -E '\"members\": ?{members}\\b'"
+        ));
+        shop.start_database();
+        shop.deploy("v1", settings, "", 0);
+        shop.0.start_balancer();
+        shop.0["web1"].wait_for("baton status | grep '^All is well ('");
+        Some(shop)
+    }
+
+    pub fn of(names: &[&str]) -> Option<Self> {
+        Self::open(names, "", |_| String::new())
+    }
+
+    pub fn webs(&self) -> impl Iterator<Item = &Server> {
+        self.0.servers().iter().filter(|it| it.name != "lb1" && it.is_on())
+    }
+
+    pub fn start_database(&self) {
+        self.0["lb1"].output(
+            "systemd-run --unit database --collect redis-server --protected-mode no --save ''",
+        );
+    }
+
+    pub fn stop_database(&self) {
+        self.0["lb1"].output("systemctl stop database");
+    }
+
+    /// Sends 50 requests a second to a page that needs no database.
+    pub fn users(&self) -> Client {
+        Client::browse((self.0["lb1"].address, 80).into(), 50)
+    }
+
+    /// Runs `baton` on `web1`, and returns all output. The command must end with this exit code.
+    #[track_caller]
+    pub fn baton(&self, words: &str, code: i32) -> String {
+        let said = self.0["web1"].shell(&format!("baton {words} 2>&1")).code(code).stdout;
+        println!("$ baton {words}\n{said}");
+        said
+    }
+
+    #[track_caller]
+    pub fn deploy(&self, version: &str, settings: &str, options: &str, code: i32) -> String {
+        self.put_release(version, settings);
+        self.baton(&format!("deploy ./{version} --version {version} --timeout 8m {options}"), code)
+    }
+
+    /// Writes a release into a directory of its name on `web1`.
+    pub fn put_release(&self, version: &str, settings: &str) {
+        let put =
+            |name, text: &str| self.0["web1"].put_file(&format!("/root/{version}/{name}"), text);
+        put("baton.toml", RELEASE);
+        put("shop.py", SHOP);
+        put("settings.py", &format!("VERSION = '{version}'\n{settings}\n"));
+    }
+
+    /// Returns the servers on which the service answers with this version.
+    pub fn running(&self, version: &str) -> Vec<String> {
+        let asked = |name: &str| {
+            self.0["lb1"].shell(&format!("curl -s --max-time 1 {name}:8000/ready")).stdout
+        };
+        self.webs().map(|it| it.name.clone()).filter(|name| asked(name) == version).collect()
+    }
+
+    #[track_caller]
+    pub fn assert_all_run(&self, version: &str) {
+        assert_eq!(self.running(version), Vec::from_iter(self.webs().map(|it| it.name.clone())));
+    }
+
+    /// Returns the servers that HAProxy sends to, by its own statistics.
+    pub fn in_balancer(&self) -> Vec<String> {
+        let ask = "import socket; s = socket.socket(socket.AF_UNIX); s.connect('/run/haproxy/admin.sock'); \
+                   s.send(b'show stat -1 4 -1\\n'); print(s.makefile().read())";
+        let stats = self.0["lb1"].output(&format!("python3 -c \"{ask}\""));
+        let rows = stats.lines().map(|line| Vec::from_iter(line.split(',')));
+        let used = rows.filter(|it| it.len() > 18 && it[17].starts_with("UP") && it[18] != "0");
+        used.map(|it| it[1].to_owned()).collect()
+    }
+}
+
+/// Waits for a condition that takes longer than the usual wait allows.
+#[track_caller]
+pub fn within(seconds: u64, what: &str, mut holds: impl FnMut() -> bool) {
+    let end = Instant::now() + Duration::from_secs(seconds);
+    while !holds() {
+        assert!(Instant::now() < end, "not within {seconds} s: {what}");
+        sleep(Duration::from_millis(500));
+    }
+}
