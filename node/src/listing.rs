@@ -1,5 +1,5 @@
-//! Loop of the node beside HAProxy that lets the servers of each backend follow their group. `protocol` chooses the list, and
-//! `balancer/configuration/` changes the file.
+//! Loop of the node beside a balancer that lets the servers of each backend follow their group. `protocol` chooses the list, and
+//! `balancer/` changes the file.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,7 +14,9 @@ use futures::StreamExt as _;
 use crate::api::client::Client;
 use crate::balancer::configuration::mandate::{self, Mandate};
 use crate::balancer::configuration::relist::Relisting;
+use crate::balancer::{Balancer as _, haproxy::Reader, nginx::Steering};
 use crate::clock;
+use crate::config::BalancerKind;
 use crate::connection::who_answers;
 use crate::driver::NodeHandle;
 
@@ -27,21 +29,21 @@ const PROVE_EVERY: Duration = Duration::from_secs(5);
 /// Number of members that are asked at once.
 const PROOFS_MAX: usize = 32;
 
-/// Starts the loop on a thread of its own, because it waits for HAProxy's program and for locks.
+/// Starts the loop on a thread of its own, because it waits for the balancer's program and for locks.
 pub(crate) fn start(node: NodeHandle, socket: PathBuf) -> std::io::Result<()> {
-    if !node.balancer.follows || node.balancer.backends.is_empty() {
+    if !node.balancer.follows || node.balancer.groups().next().is_none() {
         return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let run = async move || {
         let client = Client::Local(socket);
-        let mut keepers = Vec::from_iter(node.balancer.backends.keys().cloned().map(Keeper::new));
+        let mut keepers = Vec::from_iter(node.balancer.groups().map(Keeper::new));
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             for keeper in &mut keepers {
                 let error = keeper.look(&node, &client).await.err();
                 if let Some(error) = error.as_ref().filter(|_| error != keeper.logged) {
-                    tracing::error!(group = %keeper.group, error, "HAProxy's servers do not follow the group");
+                    tracing::error!(group = %keeper.group, error, "the balancer's servers do not follow the group");
                 }
                 keeper.logged = error;
             }
@@ -56,6 +58,7 @@ pub(crate) fn start(node: NodeHandle, socket: PathBuf) -> std::io::Result<()> {
 /// State of the list of one group.
 struct Keeper {
     group: GroupName,
+    balancer: BalancerKind,
     batch: Batch,
     /// Last attempt to find each member at its host: the time, the host, and the address at which its key has answered.
     proofs: BTreeMap<NodeId, (Instant, String, Option<IpAddr>)>,
@@ -65,9 +68,10 @@ struct Keeper {
 }
 
 impl Keeper {
-    fn new(group: GroupName) -> Self {
+    fn new((group, balancer): (&GroupName, BalancerKind)) -> Self {
         Self {
-            group,
+            group: group.clone(),
+            balancer,
             batch: Batch::default(),
             proofs: BTreeMap::new(),
             failure: None,
@@ -81,7 +85,7 @@ impl Keeper {
             Mandate::load(data_dir, &group)
                 .map_err(|error| format!("its record of --apply: {error}"))
         };
-        let Some(seen) = load()? else { return Ok(()) };
+        let Some(seen) = load()?.filter(|it| it.balancer == self.balancer) else { return Ok(()) };
         // An old log, as from a restored disk, would remove servers.
         let name = group.clone();
         let members = node.look(move |this, _| {
@@ -103,10 +107,13 @@ impl Keeper {
         backend.undo()?;
         if is_due {
             let change = in_words(&backend.mandate.list, &next);
-            self.failure =
-                backend.change(&next).await.err().map(|why| format!("cannot {change}: {why}"));
+            let changed = match self.balancer {
+                BalancerKind::Haproxy => Reader::relist(&mut backend, &next).await,
+                BalancerKind::Nginx => Steering::relist(&mut backend, &next).await,
+            };
+            self.failure = changed.err().map(|why| format!("cannot {change}: {why}"));
             match &self.failure {
-                None => tracing::info!(%group, change, "HAProxy's servers follow the group"),
+                None => tracing::info!(%group, change, "the balancer's servers follow the group"),
                 Some(_) => self.batch.failed(clock::now()),
             }
         }
@@ -152,32 +159,34 @@ impl Keeper {
         mandate: &Mandate,
         obstacles: &BTreeMap<NodeName, Obstacle>,
     ) -> Vec<(String, String)> {
-        let group = &self.group;
-        let apply = format!("baton lb haproxy -g {group} --apply {}", mandate.file.display());
+        let (group, balancer) = (&self.group, self.balancer.name());
+        let apply = self.balancer.apply_command(group.as_str(), &mandate.file);
         let problem = |(server, obstacle): (&NodeName, &Obstacle)| match obstacle {
             Obstacle::NotAdmitted => (
                 format!(
-                    "{server} has joined {group} by its own configuration, and so does not get into HAProxy"
+                    "{server} has joined {group} by its own configuration, and so does not get into {balancer}"
                 ),
                 format!("if it belongs there: baton server allow {server} --group {group}"),
             ),
             Obstacle::OtherPort => (
-                format!("{server} names other ports than the servers of {group} have in HAProxy"),
-                format!("if they are right, beside HAProxy: {apply}"),
+                format!(
+                    "{server} names other ports than the servers of {group} have in {balancer}"
+                ),
+                format!("if they are right, beside {balancer}: {apply}"),
             ),
             Obstacle::Unproven => (
                 format!(
-                    "{server} does not answer with its key at the address that it has announced, so HAProxy does not get that address"
+                    "{server} does not answer with its key at the address that it has announced, so {balancer} does not get that address"
                 ),
                 format!(
-                    "on {server}: start baton, open its port to HAProxy's machine, or correct `advertise`"
+                    "on {server}: start baton, open its port to {balancer}'s machine, or correct `advertise`"
                 ),
             ),
         };
         let failure = self
             .failure
             .clone()
-            .map(|why| (why, format!("correct that, then beside HAProxy: {apply}")));
+            .map(|why| (why, format!("correct that, then beside {balancer}: {apply}")));
         obstacles.iter().map(problem).chain(failure).collect()
     }
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use baton_node::balancer::configuration::{self, Applied, RELOAD, Request};
+use baton_node::balancer::nginx;
 use baton_node::exit::{Exit, Outcome};
 use serde_json::json;
 
@@ -19,6 +20,29 @@ pub enum Command {
     ///
     ///   baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg
     Haproxy(Arguments),
+    /// Give a group's servers to nginx, or show how that would change its files.
+    ///
+    /// Run it on the machine of the balancer. From then on, the node there drains servers, gives canaries their share, and counts
+    /// failed requests. A location of your site needs one line, which the command prints.
+    ///
+    ///   baton lb nginx -g web --apply
+    Nginx(NginxArguments),
+}
+
+/// Arguments of `baton lb nginx`.
+#[derive(Debug, clap::Args)]
+pub struct NginxArguments {
+    #[command(flatten)]
+    group: GroupOption,
+    /// Upstream to take over [default: the one that has the group's servers, or else a new one].
+    #[arg(long)]
+    upstream: Option<String>,
+    /// Set no cookie during a canary. Each request may then reach either version.
+    #[arg(long)]
+    no_cookie: bool,
+    /// Write the files. nginx tests them before they are kept, and then loads them.
+    #[arg(long)]
+    apply: bool,
 }
 
 /// Arguments of `baton lb haproxy`.
@@ -52,30 +76,41 @@ pub struct Arguments {
     reload: String,
 }
 
-/// Prints, compares or applies the backend.
+/// Prints, compares or applies the configuration.
 pub async fn run(shared: &Shared, command: Command) -> Outcome {
-    let Command::Haproxy(Arguments {
-        group,
-        backend,
-        httpchk,
-        http2,
-        no_cookie,
-        diff,
-        apply,
-        reload,
-    }) = command;
+    match command {
+        Command::Haproxy(arguments) => for_haproxy(shared, arguments).await,
+        Command::Nginx(arguments) => for_nginx(shared, arguments).await,
+    }
+}
+
+async fn for_nginx(
+    shared: &Shared,
+    NginxArguments { group, upstream, no_cookie, apply }: NginxArguments,
+) -> Outcome {
+    let request =
+        nginx::Request { group: group.resolve(&shared.client()).await?, upstream, no_cookie };
+    match apply {
+        true => show(shared, nginx::apply(&shared.caller(), &request).await?),
+        false => print_line(&nginx::difference(&shared.caller(), &request).await?),
+    }
+    Ok(Exit::Done)
+}
+
+fn show(shared: &Shared, Applied { backend, changed, used, warnings, words }: Applied) {
+    let result =
+        json!({"backend": backend, "changed": changed, "used": used, "warnings": warnings});
+    done(shared.output, result, &words);
+}
+
+async fn for_haproxy(shared: &Shared, arguments: Arguments) -> Outcome {
+    let Arguments { group, backend, httpchk, http2, no_cookie, diff, apply, reload } = arguments;
     let group = group.resolve(&shared.client()).await?;
     let reload = apply.is_some().then_some(reload);
     let (caller, request) =
         (shared.caller(), Request { group, backend, httpchk, http2, no_cookie, reload });
     match (apply, diff) {
-        (Some(file), _) => {
-            let Applied { backend, changed, used, warnings, words } =
-                configuration::apply(&caller, &request, &file).await?;
-            let result =
-                json!({"backend": backend, "changed": changed, "used": used, "warnings": warnings});
-            done(shared.output, result, &words);
-        }
+        (Some(file), _) => show(shared, configuration::apply(&caller, &request, &file).await?),
         (None, Some(file)) => {
             print_line(&configuration::difference(&caller, &request, &file).await?)
         }

@@ -1,11 +1,13 @@
 //! Model of a load balancer beside one host. It uses its own health checks and each agent's last answer, and an
-//! operator can put a server into maintenance. The daemon beside it reads its status.
+//! operator can put a server into maintenance. The daemon beside it reads its status. A steered balancer, such as nginx, learns
+//! nothing by itself: it changes only by a reload, which that daemon causes, and during which there is no reading.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use baton_protocol::agent::balancer::{BalancerStatus, Server as Seen, Weighting};
+use baton_protocol::agent::balancer::{AgentLink, BalancerStatus, Server as Seen, Weighting};
 use baton_protocol::agent::requests::RequestCount;
+use baton_protocol::agent::steering::{Answer, Lane, weights};
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::node::Input;
 use baton_protocol::rng::Rng;
@@ -34,6 +36,8 @@ pub(crate) struct Traits {
     check_ticks: u64,
     rise: u32,
     fall: u32,
+    /// Whether the daemon beside the balancer asks and checks the servers.
+    pub(crate) is_steered: bool,
     /// Whether a cookie binds clients to their server.
     pub(crate) sticky: bool,
     /// Time until which the balancer ignores weights. An operator then corrects its configuration.
@@ -52,6 +56,7 @@ impl Traits {
             check_ticks: 8,
             rise: 2,
             fall: 3,
+            is_steered: false,
             sticky: false,
             unweighted_until: Instant::ZERO,
             load,
@@ -73,6 +78,7 @@ impl Traits {
             check_ticks: 2 + rng.below(7),
             rise: 1 + u32::try_from(rng.below(3)).unwrap_or_default(),
             fall: 2 + u32::try_from(rng.below(2)).unwrap_or_default(),
+            is_steered: seed % 3 == 2,
             sticky: false,
             unweighted_until: Instant::ZERO,
             load: None,
@@ -81,10 +87,15 @@ impl Traits {
     }
 }
 
+type Weights = BTreeMap<(Host, Slot), Weight>;
+
 pub(crate) struct Balancer {
     traits: Traits,
     ticks: u64,
     servers: BTreeMap<(Host, Slot), Server>,
+    lanes: BTreeMap<(Host, Slot), Lane>,
+    /// Tick at which a steered balancer has loaded these weights.
+    reload: Option<(u64, Weights)>,
 }
 
 #[derive(Default)]
@@ -160,16 +171,60 @@ impl Server {
 
 impl Balancer {
     pub(crate) fn new(traits: Traits) -> Self {
-        Self { traits, ticks: 0, servers: BTreeMap::new() }
+        Self { traits, ticks: 0, servers: BTreeMap::new(), lanes: BTreeMap::new(), reload: None }
     }
 
     fn tick(&mut self, now: Instant, hosts: &mut [SimulatedHost]) {
         self.ticks += 1;
+        if self.traits.is_steered {
+            self.steer(hosts);
+        }
         for (host, machine) in (0..).zip(hosts) {
             let shares_socket = machine.shares_socket();
             for slot in machine.slots().filter(|slot| *slot == Slot::First || !shares_socket) {
                 self.tick_server(now, (host, slot), machine);
             }
+        }
+    }
+
+    /// Does what the daemon beside a steered balancer does, if it runs. A reload that has begun ends without it.
+    fn steer(&mut self, hosts: &[SimulatedHost]) {
+        if let Some((_, weights)) = self.reload.take_if(|(at, _)| *at <= self.ticks) {
+            for (key, server) in &mut self.servers {
+                (server.agent_up, server.weight) =
+                    (weights.contains_key(key), weights.get(key).copied().unwrap_or(Weight(0)));
+            }
+            return;
+        }
+        let runs = |machine: &SimulatedHost| machine.daemon.is_some() && machine.stopped.is_none();
+        if self.reload.is_some()
+            || !self.ticks.is_multiple_of(LOOK_TICKS)
+            || !runs(&hosts[self.traits.host])
+        {
+            return;
+        }
+        for &(host, slot) in self.servers.keys() {
+            let machine = &hosts[host];
+            let instance =
+                machine.instance(if machine.shares_socket() { machine.service.slot } else { slot });
+            let answer = match instance.answer {
+                _ if !runs(machine) => Answer::Nothing(AgentLink::Unreachable),
+                AgentAnswer::Nothing => Answer::Nothing(AgentLink::Works),
+                AgentAnswer::Up => Answer::Up(instance.weight),
+                AgentAnswer::Drain => Answer::Up(Weight(0)),
+                AgentAnswer::Down | AgentAnswer::Idle => Answer::Down,
+            };
+            let accepts =
+                instance.listens() || (machine.shares_socket() && machine.spare.listens());
+            self.lanes
+                .entry((host, slot))
+                .or_insert_with(|| Lane::new(slot))
+                .observe(&answer, accepts);
+        }
+        let wanted = weights(self.lanes.iter().map(|(key, lane)| (*key, lane)));
+        if self.servers.iter().any(|(key, it)| it.agent_up.then_some(&it.weight) != wanted.get(key))
+        {
+            self.reload = Some((self.ticks + 1 + self.traits.rng.below(6), wanted));
         }
     }
 
@@ -179,7 +234,8 @@ impl Balancer {
         (host, slot): (Host, Slot),
         machine: &mut SimulatedHost,
     ) {
-        let fresh = || Server { agent_up: true, up: true, ..Server::default() };
+        let asks = !self.traits.is_steered;
+        let fresh = || Server { agent_up: asks, up: true, ..Server::default() };
         let server = self.servers.entry((host, slot)).or_insert_with(fresh);
         server.maintained_until = server.maintained_until.filter(|until| *until > now);
         let answers = machine.daemon.is_some() && machine.stopped.is_none();
@@ -187,10 +243,10 @@ impl Balancer {
             machine.shares_socket() && machine.spare.is_ready() && !machine.spare.is_hidden;
         let instance =
             machine.instance_mut(if machine.shares_socket() { machine.service.slot } else { slot });
-        if answers && self.ticks.is_multiple_of(self.traits.agent_ticks) {
+        if asks && answers && self.ticks.is_multiple_of(self.traits.agent_ticks) {
             server.receive(instance);
         }
-        if self.ticks.is_multiple_of(self.traits.check_ticks) {
+        if asks && self.ticks.is_multiple_of(self.traits.check_ticks) {
             let connects = self.traits.load.is_some() && instance.listens();
             server.check(instance.is_ready() || spare_answers || connects, &self.traits);
         }
@@ -263,7 +319,7 @@ impl World {
             self.judge.ignores_weights();
         }
         let host = balancer.traits.host;
-        let looks = balancer.ticks.is_multiple_of(LOOK_TICKS);
+        let looks = balancer.ticks.is_multiple_of(LOOK_TICKS) && balancer.reload.is_none();
         let status = (looks && self.hosts[host].stopped.is_none())
             .then(|| balancer.status(self.now, &self.hosts));
         self.after(TICK, Event::Balancer);

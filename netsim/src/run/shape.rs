@@ -160,7 +160,7 @@ impl Shape {
         self.hooks = rng.chance(1, 5);
         self.policy.freeze = rng.chance(1, 4).then(|| vec![name(freeze::WINDOW)]);
         let Some(balancer) = &mut self.balancer else { return };
-        balancer.sticky = rng.chance(1, 3);
+        balancer.sticky = rng.chance(1, 3) && !balancer.is_steered;
         balancer.load =
             (!seed.is_multiple_of(3)).then(|| Load { errors: seed % 40, ..Load::default() });
         if rng.chance(1, 2) {

@@ -96,6 +96,9 @@ pub struct ServiceProblem {
 pub struct BalancerProblem {
     /// Name of the group.
     pub group: String,
+    /// Program of the balancer.
+    #[serde(default)]
+    pub balancer: crate::config::BalancerKind,
     /// Description.
     pub fault: BalancerFault,
 }

@@ -1,255 +1,70 @@
-//! Reader of the load balancer beside this node. Decides nothing.
+//! Load balancers beside this node, and the agent that answers those on other machines.
 //!
-//! HAProxy reports its state on its stats socket (management guide, section 9.3, "show stat"). A connection
-//! takes one command, so each reading opens its own.
+//! * `haproxy`, `stats`, `checks`, `processes`, `state_file`: reading HAProxy; `configuration`: changing its file
+//! * `nginx`: steering and reading nginx
+//! * `agent_check`, `check_request`, `http_check`: the agent
 
 pub mod agent_check;
 pub(crate) mod check_request;
 pub mod checks;
 pub mod configuration;
+pub(crate) mod haproxy;
 pub(crate) mod http_check;
+pub mod nginx;
 pub mod processes;
 pub mod program;
 pub mod state_file;
 mod stats;
 
-use std::collections::{BTreeMap, HashSet};
-use std::io;
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_protocol::agent::balancer::{AgentLink, BalancerStatus, Server};
+use baton_protocol::agent::balancer::BalancerStatus;
+use baton_protocol::agent::listing::List;
 use baton_protocol::id::GroupName;
-use baton_protocol::slot::ServerName;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::UnixStream;
 use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval};
 
-use processes::Counter;
-use state_file::StateFile;
-use stats::ConfiguredWeights;
+use configuration::relist::Relisting;
+pub(crate) use haproxy::{HaProxy, first_of};
 pub use stats::FAILS_CHECK;
 
 /// Pause between two readings.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Timeout of one reading. HAProxy answers within milliseconds.
-const LOOK_WITHIN: Duration = Duration::from_secs(1);
+/// Load balancer on this machine.
+pub(crate) trait Balancer {
+    /// Sees to it that the balancer has the weights which the agents name. Returns for each group which servers the balancer has,
+    /// what it sends to each, and how many of their requests have failed.
+    async fn look(&mut self) -> Vec<(GroupName, BalancerStatus)>;
 
-/// Bytes of an answer that are read: some 600 for each server, for the largest accepted number of servers.
-const ANSWER_BYTES_MAX: u64 = 4 * 1024 * 1024;
-
-/// Requests the statistics of all backends and servers (6) of all proxies (-1). HAProxy would take the name of a backend
-/// for that of a frontend with the same name.
-const STATISTICS: &str = "show stat -1 6 -1\n";
-
-/// Requests the configured weights, which are not in the statistics, and other data.
-const SERVERS_STATE: &str = "show servers state\n";
-
-/// Requests facts about the process, among them its id.
-const INFO: &str = "show info\n";
-
-/// Stats socket of one HAProxy, and the backend that holds the servers of each group. Further ones follow it, each after a `+`.
-#[derive(Clone, Debug)]
-pub(crate) struct HaProxy {
-    pub(crate) socket: PathBuf,
-    pub(crate) backends: BTreeMap<GroupName, String>,
+    /// Gives the balancer another list of servers for one group.
+    ///
+    /// # Errors
+    /// The list is as it was, for this reason.
+    async fn relist(backend: &mut Relisting<'_>, next: &List) -> Result<(), String>;
 }
 
-/// Answers of HAProxy to [`STATISTICS`] and [`SERVERS_STATE`].
-struct Answers {
-    statistics: String,
-    states: String,
-}
-
-impl HaProxy {
-    /// Reads the balancer again and again, until the receiver is dropped.
-    pub(crate) async fn watch(self, tell: mpsc::Sender<(GroupName, BalancerStatus)>) {
+/// Looks at a balancer again and again, until the receiver is dropped. That takes a thread, because a look can wait for the
+/// balancer's program.
+pub(crate) fn watch(
+    mut balancer: impl Balancer + Send + 'static,
+    tell: mpsc::Sender<(GroupName, BalancerStatus)>,
+) -> std::io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut run = async move || {
         let mut looks = interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let file = |group| StateFile::new(state_file::path(&self.socket, group));
-        let mut files: Vec<_> = self.backends.keys().map(file).collect();
-        let mut old = Counter::default();
         loop {
             looks.tick().await;
-            let answers = self.read().await;
-            for ((group, backends), file) in self.backends.iter().zip(&mut files) {
-                let ((mut status, _), backend) =
-                    (status_of(backends, &answers), first_of(backends));
-                if let (Ok(answers), BalancerStatus::Seen(servers)) = (&answers, &mut status)
-                    && let Err(reason) =
-                        self.add_old_requests(&mut old, answers, backend, servers).await
-                {
-                    status = BalancerStatus::Unreadable { reason };
-                }
-                // The file comes first: once the leader knows of a drain, a restart of HAProxy must not undo it.
-                match (&answers, &status) {
-                    (Ok(answers), BalancerStatus::Seen(servers)) => {
-                        file.update(&answers.states, backend, servers);
-                    }
-                    _ => file.keep(),
-                }
-                if tell.send((group.clone(), status)).await.is_err() {
+            for reading in balancer.look().await {
+                if tell.send(reading).await.is_err() {
                     return;
                 }
             }
         }
-    }
-
-    /// Adds the requests that old processes still have on the servers that get no new ones.
-    async fn add_old_requests(
-        &self,
-        old: &mut Counter,
-        answers: &Answers,
-        backend: &str,
-        servers: &mut BTreeMap<ServerName, Server>,
-    ) -> Result<(), String> {
-        if servers.values().all(|server| server.sends) {
-            return Ok(());
-        }
-        let addresses = stats::addresses(&answers.states);
-        let mut drained: Vec<(SocketAddr, &mut Server)> = servers
-            .iter_mut()
-            .filter(|(_, server)| !server.sends)
-            .filter_map(|(name, it)| {
-                Some((*addresses.get(&(backend.to_owned(), name.clone()))?, it))
-            })
-            .collect();
-        let wanted: HashSet<_> = drained.iter().map(|(address, _)| *address).collect();
-        // Asked after the statistics: a reload in between then counts requests twice, instead of not at all.
-        let counts = old.count(self.process().await?, wanted).await;
-        for (address, server) in &mut drained {
-            // Until the count is there, a drain must go on waiting.
-            let count = counts.as_ref().map_or(1, |counts| *counts.get(address).unwrap_or(&0));
-            server.sessions = server.sessions.saturating_add(count);
-        }
-        Ok(())
-    }
-
-    /// Returns the id of the process that answers.
-    async fn process(&self) -> Result<u32, String> {
-        self.about_process("Pid: ").await
-    }
-
-    /// Returns the number after `label` in what the answering process says of itself.
-    async fn about_process(&self, label: &str) -> Result<u32, String> {
-        let info = self.look(INFO).await?;
-        let number = info.lines().find_map(|line| line.strip_prefix(label)?.parse().ok());
-        number.ok_or_else(|| format!("{} names no process", self.socket.display()))
-    }
-
-    /// Returns the servers of a group's backend, and the configured weight of each.
-    pub(crate) async fn inspect(&self, group: &GroupName) -> (BalancerStatus, ConfiguredWeights) {
-        let backend = self.backends.get(group).map_or(group.as_str(), String::as_str);
-        status_of(backend, &self.read().await)
-    }
-
-    async fn read(&self) -> Result<Answers, String> {
-        let statistics = self.look(STATISTICS).await?;
-        Ok(Answers { statistics, states: self.look(SERVERS_STATE).await? })
-    }
-
-    /// Returns the answer to a command, or says why there is none.
-    async fn look(&self, command: &str) -> Result<String, String> {
-        let socket = self.socket.display();
-        match timeout(LOOK_WITHIN, self.ask(command)).await {
-            Err(_) => Err(format!("{socket} did not answer within {LOOK_WITHIN:?}")),
-            Ok(answer) => answer.map_err(|error| format!("{socket}: {error}")),
-        }
-    }
-
-    async fn ask(&self, command: &str) -> io::Result<String> {
-        let mut stream = UnixStream::connect(&self.socket).await?;
-        stream.write_all(command.as_bytes()).await?;
-        let mut answer = Vec::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
-        Ok(String::from_utf8_lossy(&answer).into_owned())
-    }
-}
-
-/// Returns the main one of a group's backends.
-pub(crate) fn first_of(backends: &str) -> &str {
-    backends.split('+').next().unwrap_or(backends)
-}
-
-/// Picks the servers of a group's backend. One that drains is in use for as long as a further backend sends to it.
-fn status_of(
-    backends: &str,
-    answers: &Result<Answers, String>,
-) -> (BalancerStatus, ConfiguredWeights) {
-    let read = answers.as_ref().map_err(Clone::clone).and_then(|answers| {
-        let weights = stats::weights(&answers.states, first_of(backends));
-        let mut servers = stats::read(&answers.statistics, first_of(backends), &weights)?;
-        // A further backend that a person has removed sends nothing.
-        let further = backends
-            .split('+')
-            .skip(1)
-            .filter_map(|it| stats::read(&answers.statistics, it, &weights).ok());
-        for (name, other) in further.flatten().filter(|(_, it)| it.agent == AgentLink::Works) {
-            let Some(server) = servers.get_mut(&name) else { continue };
-            server.sends |= other.sends && server.state.starts_with("UP");
-            server.sticky |= other.sticky;
-            server.sessions = server.sessions.saturating_add(other.sessions);
-        }
-        Ok((BalancerStatus::Seen(servers), weights))
-    });
-    read.unwrap_or_else(|reason| (BalancerStatus::Unreadable { reason }, BTreeMap::new()))
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::net::UnixListener;
-
-    use super::*;
-
-    async fn seen_of(answer: Option<&'static str>) -> BalancerStatus {
-        let dir = tempfile::tempdir().unwrap();
-        let socket = dir.path().join("s");
-        let listener = UnixListener::bind(&socket).unwrap();
-        let serving = tokio::spawn(async move {
-            let (mut stream, _) = listener.accept().await.unwrap();
-            let mut asked = [0; 64];
-            let read = stream.read(&mut asked).await.unwrap();
-            assert_eq!(&asked[..read], b"show stat -1 6 -1\n");
-            match answer {
-                Some(answer) => stream.write_all(answer.as_bytes()).await.unwrap(),
-                None => std::future::pending().await,
-            }
-        });
-        let haproxy = HaProxy { socket, backends: BTreeMap::new() };
-        let statistics = haproxy.look(STATISTICS).await;
-        let answers = statistics.map(|statistics| Answers { statistics, states: String::new() });
-        let (status, _) = status_of("shop", &answers);
-        serving.abort();
-        status
-    }
-
-    fn reason(status: BalancerStatus) -> String {
-        match status {
-            BalancerStatus::Unreadable { reason } => reason,
-            BalancerStatus::Seen(servers) => panic!("{servers:?}"),
-        }
-    }
-
-    #[tokio::test]
-    async fn what_cannot_be_read_says_why() {
-        assert!(reason(seen_of(None).await).contains("did not answer within 1s"));
-        let none = reason(seen_of(Some("Permission denied\n\n")).await);
-        assert_eq!(none, "HAProxy says: Permission denied");
-        let nowhere = HaProxy { socket: "/nowhere/s".into(), backends: BTreeMap::new() };
-        assert!(
-            reason(status_of("shop", &nowhere.read().await).0).contains("/nowhere/s: No such file")
-        );
-    }
-
-    #[tokio::test]
-    async fn an_answer_is_read_whole() {
-        let status = seen_of(Some(
-            "# pxname,svname,qcur,scur,status,weight,agent_status,cookie,algo,\nshop,web1,0,0,UP,1,L7OK,\n\n",
-        ));
-        let BalancerStatus::Seen(servers) = status.await else { panic!("it was answered") };
-        assert!(servers[&"web1".parse().unwrap()].sends);
-    }
+    };
+    std::thread::Builder::new()
+        .name("balancer".to_owned())
+        .spawn(move || runtime.block_on(run()))
+        .map(drop)
 }

@@ -118,6 +118,7 @@ impl Columns {
                 agent,
                 requests,
                 has_http_check,
+                waiting: 0,
             },
         ))
     }

@@ -152,11 +152,20 @@ pub fn with_balancer(
     backend: &str,
     socket: Option<&Path>,
 ) -> Result<String, TomlError> {
-    changed(text, |document| put_balancer(document, group, backend, socket))
+    changed(text, |document| put_balancer(document, "groups", group, backend, socket))
+}
+
+/// Returns the text of a config file whose node steers nginx for a group.
+///
+/// # Errors
+/// The text is not TOML.
+pub fn with_nginx(text: &str, group: &GroupName) -> Result<String, TomlError> {
+    changed(text, |document| put_balancer(document, "nginx", group, group.as_str(), None))
 }
 
 fn put_balancer(
     document: &mut DocumentMut,
+    key: &str,
     group: &GroupName,
     backend: &str,
     socket: Option<&Path>,
@@ -167,8 +176,7 @@ fn put_balancer(
     if let Some(socket) = socket {
         balancer.insert("haproxy", value(&socket.display().to_string()));
     }
-    let groups =
-        balancer.entry("groups").or_insert_with(|| Item::Value(Value::Array(Array::new())));
+    let groups = balancer.entry(key).or_insert_with(|| Item::Value(Value::Array(Array::new())));
     let Some(groups) = groups.as_array_mut() else { return };
     let is_of_group = |entry: &Value| {
         let entry = entry.as_str().unwrap_or_default();

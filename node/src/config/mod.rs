@@ -18,7 +18,7 @@ mod table;
 mod tests;
 mod unit;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -127,6 +127,55 @@ pub struct BalancerConfig {
     pub backends: BTreeMap<GroupName, String>,
     /// Whether the node changes the servers of the backends that `--apply` has given to it.
     pub follows: bool,
+    /// Groups whose servers are in the nginx beside this node.
+    pub nginx: BTreeSet<GroupName>,
+}
+
+impl BalancerConfig {
+    /// Returns each group whose balancer the node reads.
+    pub fn groups(&self) -> impl Iterator<Item = (&GroupName, BalancerKind)> {
+        let of_haproxy = self.backends.keys().map(|group| (group, BalancerKind::Haproxy));
+        of_haproxy.chain(self.nginx.iter().map(|group| (group, BalancerKind::Nginx)))
+    }
+}
+
+/// Program that balances a group.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    serde::Serialize,
+    serde::Deserialize,
+    schemars::JsonSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum BalancerKind {
+    /// HAProxy.
+    #[default]
+    Haproxy,
+    /// nginx.
+    Nginx,
+}
+
+impl BalancerKind {
+    /// Returns the name for people.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Haproxy => "HAProxy",
+            Self::Nginx => "nginx",
+        }
+    }
+
+    /// Returns the command that writes a group into the balancer. `file` is HAProxy's.
+    pub fn apply_command(self, group: &str, file: &Path) -> String {
+        match self {
+            Self::Haproxy => format!("baton lb haproxy -g {group} --apply {}", file.display()),
+            Self::Nginx => format!("baton lb nginx -g {group} --apply"),
+        }
+    }
 }
 
 impl Config {
@@ -173,6 +222,14 @@ impl Config {
             (name, group)
         });
         let groups = groups.collect();
+        let backends = BTreeMap::from_iter(layers.list("balancer.groups", backend)?);
+        let of_nginx = |text: &str| match text.parse().map_err(say)? {
+            group if backends.contains_key(&group) => Err(format!(
+                "{text} is in balancer.groups, too: a node reads one balancer of a group"
+            )),
+            group => Ok(group),
+        };
+        let nginx = layers.list("balancer.nginx", of_nginx)?.into_iter().collect();
         Ok(Self {
             name: match layers.text("name", name)? {
                 Some(name) => name,
@@ -196,7 +253,8 @@ impl Config {
             },
             balancer: BalancerConfig {
                 haproxy: layers.need("balancer.haproxy", path)?,
-                backends: layers.list("balancer.groups", backend)?.into_iter().collect(),
+                backends,
+                nginx,
                 follows: layers.switch("balancer.follow"),
             },
             groups,

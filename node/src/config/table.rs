@@ -225,8 +225,8 @@ pub const KEYS: &[Key] = &[
         default: Some("true"),
         sample: "false",
         doc: &[
-            "Whether this node adds, moves and removes a group's servers in HAProxy's file, once baton lb haproxy --apply",
-            "has given it the backend. Turn it off where Ansible, Puppet or Chef owns that file.",
+            "Whether this node adds, moves and removes a group's servers in the balancer's file, once baton lb --apply",
+            "has given it the group. Turn it off where Ansible, Puppet or Chef owns HAProxy's file.",
         ],
     },
     Key {
@@ -246,6 +246,16 @@ pub const KEYS: &[Key] = &[
         default: Some("/run/haproxy/admin.sock"),
         sample: "/run/haproxy.sock",
         doc: &["Stats socket of the HAProxy beside this node. It is only read."],
+    },
+    Key {
+        name: "balancer.nginx",
+        shape: Shape::List,
+        default: Some(""),
+        sample: "web,api",
+        doc: &[
+            "Groups whose servers are in the nginx beside this node, as baton lb nginx --apply has written them. The node",
+            "drains servers by reloading nginx, and counts their failed requests.",
+        ],
     },
     Key {
         name: "bandwidth.upload",

@@ -45,7 +45,11 @@ pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed>
         }
     }
     let spec = source.as_ref().and_then(|it| definition::spec_of(&it.path));
-    let mut plan = caller.client.plan(&question).await?.for_release(spec.map(|it| it.is_files));
+    let mut plan = caller
+        .client
+        .plan(&question)
+        .await?
+        .for_release(spec.as_ref().map(crate::api::view::ReleaseTraits::of));
     plan.blocked = plan.blocked.or_else(|| changes::obstacle(&caller.data_dir, group, what));
     match contents {
         Ok(warnings) => plan.warnings.extend(warnings),

@@ -69,7 +69,9 @@ impl Outside {
             }
         }
         let plan = planned(caller, &request.group, None).await?;
-        Ok(plan.for_release(definition::spec_of(&source.path).map(|spec| spec.is_files)))
+        Ok(plan.for_release(
+            definition::spec_of(&source.path).as_ref().map(crate::api::view::ReleaseTraits::of),
+        ))
     }
 
     /// Uploads a release, and signs the order to deploy it.

@@ -106,7 +106,7 @@ fn node_config(
             .iter()
             .map(|(name, it)| (name.clone(), ports(config, name, it)))
             .collect(),
-        watches: config.balancer.backends.keys().cloned().collect(),
+        watches: config.balancer.groups().map(|(group, _)| group.clone()).collect(),
         gates: config.gates.keys().cloned().collect(),
         hooks: config.groups_with_hooks().cloned().collect(),
         persist: config

@@ -63,6 +63,9 @@ pub enum NodeError {
          address of another server)", .0.display()
     )]
     StateGone(PathBuf),
+    /// The thread that reads the balancer cannot be started.
+    #[error("cannot read the load balancer: {0}")]
+    Balancer(std::io::Error),
     /// The data directory is a copy of one that is in use.
     #[error(
         "this server's data directory is a copy: its original runs at {original}, and keeps its place in the mesh. To let this \

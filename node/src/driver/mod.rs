@@ -55,7 +55,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::balancer::agent_check::AgentCheck;
-use crate::balancer::{HaProxy, state_file};
+use crate::balancer::nginx::Steering;
+use crate::balancer::{self, HaProxy, haproxy, state_file};
 use crate::config::{BalancerConfig, Config};
 use crate::disk::STATE_FILE;
 use crate::net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
@@ -159,7 +160,8 @@ pub async fn start(
     let (tell_result, results) = mpsc::channel(RESULTS_MAX);
     let (tell_gate, gates) = mpsc::channel(GATES_MAX);
     let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone());
-    let readings = read_balancer(&config.balancer, init);
+    let readings =
+        read_balancer(&config.balancer, &config.data_dir, init).map_err(NodeError::Balancer)?;
     let (addresses, own) = watch::channel(node.config().addresses.clone());
     let original = home.watch(own, net.listen_addresses().to_vec());
     let driver = Driver {
@@ -214,8 +216,9 @@ async fn listen_for_agent_checks(config: &Config) -> Result<Option<Arc<AgentChec
 /// Starts to read the balancer beside this node, if there is one.
 fn read_balancer(
     config: &BalancerConfig,
+    data_dir: &std::path::Path,
     init: Init,
-) -> mpsc::Receiver<(GroupName, BalancerStatus)> {
+) -> std::io::Result<mpsc::Receiver<(GroupName, BalancerStatus)>> {
     let (tell, readings) = mpsc::channel(READINGS_MAX);
     let haproxy = HaProxy { socket: config.haproxy.clone(), backends: config.backends.clone() };
     for group in haproxy.backends.keys().filter(|_| init == Init::Systemd) {
@@ -225,9 +228,12 @@ fn read_balancer(
         }
     }
     if !haproxy.backends.is_empty() {
-        tokio::spawn(haproxy.watch(tell));
+        balancer::watch(haproxy::Reader::new(haproxy), tell.clone())?;
     }
-    readings
+    if !config.nginx.is_empty() {
+        balancer::watch(Steering::new(data_dir, &config.nginx), tell)?;
+    }
+    Ok(readings)
 }
 
 /// Sources of inputs.

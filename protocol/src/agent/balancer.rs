@@ -11,6 +11,9 @@ use crate::id::Round;
 use crate::mutant::{self, Mutant};
 use crate::slot::{ServerName, Slot};
 
+/// Beginning of [`Weighting::Ignored::algorithm`] if the balancer is nginx.
+pub const OF_NGINX: &str = "nginx ";
+
 /// Status of one balancer for one group, as read by the node beside it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BalancerStatus {
@@ -55,6 +58,9 @@ pub struct Server {
     /// Whether the balancer's own health check reads an answer of the service, instead of only connecting.
     #[serde(with = "Field::<4>")]
     pub has_http_check: bool,
+    /// Requests that the balancer is still receiving, and that it can pass on to no other server.
+    #[serde(with = "Field::<4>")]
+    pub waiting: u32,
 }
 
 impl Server {
@@ -70,6 +76,7 @@ impl Server {
             agent: AgentLink::Works,
             requests: None,
             has_http_check: false,
+            waiting: 0,
         }
     }
 }
@@ -116,6 +123,9 @@ pub enum Traffic {
     Nowhere {
         /// Requests in progress.
         sessions: u32,
+        /// Requests that have not reached the node yet, and that no other node can take.
+        #[serde(with = "Field::<4>")]
+        waiting: u32,
     },
     /// Only clients that a cookie binds to the node still reach it.
     Sticky,
@@ -149,6 +159,7 @@ pub struct ServerCounters {
     sticky: bool,
     unknown: usize,
     sessions: u32,
+    waiting: u32,
 }
 
 impl ServerCounters {
@@ -168,6 +179,7 @@ impl ServerCounters {
                 self.sticky |= server.is_some_and(|server| server.sticky);
                 let sessions = server.map_or(0, |server| server.sessions);
                 self.sessions = self.sessions.saturating_add(sessions);
+                self.waiting = self.waiting.saturating_add(server.map_or(0, |it| it.waiting));
             }
         }
     }
@@ -181,7 +193,7 @@ impl ServerCounters {
     pub fn traffic(self) -> Traffic {
         match (self.sending, self.silent + self.unknown, self.unknown) {
             (0, _, _) if self.sticky && !mutant::active(Mutant::CookiesIgnored) => Traffic::Sticky,
-            (0, _, 0) => Traffic::Nowhere { sessions: self.sessions },
+            (0, _, 0) => Traffic::Nowhere { sessions: self.sessions, waiting: self.waiting },
             (0, _, _) => Traffic::Unknown,
             (_, 0, _) => Traffic::Everywhere,
             _ => Traffic::Somewhere,
@@ -213,8 +225,8 @@ mod tests {
             (vec![seen(true, 3), seen(true, 0)], Traffic::Everywhere),
             (vec![seen(true, 0), seen(false, 0)], Traffic::Somewhere),
             (vec![seen(true, 0), None], Traffic::Somewhere),
-            (vec![seen(false, 2), seen(false, 1)], Traffic::Nowhere { sessions: 3 }),
-            (vec![without_it], Traffic::Nowhere { sessions: 0 }),
+            (vec![seen(false, 2), seen(false, 1)], Traffic::Nowhere { sessions: 3, waiting: 0 }),
+            (vec![without_it], Traffic::Nowhere { sessions: 0, waiting: 0 }),
             (vec![seen(false, 0), None], Traffic::Unknown),
             (vec![unreadable], Traffic::Unknown),
         ] {

@@ -29,6 +29,7 @@ pub mod requests;
 pub mod retention;
 pub mod service;
 pub mod shutdown;
+pub mod steering;
 pub mod task;
 #[cfg(test)]
 mod tests;

@@ -39,13 +39,13 @@ impl Report {
         for service in self.services.values_mut() {
             (service.failing, service.crashes, service.foreign_port) = (None, None, None);
             (service.notes, service.is_half_given_back) = (None, false);
-            service.files = FilesReport::default();
+            (service.files, service.has_hooks) = (FilesReport::default(), false);
         }
         for reading in self.balancers.values_mut() {
             if let BalancerStatus::Seen(servers) = &mut reading.status {
-                servers
-                    .values_mut()
-                    .for_each(|server| (server.requests, server.has_http_check) = (None, false));
+                servers.values_mut().for_each(|server| {
+                    (server.requests, server.has_http_check, server.waiting) = (None, false, 0)
+                });
             }
         }
     }
@@ -96,6 +96,9 @@ pub struct ServiceReport {
     /// Facts about the files of the service.
     #[serde(with = "Field::<4>")]
     pub files: FilesReport,
+    /// Whether hooks take the server out of its balancers.
+    #[serde(with = "Field::<4>")]
+    pub has_hooks: bool,
 }
 
 /// Facts about the files of a service: those of its releases, and those of its users.
@@ -148,6 +151,7 @@ impl ServiceReport {
             foreign_port: None,
             notes: None,
             is_half_given_back: false,
+            has_hooks: false,
             files: FilesReport::default(),
         }
     }

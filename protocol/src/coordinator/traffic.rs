@@ -152,8 +152,11 @@ impl Evidence {
         node: NodeId,
     ) -> Option<String> {
         let ports = ports(fleet, name, node);
-        let apply =
-            |lb| format!("on {lb}: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg");
+        let apply = |lb| {
+            format!(
+                "on {lb}: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg, or baton lb nginx -g {name} --apply"
+            )
+        };
         ports.balanced().find_map(|slot| {
             let called = server_name(fleet, name, node, slot)?;
             self.readings(now, fleet, name).find_map(|(lb, servers)| match servers.get(&called) {

@@ -1,6 +1,6 @@
 //! Weights in the load balancers of a group: whether they can give a release a share of the users, and whether they do.
 
-use crate::agent::balancer::{AgentLink, Server, Weighting};
+use crate::agent::balancer::{AgentLink, OF_NGINX, Server, Weighting};
 use crate::coordinator::evidence::Evidence;
 use crate::coordinator::traffic::server_name;
 use crate::fleet::Fleet;
@@ -26,8 +26,8 @@ impl Evidence {
             )
         } else if group.watchers.is_empty() {
             format!(
-                "only HAProxy can send a share of the users to a canary, and no node reads one for {name}. On its server, \
-                 run: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg"
+                "only HAProxy and nginx can send a share of the users to a canary, and no node reads one for {name}. On its server, \
+                 run: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg, or: baton lb nginx -g {name} --apply"
             )
         } else {
             let (lb, change) = self.readings(now, fleet, name).find_map(|(lb, servers)| {
@@ -36,8 +36,8 @@ impl Evidence {
                 Some((lb, names.find_map(|it| needed_change(&it, servers.get(&it)?))?))
             })?;
             format!(
-                "HAProxy on {lb} cannot send a share of the users to a canary of {name}. In its configuration, {change}, \
-                 and reload HAProxy"
+                "the balancer on {lb} cannot send a share of the users to a canary of {name}. In its configuration, {change}, \
+                 and reload it"
             )
         };
         Some(format!(
@@ -76,15 +76,16 @@ impl Evidence {
     }
 }
 
-/// Returns the change in HAProxy's configuration without which a server cannot get an exact weight.
+/// Returns the change in the balancer's configuration without which a server cannot get an exact weight.
 fn needed_change(name: &ServerName, server: &Server) -> Option<String> {
     match (&server.weighting, server.agent) {
         (Weighting::Ignored { algorithm }, _) if algorithm.is_empty() => {
             Some("give the line `stats socket` the option `level operator`, so that baton sees the algorithm".to_owned())
         }
-        (Weighting::Ignored { algorithm }, _) => {
-            Some(format!("change `balance {algorithm}` to `balance roundrobin`"))
-        }
+        (Weighting::Ignored { algorithm }, _) => Some(match algorithm.strip_prefix(OF_NGINX) {
+            Some(method) => format!("remove `{method}` from the upstream"),
+            None => format!("change `balance {algorithm}` to `balance roundrobin`"),
+        }),
         (Weighting::Scaled { configured }, _) => {
             Some(format!("give the line `server {name}` the option `weight 100` (it has {configured})"))
         }

@@ -144,7 +144,7 @@ fn balancers() -> Vec<(&'static str, Message)> {
         ("balancers-unknown", said(Traffic::Unknown)),
         ("balancers-everywhere", said(Traffic::Everywhere)),
         ("balancers-somewhere", said(Traffic::Somewhere)),
-        ("balancers-nowhere", said(Traffic::Nowhere { sessions: 3 })),
+        ("balancers-nowhere", said(Traffic::Nowhere { sessions: 3, waiting: 0 })),
     ]
 }
 

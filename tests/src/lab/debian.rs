@@ -13,7 +13,7 @@ use super::slot::HOME;
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,procps,curl,git,\
                         ca-certificates,less,haproxy,gunicorn,nodejs,openssh-server,sudo,python3-apt,\
                         docker.io,podman,runc,busybox-static,node-ws,python3-django,python3-celery,\
-                        python3-redis,redis-server";
+                        python3-redis,redis-server,nginx-light";
 
 /// Packages of the servers for the applications of the guide. Only `./check full` needs them.
 const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,git,haproxy,openssh-server,sudo,\
@@ -24,7 +24,7 @@ const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,git,h
 /// Software on the servers of a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum System {
-    /// Container engines, HAProxy, and small services.
+    /// Container engines, HAProxy, nginx, and small services.
     Usual,
     /// Web servers and frameworks, for the applications of the guide.
     Applications,
@@ -36,7 +36,7 @@ const RELEASES: [(&str, &str, &str); 3] =
 
 /// Units that do not start at boot.
 const DISABLED: &str = "haproxy ssh containerd docker docker.socket podman podman.socket podman-restart \
-                        podman-auto-update podman-auto-update.timer redis-server";
+                        podman-auto-update podman-auto-update.timer redis-server nginx";
 
 /// Returns the root directory of the system, which must not be changed. Builds the system if it is missing.
 pub(super) fn root(system: System) -> Result<PathBuf, String> {

@@ -12,7 +12,7 @@ fn wait_for_end(mesh: &Mesh) {
 }
 
 #[test]
-fn a_node_on_a_restored_disk_gets_no_permit_and_is_named() {
+fn a_node_on_a_restored_disk_takes_its_place_again() {
     let mut mesh = Mesh::start(4, "1");
     mesh.deploy("v1");
     let at = 3;
@@ -33,19 +33,18 @@ fn a_node_on_a_restored_disk_gets_no_permit_and_is_named() {
     let prober = Prober::start(&mesh.ports());
     let source = mesh.release("v2", "");
     mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2", "--no-wait"]).code(0);
-    let reason = mesh.obstacle(0);
-    assert!(reason.contains("n4 is there twice, from a cloned or restored disk"), "{reason}");
-    mesh.cli(0, &["nodes", "quarantine", "n4", "-g", "web"]).code(0);
     wait_for_end(&mesh);
-    assert_eq!(probe(mesh.nodes[at].service_port).as_deref(), Some("v1"));
+    mesh.assert_version("v2");
     assert!(prober.finish().most_down <= 1);
 }
 
-/// Starts a daemon on a copy of a node's disk, as on another host: none of the node's other processes run there.
+/// Starts a daemon on a copy of a node's disk, as on another host: none of the node's other processes run there. The copy is
+/// one of an older daemon's disk, which does not say where its original is.
 fn clone_of(mesh: &Mesh, at: usize) -> Child {
     let (origin, copy) = (mesh.data_dir(at), mesh.dir().join("copy"));
     assert!(Command::new("cp").arg("-a").args([origin, &copy]).status().unwrap().success());
     std::fs::remove_dir_all(copy.join("run")).unwrap();
+    std::fs::remove_file(copy.join("addresses")).unwrap();
     let config = copy.join("baton.toml");
     let text = std::fs::read_to_string(&config).unwrap();
     let other = |line: &str| match line.split_once(" = ") {

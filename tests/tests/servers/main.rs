@@ -6,6 +6,7 @@ mod adopt;
 mod ansible;
 mod applications;
 mod bad_days;
+mod balancers;
 mod churn;
 mod containers;
 mod first_steps;

@@ -195,7 +195,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     if arguments.strategy == Some(Strategy::Canary) {
         let apply = format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", group);
         shared.tell(|| {
-            format!("next, to keep each user on one version, on HAProxy's server: {apply}")
+            format!("next, to keep each user on one version, on HAProxy's server: {apply} (nginx needs no such step)")
         });
     }
     Ok(Exit::Done)

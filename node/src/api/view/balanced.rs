@@ -31,6 +31,9 @@ pub struct BalancerView {
     /// Whether the configuration of this node lets it change the servers of a backend.
     #[serde(default)]
     pub may_follow: bool,
+    /// Program that this node reads for the group, if any.
+    #[serde(default)]
+    pub balancer: Option<crate::config::BalancerKind>,
     /// Strategy of the group's rollouts.
     pub strategy: Strategy,
     /// Stats socket at which this node expects HAProxy.

@@ -41,6 +41,7 @@ pub fn balancer(
         watched: !group.watchers.is_empty(),
         read_here: group.watchers.contains(&this.id()),
         may_follow: false,
+        balancer: None,
         strategy: group.policy.strategy,
         state_file,
         socket,

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use baton_protocol::agent::balancer::AgentLink;
 use baton_protocol::agent::report::MemoryShortage;
+use baton_protocol::artifact::service::ServiceSpec;
 use baton_protocol::artifact::task::TaskTitle;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::command::{Direction, NewRollout};
@@ -30,6 +31,20 @@ const TIMED_MAX: usize = 3;
 
 /// Beginning of the warning that concerns only a restart.
 const NO_READER: &str = "no node reads a balancer";
+
+/// Facts of a release's `baton.toml` that change its plan.
+#[derive(Clone, Copy, Debug)]
+pub struct ReleaseTraits {
+    is_files: bool,
+    has_balancer_delay: bool,
+}
+
+impl ReleaseTraits {
+    /// Returns the facts.
+    pub fn of(spec: &ServiceSpec) -> Self {
+        Self { is_files: spec.is_files, has_balancer_delay: !spec.drain.balancer_delay.is_zero() }
+    }
+}
 
 /// Preview of a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -131,14 +146,14 @@ impl Plan {
         (!self.unfit.is_empty()).then(|| Self::by_text(self.unfit.iter()).join("; "))
     }
 
-    /// Returns the plan for a release of files, or for one with a process. The log does not say which a release is.
+    /// Returns the plan for a release with these traits, which the log does not have.
     #[must_use]
-    pub fn for_release(mut self, is_files: Option<bool>) -> Self {
-        match is_files {
-            Some(true) => {
-                self.is_files = true;
-                self.warnings.retain(|it| !it.starts_with(NO_READER));
-            }
+    pub fn for_release(mut self, traits: Option<ReleaseTraits>) -> Self {
+        if traits.is_some_and(|it| it.is_files || it.has_balancer_delay) {
+            self.warnings.retain(|it| !it.starts_with(NO_READER));
+        }
+        match traits.map(|it| it.is_files) {
+            Some(true) => self.is_files = true,
             Some(false) if self.only_switches && !self.restarts.is_empty() => {
                 (self.limit, self.blocked) = (None, Some(CapError::Alone.to_string()));
             }
@@ -364,13 +379,24 @@ fn balancer_warnings(
 ) -> Vec<String> {
     let fleet = this.fleet();
     if group.watchers.is_empty() {
-        if group.members.values().all(|it| it.ports.side_by_side == Some(SideBySide::Socket)) {
-            return Vec::new(); // these servers are never drained
+        let has_hooks = |node| {
+            let service = this
+                .coordinator()
+                .and_then(|it| it.evidence().service(now, fleet, group_name, node));
+            service.is_some_and(|it| it.has_hooks)
+        };
+        // A server with a shared socket is never drained.
+        if group
+            .members
+            .iter()
+            .all(|(node, it)| it.ports.side_by_side == Some(SideBySide::Socket) || has_hooks(*node))
+        {
+            return Vec::new();
         }
         let text = format!(
             "{NO_READER} of {group_name}: requests that reach a server during its restart fail, unless hooks or a \
              balancer_delay keep them away. If HAProxy sends to {group_name}, run on its server: baton lb haproxy -g {group_name} --apply \
-             /etc/haproxy/haproxy.cfg"
+             /etc/haproxy/haproxy.cfg. If nginx does: baton lb nginx -g {group_name} --apply"
         );
         return vec![text];
     }

@@ -13,6 +13,7 @@ use crate::api::view::BalancerView;
 use crate::balancer::checks::Checks;
 use crate::balancer::state_file;
 use crate::caller::Caller;
+use crate::config::{self, BalancerKind};
 use crate::exit::Failed;
 use crate::host::paths::DEFAULT_CONFIG;
 use crate::host::systemctl::systemctl;
@@ -62,6 +63,7 @@ pub async fn apply(caller: &Caller, request: &Request, file: &Path) -> Result<Ap
     let (client, group, haproxy) = (&caller.client, &request.group, Installation::of(file)?);
     let original = haproxy.read()?;
     let (mut view, socket) = request.view_for(caller, &haproxy, &original).await?;
+    reader::check_kind(&view, BalancerKind::Haproxy)?;
     let (was_read, reads) = (view.read_here, view.read_here || reader::can_let_node_read(caller));
     let other_socket = socket.clone().filter(|socket| *socket != view.socket);
     if reads {
@@ -82,7 +84,10 @@ pub async fn apply(caller: &Caller, request: &Request, file: &Path) -> Result<Ap
             change.check_answers(&view).await?;
             let backends =
                 [std::slice::from_ref(&edited.backend), &edited.further].concat().join("+");
-            reader::let_node_read(caller, group, &backends, other_socket.as_deref()).await?;
+            let edit = |text: &str| {
+                config::edit::with_balancer(text, group, &backends, other_socket.as_deref())
+            };
+            reader::let_node_read(caller, edit).await?;
             reader::wait_until_seen(client, &view).await?;
             reader::wait_until_reported(client, group).await?;
         }

@@ -9,6 +9,7 @@ use super::mandate::Mandate;
 use super::{Edited, RELOAD, Request, lookup, syntax};
 use crate::api::view::{BalancerView, NodeView};
 use crate::caller::Caller;
+use crate::config::BalancerKind;
 use crate::exit::Failed;
 
 /// Writes the mandate, and returns what a person should know if it is the first one. A file that a tool manages gets none.
@@ -28,6 +29,8 @@ pub(super) async fn hand_over(
     let mut ports = Vec::from_iter(list.values().map(|entry| entry.ports));
     ports.dedup();
     let mandate = Mandate {
+        balancer: BalancerKind::Haproxy,
+        server_options: Vec::new(),
         file: haproxy.file.clone(),
         backend: edited.backend.clone(),
         further: edited.further.clone(),
@@ -46,7 +49,8 @@ pub(super) async fn hand_over(
     }))
 }
 
-fn list_of(view: &BalancerView, nodes: &[NodeView]) -> List {
+/// Returns the servers of a view as a list.
+pub fn list_of(view: &BalancerView, nodes: &[NodeView]) -> List {
     let lookup = lookup();
     let entry = |node: &NodeView| {
         let of_slot =

@@ -1,4 +1,4 @@
-//! Mandate that `--apply` gives to the node beside HAProxy: one backend of one file, whose servers the node keeps up to date.
+//! Mandate that `--apply` gives to the node beside a balancer: one backend or upstream of one file, whose servers the node keeps up to date.
 //!
 //! Each group has a file in the data directory. Older daemons ignore it.
 
@@ -12,6 +12,7 @@ use baton_protocol::id::GroupName;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
+use crate::config::BalancerKind;
 use crate::host::{file, private};
 
 const DIRECTORY: &str = "balancer";
@@ -19,7 +20,10 @@ const DIRECTORY: &str = "balancer";
 /// Backend that the node keeps up to date.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Mandate {
-    /// Configuration file of HAProxy.
+    pub(crate) balancer: BalancerKind,
+    /// Options that the servers had in an upstream that baton has taken over.
+    pub(crate) server_options: Vec<String>,
+    /// Configuration file that has the backend.
     pub(crate) file: PathBuf,
     /// Main backend of the group.
     pub(crate) backend: String,
@@ -64,7 +68,7 @@ impl Mandate {
     }
 }
 
-/// Waits until neither a command nor the daemon changes HAProxy's files. They wait in turn until the result is dropped.
+/// Waits until neither a command nor the daemon changes a balancer's files. They wait in turn until the result is dropped.
 pub(crate) fn lock(data_dir: &Path) -> io::Result<File> {
     let directory = data_dir.join(DIRECTORY);
     fs::create_dir_all(&directory)?;

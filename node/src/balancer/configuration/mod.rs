@@ -14,12 +14,12 @@ mod canary;
 mod edit;
 mod existing;
 pub mod files;
-mod handover;
+pub(super) mod handover;
 mod health_check;
 mod hosts;
 mod installation;
 pub(crate) mod mandate;
-mod reader;
+pub(super) mod reader;
 mod references;
 pub(crate) mod relist;
 mod section;
@@ -44,6 +44,7 @@ use installation::Installation;
 pub use apply::{Applied, RELOAD, apply};
 pub use edit::{Edit, Edited, Request};
 pub use hosts::lookup;
+pub use servers::Lookup;
 
 /// Returns the text of the backend.
 pub async fn backend(caller: &Caller, request: &Request) -> Result<String, Failed> {

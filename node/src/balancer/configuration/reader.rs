@@ -1,4 +1,4 @@
-//! Node beside HAProxy, which reads it from the first `--apply` on.
+//! Node beside a balancer, which reads it from the first `--apply` on.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use baton_protocol::id::GroupName;
 use crate::api::client::Client;
 use crate::api::view::BalancerView;
 use crate::caller::{Caller, daemon};
-use crate::config::edit;
+use crate::config::BalancerKind;
 use crate::exit::{Exit, Failed};
 use crate::host::file::replace;
 use crate::host::paths::DEFAULT_CONFIG;
@@ -28,13 +28,21 @@ pub fn can_let_node_read(caller: &Caller) -> bool {
     Path::new(DEFAULT_CONFIG).exists() && daemon::is_installed(caller)
 }
 
-/// Makes the node on this machine read HAProxy, where the package's unit runs it. `socket` replaces the one that
-/// the node has.
-pub async fn let_node_read(
+/// Refuses a group for which this node reads the other kind of balancer.
+pub fn check_kind(view: &BalancerView, wanted: BalancerKind) -> Result<(), Failed> {
+    let Some(other) = view.balancer.filter(|it| *it != wanted) else { return Ok(()) };
+    Err(Failed::refused(format!(
+        "this node reads {} for {}, and can read only one balancer of a group. Remove the group under [balancer] in \
+         {DEFAULT_CONFIG}, restart baton, and repeat this command",
+        other.name(),
+        view.group
+    )))
+}
+
+/// Makes the node on this machine read a balancer, where the package's unit runs it. `edit` changes its configuration.
+pub async fn let_node_read<E: std::fmt::Display>(
     caller: &Caller,
-    group: &GroupName,
-    backend: &str,
-    socket: Option<&Path>,
+    edit: impl FnOnce(&str) -> Result<String, E>,
 ) -> Result<(), Failed> {
     let file = Path::new(DEFAULT_CONFIG);
     let failed =
@@ -43,8 +51,7 @@ pub async fn let_node_read(
         return Ok(());
     }
     let before = crate::config::read(file).map_err(|error| failed(&error))?;
-    let after =
-        edit::with_balancer(&before, group, backend, socket).map_err(|error| failed(&error))?;
+    let after = edit(&before).map_err(|error| failed(&error))?;
     if before != after {
         replace(file, &after).map_err(|error| failed(&error))?;
         daemon::restart(caller)?;
@@ -64,8 +71,8 @@ pub async fn wait_until_seen(client: &Client, written: &BalancerView) -> Result<
             view.servers.iter().find(|server| server.state.is_none() && is_written(&server.name));
         let missing = match unseen {
             None if view.read_here => return Ok(()),
-            None => "the mesh does not know yet that this server reads HAProxy".to_owned(),
-            Some(unseen) => format!("HAProxy has reported no state of {}", unseen.name),
+            None => "the mesh does not know yet that this server reads the balancer".to_owned(),
+            Some(unseen) => format!("the balancer has reported no state of {}", unseen.name),
         };
         if Instant::now() >= until {
             let message = format!("not within {SEEN_WITHIN:?}: {missing}");

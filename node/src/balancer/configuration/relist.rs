@@ -27,7 +27,7 @@ impl Relisting<'_> {
     ///
     /// # Errors
     /// The list is as it was, for this reason.
-    pub(crate) async fn change(&mut self, next: &List) -> Result<(), String> {
+    pub(crate) async fn change_haproxy(&mut self, next: &List) -> Result<(), String> {
         let haproxy = Installation::of(&self.mandate.file).map_err(|it| it.message)?;
         let before = haproxy.read().map_err(|it| it.message)?;
         let view = self.client.balancer(self.group).await.map_err(|it| it.message)?;

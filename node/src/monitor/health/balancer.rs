@@ -1,8 +1,8 @@
-//! Common mistakes in the configuration of the HAProxy beside a node.
+//! Common mistakes in the configuration of the balancer beside a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::agent::balancer::{AgentLink, BalancerStatus};
+use baton_protocol::agent::balancer::{AgentLink, BalancerReading, BalancerStatus};
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::{ServerName, Slot};
 
@@ -10,22 +10,29 @@ use crate::api::health::{BalancerFault, BalancerProblem};
 use crate::balancer::checks::Checks;
 use crate::balancer::configuration::mandate::Mandate;
 use crate::balancer::{HaProxy, first_of};
-use crate::config::Config;
+use crate::config::{BalancerKind, Config};
 
 /// Weight that each server line needs. The agent's answer is a percentage of it.
 const WEIGHT: u32 = 100;
 
-/// Returns the problems of the balancer with each of these groups.
+/// Returns the problems of the balancer with each of these groups. nginx is judged by the node's last `readings`.
 pub(super) async fn problems(
     haproxy: &HaProxy,
     groups: &BTreeMap<GroupName, BTreeSet<ServerName>>,
+    mut readings: BTreeMap<GroupName, BalancerReading>,
     config: &Config,
 ) -> Vec<BalancerProblem> {
     let mut problems = Vec::new();
     for (group, members) in groups {
-        let (status, weights) = haproxy.inspect(group).await;
-        let mut faults = faults(members, &status, &weights);
-        add_addresses(haproxy, group, &mut faults).await;
+        let (balancer, faults) = if config.balancer.nginx.contains(group) {
+            let of_reading = |it: BalancerReading| faults(members, &it.status, &BTreeMap::new());
+            (BalancerKind::Nginx, readings.remove(group).map(of_reading).unwrap_or_default())
+        } else {
+            let (status, weights) = haproxy.inspect(group).await;
+            let mut faults = faults(members, &status, &weights);
+            add_addresses(haproxy, group, &mut faults).await;
+            (BalancerKind::Haproxy, faults)
+        };
         let mandate = Mandate::load(&config.data_dir, group)
             .ok()
             .flatten()
@@ -34,7 +41,11 @@ pub(super) async fn problems(
         let faults = unfollowed
             .map(|(problem, fix)| BalancerFault::NotFollowed { problem, fix })
             .chain(faults);
-        problems.extend(faults.map(|fault| BalancerProblem { group: group.to_string(), fault }));
+        problems.extend(faults.map(|fault| BalancerProblem {
+            group: group.to_string(),
+            balancer,
+            fault,
+        }));
     }
     problems
 }

@@ -6,6 +6,7 @@ mod reach;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use baton_protocol::agent::balancer::BalancerReading;
 use baton_protocol::agent::report::{Condition, ServiceReport};
 use baton_protocol::fleet::group::{Group, Standing};
 use baton_protocol::id::{GroupName, NodeId};
@@ -62,6 +63,7 @@ pub(crate) struct SelfCheck {
     all_groups: Vec<GroupName>,
     undelivered: Vec<String>,
     haproxy: HaProxy,
+    readings: BTreeMap<GroupName, BalancerReading>,
     adopted: Vec<GroupName>,
     /// Members of the groups whose balancer the node reads.
     groups: BTreeMap<GroupName, BTreeSet<ServerName>>,
@@ -91,7 +93,10 @@ impl SelfCheck {
         };
         let adopted = config.groups.iter().filter(|(_, group)| group.unit.is_adopted());
         let backends = &config.balancer.backends;
-        let groups = fleet.groups().iter().filter(|(name, _)| backends.contains_key(name));
+        let groups = fleet
+            .groups()
+            .iter()
+            .filter(|(name, _)| config.balancer.groups().any(|(it, _)| it == *name));
         Self {
             node: fleet.members().get(&own).map_or_else(|| own.short(), |it| it.name.to_string()),
             config: Arc::clone(config),
@@ -100,6 +105,7 @@ impl SelfCheck {
             all_groups: fleet.groups().keys().cloned().collect(),
             undelivered,
             adopted: adopted.map(|(name, _)| name.clone()).collect(),
+            readings: node.agent().report(now).balancers,
             haproxy: HaProxy {
                 socket: config.balancer.haproxy.clone(),
                 backends: backends.clone(),
@@ -111,8 +117,10 @@ impl SelfCheck {
     /// Runs the check, and returns the answer to the node that asked.
     pub(crate) async fn run(self) -> Vec<u8> {
         let reached = join_all(self.targets.iter().map(Target::dial));
-        let (reached, balancer) =
-            tokio::join!(reached, balancer::problems(&self.haproxy, &self.groups, &self.config));
+        let (reached, balancer) = tokio::join!(
+            reached,
+            balancer::problems(&self.haproxy, &self.groups, self.readings, &self.config)
+        );
         let disk = rustix::fs::statvfs(&self.config.data_dir).ok();
         // A unit stays adopted if somebody only deletes it from `node.toml`.
         let (mounted, mut adopted) = (systemd::drop_in::mounted_links(), self.adopted);

@@ -1,11 +1,11 @@
-//! Check of the HAProxy beside a node.
+//! Check of the balancer beside a node.
 
 use super::{Finding, Observations};
 use crate::api::health::{BalancerFault, BalancerProblem};
 use crate::api::view::GroupView;
 use crate::balancer::FAILS_CHECK;
 
-/// Names mistakes in the configuration of HAProxy. `baton lb haproxy` corrects most of them.
+/// Names mistakes in the configuration of a balancer. `baton lb` corrects most of them.
 pub fn check(seen: &Observations) -> Vec<Finding> {
     let nodes = seen.health.nodes.iter();
     let problems = nodes.flat_map(|node| node.balancer.iter().map(|it| (node.node.as_str(), it)));
@@ -58,17 +58,18 @@ fn is_silent(seen: &Observations, problem: &BalancerProblem) -> bool {
 fn judge(
     seen: &Observations,
     node: &str,
-    BalancerProblem { group, fault }: &BalancerProblem,
+    BalancerProblem { group, balancer, fault }: &BalancerProblem,
 ) -> Finding {
-    let command = format!("baton lb haproxy -g {group} --apply /etc/haproxy/haproxy.cfg");
+    let command = balancer.apply_command(group, "/etc/haproxy/haproxy.cfg".as_ref());
+    let (program, unit) = (balancer.name(), balancer.name().to_lowercase());
     let write = format!("on {node}: {command}");
     let (problem, fix) = match fault {
         BalancerFault::Unreadable { reason } => (
             format!("the backend of group {group} cannot be read: {reason}"),
-            format!("on {node}: systemctl start haproxy, or, if it runs, {command}"),
+            format!("on {node}: systemctl start {unit}, or, if it runs, {command}"),
         ),
         BalancerFault::MissingServer { server } => {
-            (format!("HAProxy sends nothing to {server}, which is in group {group}"), write)
+            (format!("{program} sends nothing to {server}, which is in group {group}"), write)
         }
         BalancerFault::NoAgentCheck { server } => (
             format!(
@@ -85,7 +86,7 @@ fn judge(
                     write,
                 ),
                 None => (
-                    format!("HAProxy cannot connect to the agent-check of {server}"),
+                    format!("{program} cannot connect to the agent-check of {server}"),
                     format!("on {server}: ufw allow 7401/tcp, or the same in another firewall"),
                 ),
             }
@@ -111,7 +112,8 @@ mod tests {
         seen.health.silent = silent.iter().map(|name| (*name).to_owned()).collect();
         seen.health.nodes[1].addresses =
             ["127.0.0.1", "10.0.0.1"].map(|it| it.parse().unwrap()).into();
-        seen.health.nodes[0].balancer = vec![BalancerProblem { group: "web".to_owned(), fault }];
+        seen.health.nodes[0].balancer =
+            vec![BalancerProblem { balancer: Default::default(), group: "web".to_owned(), fault }];
         check(&seen).iter().map(Finding::to_text).collect()
     }
 

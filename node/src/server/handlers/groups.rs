@@ -23,11 +23,13 @@ pub(crate) async fn balancer(
     let socket = node.balancer.haproxy.clone();
     let backend =
         node.balancer.backends.get(&name).map(|it| crate::balancer::first_of(it).to_owned());
+    let balancer = node.balancer.groups().find(|(group, _)| **group == name).map(|(_, kind)| kind);
     let state_file = state_file::path(&socket, &name);
     let viewed = look(&node, move |this, now| view::balancer(this, now, &name, socket, state_file));
     let found = viewed.await?.0.map(|view| view::BalancerView {
         backend: backend.unwrap_or_default(),
         may_follow: node.balancer.follows,
+        balancer,
         ..view
     });
     found.map(Json).ok_or_else(|| Problem::unknown(format!("there is no group {group}")))

@@ -72,8 +72,8 @@ pub(crate) async fn plan_of(
         let plan = present_plan(node, group.clone(), planned.clone()).await;
         let is_provisional = is_joining || plan.as_ref().is_ok_and(|plan| plan.is_provisional);
         if !is_provisional || tokio::time::Instant::now() >= until {
-            let (is_files, needs) = facts(node, group, planned, files).await?;
-            let mut plan = plan?.for_release(is_files);
+            let (traits, needs) = facts(node, group, planned, files).await?;
+            let mut plan = plan?.for_release(traits);
             fitness::add_to(&mut plan, node, &needs).await;
             plan.blocked = plan.blocked.take().or_else(|| plan.unfitness());
             return Ok(plan);
@@ -88,7 +88,7 @@ async fn facts(
     group: GroupName,
     planned: view::Planned,
     files: Option<PathBuf>,
-) -> Result<(Option<bool>, Needs), Problem> {
+) -> Result<(Option<view::ReleaseTraits>, Needs), Problem> {
     let found = look(node, move |this, _| {
         let (view::Planned::Release(text) | view::Planned::NewOrEarlier(text)) = planned else {
             return None;
@@ -108,7 +108,10 @@ async fn facts(
         let spec = manifest.service()?;
         // Nothing may bar the way back to a release that has served.
         let tree = store.tree(release).ok().filter(|_| !has_served);
-        Some((Some(spec.is_files), tree.map(|tree| Needs::of(spec, &tree)).unwrap_or_default()))
+        Some((
+            Some(view::ReleaseTraits::of(spec)),
+            tree.map(|tree| Needs::of(spec, &tree)).unwrap_or_default(),
+        ))
     });
     Ok(read.await.map_err(Problem::busy)?.unwrap_or_default())
 }

@@ -30,6 +30,7 @@ impl ServiceController {
             notes: self.notes.clone(),
             is_half_given_back: self.is_half_given_back,
             files: self.files.clone(),
+            has_hooks: self.assignment.has_hooks,
         }
     }
 

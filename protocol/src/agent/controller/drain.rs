@@ -131,19 +131,21 @@ impl Drain {
         self.awake = now;
     }
 
-    /// Judges the open connections of an instance to which the balancers have stopped sending. `sessions` is the number of
-    /// requests that the balancers count, if a node reads them. With `counts_arrivals`, new connections are taken for
+    /// Judges the open connections of an instance to which the balancers have stopped sending. `requests` are those that
+    /// the balancers count on the instance and on their way there, if a node reads them. With `counts_arrivals`, new connections are taken for
     /// those of a balancer.
     fn judge_connections(
         &mut self,
         now: Instant,
         timeout: Duration,
-        sessions: Option<u32>,
+        requests: Option<(u32, u32)>,
         counts_arrivals: bool,
     ) -> Progress {
         let until = self.cut_off.get_or_insert(now).after(timeout);
+        let (sessions, waiting) = requests.unzip();
         // The server also counts connections that a balancer keeps for later requests, so the smaller number is the true one.
         let open = self.connections.map(|count| count.open).into_iter().chain(sessions).min();
+        let open = open.map(|open| open.saturating_add(waiting.unwrap_or(0)));
         let newest = self.connections.and_then(|count| count.newest);
         let has_arrival = counts_arrivals && newest.is_some_and(|age| age < ARRIVAL_AGE_MAX);
         if open == Some(0) || mutant::active(Mutant::ConnectionsCutShort) {
@@ -232,8 +234,8 @@ impl ServiceController {
             Traffic::Everywhere | Traffic::Somewhere | Traffic::Sticky => {
                 obstructed(Obstacle::Balancer)
             }
-            Traffic::Nowhere { sessions } => {
-                drain.judge_connections(at.now, timeout, Some(sessions), false)
+            Traffic::Nowhere { sessions, waiting } => {
+                drain.judge_connections(at.now, timeout, Some((sessions, waiting)), false)
             }
             Traffic::Unknown if !is_unread_over => {
                 drain.connections = None;

@@ -113,7 +113,7 @@ impl ServiceController {
     fn lack_of_balancer(&self) -> String {
         format!(
             "no balancer is known that would send the users to its second_port. On HAProxy's server, run: baton lb haproxy \
-             -g {} --apply /etc/haproxy/haproxy.cfg. Other balancers need hooks or a balancer_delay",
+             -g {} --apply /etc/haproxy/haproxy.cfg. For nginx: baton lb nginx. Other balancers need hooks or a balancer_delay",
             self.group
         )
     }

@@ -10,7 +10,7 @@ use crate::artifact::service::parse;
 use crate::id::{Round, Term};
 use crate::slot::Slot;
 
-const STREAMS: Traffic = Traffic::Nowhere { sessions: 6 };
+const STREAMS: Traffic = Traffic::Nowhere { sessions: 6, waiting: 0 };
 
 /// Creates a holder that has begun to drain a release whose `baton.toml` does not name the port.
 fn draining(watched: bool, drain: &str) -> Holder {

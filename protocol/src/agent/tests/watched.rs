@@ -88,12 +88,14 @@ fn closes(holder: &Holder) -> bool {
 #[test]
 fn it_stops_once_no_balancer_sends_and_no_session_is_left() {
     let mut holder = draining();
-    for traffic in [Traffic::Everywhere, Traffic::Somewhere, Traffic::Nowhere { sessions: 1 }] {
+    for traffic in
+        [Traffic::Everywhere, Traffic::Somewhere, Traffic::Nowhere { sessions: 1, waiting: 0 }]
+    {
         hears(&mut holder, 6, traffic);
         holder.passes(1);
         assert!(!stops(&holder), "{traffic:?}");
     }
-    hears(&mut holder, 6, Traffic::Nowhere { sessions: 0 });
+    hears(&mut holder, 6, Traffic::Nowhere { sessions: 0, waiting: 0 });
     assert!(stops(&holder));
 }
 
@@ -105,14 +107,14 @@ fn clients_with_a_cookie_are_moved_before_the_service_stops() {
     assert_eq!(holder.actions.last(), Some(&ServiceAction::Balance(Balance::Out)));
     holder.passes(1);
     assert!(!stops(&holder));
-    hears(&mut holder, 7, Traffic::Nowhere { sessions: 0 });
+    hears(&mut holder, 7, Traffic::Nowhere { sessions: 0, waiting: 0 });
     assert!(stops(&holder));
 }
 
 #[test]
 fn what_the_balancers_did_before_it_drained_is_no_word() {
     let mut holder = draining();
-    hears(&mut holder, 5, Traffic::Nowhere { sessions: 0 });
+    hears(&mut holder, 5, Traffic::Nowhere { sessions: 0, waiting: 0 });
     holder.passes(1);
     assert!(!stops(&holder));
 }
@@ -122,7 +124,7 @@ fn what_the_balancers_did_before_it_drained_is_no_word() {
 fn a_word_for_another_permit_and_an_old_question_are_nothing() {
     let mut holder = draining();
     let other = PermitId { granted_at: LogIndex(8), ordinal: 0 };
-    let (traffic, agent) = (Traffic::Nowhere { sessions: 0 }, AgentLink::Works);
+    let (traffic, agent) = (Traffic::Nowhere { sessions: 0, waiting: 0 }, AgentLink::Works);
     let word = TrafficUpdate { traffic: [traffic; 2], round: round(6), agent };
     holder.take(Input::TrafficUpdate(Some(other), web(), word));
     holder.passes(1);
@@ -164,7 +166,7 @@ fn without_a_word_it_waits_as_long_as_one_may_take() {
 #[test]
 fn it_closes_once_every_balancer_sends_to_the_new_release() {
     let mut holder = draining();
-    hears(&mut holder, 6, Traffic::Nowhere { sessions: 0 });
+    hears(&mut holder, 6, Traffic::Nowhere { sessions: 0, waiting: 0 });
     holder.take(Input::Asked(round(7)));
     starts(&mut holder);
     for (asked, traffic) in
@@ -183,7 +185,7 @@ fn what_the_balancers_did_before_they_heard_that_it_serves_again_closes_nothing(
     let mut holder = draining();
     holder.assignment.min_healthy = Duration::ZERO;
     holder.told();
-    hears(&mut holder, 6, Traffic::Nowhere { sessions: 0 });
+    hears(&mut holder, 6, Traffic::Nowhere { sessions: 0, waiting: 0 });
     holder.take(Input::Asked(round(7)));
     hears(&mut holder, 7, Traffic::Everywhere);
     starts(&mut holder);

@@ -69,6 +69,8 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("node/src/server/handlers/groups.rs", "LINES_MAX", Count, "lines of `baton logs`"),
         ("node/src/http.rs", "CONNECTIONS_MAX", Count, "connections to the web page, and to the metrics"),
         ("node/src/server/access.rs", "SECRETS_MAX", Count, "people who are signed in to the web page"),
+        ("node/src/balancer/nginx/workers.rs", "LOADS_WITHIN", Seconds, "wait for a reload of nginx"),
+        ("node/src/balancer/nginx/log.rs", "BYTES_MAX", Bytes, "size from which a running daemon empties the log that nginx writes for it"),
         ("protocol/src/agent/log_wait.rs", "LOG_AWAITED_FOR", Seconds, "wait of a service at boot for a current log"),
         ("protocol/src/agent/listing.rs", "BATCHED_FOR", Seconds, "wait of a change of a balancer's list for further ones"),
         ("node/src/driver/whereabouts.rs", "FORMER_TRIED_FOR", Seconds, "search of a daemon for its original at a former address"),

@@ -8,30 +8,13 @@ use baton_tests::client::Client;
 use baton_tests::guide::command;
 
 use super::{PAGE, TWO};
-use crate::shop::{Shop, within};
+use crate::shop::{Shop, assert_none_failed, within};
 
 impl Shop {
     /// Starts a deployment, as a CI job does.
     fn queue(&self, version: &str) {
         self.put_release(version, "");
         self.start(version, &format!("deploy ./{version} --version {version} --queue"));
-    }
-
-    /// Starts a command in the background, under a name.
-    fn start(&self, name: &str, words: &str) {
-        let line = format!("baton {words} --timeout 5m >{name}.log 2>&1; echo $? >{name}.code");
-        self.0["web1"].put_file(&format!("/root/{name}.sh"), line);
-        self.0["web1"].output(&format!("systemd-run --working-directory /root sh {name}.sh"));
-    }
-
-    /// Waits until that command has succeeded, and returns its output.
-    #[track_caller]
-    fn await_end(&self, name: &str) -> String {
-        let read = |kind| self.0["web1"].shell(&format!("cat {name}.{kind}")).stdout;
-        within(330, name, || !read("code").is_empty());
-        println!("{}", read("log"));
-        assert_eq!(read("code").trim(), "0");
-        read("log")
     }
 
     /// Lets something happen to `server`. Only until HAProxy has noticed that may requests fail.
@@ -65,13 +48,6 @@ impl Shop {
     }
 }
 
-#[track_caller]
-fn assert_none_failed(users: Client) {
-    let served = users.finish();
-    println!("{} requests", served.requests);
-    assert_eq!(served.failed, 0, "{served:?}");
-}
-
 #[test]
 fn a_group_grows_loses_servers_and_shrinks_while_five_deployments_arrive() {
     let Some(mut shop) = Shop::of(&TWO) else { return };
@@ -94,7 +70,7 @@ fn a_group_grows_loses_servers_and_shrinks_while_five_deployments_arrive() {
     shop.queue("v4");
     shop.await_end("v4");
     shop.start("back", "rollback");
-    shop.await_status("web1", "rollback from v4");
+    shop.0["web1"].wait_for("baton rollout show -g web | grep ' of v3 on web'");
     users = shop.mishap(users, "web7", |shop| shop.0["web7"].cut_power());
     shop.await_end("back");
     assert_eq!(shop.running("v3").len(), 6);

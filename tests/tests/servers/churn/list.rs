@@ -18,13 +18,20 @@ fi
 systemctl reload haproxy
 "#;
 
+impl Shop {
+    #[track_caller]
+    fn await_finding(&self, words: &str) {
+        within(90, words, || self.0["web1"].shell("baton doctor").stdout.contains(words));
+    }
+}
+
 #[test]
 fn only_admitted_servers_get_in_and_a_harmful_change_is_undone() {
     let Some(mut shop) = Shop::of(&TWO) else { return };
     let for_all_groups = shop.0["web1"].output("baton token");
     shop.grow(&["web3"], &for_all_groups);
     within(60, "web3 serves", || shop.running("v1").len() == 3);
-    shop.await_status("web1", "baton server allow web3 --group web");
+    shop.await_finding("baton server allow web3 --group web");
     assert_eq!(shop.in_balancer(), ["web1", "web2"]);
     command(PAGE, "baton server allow").follow(&shop.0, 0);
     shop.await_in_balancer(&["web1", "web2", "web3"]);
@@ -35,13 +42,13 @@ fn only_admitted_servers_get_in_and_a_harmful_change_is_undone() {
     let before = shop.0["lb1"].output(&format!("cat {FILE}"));
     let token = shop.0["web1"].output("baton token --group web --uses 2");
     shop.grow(&["web4"], &token);
-    shop.await_status("web1", "cannot add web4: with the new file");
+    shop.await_finding("cannot add web4: with the new file");
     assert_eq!(shop.0["lb1"].output(&format!("cat {FILE}")), before);
     shop.await_in_balancer(&["web1", "web2", "web3"]);
     shop.0["lb1"].output(&apply);
 
     shop.0["lb1"].output(&format!("sleep 3 && echo 'listen unfinished' >>{FILE}"));
     shop.grow(&["web5"], &token);
-    shop.await_status("web1", "has an edit that HAProxy has not loaded");
+    shop.await_finding("has an edit that HAProxy has not loaded");
     shop.await_in_balancer(&["web1", "web2", "web3", "web4"]);
 }

@@ -39,7 +39,7 @@ argument_specs:
         description:
           - Content of C(/etc/baton/node.toml). C(baton node --example-config) explains each key.
           - If the dictionary is empty, the role leaves the file alone.
-          - The server may take part in the groups that C(groups) and C(balancer.groups) name. If there are none, it may take part in
+          - The server may take part in the groups that C(groups) and C(balancer) name. If there are none, it may take part in
             all.
         type: dict
         default: {}

@@ -10,7 +10,8 @@ baton_old_members: >-
 
 # Groups in which the server may take part. In the configuration, a balancer's group may be followed by its backend: web=shop.
 baton_own_groups: "{{ baton_config.groups | default({}) | list }}"
-baton_own_balancers: "{{ baton_config.balancer.groups | default([]) | map('split', '=') | map('first') | list }}"
+baton_own_balancers: >-
+  {{ (baton_config.balancer.groups | default([]) | map('split', '=') | map('first') | list) + (baton_config.balancer.nginx | default([])) }}
 baton_rights: >-
   {{ (['--group'] | product(baton_own_groups) | flatten) + (['--balancer'] | product(baton_own_balancers) | flatten) }}
 

@@ -1,10 +1,14 @@
 //! Shop that runs in gunicorn behind HAProxy, with baton's default settings unless a test says otherwise.
 
+pub mod visits;
+
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use baton_tests::client::Client;
+use baton_tests::client::{Client, Served};
 use baton_tests::lab::{Lab, Server};
+
+pub const SCALING: &str = include_str!("../../../../docs/guide/scaling.md");
 
 pub const EIGHT: [&str; 9] =
     ["web1", "web2", "web3", "web4", "web5", "web6", "web7", "web8", "lb1"];
@@ -58,6 +62,17 @@ impl Shop {
         settings: &str,
         config: impl FnOnce(&Lab) -> String,
     ) -> Option<Self> {
+        let shop = Self::without_balancer(names, settings, config)?;
+        shop.0.start_balancer();
+        shop.0["web1"].wait_for("baton status | grep '^All is well ('");
+        Some(shop)
+    }
+
+    pub fn without_balancer(
+        names: &[&str],
+        settings: &str,
+        config: impl FnOnce(&Lab) -> String,
+    ) -> Option<Self> {
         let shop = Self(Lab::start(names.iter().copied())?);
         shop.0.install_baton();
         let config = config(&shop.0);
@@ -73,8 +88,6 @@ impl Shop {
         ));
         shop.start_database();
         shop.deploy("v1", settings, "", 0);
-        shop.0.start_balancer();
-        shop.0["web1"].wait_for("baton status | grep '^All is well ('");
         Some(shop)
     }
 
@@ -124,6 +137,40 @@ impl Shop {
         put("settings.py", &format!("VERSION = '{version}'\n{settings}\n"));
     }
 
+    /// Boots new machines with the package, and runs the user data of the page on each, as cloud-init does.
+    pub fn grow(&mut self, names: &[&str], token: &str) {
+        let script = SCALING.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
+        self.0.add(names.iter().copied()).unwrap();
+        for server in names.iter().map(|name| &self.0[name]) {
+            Lab::install_baton_on(server);
+            server.put_file("/root/user-data", script.replace("TOKEN", token.trim()));
+            server.output("chmod +x user-data && systemd-run --wait --pipe /root/user-data");
+        }
+    }
+
+    /// Starts a command in the background, under a name.
+    pub fn start(&self, name: &str, words: &str) {
+        let line = format!("baton {words} --timeout 5m >{name}.log 2>&1; echo $? >{name}.code");
+        self.0["web1"].put_file(&format!("/root/{name}.sh"), line);
+        self.0["web1"].output(&format!("systemd-run --working-directory /root sh {name}.sh"));
+    }
+
+    /// Waits until that command has succeeded, and returns its output.
+    #[track_caller]
+    pub fn await_end(&self, name: &str) -> String {
+        let read = |kind| self.0["web1"].shell(&format!("cat {name}.{kind}")).stdout;
+        within(330, name, || !read("code").is_empty());
+        println!("{}", read("log"));
+        assert_eq!(read("code").trim(), "0");
+        read("log")
+    }
+
+    /// Waits until `baton status` has these words.
+    #[track_caller]
+    pub fn await_status(&self, server: &str, words: &str) {
+        within(120, words, || self.0[server].shell("baton status 2>&1").stdout.contains(words));
+    }
+
     /// Returns the servers on which the service answers with this version.
     pub fn running(&self, version: &str) -> Vec<String> {
         let asked = |name: &str| {
@@ -156,4 +203,12 @@ pub fn within(seconds: u64, what: &str, mut holds: impl FnMut() -> bool) {
         assert!(Instant::now() < end, "not within {seconds} s: {what}");
         sleep(Duration::from_millis(500));
     }
+}
+
+#[track_caller]
+pub fn assert_none_failed(users: Client) -> Served {
+    let served = users.finish();
+    println!("{} requests, {} of them sent again", served.requests, served.repeated);
+    assert_eq!(served.failed, 0, "{served:?}");
+    served
 }

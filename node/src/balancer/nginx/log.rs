@@ -1,0 +1,72 @@
+//! Counts of requests, from the log that nginx writes for baton. It is a file and no socket, because nginx would fill its error log
+//! while the daemon is stopped.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use baton_protocol::agent::requests::RequestCount;
+use rustix::fs::{Mode, OFlags};
+
+/// Size from which the file is emptied. Lines that arrive in that instant are not counted.
+const BYTES_MAX: u64 = 1024 * 1024;
+
+/// Bytes that one look reads: 300,000 requests.
+const READ_BYTES_MAX: u64 = 8 * BYTES_MAX;
+
+/// Reader of one log.
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    /// Inode of the file, and the bytes of it that have been counted.
+    position: Option<(u64, u64)>,
+}
+
+impl Log {
+    /// Returns the requests that have ended since the last call. The first call finds none.
+    pub(super) fn read(&mut self, path: &Path) -> io::Result<BTreeMap<SocketAddr, RequestCount>> {
+        // nginx's user may own the directory.
+        let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let mut file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+        let about = file.metadata()?;
+        if !about.is_file() || about.nlink() != 1 {
+            return Err(io::Error::other("it is no plain file"));
+        }
+        let start = match self.position {
+            None => about.len(),
+            Some((inode, counted)) if inode == about.ino() && counted <= about.len() => counted,
+            Some(_) => 0, // it was rotated
+        };
+        let mut bytes = Vec::new();
+        file.seek(SeekFrom::Start(start))?;
+        (&file).take(READ_BYTES_MAX).read_to_end(&mut bytes)?;
+        bytes.truncate(bytes.iter().rposition(|it| *it == b'\n').map_or(0, |at| at + 1));
+        let end = start + bytes.len() as u64;
+        let is_emptied = about.len() >= BYTES_MAX && file.set_len(0).is_ok();
+        self.position = Some((about.ino(), if is_emptied { 0 } else { end }));
+        Ok(counts(&String::from_utf8_lossy(&bytes)))
+    }
+}
+
+/// Counts lines such as `10.0.0.1:80, 10.0.0.2:80|502, 200`. Each attempt counts for its server. One that the client has given up
+/// has no status.
+pub(super) fn counts(lines: &str) -> BTreeMap<SocketAddr, RequestCount> {
+    fn items(list: &str) -> impl Iterator<Item = &str> {
+        list.split(' ').filter(|it| *it != ":").map(|it| it.trim_end_matches(','))
+    }
+    let mut counts = BTreeMap::<_, RequestCount>::new();
+    let lines = lines.lines().filter_map(|line| line.split_once('|'));
+    for (address, status) in
+        lines.flat_map(|(addresses, statuses)| items(addresses).zip(items(statuses)))
+    {
+        let (Ok(address), Ok(status)) = (address.parse(), status.parse::<u16>()) else { continue };
+        *counts.entry(address).or_default() += match status {
+            500.. => RequestCount::new(0, 1),
+            400.. => RequestCount { refused: 1, ..RequestCount::new(1, 0) },
+            _ => RequestCount::new(1, 0),
+        };
+    }
+    counts
+}

@@ -1,0 +1,114 @@
+//! Questions to the servers of a group that HAProxy would ask itself.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use baton_protocol::agent::balancer::AgentLink;
+use baton_protocol::agent::listing::List;
+use baton_protocol::agent::steering::{Answer, Lane, weights};
+use baton_protocol::fleet::canary::Weight;
+use baton_protocol::id::GroupName;
+use baton_protocol::slot::ServerName;
+use futures::StreamExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::files::Servers;
+
+/// Time that an agent gets for its answer, and a service to accept a connection.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+
+/// Bytes of an agent's answer that are read.
+const ANSWER_BYTES_MAX: u64 = 128;
+
+/// Servers that are asked at once.
+const AT_ONCE_MAX: usize = 128;
+
+/// Knowledge of the servers of one group, each with the address that nginx is to use.
+#[derive(Default)]
+pub(super) struct Lanes(pub(super) BTreeMap<ServerName, (SocketAddr, Lane)>);
+
+impl Lanes {
+    pub(super) fn resumed(servers: &Servers) -> Self {
+        Self(
+            servers
+                .iter()
+                .map(|(name, (at, weight))| (name.clone(), (*at, Lane::resumed(*weight))))
+                .collect(),
+        )
+    }
+
+    /// Asks each server of the list once, and forgets the others.
+    pub(super) async fn ask(&mut self, group: &GroupName, list: &List) {
+        let own = Vec::from_iter(
+            if_addrs::get_if_addrs().unwrap_or_default().iter().map(if_addrs::Interface::ip),
+        );
+        let mut questions = Vec::new();
+        for (node, entry, slot) in
+            list.iter().flat_map(|(node, it)| it.ports.balanced().map(move |slot| (node, it, slot)))
+        {
+            let (Some(ip), Some(port), name) = (entry.ip, entry.ports.of(slot), slot.of(node))
+            else {
+                continue;
+            };
+            // A service beside nginx often listens only for this machine.
+            let ips = own
+                .contains(&ip)
+                .then_some(IpAddr::from(Ipv4Addr::LOCALHOST))
+                .into_iter()
+                .chain([ip]);
+            let mut places = Vec::from_iter(ips.map(|ip| SocketAddr::new(ip, port)));
+            let (old, lane) =
+                self.0.remove(&name).map_or((None, Lane::new(slot)), |(at, lane)| (Some(at), lane));
+            places.sort_by_key(|it| Some(*it) != old);
+            let agent = entry.ports.agent_check.map(|port| SocketAddr::new(ip, port));
+            questions.push(async move {
+                let (mut lane, instance) = (lane, slot.of(group).to_string());
+                let (answer, open) = tokio::join!(ask_agent(agent, &instance), first_open(&places));
+                lane.observe(&answer, open.is_some());
+                let place = open.or(places.first().copied()).unwrap_or(SocketAddr::new(ip, port));
+                (name, (place, lane))
+            });
+        }
+        self.0 = futures::stream::iter(questions).buffer_unordered(AT_ONCE_MAX).collect().await;
+    }
+
+    /// Returns the servers as nginx is to have them.
+    pub(super) fn wanted(&self) -> Servers {
+        let weights = weights(self.0.iter().map(|(name, (_, lane))| (name, lane)));
+        self.0
+            .iter()
+            .map(|(name, (at, _))| (name.clone(), (*at, weights.get(name).copied())))
+            .collect()
+    }
+}
+
+async fn first_open(places: &[SocketAddr]) -> Option<SocketAddr> {
+    for place in places {
+        if let Ok(Ok(_)) = timeout(ANSWERS_WITHIN, TcpStream::connect(place)).await {
+            return Some(*place);
+        }
+    }
+    None
+}
+
+async fn ask_agent(agent: Option<SocketAddr>, instance: &str) -> Answer {
+    let Some(agent) = agent else { return Answer::Nothing(AgentLink::Missing) };
+    let ask = async {
+        let (mut stream, mut answer) = (TcpStream::connect(agent).await?, String::new());
+        stream.write_all(format!("{instance}\n").as_bytes()).await?;
+        stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).await.map(|_| answer)
+    };
+    let Ok(Ok(answer)) = timeout(ANSWERS_WITHIN, ask).await else {
+        return Answer::Nothing(AgentLink::Unreachable);
+    };
+    let percent =
+        answer.strip_prefix("up ").and_then(|it| it.trim_end().strip_suffix('%')?.parse().ok());
+    match percent {
+        Some(percent) => Answer::Up(Weight(percent).min(Weight::FULL)),
+        None if answer.starts_with("down") => Answer::Down,
+        None => Answer::Nothing(AgentLink::Works),
+    }
+}

@@ -1,0 +1,116 @@
+//! nginx's program: its test of the configuration, and changes that are taken back if that test fails.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::{fs, io};
+
+use super::syntax::{self, Texts};
+use crate::host::{file, saved};
+
+/// Largest file of the configuration in bytes.
+const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// Seconds that nginx gets for its test, in which it may look up names.
+const TEST_SECONDS_MAX: &str = "30";
+
+/// Installed nginx.
+pub(super) struct Program {
+    path: PathBuf,
+    /// Options with which it was built.
+    options: String,
+}
+
+impl Program {
+    pub(super) fn find() -> Result<Self, String> {
+        let path = crate::balancer::program::named("nginx").ok_or("nginx is not installed here")?;
+        let said =
+            Command::new(&path).arg("-V").output().map_err(|error| format!("nginx: {error}"))?;
+        Ok(Self { path, options: String::from_utf8_lossy(&said.stderr).into_owned() })
+    }
+
+    fn option(&self, name: &str) -> Option<&str> {
+        self.options.split_whitespace().find_map(|it| it.strip_prefix(name))
+    }
+
+    pub(super) fn can_set_cookies(&self) -> bool {
+        self.option("--without-http_userid_module").is_none()
+    }
+
+    pub(super) fn default_log(&self) -> &str {
+        self.option("--http-log-path=").unwrap_or("logs/access.log")
+    }
+
+    /// Returns the file with the id of the master process.
+    pub(super) fn pid_file(&self, texts: &Texts) -> PathBuf {
+        let named = syntax::read(texts).all("pid").next().map(|it| it.word(1));
+        let file = named.or(self.option("--pid-path=")).unwrap_or("logs/nginx.pid");
+        Path::new(self.option("--prefix=").unwrap_or("/usr/local/nginx")).join(file)
+    }
+
+    /// Lets nginx test its configuration, and returns the files that it has read.
+    pub(super) fn test(&self) -> Result<Texts, String> {
+        let mut test = Command::new("timeout");
+        let ended =
+            test.arg(TEST_SECONDS_MAX).arg(&self.path).arg("-T").stdin(Stdio::null()).output();
+        let ended = ended.map_err(|error| format!("nginx: {error}"))?;
+        if !ended.status.success() {
+            let said = String::from_utf8_lossy(&ended.stderr);
+            let cause = said.lines().find_map(|it| Some(it.split_once("[emerg] ")?.1));
+            return Err(format!("nginx -t fails: {}", cause.unwrap_or(said.trim())));
+        }
+        let mut texts = Texts::new();
+        for line in String::from_utf8_lossy(&ended.stdout).lines() {
+            let path =
+                line.strip_prefix("# configuration file ").and_then(|it| it.strip_suffix(':'));
+            // A file may quote such a line.
+            if let Some(path) = path
+                .map(Path::new)
+                .filter(|it| it.is_file() && texts.iter().all(|(known, _)| known != it))
+            {
+                texts.push((path.to_owned(), read(path)?.unwrap_or_default()));
+            }
+        }
+        Ok(texts)
+    }
+
+    /// Writes files in their order, and keeps them if nginx and `accept` agree. Returns the whole configuration.
+    pub(super) fn change(
+        &self,
+        files: &[(PathBuf, String)],
+        accept: impl FnOnce(&Texts) -> Result<(), String>,
+    ) -> Result<Texts, String> {
+        let mut earlier = Vec::new();
+        let written = files.iter().try_for_each(|(path, text)| {
+            let path = file::follow_links(path).map_err(|error| failed(path, &error))?;
+            let old = read(&path)?;
+            if old.as_ref() != Some(text) {
+                let directory = fs::create_dir_all(path.with_file_name(""));
+                directory
+                    .and_then(|()| file::replace(&path, text))
+                    .map_err(|error| failed(&path, &error))?;
+                earlier.push((path, old));
+            }
+            Ok(())
+        });
+        let texts =
+            written.and_then(|()| self.test()).and_then(|texts| accept(&texts).map(|()| texts));
+        for (path, old) in earlier.iter().rev().filter(|_| texts.is_err()) {
+            let restored =
+                old.as_ref().map_or_else(|| fs::remove_file(path), |old| file::replace(path, old));
+            restored.map_err(|error| format!("cannot restore {}", failed(path, &error)))?;
+        }
+        texts
+    }
+}
+
+/// Returns the text of a file; `None` if there is no such file.
+pub(super) fn read(path: &Path) -> Result<Option<String>, String> {
+    match saved::read(path, FILE_BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => text.map(Some).map_err(|error| failed(path, &error)),
+    }
+}
+
+fn failed(path: &Path, error: &io::Error) -> String {
+    format!("{}: {error}", path.display())
+}

@@ -1,0 +1,120 @@
+//! Reader of nginx's configuration. nginx has accepted the text before, so this finds no mistakes.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+/// Depth of blocks and included files that is followed.
+const DEPTH_MAX: usize = 32;
+
+/// Files of one nginx with their texts, the main one first.
+pub(super) type Texts = Vec<(PathBuf, String)>;
+
+/// Directive with its block. The directives of an included file follow the `include`.
+#[derive(Clone, Debug)]
+pub(super) struct Directive<'a> {
+    pub(super) file: &'a Path,
+    /// Bytes from the first word to the `;` or `{`.
+    pub(super) span: Range<usize>,
+    /// Words as they are written.
+    pub(super) words: Vec<&'a str>,
+    pub(super) block: Vec<Self>,
+}
+
+impl<'a> Directive<'a> {
+    /// Returns a word without its quotes; an empty one if there is none.
+    pub(super) fn word(&self, at: usize) -> &'a str {
+        self.words.get(at).map_or("", |word| word.trim_matches(['"', '\'']))
+    }
+
+    /// Returns the directives of this name in the block.
+    pub(super) fn all(&self, name: &'static str) -> impl Iterator<Item = &Self> {
+        self.block.iter().filter(move |it| it.word(0) == name)
+    }
+
+    /// Returns whether the block has directives of this file.
+    pub(super) fn includes(&self, file: &Path) -> bool {
+        self.block.iter().any(|it| it.file == file)
+    }
+}
+
+/// Returns the whole configuration as one block.
+pub(super) fn read(texts: &Texts) -> Directive<'_> {
+    let (file, text) = texts.first().map_or((Path::new(""), ""), |(file, text)| (file, text));
+    let block = Reader { texts, file, text, at: 0 }.block(0);
+    Directive { file, span: 0..0, words: Vec::new(), block }
+}
+
+struct Reader<'a> {
+    texts: &'a Texts,
+    file: &'a Path,
+    text: &'a str,
+    at: usize,
+}
+
+impl<'a> Reader<'a> {
+    fn block(&mut self, depth: usize) -> Vec<Directive<'a>> {
+        let (mut all, mut words, mut start) = (Vec::new(), Vec::new(), 0);
+        while let Some(token) = self.token().filter(|it| *it != "}") {
+            if words.is_empty() {
+                start = self.at - token.len();
+            }
+            if token != ";" && token != "{" {
+                words.push(token);
+                continue;
+            }
+            let (span, goes_deeper) = (start..self.at, depth < DEPTH_MAX);
+            let block =
+                if token == "{" && goes_deeper { self.block(depth + 1) } else { Vec::new() };
+            let directive =
+                Directive { file: self.file, span, words: std::mem::take(&mut words), block };
+            let pattern =
+                (directive.word(0) == "include" && goes_deeper).then(|| directive.word(1));
+            all.push(directive);
+            all.extend(pattern.into_iter().flat_map(|it| self.included(it, depth + 1)));
+        }
+        all
+    }
+
+    fn included(&self, pattern: &str, depth: usize) -> Vec<Directive<'a>> {
+        let (texts, main) = (self.texts, self.texts.first().and_then(|(file, _)| file.parent()));
+        let pattern = main.unwrap_or(Path::new("")).join(pattern);
+        let glob =
+            globset::GlobBuilder::new(&pattern.to_string_lossy()).literal_separator(true).build();
+        let glob = glob.ok().map(|it| it.compile_matcher());
+        let is_meant =
+            |file: &Path| file == pattern || glob.as_ref().is_some_and(|it| it.is_match(file));
+        let files = texts.iter().filter(|(file, _)| is_meant(file) && file != self.file);
+        files.flat_map(|(file, text)| Self { texts, file, text, at: 0 }.block(depth)).collect()
+    }
+
+    /// Returns the next word, or one of `;`, `{` and `}`.
+    fn token(&mut self) -> Option<&'a str> {
+        let mut rest = self.text.get(self.at..)?.trim_ascii_start();
+        while rest.starts_with('#') {
+            rest = rest.split_once('\n')?.1.trim_ascii_start();
+        }
+        let token = rest.get(..token_length(rest.as_bytes())?)?;
+        self.at = self.text.len() - rest.len() + token.len();
+        Some(token)
+    }
+}
+
+fn token_length(text: &[u8]) -> Option<usize> {
+    let first = *text.first()?;
+    if b";{}".contains(&first) {
+        return Some(1);
+    }
+    let quote = b"\"'".contains(&first).then_some(first);
+    let (mut at, mut before) = (usize::from(quote.is_some()), 0);
+    while let Some(byte) = text.get(at).copied() {
+        match (byte, quote) {
+            (b'\\', _) => at += 1,
+            (_, Some(quote)) if byte == quote => return Some(at + 1),
+            (b'{', None) if before == b'$' => {}
+            (b';' | b'{' | b' ' | b'\t' | b'\r' | b'\n', None) => break,
+            _ => {}
+        }
+        (at, before) = (at + 1, byte);
+    }
+    Some(at.min(text.len()))
+}

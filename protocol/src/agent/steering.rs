@@ -1,0 +1,129 @@
+//! Choice of the servers for a balancer that can neither ask agents nor check servers, such as the free nginx. The node beside it
+//! does both, and gives the balancer the result by a reload.
+
+use std::collections::BTreeMap;
+
+use crate::agent::balancer::{AgentLink, Server, Weighting};
+use crate::fleet::canary::Weight;
+use crate::slot::Slot;
+
+/// Checks in a row that must fail before a server is taken out.
+const FAILURES_MAX: u32 = 3;
+
+/// Result of one question to the agent of a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The service is ready. With the weight 0, it drains.
+    Up(Weight),
+    /// The service must not be used.
+    Down,
+    /// The agent does not know the state of the service, or cannot be asked. Its last answer stays in force.
+    Nothing(AgentLink),
+}
+
+/// Knowledge of one server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lane {
+    /// Weight that the agent has named last; `None` if it has said that the service is down.
+    advised: Option<Weight>,
+    link: AgentLink,
+    /// Checks in a row that have failed.
+    failures: u32,
+}
+
+impl Lane {
+    /// Returns a server that the balancer has not had. It gets users once a check passes, unless its agent objects. A second slot
+    /// needs the word of its agent.
+    pub fn new(slot: Slot) -> Self {
+        let advised = slot.pick([Some(Weight::FULL), None]);
+        Self { advised, link: AgentLink::Works, failures: FAILURES_MAX }
+    }
+
+    /// Returns a server as an earlier daemon has left it in the balancer.
+    pub fn resumed(weight: Option<Weight>) -> Self {
+        Self { advised: weight, link: AgentLink::Works, failures: 0 }
+    }
+
+    /// Takes the answer of the agent, and whether the port of the service has accepted a connection.
+    pub fn observe(&mut self, answer: &Answer, accepts: bool) {
+        (self.advised, self.link) = match *answer {
+            Answer::Up(weight) => (Some(weight), AgentLink::Works),
+            Answer::Down => (None, AgentLink::Works),
+            Answer::Nothing(link) => (self.advised, link),
+        };
+        self.failures = if accepts { 0 } else { self.failures.saturating_add(1) };
+    }
+
+    fn wish(&self) -> Option<Weight> {
+        self.advised.filter(|it| *it > Weight(0))
+    }
+
+    fn fails_check(&self) -> bool {
+        self.failures >= FAILURES_MAX
+    }
+
+    /// Returns the server for a reading. `loaded` is the weight with which the balancer really sends to it.
+    pub fn seen(&self, loaded: Option<Weight>) -> Server {
+        let state = match (loaded, self.advised) {
+            (Some(_), _) => "UP",
+            (None, None) => "DOWN (agent)",
+            (None, Some(Weight(0))) => "UP, weight 0",
+            (None, Some(_)) => "DOWN, because its port accepts no connection from there",
+        };
+        Server {
+            sends: loaded.is_some(),
+            fails_check: self.fails_check(),
+            weighting: Weighting::Exact(loaded.unwrap_or(Weight(0))),
+            state: state.to_owned(),
+            agent: self.link,
+            ..Server::up()
+        }
+    }
+}
+
+/// Returns the weights of the servers that are to get users. Checks never take all servers out: their cause may be the machine
+/// that checks, and nothing is lost by trying.
+pub fn weights<'a, K: Ord>(lanes: impl Iterator<Item = (K, &'a Lane)>) -> BTreeMap<K, Weight> {
+    let mut wishes = Vec::from_iter(lanes.filter_map(|(key, it)| Some((key, it.wish()?, it))));
+    if wishes.iter().any(|(.., lane)| !lane.fails_check()) {
+        wishes.retain(|(.., lane)| !lane.fails_check());
+    }
+    wishes.into_iter().map(|(key, weight, _)| (key, weight)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SILENCE: Answer = Answer::Nothing(AgentLink::Unreachable);
+
+    fn used(lanes: &[Lane]) -> Vec<usize> {
+        weights(lanes.iter().enumerate()).into_keys().collect()
+    }
+
+    #[test]
+    fn a_silent_agent_changes_nothing() {
+        let mut lanes =
+            [Lane::resumed(Some(Weight(11))), Lane::resumed(None), Lane::new(Slot::Second)];
+        lanes.iter_mut().for_each(|it| it.observe(&SILENCE, true));
+        assert_eq!(weights(lanes.iter().enumerate()), [(0, Weight(11))].into());
+    }
+
+    #[test]
+    fn checks_take_a_server_out_after_three_failures_and_never_all() {
+        let mut lanes = [Lane::resumed(Some(Weight::FULL)), Lane::resumed(Some(Weight::FULL))];
+        for (failing, left) in
+            [(0, &[0, 1][..]), (0, &[0, 1]), (0, &[1]), (1, &[1]), (1, &[1]), (1, &[0, 1])]
+        {
+            lanes[failing].observe(&SILENCE, false);
+            assert_eq!(used(&lanes), left);
+        }
+    }
+
+    #[test]
+    fn a_drain_takes_the_last_server_out() {
+        let mut lanes = [Lane::resumed(Some(Weight::FULL))];
+        lanes[0].observe(&Answer::Up(Weight(0)), true);
+        assert!(used(&lanes).is_empty());
+    }
+}

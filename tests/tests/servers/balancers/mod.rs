@@ -1,0 +1,16 @@
+//! HAProxy and nginx, with a node beside them.
+
+mod conformance;
+mod nginx;
+
+use baton_tests::guide::all_steps;
+use baton_tests::lab::Lab;
+
+const PAGE: &str = include_str!("../../../../docs/guide/nginx.md");
+
+/// Sets nginx up on `lb1`, as the page says.
+fn start_nginx(lab: &Lab) {
+    lab["lb1"].output("rm /etc/nginx/sites-enabled/default && systemctl enable --now nginx");
+    all_steps(PAGE).iter().for_each(|step| step.follow(lab, 0));
+    lab["lb1"].wait_for("curl -s localhost >/dev/null");
+}
