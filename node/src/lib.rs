@@ -4,6 +4,7 @@ pub mod admission;
 pub mod adoption;
 pub mod api;
 pub mod balancer;
+pub mod balancer_kind;
 pub mod caller;
 mod clock;
 pub mod config;

@@ -297,10 +297,13 @@ impl World {
                 && self.judge.newest().members().contains_key(&machine.config.node)
         };
         if !self.addresses.get(&name).is_some_and(is_alive)
-            && self.leader().is_none()
             && let Some(host) = (0..self.hosts.len()).rfind(is_alive)
         {
-            self.readdress(self.hosts.len() - 1);
+            if let Some(owner) =
+                self.hosts.iter().position(|it| it.config.addresses.contains(&name))
+            {
+                self.readdress(owner);
+            }
             self.addresses.insert(name, host);
         }
     }

@@ -98,7 +98,7 @@ pub struct BalancerProblem {
     pub group: String,
     /// Program of the balancer.
     #[serde(default)]
-    pub balancer: crate::config::BalancerKind,
+    pub balancer: crate::balancer_kind::BalancerKind,
     /// Description.
     pub fault: BalancerFault,
 }

@@ -28,6 +28,7 @@ use baton_protocol::id::{GateName, GroupName, NodeName, ZoneName};
 use baton_protocol::swarm::Bandwidth;
 use baton_protocol::trust::token::{JoinToken, TOKEN_ADDRESS_BYTES_MAX, TokenError};
 
+pub use crate::balancer_kind::BalancerKind;
 pub use error::{ConfigError, Source};
 pub use file::read;
 pub use table::{KEYS, Key, Shape};
@@ -136,45 +137,6 @@ impl BalancerConfig {
     pub fn groups(&self) -> impl Iterator<Item = (&GroupName, BalancerKind)> {
         let of_haproxy = self.backends.keys().map(|group| (group, BalancerKind::Haproxy));
         of_haproxy.chain(self.nginx.iter().map(|group| (group, BalancerKind::Nginx)))
-    }
-}
-
-/// Program that balances a group.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    serde::Serialize,
-    serde::Deserialize,
-    schemars::JsonSchema,
-)]
-#[serde(rename_all = "kebab-case")]
-pub enum BalancerKind {
-    /// HAProxy.
-    #[default]
-    Haproxy,
-    /// nginx.
-    Nginx,
-}
-
-impl BalancerKind {
-    /// Returns the name for people.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Haproxy => "HAProxy",
-            Self::Nginx => "nginx",
-        }
-    }
-
-    /// Returns the command that writes a group into the balancer. `file` is HAProxy's.
-    pub fn apply_command(self, group: &str, file: &Path) -> String {
-        match self {
-            Self::Haproxy => format!("baton lb haproxy -g {group} --apply {}", file.display()),
-            Self::Nginx => format!("baton lb nginx -g {group} --apply"),
-        }
     }
 }
 

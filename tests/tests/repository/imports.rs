@@ -89,7 +89,15 @@ fn no_command_imports_another_and_nothing_but_the_parser_imports_one() {
 
 #[test]
 fn the_client_needs_nothing_that_only_linux_has() {
-    let portable = ["api", "connection", "exit", "wall_clock", "host::paths", "host::systemctl"];
+    let portable = [
+        "api",
+        "balancer_kind",
+        "connection",
+        "exit",
+        "wall_clock",
+        "host::paths",
+        "host::systemctl",
+    ];
     let is_portable = |path: &str| portable.iter().any(|it| path.starts_with(it));
     let is_shipped = |path: &[String]| path.last().is_some_and(|name| name != "tests");
     for (path, code) in modules("node/src/")

@@ -33,7 +33,7 @@ pub struct BalancerView {
     pub may_follow: bool,
     /// Program that this node reads for the group, if any.
     #[serde(default)]
-    pub balancer: Option<crate::config::BalancerKind>,
+    pub balancer: Option<crate::balancer_kind::BalancerKind>,
     /// Strategy of the group's rollouts.
     pub strategy: Strategy,
     /// Stats socket at which this node expects HAProxy.

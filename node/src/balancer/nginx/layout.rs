@@ -15,7 +15,7 @@ const METHODS: [&str; 5] = ["least_conn", "ip_hash", "hash", "random", "least_ti
 pub(super) struct Layout {
     /// Name of the upstream that includes the group's servers.
     pub(super) upstream: Option<String>,
-    /// Its own way of choosing servers.
+    /// Method by which that upstream chooses servers, if it names one.
     pub(super) method: Option<String>,
     /// Whether it has a server with `backup`, which rules out `hash`.
     pub(super) has_backup: bool,
