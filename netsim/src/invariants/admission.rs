@@ -11,6 +11,7 @@ use baton_protocol::time::Instant;
 
 use super::Judge;
 use crate::engine::event::Host;
+use crate::host::service::AgentAnswer;
 use crate::host::simulated_host::SimulatedHost;
 
 /// Time after which a service that is down must be known: evidence may be 3 s old at `Begin` and its echo 5 s, and the
@@ -31,6 +32,9 @@ pub(super) fn check(
     };
     if permit.step().is_some_and(|step| step.kind == PermitKind::Repair) {
         return Ok(()); // its service was down already
+    }
+    if permit.maintenance().is_some() && machine.service.answer == AgentAnswer::Down {
+        return Ok(()); // it has just started, and has had no users since
     }
     if judge.moved.contains(&permit.id) {
         return Ok(());

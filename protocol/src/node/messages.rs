@@ -72,11 +72,13 @@ impl Node {
                 self.swarm.handle(now, swarm::Input::Message { from, message });
             }
             Message::Voter(message) => {
+                // Former voters may be the only fellows that a replaced voter still knows, so they dismiss it, too.
+                let is_dismissed = self.dismiss_former_voter(from, message.from);
                 if let Some(answer) =
                     self.farewell.as_mut().and_then(|it| it.answer(from, &message))
                 {
                     self.send(from, &Message::Voter(answer));
-                } else if !self.dismiss_former_voter(from, message.from) {
+                } else if !is_dismissed {
                     self.tell_voter(now, consensus::Input::Message { from, message });
                 }
             }

@@ -70,13 +70,13 @@ fn user(program: &Path) -> Command {
     command
 }
 
-/// Writes a release whose migration goes on for a second after its change.
+/// Writes a release whose migration goes on for three seconds after its change.
 fn release(mesh: &Mesh, database: &Database, version: &str) -> String {
     let source = PathBuf::from(mesh.release(version, ""));
     let program = source.join("migrate");
     let script = format!(
         "#!/bin/sh\n{}/psql --host={} --username=shop postgres --command \"INSERT INTO migrations VALUES \
-         ('{version}')\" && sleep 1\n",
+         ('{version}')\" && sleep 3\n",
         database.programs.display(),
         database.dir.path().display()
     );

@@ -30,6 +30,7 @@ impl Shop {
             "{server}: {} of {} requests failed in {took:.1?}",
             served.failed, served.requests
         );
+        assert!(served.failed < served.requests / 4, "more than its share: {served:?}");
         next
     }
 
