@@ -229,7 +229,7 @@ impl World {
         let voters = self.voters();
         let mut config = self.mesh.config(host, &voters, &self.shape, &mut self.rng);
         // A new token has the addresses that the voters have now.
-        let present = voters.hosts.iter().flat_map(|(_, at)| &self.hosts[*at].config.addresses);
+        let present = voters.hosts.values().flat_map(|at| &self.hosts[*at].config.addresses);
         let new = Vec::from_iter(present.filter(|it| !config.bootstrap.contains(it)).cloned());
         config.bootstrap.extend(new);
         let old = &mut self.hosts[host];
