@@ -87,9 +87,9 @@ impl Keeper {
         };
         let Some(seen) = load()?.filter(|it| it.balancer == self.balancer) else { return Ok(()) };
         // An old log, as from a restored disk, would remove servers.
-        let name = group.clone();
+        let (name, list) = (group.clone(), seen.list.clone());
         let members = node.look(move |this, _| {
-            Applicant::all(this.fleet(), &name).filter(|_| this.agent().has_current_log())
+            Applicant::all(this.fleet(), &name, &list).filter(|_| this.agent().has_current_log())
         });
         let Some(members) = members.await.flatten() else { return Ok(()) };
         let proven = self.prove(&members, &seen.list).await;

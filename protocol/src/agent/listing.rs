@@ -67,9 +67,26 @@ pub enum Obstacle {
 }
 
 impl Applicant {
-    /// Returns the members of a group; `None` if there is no such group.
-    pub fn all(fleet: &Fleet, name: &GroupName) -> Option<Vec<Self>> {
-        let members = fleet.groups().get(name)?.members.iter().filter_map(|(node, it)| {
+    /// Returns the members of a group; `None` if there is no such group. A server of `list` counts for as long as it is in the
+    /// mesh: after `baton unadopt`, it has left the group and still serves.
+    pub fn all(fleet: &Fleet, name: &GroupName, list: &List) -> Option<Vec<Self>> {
+        let group = fleet.groups().get(name)?;
+        let stays = |entry: &&Entry| {
+            !group.members.contains_key(&entry.node) && !fleet.has_left(entry.node)
+        };
+        let former = list.values().filter(stays).filter_map(|entry| {
+            let member = fleet.members().get(&entry.node)?;
+            let (name, address) = (member.name.clone(), member.addresses.first().cloned());
+            Some(Self {
+                node: entry.node,
+                name,
+                address,
+                ports: entry.ports,
+                is_admitted: false,
+                has_served: true,
+            })
+        });
+        let members = group.members.iter().filter_map(|(node, it)| {
             let member = fleet.members().get(node)?;
             Some(Self {
                 node: *node,
@@ -84,7 +101,7 @@ impl Applicant {
                 has_served: it.standing != Standing::New,
             })
         });
-        Some(members.collect())
+        Some(members.chain(former).collect())
     }
 
     /// Returns the host of the member's address.

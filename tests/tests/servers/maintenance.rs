@@ -29,6 +29,7 @@ const REBOOT: &str = include_str!("../../../debian/baton-reboot.service");
 /// Installs version 1 of a package `nginx`, and offers version 2 to apt. Each version records the answer of the server's health
 /// check during its installation.
 const OFFER_UPGRADE: &str = r#"set -e
+dpkg --purge nginx-light libnginx-mod-http-echo nginx nginx-common
 mkdir -p /srv/packages/nginx/DEBIAN && cd /srv/packages
 printf '#!/bin/sh\ncurl -s -o /dev/null -w "%%{http_code}" localhost:7401/web >/root/health\n' >nginx/DEBIAN/postinst
 chmod 755 nginx/DEBIAN nginx/DEBIAN/postinst
