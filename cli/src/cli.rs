@@ -8,7 +8,7 @@ use baton_node::exit::{Exit, Failed};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
-    adopt, audit, config, daemon, deploy, doctor, drain, events, export, follow, gate, group,
+    adopt, audit, config, daemon, deploy, doctor, drain, env, events, export, follow, gate, group,
     guard, import, init, job, join, key, lb, leave, level, logs, migrate, new, notify, permit,
     recover, release, restart, rollout, run, server, status, task, token, top, upgrade, web,
 };
@@ -48,6 +48,9 @@ enum Command {
     Status,
     Logs(logs::Arguments),
     Restart(restart::Arguments),
+    /// Set, import or list the variables and secrets of a group.
+    #[command(subcommand)]
+    Env(env::Command),
     Run(run::Arguments),
     Guard(guard::Arguments),
     Drain(drain::DrainArguments),
@@ -65,7 +68,7 @@ enum Command {
     /// List, make, fetch or repair releases.
     #[command(subcommand)]
     Release(release::Command),
-    /// Show, set or remove groups.
+    /// Create, show, set or remove groups.
     #[command(subcommand)]
     Group(group::Command),
     #[command(alias = "nodes")]
@@ -100,7 +103,7 @@ enum Command {
     New(new::Arguments),
     Adopt(adopt::Arguments),
     Unadopt(adopt::UnadoptArguments),
-    /// Explain node.toml and baton.toml.
+    /// Explain node.toml and baton.toml, or reload node.toml.
     #[command(subcommand)]
     Config(config::Command),
     #[command(alias = "node")]
@@ -156,7 +159,7 @@ impl Command {
                 | Self::Plan(_)
                 | Self::Sign(_)
                 | Self::Release(release::Command::Sign(_))
-                | Self::Config(_)
+                | Self::Config(config::Command::Example { .. })
                 | Self::New(_)
                 | Self::Completions { .. }
                 | Self::Man { .. }
@@ -210,6 +213,7 @@ async fn act(Cli { shared, command }: Cli) -> Result<ExitCode, Failed> {
         Command::Rollback(arguments) => rollout::rollback::run(shared, arguments).await,
         Command::Plan(arguments) => deploy::preview(shared, arguments).await,
         Command::Logs(arguments) => logs::run(shared, arguments).await,
+        Command::Env(command) => env::run(shared, command).await,
         Command::Restart(arguments) => restart::run(shared, arguments).await,
         Command::Rollout(arguments) => rollout::run(shared, arguments).await,
         Command::Release(arguments) => release::run(shared, arguments).await,
@@ -243,7 +247,7 @@ async fn act(Cli { shared, command }: Cli) -> Result<ExitCode, Failed> {
         Command::Unfollow(arguments) => follow::remove(shared, arguments).await,
         Command::Recover(arguments) => recover::run(shared, &arguments).await,
         Command::Daemon(arguments) => daemon::run(shared, *arguments).await,
-        Command::Config(command) => config::run(command),
+        Command::Config(command) => config::run(shared, command).await,
         Command::New(arguments) => new::run(shared, arguments),
         Command::Releases => release::run(shared, release::Command::List).await,
         Command::Status => status::run(shared).await,

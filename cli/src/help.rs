@@ -6,7 +6,7 @@ use clap::Command;
 
 /// Headings, each with its commands. The daily ones come first.
 pub const HEADINGS: [(&str, &str); 6] = [
-    ("Every day", "deploy rollback plan status logs restart run guard drain return doctor top"),
+    ("Every day", "deploy rollback plan status logs restart env run guard drain return doctor top"),
     ("Parts of a mesh", "rollout release group server key token follow task job gate permit lb"),
     ("Monitoring", "web events notify audit"),
     ("Setup", "init join leave new adopt unadopt config daemon demo"),

@@ -12,6 +12,7 @@ mod maintenance;
 mod node_config;
 mod output;
 mod progress;
+mod settings;
 mod signals;
 mod source_options;
 mod ssh;

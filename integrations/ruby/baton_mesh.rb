@@ -28,9 +28,9 @@ module BatonMesh
     def execute(arguments, input = '')
       files = Array.new(2) { Tempfile.new('baton') }
       IO.pipe do |reader, writer|
-        writer.write(input)
-        writer.close
-        _, status = Process.wait2(start(arguments, in: reader, out: files[0].to_io, err: files[1].to_io))
+        process = start(arguments, in: reader, out: files[0].to_io, err: files[1].to_io)
+        feed(reader, writer, input)
+        _, status = Process.wait2(process)
         [status.exitstatus || (128 + status.termsig), *files.map { |file| File.read(file.path, encoding: 'UTF-8').scrub.strip }]
       end
     ensure
@@ -56,6 +56,16 @@ module BatonMesh
     end
 
     private
+
+    # Writes to a process that has started. A pipe holds less than the variables of a group.
+    def feed(reader, writer, input)
+      reader.close
+      writer.write(input)
+    rescue Errno::EPIPE
+      nil # its exit code says why it has not read
+    ensure
+      writer.close
+    end
 
     def start(arguments, streams)
       Process.spawn('baton', *arguments, streams)
@@ -88,14 +98,16 @@ module BatonMesh
     end
   end
 
-  # Rollout policy of a group.
+  # Definition and rollout policy of a group.
   module Policy
     MILLISECONDS = { 'd' => 86_400_000, 'h' => 3_600_000, 'm' => 60_000, 's' => 1000, 'ms' => 1 }.freeze
+    DEFINITION = %i[servers balancers port second_port persist].freeze
 
     class << self
       # Returns the settings of a group that baton has listed, under the names of the properties.
       def of(group)
-        group.fetch('policy').merge(group.slice('max_unavailable')).compact.to_h do |key, value|
+        defined = group.fetch('settings', {}).slice('vars', *DEFINITION.map(&:to_s))
+        group.fetch('policy').merge(group.slice('max_unavailable'), defined).compact.to_h do |key, value|
           next [key.delete_suffix('_ms').to_sym, duration("#{value}ms")] if key.end_with?('_ms')
 
           # No property can have the name freeze, which is a method of every Ruby object.
@@ -103,12 +115,24 @@ module BatonMesh
         end
       end
 
-      # Changes all settings with one command, because baton accepts some only together.
+      # Changes the policy with one command, because baton accepts some settings only together.
       def set(group, settings)
-        options = settings.map do |name, value|
-          "--#{name == :freeze_windows ? 'freeze' : name.to_s.tr('_', '-')}=#{value == [] ? 'none' : Array(value).join(',')}"
-        end
-        BatonMesh.call('group', 'set', *options, '--', group)
+        defined = settings.slice(*DEFINITION).reject { |_, value| value == [] }
+        BatonMesh.call('group', 'create', *options(defined), '--', group) if defined.any?
+        vars = settings.fetch(:vars, {}).map { |name, value| "--var=#{name}=#{value}" }
+        BatonMesh.call('group', 'set', *options(settings.except(:vars, *DEFINITION)), *vars, '--', group)
+      end
+
+      # Returns whether a group has all of these servers, paths or vars. Further ones stay.
+      def covers?(present, wanted)
+        return present.is_a?(Hash) && wanted.all? { |name, value| present[name.to_s] == value.to_s } if wanted.is_a?(Hash)
+
+        (wanted - Array(present)).empty?
+      end
+
+      def options(settings)
+        names = { freeze_windows: 'freeze', balancers: 'balancer' }
+        settings.map { |name, value| "--#{names.fetch(name) { name.to_s.tr('_', '-') }}=#{value == [] ? 'none' : Array(value).join(',')}" }
       end
 
       # Returns a duration in its largest unit, so that 60s equals 1m.
@@ -125,6 +149,43 @@ module BatonMesh
       def cap(value)
         value.to_s.delete(' ').split(',').sort_by { |part| part.count('%') }.join(',')
       end
+    end
+  end
+
+  # Variables of a group. Their values reach baton on its standard input, and appear in no message.
+  class Env
+    ESCAPES = { '\\' => '\\\\', '"' => '\\"', '$' => '\\$', "\n" => '\\n', "\r" => '\\r' }.freeze
+
+    def initialize(group, values, absent:, build:)
+      @group = group
+      @values = values
+      @absent = absent
+      @options = ["--group=#{group}", *("--build=#{build}" unless build.nil?)]
+      raise Error, 'The name of a variable has only letters, digits and _' unless values.keys.all? { |name| name.to_s.match?(/\A\w+\z/) }
+    end
+
+    # Returns the names that would change.
+    def differing
+      return @values.keys.map(&:to_s) unless BatonMesh.group(@group)
+
+      removed + (@values.empty? ? [] : BatonMesh.call('env', 'import', '--dry-run', *@options, input: dotenv)['changed'])
+    end
+
+    # Makes all changes in one rollout.
+    def apply(restart:)
+      gone = removed
+      BatonMesh.call('env', 'unset', "--group=#{@group}", *('--no-restart' if !restart || @values.any?), '--', *gone) if gone.any?
+      BatonMesh.call('env', 'import', *@options, *('--no-restart' unless restart), input: dotenv) if @values.any?
+    end
+
+    private
+
+    def removed
+      @absent & BatonMesh.call('env', 'list', "--group=#{@group}").map { |variable| variable['name'] }
+    end
+
+    def dotenv
+      @values.map { |name, value| %(#{name}="#{value.to_s.gsub(/[\\"$\n\r]/, ESCAPES)}"\n) }.join
     end
   end
 

@@ -85,6 +85,17 @@ pub fn options_for(mutant: Mutant) -> Options {
         | Mutant::TaskServerSkipped => {
             return Options { hosts: 5, site: true, ..Options::default() };
         }
+        Mutant::FailedSettingsStay
+        | Mutant::StaleSettingsStay
+        | Mutant::SecretForAnyMember
+        | Mutant::VariablesByAnyOperator => {
+            return Options {
+                hosts: 5,
+                settings: true,
+                churn: mutant == Mutant::StaleSettingsStay,
+                ..Options::default()
+            };
+        }
         Mutant::StaleServes => return scenario!("rollback-past-the-dead.toml"),
         Mutant::TooManyAbsent | Mutant::AbsentWhileUsed => return scenario!("absent-servers.toml"),
         Mutant::AnyRolloutReplaced => (5, false),
@@ -94,7 +105,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 83] = [
+pub const MUTANTS: [Mutant; 87] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -178,4 +189,8 @@ pub const MUTANTS: [Mutant; 83] = [
     Mutant::StaleServes,
     Mutant::TooManyAbsent,
     Mutant::AbsentWhileUsed,
+    Mutant::FailedSettingsStay,
+    Mutant::StaleSettingsStay,
+    Mutant::SecretForAnyMember,
+    Mutant::VariablesByAnyOperator,
 ];

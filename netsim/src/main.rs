@@ -42,6 +42,9 @@ struct Args {
     /// Deploy a site of files on the same hosts, in a group of its own.
     #[arg(long, global = true, conflicts_with_all = ["upgrades", "two_slots"])]
     site: bool,
+    /// Change a secret of the group during the faults.
+    #[arg(long, global = true, conflicts_with = "upgrades")]
+    settings: bool,
     /// Let servers come and go, behind a balancer. Odd seeds have no operators.
     #[arg(long, global = true, conflicts_with_all = ["upgrades", "site"])]
     churn: bool,
@@ -159,6 +162,7 @@ fn main() -> anyhow::Result<()> {
         upgrades: args.upgrades,
         jobs: args.jobs,
         site: args.site,
+        settings: args.settings,
         churn: args.churn,
         ..Options::default()
     };
@@ -392,6 +396,7 @@ fn mutants(
                 two_slots,
                 upgrades,
                 site: options.site || best.site,
+                settings: options.settings || best.settings,
                 ..options.clone()
             },
         };

@@ -15,7 +15,8 @@ use crate::driver::{self, NodeError};
 use crate::keys::{self, KeyError, KeyFile};
 use crate::monitor::notifications::Notifier;
 use crate::monitor::{Monitor, metrics, queries};
-use crate::server::access::Access;
+use crate::reload::{Load, Reloader};
+use crate::server::access::{self, Access};
 use crate::server::remote::{self, RemoteError};
 use crate::server::{ApiError, Served};
 use crate::service::shim::exec::ShimProgram;
@@ -49,11 +50,15 @@ pub enum DaemonError {
 }
 
 /// Runs a node until SIGTERM or SIGINT. Services go on without it, unless the machine is shutting down: then
-/// they are drained and stopped first.
+/// they are drained and stopped first. `load` reads the configuration anew.
 ///
 /// # Errors
 /// See [`DaemonError`].
-pub async fn run(config: Config) -> Result<(), DaemonError> {
+pub async fn run(mut config: Config, load: Load) -> Result<(), DaemonError> {
+    config.monitoring.web_sign_in = Some(
+        config.monitoring.web_sign_in.unwrap_or(access::is_new_installation(&config.data_dir)),
+    );
+    let present = Arc::new(config.clone());
     let socket = config.api_socket.clone();
     let (remote_listen, data_dir) = (config.remote_listen, config.data_dir.clone());
     let monitoring = config.monitoring.clone();
@@ -61,7 +66,9 @@ pub async fn run(config: Config) -> Result<(), DaemonError> {
     let answerer = queries::answerer(config.clone(), notifier.clone());
     let (handle, node) = driver::start(config, ShimProgram::default(), answerer).await?;
     let monitor = Monitor::start(handle.clone(), notifier, monitoring.lost_after);
-    let served = Served { monitor, access: Access::default() };
+    let reloader = Reloader { load, present, node: handle.clone() };
+    tokio::spawn(reloader.clone().follow_definitions());
+    let served = Served { monitor, access: Access::default(), reloader };
     serve_page_and_metrics(&served, monitoring).await?;
     listing::start(handle.clone(), socket.clone())?;
     let api = serve_api(socket, served);
@@ -103,7 +110,7 @@ async fn serve_api(socket: PathBuf, served: Served) -> Result<(), ApiError> {
 }
 
 async fn serve_page_and_metrics(
-    Served { monitor, access }: &Served,
+    Served { monitor, access, .. }: &Served,
     config: MonitoringConfig,
 ) -> Result<(), DaemonError> {
     let metrics = Router::new().route("/metrics", get(metrics::scrape)).with_state(monitor.clone());
@@ -115,7 +122,8 @@ async fn serve_page_and_metrics(
     let Some(address) = config.web_listen else { return Ok(()) };
     // The page is on by default, so another program on its port must not keep the daemon from starting.
     if let Some(listener) = access.bind(address).await {
-        let site = Site::new(Arc::new(monitor.clone()), access.clone(), config.web_names);
+        let site = Site::new(Arc::new(monitor.clone()), access.clone(), config.web_names)
+            .needing_sign_in(config.web_sign_in == Some(true));
         tokio::spawn(site.serve(listener, metrics));
     }
     Ok(())

@@ -25,6 +25,7 @@ pub mod monitor;
 pub mod net;
 pub mod project;
 mod quota;
+pub mod reload;
 pub mod server;
 pub mod service;
 pub mod source;

@@ -234,6 +234,8 @@ macro_rules! number {
     };
 }
 
+number!(/// Revision of a group's settings: the index of its entry in the log. 0 stands for no settings.
+    RevisionId);
 number!(/// The place of an entry in the log; the first is 1.
     LogIndex);
 number!(/// A voter of the consensus. From a counter in the log: never given to a second node or disk.

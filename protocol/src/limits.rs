@@ -102,3 +102,18 @@ pub const JOB_HISTORY: usize = 10;
 
 /// Time that a job has to end after its timeout, before it is killed.
 pub const JOB_STOP_WITHIN: Duration = Duration::from_secs(10);
+
+/// Maximum number of variables of a group, and of its `vars`.
+pub const VARIABLES_MAX: usize = 256;
+
+/// Maximum length of the name of a variable, in bytes.
+pub const VARIABLE_NAME_BYTES_MAX: usize = 128;
+
+/// Maximum length of the value of a variable, in bytes. A chain of certificates fits.
+pub const VARIABLE_BYTES_MAX: usize = 32 * 1024;
+
+/// Maximum size of all variables and `vars` of a group, with their names and their encryption, in bytes.
+pub const SETTINGS_BYTES_MAX: usize = 128 * 1024;
+
+/// Maximum number of paths in the `persist` of a group that the mesh defines.
+pub const PERSIST_MAX: usize = 64;

@@ -174,6 +174,14 @@ pub enum Mutant {
     TooManyAbsent,
     /// A silent server becomes absent although a balancer sends to it.
     AbsentWhileUsed,
+    /// Servers keep new settings although their rollout has turned back.
+    FailedSettingsStay,
+    /// A server that has missed a change of the settings goes on with the old ones.
+    StaleSettingsStay,
+    /// A member that has joined a group by itself gets its secrets.
+    SecretForAnyMember,
+    /// An operator who may not release a service sets its variables.
+    VariablesByAnyOperator,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no
     /// bug to detect, but a lie that must do no harm.
     AuthorsUnchecked,

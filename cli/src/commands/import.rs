@@ -138,6 +138,15 @@ fn changes(old: &Fleet, confirmed: &BTreeSet<ReleaseId>) -> Vec<String> {
             let version = old.version_of(rollout.release);
             changes.push(format!("{name}: the rollout of {version} is aborted. Servers that run it restart when they join"));
         }
+        if !group.settings.revision(group.settings.in_force).variables.is_empty() {
+            changes.push(format!(
+                "{name}: the new mesh cannot read its variables. Before any server joins, set them anew, or run with the old recovery key: \
+                 baton env import -g {name} --archive FILE"
+            ));
+        }
+        if group.settings.definition.is_some() {
+            changes.push(format!("{name}: once its servers have joined, name them again: baton group create {name} --servers SERVER,…"));
+        }
         let Some(present) = group.stable.filter(|it| !confirmed.contains(it)) else { continue };
         let instead = match group.stable_among(confirmed) {
             Some(release) => format!("Each server restarts with {} as soon as it joins", old.version_of(release)),

@@ -7,6 +7,7 @@ pub mod daemon;
 pub mod deploy;
 pub mod doctor;
 pub mod drain;
+pub mod env;
 pub mod events;
 pub mod export;
 pub mod follow;

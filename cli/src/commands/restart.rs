@@ -16,7 +16,9 @@ use crate::views::rollout::follow;
 /// The version stays the same. The first server restarts alone, then as many at once as the group allows. If a
 /// service does not become ready, the remaining servers are not restarted.
 ///
-/// Run it after you have changed `vars` in the nodes' config and restarted their daemons:
+/// It also brings the changes that `--no-restart` has deferred. If the service fails with them, the old values return.
+///
+/// Run it after you have changed an env_file, or node.toml and reloaded the daemons:
 ///
 ///   baton restart -g web
 #[derive(Debug, clap::Args)]

@@ -66,7 +66,12 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
             let words = client.into_iter().chain([input.to_owned(), image]).map(OsString::from);
             run_in_unit(&unit, &settings, &words.chain(command).collect::<Vec<_>>()).await
         }
-        ServiceEnvironment::Shim { directory, variables } => {
+        ServiceEnvironment::Shim { directory, mut variables, secrets_file } => {
+            if let Some(file) = secrets_file {
+                let text = std::fs::read(&file)
+                    .map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
+                variables.append(&mut serde_json::from_slice(&text).map_err(Failed::error)?);
+            }
             let mut run = Command::new(SHELL[0]);
             run.args(&SHELL[1..]).args(command).current_dir(directory).envs(variables);
             Err(cannot_run(&run.exec()))

@@ -1,8 +1,11 @@
 //! `baton server`: lists and changes the members.
 
+use std::path::PathBuf;
+
 use baton_node::admission::token;
 use baton_node::api::client::Client;
 use baton_node::api::request::{ByPerson, QuarantineRequest, RightsRequest};
+use baton_node::api::settings::DefinitionRequest;
 use baton_node::api::view::{NodeView, Status};
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed, Outcome};
@@ -15,8 +18,11 @@ use serde_json::json;
 use crate::context::Shared;
 use crate::group_option::GroupOption;
 use crate::output::{done, joined_or_dash, or_dash, short_id, show, table, yes};
+use crate::settings::{await_joined, await_serving, view_of};
+use crate::ssh::destination;
+use crate::ssh::setup::Servers;
 
-/// List the servers of the mesh, or replace, remove or quarantine one.
+/// List the servers of the mesh, or add, replace, remove or quarantine one.
 ///
 /// Example:  baton server list
 #[derive(Debug, clap::Args)]
@@ -34,6 +40,22 @@ enum Command {
         /// Server to show.
         #[arg(value_name = "SERVER")]
         node: NodeName,
+    },
+    /// Add servers to a group of `baton group create`, and wait until they serve.
+    ///
+    /// A machine that is not in the mesh yet gets baton over ssh first. Each server gets the group's release and its secrets, and
+    /// enters its balancer.
+    ///
+    /// Example:  baton server add dev@web3 dev@web4 -g web
+    Add {
+        /// Server of the mesh, or HOST or USER@HOST of a new one.
+        #[arg(required = true, value_name = "HOST", value_delimiter = ',', value_parser = destination)]
+        hosts: Vec<String>,
+        #[command(flatten)]
+        group: GroupOption,
+        /// Debian package to install there [default: the package that is installed here].
+        #[arg(long, value_name = "FILE")]
+        package: Option<PathBuf>,
     },
     /// Remove a server from the mesh for good. All servers cut it off at once, and its join token is withdrawn. An open
     /// permit of the node counts until you override it.
@@ -57,7 +79,7 @@ enum Command {
     },
     /// Let a server take part in more groups than its join token allows.
     ///
-    /// A server that is named for a group, here or by its token, also gets into the group's balancer by itself.
+    /// A server that is named for a group, here or by its token, also gets the group's secrets, and enters its balancer.
     ///
     /// Example:  baton server allow web3 --group billing
     #[command(group = clap::ArgGroup::new("rights").required(true).multiple(true))]
@@ -127,6 +149,9 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
                 &text,
             );
         }
+        Some(Command::Add { hosts, group, package }) => {
+            add(shared, hosts, &group.resolve(&client).await?, package).await?;
+        }
         Some(Command::Replace { node }) => replace(shared, &node).await?,
         Some(Command::Allow { node, groups, balancers }) => {
             let rights =
@@ -146,6 +171,46 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         }
     }
     Ok(Exit::Done)
+}
+
+/// Lets machines into the mesh as far as they are not in it, and puts them into a group.
+async fn add(
+    shared: &Shared,
+    hosts: Vec<String>,
+    group: &GroupName,
+    package: Option<PathBuf>,
+) -> Result<(), Failed> {
+    let (client, settings) = (shared.client(), view_of(shared, group).await?.settings);
+    if !settings.defined {
+        return Err(Failed::refused(format!(
+            "only the node.toml of each server describes {group}, so a new one would not know how to run it. Define it first: baton group \
+             create {group} --port PORT"
+        )));
+    }
+    let nodes = client.nodes().await?;
+    let (members, new): (Vec<_>, Vec<_>) =
+        hosts.into_iter().partition(|host| nodes.iter().any(|it| it.name == *host));
+    let mut servers = members
+        .iter()
+        .map(|it| it.parse())
+        .collect::<Result<Vec<NodeName>, _>>()
+        .map_err(Failed::refused)?;
+    if !new.is_empty() {
+        if !token::can_issue(&shared.caller()) {
+            return Err(Failed::refused(
+                "only the server that founded the mesh can let a new one in: run this there. If it is lost: baton recover",
+            ));
+        }
+        servers.extend(Servers::members(new, package).connect().await?.add(shared).await?);
+    }
+    let request =
+        DefinitionRequest { servers: servers.clone(), person: person(), ..Default::default() };
+    client.define_group(&group, &request).await?;
+    await_joined(shared, group, &servers).await?;
+    let words = await_serving(shared, group, &servers).await?;
+    let changed = servers.iter().any(|it| !settings.servers.contains(it.as_str()));
+    done(shared.output, json!({"group": group, "servers": servers, "changed": changed}), &words);
+    Ok(())
 }
 
 /// Removes a server. Returns whether the mesh has no quorum to record that, so that its servers have only cut off the node.

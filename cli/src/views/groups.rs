@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use std::collections::BTreeSet;
+
+use baton_node::api::settings::SettingsView;
 use baton_node::api::view::GroupView;
 use baton_protocol::fleet::absence::AbsentAfter;
 use baton_protocol::fleet::policy::Strategy;
@@ -42,6 +45,27 @@ pub fn groups_table(groups: &[GroupView]) -> String {
         "BALANCER READ BY",
     ];
     table(&head, &rows) + &groups.iter().map(policy_lines).collect::<String>()
+}
+
+/// Returns a line for each setting that the mesh has for a group.
+pub fn settings_lines(settings: &SettingsView) -> String {
+    let joined =
+        |names: &BTreeSet<String>| Vec::from_iter(names.iter().map(String::as_str)).join(", ");
+    let vars = Vec::from_iter(settings.vars.iter().map(|(name, value)| format!("{name}={value}")));
+    let port = |port: Option<u16>| port.map(|it| it.to_string()).unwrap_or_default();
+    let lines = [
+        ("servers", joined(&settings.servers)),
+        ("balancers", joined(&settings.balancers)),
+        ("port", port(settings.port)),
+        ("second port", port(settings.second_port)),
+        ("persist", joined(&settings.persist)),
+        ("vars", vars.join(", ")),
+    ];
+    lines
+        .iter()
+        .filter(|(_, text)| !text.is_empty())
+        .map(|(name, text)| format!("\n{name}: {text}"))
+        .collect()
 }
 
 /// Describes the rules of a group that differ from the default, such as stages and freeze windows.

@@ -193,6 +193,9 @@ fn events(view: &RolloutView) -> Vec<String> {
         RolloutState::Forward => "updates the servers".to_owned(),
         other => other.to_string(),
     };
+    if let Some(names) = view.settings.as_ref().filter(|_| !view.over) {
+        events.push(format!("rollout {} changes {names}", view.id));
+    }
     // The end and a pause are told by `last_word`, after the last server.
     if !view.over && view.phase != RolloutState::Paused {
         events.push(format!("rollout {} {phase}{stage}{}", view.id, reason.unwrap_or_default()));
@@ -289,6 +292,12 @@ fn result(view: &RolloutView) -> String {
         }
         RolloutState::Done => {
             format!("done: {} of {} on {}", view.arrived, view.total, view.version)
+        }
+        RolloutState::RolledBack if view.restart => {
+            format!(
+                "{reason}\nrolled back: all servers have the old {} again",
+                view.changed_alone().unwrap_or("settings")
+            )
         }
         RolloutState::RolledBack => {
             format!("{reason}\nrolled back to {}", or_dash(view.previous.as_ref()))

@@ -2,12 +2,18 @@
 
 provides :baton_group
 unified_mode true
-description 'Sets the rollout policy of a group. Properties that you leave out keep their values.'
+description 'Sets the definition and the rollout policy of a group. Properties that you leave out keep their values.'
 
 cap = proc { |value| BatonMesh::Policy.cap(value) }
 duration = proc { |value| BatonMesh::Policy.duration(value) }
 
 property :group, String, name_property: true
+property :servers, Array
+property :balancers, Array
+property :port, Integer
+property :second_port, Integer
+property :persist, Array
+property :vars, Hash
 property :max_unavailable, String, coerce: cap
 property :min_healthy, String, coerce: duration
 property :strategy, String, equal_to: %w[rolling canary blue-green]
@@ -27,13 +33,17 @@ property :allow_unproven, [true, false]
 
 settings = %i[
   max_unavailable min_healthy strategy stages soak keep gates on_failure freeze_windows time_zone
-  watch error_guard jobs allow_half allow_downtime allow_unproven
+  watch error_guard jobs allow_half allow_downtime allow_unproven servers balancers port second_port persist vars
 ]
 
 load_current_value do |desired|
   found = BatonMesh.group(desired.group)
   current_value_does_not_exist! unless found
   BatonMesh::Policy.of(found).slice(*settings).each { |setting, value| send(setting, value) }
+  # Further servers, paths and vars stay, and are no difference.
+  %i[servers balancers persist vars].select { |setting| desired.property_is_set?(setting) }.each do |setting|
+    send(setting, desired.send(setting)) if BatonMesh::Policy.covers?(send(setting), desired.send(setting))
+  end
 end
 
 action :set do

@@ -51,6 +51,11 @@ impl World {
             Output::Task(action) => self.task_action(host, action),
             Output::Job(action) => self.job_action(host, action),
             Output::Clear(group) => self.judge.fail(&format!("nobody has removed {group}")),
+            Output::Settings(name, _) if name == site() => {}
+            Output::Settings(_, offer) => {
+                self.judge.offered(host, &self.hosts[host], &offer);
+                self.hosts[host].offer = offer;
+            }
             Output::Measure(measurement) => self.measure(host, measurement),
             // No key runs on two hosts here.
             Output::SeekTwin(_) => {

@@ -19,7 +19,7 @@ use crate::host::service::{AgentAnswer, Process, Service};
 use crate::host::service_steps::PROBE_EVERY;
 use crate::host::shared_socket::SocketStart;
 use crate::host::simulated_host::{Asker, SimulatedHost};
-use crate::run::mesh::{Voters, address, mesh_name, name, site};
+use crate::run::mesh::{Voters, address, group, mesh_name, name, site};
 
 /// Maximum number of inputs that wait for a suspended daemon: more than the kernel's queues hold.
 const WAITING_MAX: usize = 100_000;
@@ -59,7 +59,7 @@ impl World {
             None => Node::start(config, local, wall, disk),
         };
         match daemon {
-            Ok(daemon) => machine.daemon = Some(daemon),
+            Ok(daemon) => (machine.offer, machine.daemon) = (daemon.offer(&group()), Some(daemon)),
             Err(error) if self.judge.is_too_old(machine) => {
                 return self.note(&format!("host {host} is too old for its disk: {error}"));
             }
@@ -72,6 +72,13 @@ impl World {
         self.feed(host, Input::Store(found));
         let delay = self.within(Duration::from_millis(100));
         for slot in self.hosts[host].slots() {
+            let revision = self.hosts[host].instance(slot).settings.id;
+            if revision.0 != 0 {
+                self.feed(
+                    host,
+                    Input::Service(slot.of(&group()), ServiceEvent::StartedWith(revision)),
+                );
+            }
             let event = self.hosts[host].instance(slot).found();
             self.after(delay, Event::News(host, News::Seen { daemon_run, slot, event }));
         }

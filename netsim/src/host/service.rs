@@ -1,11 +1,14 @@
 //! Model of a service and its balancer: what really runs, whatever the nodes believe.
 
+use std::sync::Arc;
+
 use baton_protocol::agent::controller::{Balance, ServiceAction, TrafficHook};
 use baton_protocol::agent::port::{Listener, PortCheck, PortVerdict, Program};
 use baton_protocol::agent::service::{Connections, ServiceEvent};
 use baton_protocol::agent::warm_up::WarmUp;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::ReleaseId;
+use baton_protocol::node::settings::OpenRevision;
 use baton_protocol::slot::Slot;
 
 use crate::engine::event::Step;
@@ -85,6 +88,8 @@ pub(crate) struct Service {
     pub(crate) port: Port,
     /// Belief of the daemon about the port.
     port_check: PortCheck,
+    /// Settings with which the process was last started.
+    pub(crate) settings: Arc<OpenRevision>,
 }
 
 /// Consequence of an action.
@@ -126,6 +131,7 @@ impl Service {
             socket_start: SocketStart::default(),
             port: Port::Own,
             port_check: PortCheck::default(),
+            settings: Arc::default(),
         }
     }
 

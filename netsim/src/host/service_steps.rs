@@ -1,9 +1,11 @@
 //! Life of a service: actions of its daemon, the time that each step takes, and probes.
 
 use core::time::Duration;
+use std::sync::Arc;
 
 use baton_protocol::agent::controller::ServiceAction;
 use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::id::ReleaseId;
 use baton_protocol::node::Input;
 use baton_protocol::slot::Slot;
 
@@ -50,6 +52,9 @@ impl World {
         }
         let Self { judge, hosts, now, .. } = self;
         judge.acts(*now, hosts, host, slot, action);
+        if let ServiceAction::Start { release } | ServiceAction::Prepare { release } = action {
+            self.start_with_settings(host, slot, *release);
+        }
         let follow = self.hosts[host].instance_mut(slot).act(action);
         self.judge.service_changed(self.now, &self.hosts, host);
         let daemon_run = self.hosts[host].daemon_run;
@@ -79,6 +84,21 @@ impl World {
         }
     }
 
+    fn start_with_settings(&mut self, host: Host, slot: Slot, release: ReleaseId) {
+        let machine = &mut self.hosts[host];
+        self.judge.starts_with(host, machine, &machine.offer);
+        let (settings, daemon_run) = (Arc::clone(machine.offer.of(release)), machine.daemon_run);
+        let id = settings.id;
+        if core::mem::replace(&mut machine.instance_mut(slot).settings, settings).id != id {
+            self.tally.happened("start with other settings");
+            let event = ServiceEvent::StartedWith(id);
+            self.after(
+                Duration::from_millis(1),
+                Event::News(host, News::Seen { daemon_run, slot, event }),
+            );
+        }
+    }
+
     /// Follows the agent's choice of the slot that serves. The checks of the other slot do not rely on this choice.
     pub(crate) fn follow_choice(&mut self, host: Host) {
         let machine = &mut self.hosts[host];
@@ -101,6 +121,9 @@ impl World {
             Process::Running { release, .. } | Process::Starting(release) => release,
             Process::None | Process::Ending(_) => return None,
         };
+        if crate::run::settings::is_fatal(&self.hosts[host].instance(slot).settings) {
+            return Some(ReleaseBehavior::Dies);
+        }
         self.catalog.get(&release).map(|made| made.behavior)
     }
 

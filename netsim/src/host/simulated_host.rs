@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use baton_protocol::id::{LogIndex, PermitId, ReleaseId, RequestId};
+use baton_protocol::node::settings::Offer;
 use baton_protocol::node::{Input, Node, NodeConfig, Operation};
 use baton_protocol::slot::{SideBySide, Slot};
 use baton_protocol::time::Instant;
@@ -71,6 +72,8 @@ pub(crate) struct SimulatedHost {
     pub(crate) spare: Service,
     /// Release of the site that the web server reads.
     pub(crate) site: Option<ReleaseId>,
+    /// Settings with which the daemon starts the service.
+    pub(crate) offer: Offer,
     /// Releases whose static files the service has got.
     pub(crate) assets: BTreeSet<ReleaseId>,
     /// Tasks that were started since the machine's last boot.
@@ -116,6 +119,7 @@ impl SimulatedHost {
             service: Service::new(Slot::First, 0),
             spare: Service::new(Slot::Second, 0),
             site: None,
+            offer: Offer::default(),
             assets: BTreeSet::new(),
             tasks: BTreeMap::new(),
             run: None,

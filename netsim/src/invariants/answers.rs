@@ -7,6 +7,7 @@
 use baton_protocol::fleet::command::Command;
 use baton_protocol::fleet::event::{Event, Refusal};
 use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::settings::SettingsCommand;
 use baton_protocol::fleet::signed_command::VerifiedCommand;
 use baton_protocol::fleet::{Applied, Fleet};
 use baton_protocol::id::{LogIndex, NodeId, NodeName};
@@ -67,7 +68,8 @@ impl Ledger {
         let open = matches!(answer, Err(Failure::NoQuorum(_) | Failure::Busy) | Ok(Answer::CutOff));
         let is_refused_here = is_unknown(replica, operation)
             || removes_voter(replica, operation)
-            || needs_level(replica, answer);
+            || needs_level(replica, answer)
+            || lacks_right(operation, answer);
         if open || (answer.is_err() && is_refused_here) {
             return;
         }
@@ -114,6 +116,10 @@ impl Ledger {
 }
 
 /// Whether the answer rightly says that the mesh, as the node knows it, is below the level of the order.
+fn lacks_right(operation: &Operation, answer: &Result<Answer, Failure>) -> bool {
+    matches!((operation, answer), (Operation::ChangeSettings(_), Err(Failure::Refused(why))) if why.contains("of this server may sign"))
+}
+
 fn needs_level(replica: &Fleet, answer: &Result<Answer, Failure>) -> bool {
     let (needed, present) = (Level::HIGHEST, replica.level());
     let refusal = Failure::Refused(Refusal::NeedsLevel { needed, present }.to_string());
@@ -155,6 +161,10 @@ fn is_of(fleet: &Fleet, command: &Command, operation: &Operation) -> bool {
         (C::LimitRollback(order), O::LimitRollback { group, limits, .. }) => {
             order.group == *group && order.limits == *limits
         }
+        (C::Settings(SettingsCommand::Change(change)), O::ChangeSettings(of)) => change == of,
+        (C::ExtendRights { node, .. }, O::ExtendRights { node: name, .. }) => {
+            is_called(fleet, node, name)
+        }
         (C::RaiseLevel(_), O::RaiseLevel { .. }) | (C::Depart(_), O::Leave { .. }) => true,
         _ => false,
     }
@@ -175,7 +185,9 @@ fn is_called(fleet: &Fleet, node: &NodeId, name: &NodeName) -> bool {
 /// entry.
 fn is_unknown(replica: &Fleet, operation: &Operation) -> bool {
     match operation {
-        Operation::Remove { node, .. } | Operation::Quarantine { node, .. } => {
+        Operation::Remove { node, .. }
+        | Operation::Quarantine { node, .. }
+        | Operation::ExtendRights { node, .. } => {
             !replica.members().values().any(|member| member.name == *node)
         }
         Operation::Deploy { group, .. } | Operation::Restart { group, .. } => {

@@ -31,6 +31,7 @@ mod presence;
 mod proofs;
 mod publishers;
 mod seats;
+pub(crate) mod settings;
 pub(crate) mod shutdown;
 mod site;
 mod steps;
@@ -124,6 +125,8 @@ pub(crate) struct Judge {
     pub(crate) pushes: follow::Pushes,
     /// Release that no publisher has signed, once a liar has made it.
     pub(crate) forged: Option<ReleaseId>,
+    /// Servers that an operator has admitted to the group's secrets.
+    pub(crate) admitted: BTreeSet<NodeId>,
     answers: answers::Ledger,
     promises: durable::Promises,
     seats: seats::Seats,

@@ -3,11 +3,11 @@
 use baton_protocol::fleet::Applied;
 use baton_protocol::fleet::signed_command::VerifiedCommand;
 
-/// Checks a command that was applied. All operators here may give every order.
+/// Checks a command that was applied.
 pub(super) fn check(verified: &VerifiedCommand, applied: &Applied) -> Result<(), String> {
     let is_obeyed = verified.command.is_order(verified.by) && applied.outcome.is_ok();
     if is_obeyed && verified.operator.is_none() {
         return Err(format!("trust: entry {} is an order without an operator", applied.index));
     }
-    Ok(())
+    if is_obeyed { super::settings::check_author(verified) } else { Ok(()) }
 }

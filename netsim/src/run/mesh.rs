@@ -19,7 +19,7 @@ use baton_protocol::rng::Rng;
 use baton_protocol::swarm::Bandwidth;
 use baton_protocol::time::UnixTime;
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
-use baton_protocol::trust::credential::{Rights, Signer};
+use baton_protocol::trust::credential::{Rights, Scope, Signer};
 use baton_protocol::trust::key::SecretKey;
 use baton_protocol::trust::token::{Contacts, JoinToken, KnownVoters, Terms, founder};
 
@@ -81,7 +81,7 @@ pub(crate) fn name<T: core::str::FromStr>(text: &str) -> T {
     text.parse().ok().expect("Invariant: the simulator's own names are names")
 }
 
-fn secret(rng: &mut Rng) -> [u8; 32] {
+pub(crate) fn secret(rng: &mut Rng) -> [u8; 32] {
     let mut bytes = [0; 32];
     for part in bytes.chunks_mut(8) {
         part.copy_from_slice(&rng.next_u64().to_le_bytes());
@@ -100,6 +100,20 @@ impl Mesh {
         let signer = SecretKey::from_seed(secret(rng));
         let signer = Signer::appoint(&root, signer, name("ann"), Rights::all(), None);
         Self { root, signer, assets: false, job_timeout: None, on_timeout: OnTimeout::Stop }
+    }
+
+    pub(crate) fn root(&self) -> &SecretKey {
+        &self.root
+    }
+
+    pub(crate) fn operator_without_releases(&self) -> Signer {
+        Signer::appoint(
+            &self.root,
+            SecretKey::from_seed([2; 32]),
+            name("bob"),
+            Rights::orders(Scope::All),
+            None,
+        )
     }
 
     /// Returns a new token, as the removal of a node withdraws that of the node. It names no voters: `config` adds them.
@@ -136,6 +150,7 @@ impl Mesh {
             node,
             key,
             operator: Some(self.signer.clone()),
+            recovery: None,
             mesh: MeshId(self.root.public()),
             certificate,
             boot: BootId(1),

@@ -3,7 +3,8 @@
 //! * `seed`: runs a seed; `stages`: the stages of each run; `story`: scenarios that people write
 //! * `shape`: properties of a seed's mesh; `mesh`: its keys, tokens and releases
 //! * `operators`: actions of people; `requests`: what they ask a daemon for; `maintenance`: their work on servers
-//! * `source`: pushes that followers deploy; `site`: deployments of a second group; `settled`: the required end
+//! * `source`: pushes that followers deploy; `site`: deployments of a second group; `settings`: changes of a secret;
+//!   `settled`: the required end
 
 pub mod guard_trial;
 pub(crate) mod maintenance;
@@ -11,6 +12,7 @@ pub mod mesh;
 pub mod operators;
 pub mod requests;
 pub mod seed;
+pub(crate) mod settings;
 pub mod settled;
 pub mod shape;
 mod site;

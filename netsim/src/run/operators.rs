@@ -111,7 +111,9 @@ impl Director {
             return Order::Resume;
         }
         let made = world.catalog.get(&release);
-        if made.is_some_and(|made| made.behavior == ReleaseBehavior::Good) {
+        if made.is_some_and(|made| made.behavior == ReleaseBehavior::Good)
+            && !super::settings::has_fatal_value(world)
+        {
             let rollout = world.judge.newest().groups().get(&group()).and_then(|it| it.active());
             let text = format!("progress: a good release pauses time and again: {rollout:?}");
             world.judge.fail(&text);
@@ -132,6 +134,7 @@ impl Director {
             world.start(host);
         }
         self.clear_away(world);
+        self.mend_settings(world);
         if self.shape.is_unattended() {
             return self.seed_again(world);
         }

@@ -42,6 +42,8 @@ pub struct Options {
     pub jobs: bool,
     /// Whether a site of files is deployed on the same hosts.
     pub site: bool,
+    /// Whether operators change a secret of the group.
+    pub settings: bool,
     /// Whether servers come and go. Odd seeds then have no operators.
     pub churn: bool,
     /// Deliberate mistake to make.
@@ -65,6 +67,7 @@ impl Default for Options {
             upgrades: false,
             jobs: false,
             site: false,
+            settings: false,
             churn: false,
             mutant: None,
             without: BTreeSet::new(),

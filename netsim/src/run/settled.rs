@@ -106,6 +106,11 @@ fn unserved(fleet: &Fleet, host: Host, machine: &SimulatedHost, same: bool) -> O
     if let Some(release) = machine.spare.release() {
         return Some(format!("host {host} still has a second instance, of {release:?}"));
     }
+    if let Some(reason) =
+        crate::invariants::settings::lagging(fleet, host, machine).filter(|_| same)
+    {
+        return Some(reason);
+    }
     let running = match machine.service.process {
         Process::Running { release, ready: true } => Some(release),
         _ => None,

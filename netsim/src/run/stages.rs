@@ -144,6 +144,7 @@ impl Director {
     }
 
     pub(crate) fn open(&mut self, world: &mut World) {
+        self.hand_out_keys(world);
         for host in 0..self.options.hosts {
             let delay = world.within(Duration::from_secs(3));
             let delay = if host == 0 { Duration::ZERO } else { delay };
@@ -232,6 +233,7 @@ impl Director {
         self.joined = world.now.since(Instant::ZERO);
         world.note("all are in");
         ask(world, 0, set_group(self.shape.policy.clone()));
+        self.set_first_secret(world);
         self.deploy(world, ReleaseBehavior::Good);
         self.go_on(world, Stage::First);
         if self.shape.early_faults {
@@ -321,6 +323,7 @@ impl Director {
             let is_replaced = self.shape.is_unattended() && pauses(behavior);
             self.deploy(world, if is_replaced { ReleaseBehavior::Dies } else { behavior });
         }
+        self.change_secrets(world);
         if self.shape.churn.is_some() && self.options.faults {
             self.plan.churn(world, is_first);
         }

@@ -64,6 +64,16 @@ fn every_property_holds_under_faults_with_a_job_each_minute() {
 }
 
 #[test]
+fn every_property_holds_under_faults_while_a_secret_changes() {
+    for (hosts, two_slots, churn) in [(5, false, false), (5, true, false), (7, false, true)] {
+        hold_with(
+            &Options { hosts, two_slots, churn, settings: true, ..Options::default() },
+            1..=SEEDS / 3,
+        );
+    }
+}
+
+#[test]
 fn every_property_holds_under_faults_with_a_site_of_files_on_the_same_hosts() {
     for hosts in [3, 7] {
         hold_with(&Options { hosts, site: true, ..Options::default() }, 1..=SEEDS / 3);
@@ -168,6 +178,10 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::StaleServes
         | Mutant::TooManyAbsent
         | Mutant::AbsentWhileUsed
+        | Mutant::FailedSettingsStay
+        | Mutant::StaleSettingsStay
+        | Mutant::SecretForAnyMember
+        | Mutant::VariablesByAnyOperator
         | Mutant::VoterIdReused => 10,
         // A third of all seeds catch the first one, and by chance none of the first thirteen.
         Mutant::PermitExpires

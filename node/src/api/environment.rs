@@ -34,5 +34,8 @@ pub enum ServiceEnvironment {
         directory: PathBuf,
         /// Environment variables of the release.
         variables: BTreeMap<String, String>,
+        /// File with the variables of the group, as a JSON object. Only the daemon's user can read it.
+        #[serde(default)]
+        secrets_file: Option<PathBuf>,
     },
 }

@@ -28,6 +28,9 @@ pub struct NodeHealth {
     /// Number of files that can still be made on that disk, if it has such a limit.
     #[serde(default)]
     pub disk_free_inodes: Option<u64>,
+    /// Whether the web page shows the mesh without a sign-in.
+    #[serde(default)]
+    pub has_open_page: bool,
     /// IP addresses of the machine.
     #[serde(default)]
     pub addresses: Vec<IpAddr>,

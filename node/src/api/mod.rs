@@ -17,6 +17,7 @@ mod question;
 pub mod remote_request;
 pub mod request;
 pub(crate) mod routes;
+pub mod settings;
 #[cfg(test)]
 mod tests;
 pub mod view;

@@ -22,6 +22,9 @@ use super::request::{
     PlanRequest, QuarantineRequest, RestartRequest, RightsRequest, SeedRequest, TakeoverRequest,
     TaskRequest, TokenRequest, Which, WorkReport,
 };
+use super::settings::{
+    BalancerSetup, DefinitionRequest, SettingsChanged, SettingsRequest, VariableView,
+};
 use super::view::{
     AuditView, BalancerView, CredentialView, Fetch, GateView, GroupView, JobView, MaintenanceView,
     NodeView, Overview, PastRollout, PermitView, Plan, ReleaseView, RolloutView, SeedView,
@@ -122,6 +125,16 @@ routes! {
     POST "/v1/groups/{group}" set_group(group) with GroupRequest -> Accepted;
     "Remove a group, and stop its service"
     DELETE "/v1/groups/{group}" remove_group(group) with ByPerson -> Accepted;
+    "Define a group, or add to its definition"
+    POST "/v1/groups/{group}/definition" define_group(group) with DefinitionRequest -> Accepted;
+    "Begin or follow the setup of a balancer that the definition names"
+    POST "/v1/groups/{group}/balancers/{name}" set_up_balancer(group, name) -> BalancerSetup;
+    "Change vars and variables"
+    POST "/v1/groups/{group}/settings" change_settings(group) with SettingsRequest -> SettingsChanged;
+    "List the variables, without their values"
+    GET "/v1/groups/{group}/variables" variables(group) -> Vec<VariableView>;
+    "Write the variables for a build into a file of root, if there are any"
+    POST "/v1/groups/{group}/build-variables" build_variables(group) -> Option<PathBuf>;
     "List past rollouts"
     GET "/v1/groups/{group}/rollouts" past_rollouts(group) -> Vec<PastRollout>;
     "Restart the services"
@@ -168,6 +181,8 @@ routes! {
     GET "/v1/environments/{group}" environment(group) -> ServiceEnvironment;
     "Show where releases are built"
     GET "/v1/build-directories/{group}" build_directory(group) -> PathBuf;
+    "Check the configuration, and start the daemon again with it"
+    POST "/v1/reload" reload() -> Accepted;
     "Make a link that signs in to the web page"
     POST "/v1/web/links" make_link() with ByPerson -> Link;
     "Send a test to each destination"

@@ -46,6 +46,7 @@ impl Founder {
             node,
             key,
             operator: Some(Signer::appoint(&root(), root(), name, Rights::all(), None)),
+            recovery: None,
             mesh: MeshId(root().public()),
             certificate: trust::founder(&root(), [3; 32], node),
             boot: BootId(1),

@@ -10,6 +10,7 @@ pub mod checks;
 pub mod configuration;
 pub(crate) mod haproxy;
 pub(crate) mod http_check;
+pub(crate) mod invitation;
 pub mod nginx;
 pub mod processes;
 pub mod program;

@@ -213,6 +213,10 @@ impl Text<'_> {
                 "env_command" => {
                     environment.command = self.parsed_list(&key, value, |it| Ok(it.to_owned()))?
                 }
+                "group_env" => {
+                    let switch = self.value(&key, Shape::Switch, value)?;
+                    group.group_env = Some(matches!(switch, Value::Switch(true)));
+                }
                 "credentials" => environment.credentials = self.credentials(&key, value)?,
                 "hooks" => group.hooks = self.hooks(&key, value)?,
                 "port_owner" => {

@@ -33,6 +33,10 @@ pub struct GroupConfig {
     pub container: Option<ContainerConfig>,
     /// Units that are reloaded after a release of files has been switched.
     pub reload: Vec<String>,
+    /// Whether the service gets the variables that the mesh has for the group.
+    pub takes_group_env: bool,
+    /// Keys of the group's definition in the mesh that this server overrides.
+    pub overridden: Vec<&'static str>,
 }
 
 /// Settings of the second slot.
@@ -100,7 +104,7 @@ impl GroupConfig {
 }
 
 /// Keys of `[groups.NAME]`, as they were written.
-#[derive(Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct GroupSettings {
     pub(super) vars: BTreeMap<String, String>,
     /// Unit of the service, and then those of its workers.
@@ -117,10 +121,12 @@ pub(super) struct GroupSettings {
     pub(super) second_port: Option<u16>,
     pub(super) socket: bool,
     pub(super) reload: Vec<String>,
+    pub(super) group_env: Option<bool>,
+    pub(super) overridden: Vec<&'static str>,
 }
 
 /// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 17] = [
+pub(super) const KEYS: [&str; 18] = [
     "unit",
     "units",
     "together",
@@ -132,6 +138,7 @@ pub(super) const KEYS: [&str; 17] = [
     "user",
     "env_file",
     "env_command",
+    "group_env",
     "credentials",
     "vars",
     "hooks",
@@ -239,6 +246,8 @@ impl GroupSettings {
             environment: self.environment,
         };
         GroupConfig {
+            takes_group_env: self.group_env.unwrap_or(!unit.is_adopted()),
+            overridden: self.overridden,
             vars: self.vars,
             unit,
             hooks: self.hooks,

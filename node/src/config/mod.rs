@@ -5,6 +5,7 @@
 //! environment, which overrides the file, which overrides the defaults.
 
 mod container;
+mod definitions;
 pub mod edit;
 mod error;
 mod file;
@@ -34,6 +35,7 @@ pub use file::read;
 pub use table::{KEYS, Key, Shape};
 
 pub use container::{ContainerConfig, PORT_VARIABLE};
+pub use definitions::{Definitions, GroupSources};
 pub use gate::{Condition, GateCheck, GateConfig, PrometheusCheck};
 pub use group::{GroupConfig, SecondSlot};
 pub use hooks::{Hook, HooksConfig};
@@ -82,6 +84,8 @@ pub struct Config {
     pub balancer: BalancerConfig,
     /// Settings of this node for each of its groups.
     pub groups: BTreeMap<GroupName, GroupConfig>,
+    /// Sources of these settings.
+    pub sources: GroupSources,
     /// Gates that this node measures.
     pub gates: BTreeMap<GateName, GateConfig>,
     /// Web page, metrics and log.
@@ -97,6 +101,8 @@ pub struct MonitoringConfig {
     pub web_listen: Option<SocketAddr>,
     /// Host names under which browsers may ask for the page.
     pub web_names: Vec<String>,
+    /// Whether only people who have signed in see the page; `None` leaves that to the age of the installation.
+    pub web_sign_in: Option<bool>,
     /// Address that offers only the metrics; `None` if it is off.
     pub metrics_listen: Option<SocketAddr>,
     /// Silence after which a server, or the leader, is reported as lost.
@@ -179,11 +185,7 @@ impl Config {
         let path = |text: &str| Ok(PathBuf::from(text));
         let rate = |text: &str| text.parse().map_err(say);
         let data_dir = layers.need("data_dir", path)?;
-        let groups = tables.groups.into_iter().map(|(name, group)| {
-            let group = group.resolve(&name, &data_dir);
-            (name, group)
-        });
-        let groups = groups.collect();
+        let sources = GroupSources::load(tables.groups, &data_dir)?;
         let backends = BTreeMap::from_iter(layers.list("balancer.groups", backend)?);
         let of_nginx = |text: &str| match text.parse().map_err(say)? {
             group if backends.contains_key(&group) => Err(format!(
@@ -219,11 +221,13 @@ impl Config {
                 nginx,
                 follows: layers.switch("balancer.follow"),
             },
-            groups,
+            groups: sources.resolve(&data_dir),
+            sources,
             gates: tables.gates,
             monitoring: MonitoringConfig {
                 web_listen: layers.need("web_listen", address_or_off)?,
                 web_names: layers.list("web_names", |text| Ok(text.to_ascii_lowercase()))?,
+                web_sign_in: layers.optional_switch("web_sign_in"),
                 metrics_listen: layers.need("metrics_listen", address_or_off)?,
                 lost_after: layers.need("lost_after", lost_after)?,
                 log_format: layers.need("log_format", log_format)?,

@@ -178,6 +178,16 @@ pub const KEYS: &[Key] = &[
         ],
     },
     Key {
+        name: "web_sign_in",
+        shape: Shape::Switch,
+        default: None,
+        sample: "true",
+        doc: &[
+            "Whether the web page shows anything only after a sign-in by baton web. Otherwise every user and service of this",
+            "server can read it. Default: true, except on a server that was set up before this key existed.",
+        ],
+    },
+    Key {
         name: "metrics_listen",
         shape: Shape::Text,
         default: Some("off"),

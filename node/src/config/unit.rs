@@ -40,6 +40,8 @@ pub enum UnitOrigin {
 /// user can read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Environment {
+    /// File with the variables of the group, for a unit that baton has not written. All else overrides them.
+    pub of_group: Option<PathBuf>,
     /// File with lines `NAME=value`.
     pub file: Option<PathBuf>,
     /// Command that prints such lines. It runs before each start.

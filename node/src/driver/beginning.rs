@@ -91,6 +91,8 @@ fn node_config(
         node: identity.node,
         key: identity.key.clone(),
         operator: identity.signer.clone(),
+        recovery: keys::load(&config.data_dir, KeyFile::Root)?
+            .filter(|it| it.public() == identity.mesh.mesh.0),
         mesh: identity.mesh.mesh,
         certificate: identity.mesh.certificate.clone(),
         boot: clock::boot()?,

@@ -78,6 +78,9 @@ pub enum NodeError {
     /// The mesh knew a later state of this node. The daemon has caught up with that, and must start again.
     #[error("this server's disk was restored from an older copy; the daemon starts again")]
     StartsAgain,
+    /// The configuration has changed.
+    #[error("the daemon starts again with its new configuration")]
+    Reloads,
     /// The state on disk is invalid.
     #[error(transparent)]
     Unreadable(#[from] StartError),

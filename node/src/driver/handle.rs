@@ -37,6 +37,7 @@ pub(super) type View = Box<dyn FnOnce(&Node, Instant) + Send>;
 pub(super) enum Request {
     Operate(Operation, oneshot::Sender<Result<Answer, Failure>>),
     Feed(Input),
+    Reload,
     Look(View),
     Query(Vec<u8>, oneshot::Sender<Vec<u8>>),
     Ask(NodeId, Vec<u8>, oneshot::Sender<Vec<u8>>),
@@ -133,6 +134,11 @@ impl NodeHandle {
     /// Gives the node an input that has no answer. A later [`Self::look`] sees its effect.
     pub(crate) async fn feed(&self, input: Input) {
         let _ = self.requests.send(Request::Feed(input)).await;
+    }
+
+    /// Ends the node, so that the daemon starts again with its present configuration. Orders and seeds under way end first.
+    pub(crate) async fn reload(&self) {
+        let _ = self.requests.send(Request::Reload).await;
     }
 
     /// Runs `view` between two inputs of the node; `None` when it shuts down.

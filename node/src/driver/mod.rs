@@ -64,7 +64,7 @@ use crate::service::boot;
 use crate::service::container::Engines;
 use crate::service::instance::Instance;
 use crate::service::kind::Init;
-use crate::service::services::{Services, groups_of, link_slots};
+use crate::service::services::{Services, groups_of, link_slots, lost_slot};
 use crate::service::shim::exec::ShimProgram;
 use crate::store::Store;
 use crate::{clock, disk, keys};
@@ -108,9 +108,10 @@ pub async fn start(
     let identity = identity::establish(&config)?;
     // The store's lock keeps a second daemon off this directory.
     let store = Arc::new(Store::open(&config.data_dir)?);
-    if let Some(group) = link_slots(&config, &store)? {
+    if let Some(group) = lost_slot(&config, &store)? {
         return Err(NodeError::SlotInUse(group));
     }
+    link_slots(&config, &store)?;
     beginning::check_state(&config.data_dir.join(STATE_FILE))?;
     let home = Home::check(&config.data_dir, identity.node).await?;
     let disk = disk::open(&config.data_dir.join(STATE_FILE))?;
@@ -168,6 +169,7 @@ pub async fn start(
         addresses,
         awaits_boot: init == Init::Systemd && boot::is_waiting(),
         must_restart: false,
+        reloads: false,
         disk_warn_at: clock::now(),
         config,
         node,
@@ -289,6 +291,8 @@ struct Driver {
     awaits_boot: bool,
     /// Whether the node has asked for a new daemon.
     must_restart: bool,
+    /// Whether the daemon starts again for a new configuration, as soon as nobody waits for it.
+    reloads: bool,
 }
 
 impl Drop for Driver {
@@ -304,6 +308,9 @@ impl Driver {
         wall.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut addresses = interval(whereabouts::LOOK_EVERY);
         addresses.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for group in self.config.groups.keys() {
+            self.means.services.take_offer(group, self.node.offer(group));
+        }
         self.instances = self.means.services.start(&self.tell_service);
         self.present();
         self.apply_outputs();
@@ -335,6 +342,9 @@ impl Driver {
                 Some(outcome) = self.seeded.next() => self.take_seeded(outcome),
                 Some(request) = from.requested.recv() => self.take_request(request),
                 _ = wall.tick() => {
+                    if self.reloads && self.operations.is_idle() && self.seeded.is_idle() {
+                        return Err(NodeError::Reloads);
+                    }
                     self.warn_if_alone();
                     self.tend_full_disk();
                     self.feed(Input::WallClock(clock::wall()));
@@ -437,6 +447,7 @@ impl Driver {
             Output::Task(action) => self.run_task(action),
             Output::Job(action) => self.run_job(action),
             Output::Clear(group) => self.clear(group),
+            Output::Settings(group, offer) => self.means.services.take_offer(&group, offer),
             Output::Measure(measurement) => self.measure(measurement),
             Output::SeekTwin(addresses) => self.seek_twin(addresses),
             Output::Restart => self.must_restart = true,

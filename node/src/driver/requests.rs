@@ -46,6 +46,11 @@ impl Operations {
         self.last
     }
 
+    /// Returns whether nobody waits for an answer.
+    pub(super) fn is_idle(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
     /// Delivers the answer to a request.
     pub(super) fn answered(&mut self, request: RequestId, answer: Result<Answer, Failure>) {
         if let Some(waiting) = self.waiting.remove(&request) {
@@ -62,6 +67,7 @@ impl Driver {
                 self.feed(Input::Operate(request, operation));
             }
             Request::Feed(input) => self.feed(input),
+            Request::Reload => self.reloads = true,
             Request::Look(view) => view(&self.node, clock::now()),
             Request::Query(question, answer) => self.ask_leader(question, answer),
             Request::Ask(node, question, answer) if node == self.node.id() => {

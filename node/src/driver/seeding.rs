@@ -51,6 +51,11 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
+    /// Returns whether no release is in the making.
+    pub(super) fn is_idle(&self) -> bool {
+        self.packing.list().is_empty()
+    }
+
     pub(super) fn new(packing: Packing) -> Self {
         // Each result belongs to a request of the API, so the number of requests limits the queue.
         let (tell, told) = mpsc::unbounded_channel();

@@ -3,7 +3,9 @@
 use std::ffi::OsString;
 use std::fs::{File, Permissions};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
+};
 use std::path::{Path, PathBuf};
 
 /// Bytes that are compared at a time.
@@ -100,6 +102,15 @@ pub fn commit(new: &Path, file: &Path) -> io::Result<()> {
 /// Replaces the text of `file`, or creates it.
 pub fn replace(file: &Path, text: &str) -> io::Result<()> {
     commit(&prepare(file, text)?, file)
+}
+
+/// Replaces a file by one that nobody but its owner can read at any moment. A missing directory is made in the same way.
+pub fn replace_private(file: &Path, text: &str) -> io::Result<()> {
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(file.parent().unwrap_or(file))?;
+    let mut new = OsString::from(file);
+    new.push(".baton-new");
+    write_private(new.as_ref(), text.as_bytes())?.sync_all()?;
+    commit(new.as_ref(), file)
 }
 
 #[cfg(test)]

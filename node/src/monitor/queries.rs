@@ -13,6 +13,8 @@ use super::notifications::Notifier;
 use super::{Monitor, fitness};
 use crate::api::Question;
 use crate::api::health::{MeshHealth, NodeHealth};
+use crate::api::settings::BalancerSetup;
+use crate::balancer::invitation::Invitation;
 use crate::config::Config;
 use crate::driver::{AnswerQuery, LEADER_ANSWERS_WITHIN, QueryReply};
 use crate::service::fitness::Fitness;
@@ -52,6 +54,21 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
                 serde_json::to_vec(&Fitness::of(&config, &group)).unwrap_or_default()
             });
             return QueryReply::Later(Box::pin(async move { look.await.unwrap_or_default() }));
+        }
+        if let Ok(invitation) = serde_json::from_slice::<Invitation>(question) {
+            let Ok(place) = Arc::clone(&looks).try_acquire_owned() else {
+                return QueryReply::Never;
+            };
+            let (config, checked) = (Arc::clone(&config), invitation.check(node));
+            let step = tokio::task::spawn_blocking(move || {
+                let _place = place;
+                let setup = checked.map_or_else(
+                    |why| BalancerSetup::Failed { why },
+                    |()| invitation.answer(&config),
+                );
+                serde_json::to_vec(&setup).unwrap_or_default()
+            });
+            return QueryReply::Later(Box::pin(async move { step.await.unwrap_or_default() }));
         }
         let answer = match serde_json::from_slice(question) {
             Ok(claim) if node.leads() => serde_json::to_vec(&claims.answer(now, claim)).ok(),

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,6 +13,8 @@ use tokio::net::TcpListener;
 
 use crate::api::monitoring::Link;
 use crate::api::problem::{Problem, ProblemKind};
+use crate::disk::STATE_FILE;
+use crate::host::file::replace_private;
 use crate::{clock, keys};
 
 /// Time in which a link must be opened.
@@ -22,6 +25,18 @@ const SESSION_LASTS: Duration = Duration::from_secs(3_600);
 
 /// Number of links, and of sessions. A further one ends the oldest.
 const SECRETS_MAX: usize = 32;
+
+/// File in the data directory of a node that has never shown its page without a sign-in.
+const SIGN_IN_MARK: &str = "web-sign-in";
+
+/// Returns whether the page needs a sign-in by default. The first start of a node decides that, so an upgrade changes nothing.
+pub(crate) fn is_new_installation(data_dir: &Path) -> bool {
+    let (mark, is_first_start) = (data_dir.join(SIGN_IN_MARK), !data_dir.join(STATE_FILE).exists());
+    if is_first_start && let Err(error) = replace_private(&mark, "") {
+        tracing::warn!(%error, "from the next start on, the web page needs no sign-in unless node.toml has web_sign_in = true");
+    }
+    is_first_start || mark.exists()
+}
 
 /// Session, as the browser keeps it.
 #[derive(Debug, Serialize)]

@@ -21,6 +21,7 @@ use tokio::net::UnixListener;
 
 use crate::driver::NodeHandle;
 use crate::monitor::Monitor;
+use crate::reload::Reloader;
 use access::Access;
 pub use calls::Call;
 
@@ -29,6 +30,7 @@ pub use calls::Call;
 pub(crate) struct Served {
     pub(crate) monitor: Monitor,
     pub(crate) access: Access,
+    pub(crate) reloader: Reloader,
 }
 
 impl FromRef<Served> for NodeHandle {

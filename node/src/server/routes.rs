@@ -5,7 +5,7 @@ use axum::extract::State;
 
 use super::handlers::{
     Monitored, Node, events, groups, look, members, monitoring, plans, releases, rollouts,
-    transfers,
+    settings, transfers,
 };
 use super::openapi::Api;
 use crate::api::export::Export;
@@ -56,6 +56,12 @@ pub(super) fn all() -> Api {
         .add(routes::seeds(), releases::seeds)
         .add(routes::set_group(), groups::set_group)
         .add(routes::remove_group(), groups::remove)
+        .add(routes::define_group(), settings::define)
+        .add(routes::set_up_balancer(), settings::set_up_balancer)
+        .add(routes::change_settings(), settings::change)
+        .add(routes::variables(), settings::variables)
+        .add(routes::build_variables(), settings::build_variables)
+        .add(routes::reload(), settings::reload)
         .add(routes::past_rollouts(), rollouts::past_rollouts)
         .add(routes::restart(), rollouts::restart)
         .add(routes::leave_group(), groups::leave)

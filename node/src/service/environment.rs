@@ -1,8 +1,11 @@
 //! Environment of a service, in which a person can run commands.
 
-use super::launch::{Launch, Launcher};
+use std::collections::BTreeMap;
+
+use super::launch::{Launch, Launcher, state_dir};
 use super::systemd::environment::RUN_PREFIX;
 use super::tasks::TaskRunner;
+use crate::host::file::replace_private;
 
 pub use crate::api::environment::ServiceEnvironment;
 
@@ -28,10 +31,28 @@ pub(crate) async fn environment(
             let settings = unit.settings_of(&name, launch.as_ref(), RUN_VARIABLES).await?;
             Ok(ServiceEnvironment::Systemd { unit: name, settings: lines(&settings) })
         }
-        TaskRunner::Shim(..) => {
+        TaskRunner::Shim(_, run_dir) => {
             let launch = launch.ok_or("no release is installed on this server yet")?;
-            let (directory, variables) = (launch.tree, launch.spec.run.env);
-            Ok(ServiceEnvironment::Shim { directory, variables })
+            let secrets = BTreeMap::from_iter(launcher.group_variables(&launch.given));
+            let variables = launch
+                .spec
+                .run
+                .env
+                .clone()
+                .into_iter()
+                .filter(|(name, _)| !secrets.contains_key(name));
+            let file = state_dir(&run_dir, &launcher.instance()).join(RUN_VARIABLES);
+            let secrets_file = (!secrets.is_empty()).then_some(file);
+            if let Some(file) = &secrets_file {
+                let text = serde_json::to_string(&secrets).map_err(|it| it.to_string())?;
+                replace_private(file, &text)
+                    .map_err(|error| format!("{}: {error}", file.display()))?;
+            }
+            Ok(ServiceEnvironment::Shim {
+                directory: launch.tree.clone(),
+                variables: variables.collect(),
+                secrets_file,
+            })
         }
     }
 }

@@ -10,11 +10,13 @@ use baton_protocol::artifact::container::ContainerSpec;
 use baton_protocol::artifact::service::{Probe, Readiness, ServiceSpec, fill};
 use baton_protocol::fleet::job::RunId;
 use baton_protocol::id::{GroupName, PermitId, ReleaseId, TaskName, Version};
+use baton_protocol::node::settings::OpenRevision;
 use baton_protocol::slot::{InstanceName, Slot};
 
 use super::container::Container;
 use super::directory::Notes;
 use super::kind::ServiceKind;
+use super::offer::SharedOffer;
 use super::preparation::Sharing;
 use super::secrets::Secrets;
 use crate::config::{GroupConfig, SecondSlot};
@@ -32,6 +34,7 @@ pub(crate) struct Launcher {
     pub(crate) secrets: Secrets,
     pub(crate) sharing: Sharing,
     pub(crate) notes: Notes,
+    pub(crate) offer: SharedOffer,
 }
 
 /// Clients that may reach an instance.
@@ -65,6 +68,8 @@ pub(crate) struct Launch {
     pub(crate) tree: PathBuf,
     /// Container of the service, if the release is an image.
     pub(crate) container: Option<Container>,
+    /// Settings of the group. `spec` has them already.
+    pub(crate) given: Arc<OpenRevision>,
 }
 
 impl Launch {
@@ -141,6 +146,7 @@ impl Launcher {
         release: ReleaseId,
     ) -> Result<TaskLaunch, String> {
         let launch = self.load(release)?;
+        self.check_variables(&launch)?;
         let ServiceSpec { tasks, jobs, .. } = &launch.spec;
         let found = match &occasion {
             Occasion::Task(_, name) => tasks
@@ -196,9 +202,12 @@ impl Launcher {
         let manifest = self.store.manifest(release).map_err(|it| it.to_string())?;
         let spec = manifest.service();
         let spec = spec.ok_or("its baton.toml says nothing of how it is run ([run], [ready])")?;
-        let mut vars = self.config.vars.clone();
+        let given = self.offer.of(release);
+        let mut vars = given.vars.clone();
+        vars.extend(self.config.vars.clone());
         vars.extend(self.port(audience).map(|port| ("port".to_owned(), port)));
         let mut spec = fill(spec, &vars).map_err(|it| it.to_string())?;
+        self.add_variables(&mut spec, &given);
         let port = vars.get("port").and_then(|port| port.parse().ok());
         let listen = spec.drain.address().map_err(|it| it.to_string())?;
         let kind = self.kind.with(&spec);
@@ -216,7 +225,7 @@ impl Launcher {
         if let Some(socket) = &mut spec.ready.question.socket {
             *socket = self.config.unit.directory.join(&socket).display().to_string();
         }
-        Ok(Launch { release, version: header.version, kind, spec, listen, tree, container })
+        Ok(Launch { release, version: header.version, kind, spec, listen, tree, container, given })
     }
 
     fn container(&self, image: ImageName, spec: ContainerSpec) -> Result<Container, String> {

@@ -10,6 +10,7 @@ use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::agent::task::TaskAction;
 use baton_protocol::fleet::task::TaskOutcome;
 use baton_protocol::id::{GroupName, NodeName, PermitId};
+use baton_protocol::node::settings::Offer;
 use baton_protocol::slot::{InstanceName, Slot};
 use tokio::sync::mpsc;
 
@@ -20,6 +21,7 @@ use super::hooks::Hooks;
 use super::instance::Instance;
 use super::kind::{Init, ServiceKind, Start};
 use super::launch::{Launcher, slot_link, state_dir};
+use super::offer::{SharedOffer, readable};
 use super::preparation::Sharing;
 use super::removal::Removal;
 use super::secrets::Secrets;
@@ -64,6 +66,7 @@ pub(crate) struct Services {
     settings_key: SettingsKey,
     /// Notes of each group, to which its instances and its tasks add.
     notes: BTreeMap<GroupName, Notes>,
+    offers: BTreeMap<GroupName, SharedOffer>,
     pub(crate) shutdown: Shutdown,
 }
 
@@ -82,6 +85,7 @@ impl Services {
         }
         Self {
             notes: groups.keys().map(|name| (name.clone(), Notes::default())).collect(),
+            offers: groups.keys().map(|name| (name.clone(), SharedOffer::default())).collect(),
             groups,
             node: config.name.clone(),
             run_dir: config.run_dir.clone(),
@@ -92,6 +96,15 @@ impl Services {
             secrets: Secrets::of(config.groups.values().map(|group| &group.unit.environment)),
             settings_key: blake3::derive_key(SETTINGS_KEY_CONTEXT, &seed),
             shutdown: Shutdown::default(),
+        }
+    }
+
+    /// Lets the processes of a group start with these settings from now on.
+    pub(crate) fn take_offer(&self, group: &GroupName, offer: Offer) {
+        let revisions = [&offer.usual].into_iter().chain(offer.on_trial.iter().map(|(_, it)| it));
+        self.secrets.learn_values(revisions.flat_map(|it| readable(it)));
+        if let Some(shared) = self.offers.get(group) {
+            shared.set(offer);
         }
     }
 
@@ -253,17 +266,27 @@ impl Services {
         let others = self.groups.iter().filter(|(name, _)| **name != group);
         let sharing = Sharing::of(&config, others.map(|(name, (_, other))| (name, other)));
         let notes = self.notes.get(&group)?.clone();
-        Some(Launcher { group, slot, kind, config, store, secrets, sharing, notes })
+        let offer = self.offers.get(&group)?.clone();
+        Some(Launcher { group, slot, kind, config, store, secrets, sharing, notes, offer })
     }
 }
 
-/// Adapts the links of the slots to the configuration. Stops at a group that has lost a slot with an instance, and returns it:
-/// nobody would supervise that instance, or ever stop it.
-pub(crate) fn link_slots(config: &Config, store: &Store) -> Result<Option<GroupName>, StoreError> {
+/// Returns a group that would lose a slot with an instance by this configuration. Nobody would supervise that instance, or ever
+/// stop it.
+pub(crate) fn lost_slot(config: &Config, store: &Store) -> Result<Option<GroupName>, StoreError> {
+    for (group, _) in config.groups.iter().filter(|(_, it)| it.second.is_none()) {
+        if store.current(&slot_link(&Slot::Second.of(group)))?.is_some() {
+            return Ok(Some(group.clone()));
+        }
+    }
+    Ok(None)
+}
+
+/// Adapts the links of the slots to the configuration.
+pub(crate) fn link_slots(config: &Config, store: &Store) -> Result<(), StoreError> {
     for (group, settings) in &config.groups {
         let [first, second] = Slot::BOTH.map(|slot| slot_link(&slot.of(group)));
         match (settings.second, store.current(&first)?, store.current(&second)?) {
-            (None, _, Some(_)) => return Ok(Some(group.clone())),
             (None, Some(_), None) => store.remove_current(&first)?,
             (Some(_), None, None) => {
                 if let Some(release) = store.current(group.as_str())? {
@@ -273,5 +296,5 @@ pub(crate) fn link_slots(config: &Config, store: &Store) -> Result<Option<GroupN
             _ => {}
         }
     }
-    Ok(None)
+    Ok(())
 }

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
+use axum::http::HeaderMap;
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, Sse};
+use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
@@ -97,10 +99,12 @@ impl Viewer {
 
 pub(super) async fn stream(
     State(site): State<Site>,
+    headers: HeaderMap,
     Query(wanted): Query<Wanted>,
-) -> impl IntoResponse {
+) -> Result<impl IntoResponse, Problem> {
+    site.admit(&headers)?;
     let viewer = Viewer {
-        latest: site.latest,
+        latest: Arc::clone(&site.latest),
         page: Page::at(&wanted.page),
         shown: BTreeMap::new(),
         pause: Duration::ZERO,
@@ -108,6 +112,7 @@ pub(super) async fn stream(
     let updates = futures::stream::unfold(viewer, async |mut viewer| {
         Some((Event::default().json_data(viewer.next().await?), viewer))
     });
+    let updates = updates.take_while(move |_| std::future::ready(site.admit(&headers).is_ok()));
     // Without this header, nginx in front of the page would hold the events back.
-    ([("x-accel-buffering", "no")], Sse::new(updates))
+    Ok(([("x-accel-buffering", "no")], Sse::new(updates)))
 }

@@ -1,4 +1,5 @@
-//! Web page of a node: rendered here, and kept current by server-sent events. Without a sign-in, it only shows.
+//! Web page of a node: rendered here, and kept current by server-sent events. Without a sign-in, it gives no orders,
+//! and by default shows nothing.
 //!
 //! * `pages`: HTML of each view; `live`: changes for the browsers that have a page open
 //! * `guard`: protection against other sites in the same browser
@@ -68,13 +69,25 @@ pub struct Site {
     latest: Arc<Latest>,
     access: Access,
     names: Arc<[String]>,
+    needs_sign_in: bool,
 }
 
 impl Site {
     /// Creates the site. Browsers may ask for it under `names`, as localhost, and by an IP address.
     pub fn new(source: Arc<dyn Source>, access: Access, names: Vec<String>) -> Self {
         let latest = Arc::new(Latest::new(Arc::clone(&source)));
-        Self { source, latest, access, names: names.into() }
+        Self { source, latest, access, names: names.into(), needs_sign_in: false }
+    }
+
+    /// Returns the site that shows the mesh only to people who have signed in, or to all.
+    #[must_use]
+    pub fn needing_sign_in(self, needs_sign_in: bool) -> Self {
+        Self { needs_sign_in, ..self }
+    }
+
+    /// Refuses a browser that may not see the mesh.
+    fn admit(&self, headers: &HeaderMap) -> Result<(), Problem> {
+        if self.needs_sign_in { self.access.person(token(headers)).map(drop) } else { Ok(()) }
     }
 
     /// Answers browsers while the returned future is polled. `others` has further paths for the same port.
@@ -99,9 +112,13 @@ impl Site {
 }
 
 async fn page(State(site): State<Site>, uri: Uri) -> Result<Response, Problem> {
+    // A browser cannot send the token with this request. The script fills the frame.
+    if site.needs_sign_in {
+        return Ok(Html(Page::at(uri.path()).document(None).into_string()).into_response());
+    }
     let (page, overview) = (Page::at(uri.path()), site.latest.get().await?);
     let status = if page.exists(&overview) { StatusCode::OK } else { StatusCode::NOT_FOUND };
-    Ok((status, Html(page.document(&overview).into_string())).into_response())
+    Ok((status, Html(page.document(Some(&overview)).into_string())).into_response())
 }
 
 #[derive(Deserialize)]

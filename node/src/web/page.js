@@ -2,6 +2,9 @@
 
 const byId = (id) => document.getElementById(id);
 const main = byId("main");
+// A private page shows the mesh only after a sign-in.
+const isPrivate = document.body.classList.contains("private");
+const invitation = isPrivate && main.innerHTML;
 
 // --- Updates ---------------------------------------------------------------------------------------------------------
 
@@ -20,14 +23,36 @@ function connect() {
     document.title = document.title.replace(/^[^·]*· (?=.*·)/, "");
     return;
   }
-  source = new EventSource(`/live?page=${encodeURIComponent(location.pathname)}`);
-  source.onmessage = (event) => update(JSON.parse(event.data));
-  source.onerror = lose;
+  if (isPrivate && !session) {
+    main.innerHTML = invitation;
+    document.title = "Sign in · baton";
+    document.body.classList.remove("offline");
+    say("connection", "");
+    return;
+  }
+  const { signal } = (source = new AbortController());
+  const ended = () => signal.aborted || lose();
+  listen(signal).then(ended, ended);
   timer = setTimeout(lose, SILENT_MS);
 }
 
+// An EventSource cannot send the token, and in its address the token would reach the logs of proxies.
+async function listen(signal) {
+  const headers = session ? { Authorization: `Bearer ${session.token}` } : {};
+  const response = await fetch(`/live?page=${encodeURIComponent(location.pathname)}`, { headers, signal });
+  if (response.status === 403) setSession(null);
+  if (!response.ok) return;
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = "";
+  for (let read = await reader.read(); !read.done; read = await reader.read()) {
+    const lines = (rest + read.value).split("\n");
+    rest = lines.pop();
+    for (const line of lines) if (line.startsWith("data:")) update(JSON.parse(line.slice("data:".length)));
+  }
+}
+
 function disconnect() {
-  source?.close();
+  source?.abort();
   clearTimeout(timer);
 }
 
@@ -112,6 +137,7 @@ function setSession(next) {
   byId("person").textContent = session ? `Signed in as ${session.person}` : "";
   clearTimeout(sessionTimer);
   if (session) sessionTimer = setTimeout(setSession, session.until - Date.now());
+  if (isPrivate) connect();
 }
 
 async function call(method, path, body) {
@@ -191,4 +217,4 @@ addEventListener("hashchange", signIn);
 localize(main);
 setSession(JSON.parse(sessionStorage.getItem("session")));
 signIn();
-connect();
+if (!isPrivate) connect();

@@ -42,6 +42,7 @@ impl Target {
             node,
             key: key(2),
             operator: None,
+recovery: None,
             mesh,
             certificate: founder(&key(1), [4; 32], node),
             boot: BootId(1),

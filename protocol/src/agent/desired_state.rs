@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::agent::controller::{Assignment, HeldPermit};
+use crate::agent::controller::{Access, Assignment, HeldPermit};
 use crate::agent::gates::GatedStages;
 use crate::agent::maintenance::HeldMaintenance;
 use crate::agent::retention::History;
@@ -122,6 +122,12 @@ impl DesiredState {
             assets_of: group.active().and_then(|rollout| fleet.assets_to_share(rollout)),
             canary: group.canary_stage(),
             outdated: member.outdated.clone(),
+            settings: fleet.wanted_settings(name, node),
+            access: match group.settings.is_open_to(node) {
+                true => Access::Open,
+                false if fleet.may_read(name, node) => Access::Awaited,
+                false => Access::Denied,
+            },
         };
         let active = group.active();
         let of_rollout = active.map(|it| [Some(it.release), it.previous]).into_iter().flatten();
@@ -150,7 +156,7 @@ fn held_permit(group: &Group, permit: &Permit, step: &RolloutStep) -> HeldPermit
         failed: step.failure.is_some(),
         may_start,
         prepares: step.prepares && !mutant::active(Mutant::ShiftBeforeSwitch),
-        restart: active.is_some_and(|active| active.restart),
+        restart: active.is_some_and(Rollout::renews),
         goes_back: group.returns_to().is_some(),
     }
 }

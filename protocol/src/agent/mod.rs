@@ -179,6 +179,8 @@ pub struct Agent {
     requested: BTreeMap<ReleaseId, Instant>,
     controllers: BTreeMap<GroupName, ServiceController>,
     unassigned: BTreeMap<GroupName, [Process; 2]>,
+    /// Last revision and overrides that the runtime has told of each instance, for a controller that comes later.
+    told_settings: BTreeMap<InstanceName, [Option<ServiceEvent>; 2]>,
     progress: BTreeMap<ReleaseId, (u16, Instant)>,
     readings: BTreeMap<GroupName, LatestReading>,
     gates: GateMonitor,
@@ -233,6 +235,7 @@ impl Agent {
             requested: BTreeMap::new(),
             controllers: BTreeMap::new(),
             unassigned: BTreeMap::new(),
+            told_settings: BTreeMap::new(),
             progress: BTreeMap::new(),
             readings: BTreeMap::new(),
             gates: GateMonitor::new(gates),
@@ -427,8 +430,11 @@ impl Agent {
         let journal = self.journals.get(&name).copied().unwrap_or_default();
         let processes = self.unassigned.remove(&name).unwrap_or_default();
         let (nonce, usage) = (first_nonce(&mut self.rng), self.maintenance.usage());
-        let controller =
+        let mut controller =
             ServiceController::new(name.clone(), assignment, journal, processes, nonce, usage);
+        for (instance, events) in self.told_settings.iter().filter(|(it, _)| it.name == name) {
+            events.iter().flatten().for_each(|event| controller.recall(instance.slot, event));
+        }
         self.controllers.insert(name.clone(), controller);
         self.with_controller(now, &name, ServiceController::advance);
     }
@@ -591,6 +597,11 @@ impl Agent {
     }
 
     fn take_service_event(&mut self, now: Instant, instance: InstanceName, event: ServiceEvent) {
+        if matches!(event, ServiceEvent::StartedWith(_) | ServiceEvent::Overrides(_)) {
+            let [revision, overrides] = self.told_settings.entry(instance.clone()).or_default();
+            *if matches!(event, ServiceEvent::Overrides(_)) { overrides } else { revision } =
+                Some(event.clone());
+        }
         let InstanceName { name, slot } = instance;
         if self.controllers.contains_key(&name) {
             self.with_controller(now, &name, |controller, at| controller.observe(at, slot, &event));

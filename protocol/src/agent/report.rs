@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::agent::balancer::{BalancerReading, BalancerStatus};
 use crate::agent::gates::GateReadings;
 use crate::codec::Field;
-use crate::id::{GroupName, Incarnation, PermitId, ReleaseId, RolloutId, Round};
+use crate::id::{GroupName, Incarnation, PermitId, ReleaseId, RevisionId, RolloutId, Round};
 use crate::slot::Slot;
 
 /// Answer to the leader's question. Also sent unasked when something changes.
@@ -40,6 +40,7 @@ impl Report {
             (service.failing, service.crashes, service.foreign_port) = (None, None, None);
             (service.notes, service.is_half_given_back) = (None, false);
             (service.files, service.has_hooks) = (FilesReport::default(), false);
+            service.settings = SettingsReport::default();
         }
         for reading in self.balancers.values_mut() {
             if let BalancerStatus::Seen(servers) = &mut reading.status {
@@ -99,7 +100,22 @@ pub struct ServiceReport {
     /// Whether hooks take the server out of its balancers.
     #[serde(with = "Field::<4>")]
     pub has_hooks: bool,
+    /// Facts about the group's settings on this server.
+    #[serde(with = "Field::<4>")]
+    pub settings: SettingsReport,
 }
+
+/// Facts about the settings of a group on one server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsReport {
+    /// Revision with which the service was last started.
+    pub revision: RevisionId,
+    /// The first few names for which the server has values of its own.
+    pub overrides: Vec<String>,
+}
+
+/// Names of overridden settings that a service reports.
+pub const OVERRIDES_MAX: usize = 20;
 
 /// Facts about the files of a service: those of its releases, and those of its users.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,6 +169,7 @@ impl ServiceReport {
             is_half_given_back: false,
             has_hooks: false,
             files: FilesReport::default(),
+            settings: SettingsReport::default(),
         }
     }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::report::MemoryShortage;
 use crate::backoff::Backoff;
-use crate::id::ReleaseId;
+use crate::id::{ReleaseId, RevisionId};
 use crate::time::Instant;
 
 /// Pauses before a service that ended by itself is restarted.
@@ -86,6 +86,10 @@ pub enum ServiceEvent {
     Note(String),
     /// Whether a `baton unadopt` has been interrupted.
     HalfGivenBack(bool),
+    /// Revision of the settings with which the service was last started. This comes before `Found` and the result of a start.
+    StartedWith(RevisionId),
+    /// Names of the group's settings for which this server has values of its own.
+    Overrides(Vec<String>),
 }
 
 /// Count of the established connections to a service.
@@ -174,6 +178,8 @@ impl Process {
             | ServiceEvent::ForeignPort(_)
             | ServiceEvent::Note(_)
             | ServiceEvent::HalfGivenBack(_)
+            | ServiceEvent::StartedWith(_)
+            | ServiceEvent::Overrides(_)
             | ServiceEvent::Workers(_)
             | ServiceEvent::AssetsShared(..)
             | ServiceEvent::HookEnded(_) => {}

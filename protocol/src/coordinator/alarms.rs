@@ -165,11 +165,10 @@ impl Checkup<'_> {
 
     /// Returns the rollout that has brought the release in service, and the requests before it, if a rise would be put down to it.
     fn suspect_rollout(&self) -> Option<(&Rollout, RequestCount)> {
-        let rollout = self
-            .group
-            .rollouts
-            .iter()
-            .rfind(|it| it.phase == RolloutPhase::Done && it.previous.is_some())?;
+        let rollout =
+            self.group.rollouts.iter().rfind(|it| {
+                it.phase == RolloutPhase::Done && it.previous.is_some() && !it.restart
+            })?;
         let is_recent =
             self.wall.0.abs_diff(rollout.ended_at?.0) < BLAMED_FOR && self.group.active().is_none();
         let errors =

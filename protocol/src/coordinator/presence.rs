@@ -74,7 +74,9 @@ impl Evidence {
             let (report, member) = (self.fresh(now, fleet, *node)?, group.members.get(node)?);
             let service = report.services.get(name)?;
             // With two slots, a server follows its record in the log by itself.
-            let follows = member.ports.side_by_side.is_some() && member.running == Some(stable);
+            let follows = member.ports.side_by_side.is_some()
+                && member.running == Some(stable)
+                && service.release != Some(stable);
             let can_move = match service.condition {
                 // The permit would stay open for as long as a person keeps the server out of the balancer.
                 Condition::Available => self.is_sent_to(now, fleet, name, *node),
@@ -82,7 +84,11 @@ impl Evidence {
                 _ => false,
             };
             let is_free = fleet.permit_in(name, *node).is_none() && !self.is_double(now, *node);
-            let is_other = service.release.is_some_and(|release| release != stable);
+            let lacks_settings = service.settings.revision != group.settings.in_force
+                && group.settings.is_open_to(*node)
+                && !mutant::active(Mutant::StaleSettingsStay);
+            let is_other =
+                service.release.is_some_and(|release| release != stable || lacks_settings);
             Some(is_other && !follows && can_move && is_free && report.staged.contains(&stable))
         };
         let servers =

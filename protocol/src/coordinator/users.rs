@@ -11,6 +11,7 @@ use crate::agent::balancer::{BalancerStatus, Server};
 use crate::agent::report::ServiceReport;
 use crate::fleet::Fleet;
 use crate::fleet::group::{Group, Ports, Standing};
+use crate::fleet::rollout::Rollout;
 use crate::fleet::rollout::RolloutPhase;
 use crate::id::{GroupName, NodeId};
 use crate::time::Instant;
@@ -125,6 +126,10 @@ impl Evidence {
             let mut history = self.requests.remove(name).unwrap_or_default();
             history.timeline.follow(second(now), group.active().map(|it| it.id));
             for (id, server, service) in self.balanced(now, fleet, (name, group), watcher) {
+                let updated = service
+                    .zip(group.active())
+                    .and_then(|((it, _), rollout)| as_updated(it, rollout));
+                let service = service.map(|(it, ports)| (updated.as_ref().unwrap_or(it), ports));
                 history.read(second(now), id, server, service);
             }
             self.requests.insert(name.clone(), history);
@@ -148,4 +153,11 @@ impl Evidence {
             self.outages.insert(name.clone(), outage);
         }
     }
+}
+
+/// Returns the report of a service that has the new settings of a rollout, as if these were another release.
+fn as_updated(service: &ServiceReport, rollout: &Rollout) -> Option<ServiceReport> {
+    let is_updated =
+        rollout.is_of_settings() && rollout.settings.as_ref()?.to == service.settings.revision;
+    is_updated.then(|| ServiceReport { release: Some(rollout.counted_as()), ..service.clone() })
 }

@@ -19,6 +19,7 @@ use crate::fleet::policy::{Cap, OnFailure, Policy};
 use crate::fleet::release::Release;
 use crate::fleet::rollout::{Rollout, RolloutPhase};
 use crate::fleet::roster::Member;
+use crate::fleet::settings::Settings;
 use crate::id::{
     Generation, GroupName, Incarnation, KeyId, LogIndex, MeshId, MeshName, NodeId, NodeName,
     PermitId, ReleaseId, RolloutId, Sequence, ServiceName, VoterId, ZoneName,
@@ -197,6 +198,7 @@ impl FirstGroup {
             watchers,
             health: Default::default(),
             switches_files: false,
+            settings: Settings::default(),
         }
     }
 }
@@ -244,6 +246,7 @@ impl From<FirstRollout> for Rollout {
             tasks,
             skips_guard: false,
             catches_up: false,
+            settings: None,
             resumed_at: Default::default(),
             findings: Default::default(),
             limits: Default::default(),

@@ -12,6 +12,7 @@ use crate::fleet::departure::Departure;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::maintenance::WorkState;
 use crate::fleet::removed_group::GroupRemoval;
+use crate::fleet::settings::SettingsCommand;
 use crate::fleet::signed_command::VerifiedCommand;
 use crate::id::{KeyName, LogIndex, NodeId, ReleaseId};
 use crate::limits::{AUDIT_ENTRIES, REASON_BYTES_MAX};
@@ -128,6 +129,20 @@ pub(super) fn describe(
         }
         Command::RemoveGroup(GroupRemoval::Order { group, person }) => {
             (Some(person), format!("remove group {group}"))
+        }
+        Command::Settings(SettingsCommand::Define(order)) => {
+            let servers = Vec::from_iter(
+                order.added.servers.iter().chain(&order.added.balancers).take(20).map(node),
+            );
+            let on = if servers.is_empty() {
+                String::new()
+            } else {
+                format!(" on {}", servers.join(", "))
+            };
+            (Some(&order.person), format!("define group {}{on}", order.group))
+        }
+        Command::Settings(SettingsCommand::Change(change)) => {
+            (Some(&change.person), change.in_words())
         }
         Command::CatchUp(stale) => {
             let servers = Vec::from_iter(stale.servers.iter().map(node)).join(", ");
@@ -271,6 +286,7 @@ pub(super) fn describe(
         | Command::Depart(Departure::Complete(_))
         | Command::RemoveGroup(GroupRemoval::Cleared(_))
         | Command::Job(_)
+        | Command::Settings(SettingsCommand::Share(..))
         | Command::RecordHealth(_)
         | Command::GrantMaintenance(_) => return None,
     };

@@ -9,6 +9,7 @@ use crate::fleet::job::JobCommand;
 use crate::fleet::level::Rise;
 use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::roster::Member;
+use crate::fleet::settings::SettingsCommand;
 use crate::id::{GroupName, NodeId};
 use crate::mutant::{self, Mutant};
 use crate::time::UnixTime;
@@ -25,12 +26,14 @@ pub enum Authority<'a> {
     Operator(Option<&'a GroupName>),
     /// Operator for the group of this rollout, or one who may only deploy releases of its service.
     Deployer(&'a NewRollout),
+    /// Operator for this group who may also release its service, because a variable can run code.
+    Releaser(&'a GroupName),
 }
 
 impl Command {
     /// Returns whether this command needs an operator if the node `by` gives it.
     pub fn is_order(&self, by: NodeId) -> bool {
-        matches!(self.authority(by), Authority::Operator(_) | Authority::Deployer(_))
+        !matches!(self.authority(by), Authority::Member | Authority::Voter)
     }
 
     /// Returns who may give this command, if it comes from the node `by`.
@@ -54,6 +57,7 @@ impl Command {
             | Self::RemoveGroup(GroupRemoval::Cleared(_))
             | Self::Job(JobCommand::Report(..))
             | Self::Depart(Departure::Leave { .. })
+            | Self::Settings(SettingsCommand::Share(..))
             | Self::TakeOver { .. } => Authority::Member,
             // A server may take itself out of service, within the cap.
             Self::Restart { only: Some(node), .. }
@@ -71,6 +75,11 @@ impl Command {
             | Self::SetPresence(_)
             | Self::Depart(Departure::Complete(_))
             | Self::Job(_) => Authority::Voter,
+            Self::Settings(SettingsCommand::Change(change)) => Authority::Releaser(&change.group),
+            // Otherwise an operator of one group could run code on the servers of all others.
+            Self::Settings(SettingsCommand::Define(order)) => {
+                Authority::Operator(Some(&order.group).filter(|_| !order.added.names_servers()))
+            }
             Self::LimitRollback(order) => Authority::Operator(Some(&order.group)),
             Self::RaiseLevel(Rise { person: None, .. }) => Authority::Voter,
             Self::SetGroup { group, .. }
@@ -136,6 +145,31 @@ impl Fleet {
             _ if mutant::active(Mutant::OrderByAnybody) => Ok(()),
             Authority::Operator(group) => self.check_operator(now, operator, group),
             Authority::Deployer(new) => self.check_deployer(now, operator, new),
+            Authority::Releaser(group) => self.check_releaser(now, operator, group),
+        }
+    }
+
+    pub(crate) fn check_releaser(
+        &self,
+        now: UnixTime,
+        operator: Option<&Credential>,
+        name: &GroupName,
+    ) -> Result<(), Refusal> {
+        let service = self.groups.get(name).and_then(|it| it.service.as_ref());
+        let of_service =
+            service.map_or_else(|| "--all-services".to_owned(), |it| format!("--service {it}"));
+        let option = format!("--group {name} {of_service}");
+        let operator = operator.ok_or_else(|| Refusal::NoOperator(option.clone()))?;
+        let Credential { name: key, rights, .. } = self.credentials.newest(operator);
+        // The first release of a group may be of any service.
+        let may_release =
+            service.map_or(!rights.services.is_empty(), |it| rights.services.contains(it));
+        match self.check_operator(now, Some(operator), Some(name)) {
+            Ok(()) if may_release || mutant::active(Mutant::VariablesByAnyOperator) => Ok(()),
+            Ok(()) | Err(Refusal::OtherGroup { .. }) => {
+                Err(Refusal::OtherGroup { key: key.clone(), rights: rights.to_string(), option })
+            }
+            refused => refused,
         }
     }
 

@@ -20,11 +20,12 @@ use crate::fleet::maintenance::{MaintenanceKind, WorkState};
 use crate::fleet::permit::{PermitKind, PermitPhase};
 use crate::fleet::policy::PolicyChange;
 use crate::fleet::removed_group::GroupRemoval;
+use crate::fleet::settings::SettingsCommand;
 use crate::fleet::task::TaskOutcome;
 use crate::fleet::way_back::LimitsOrder;
 use crate::id::{
     BootId, Generation, GroupName, Incarnation, KeyId, LogIndex, MaintenanceId, MeshId, MeshName,
-    NodeId, NodeName, Nonce, PermitId, ReleaseId, RolloutId, TaskName, ZoneName,
+    NodeId, NodeName, Nonce, PermitId, ReleaseId, RevisionId, RolloutId, TaskName, ZoneName,
 };
 use crate::level::Level;
 use crate::membership::Address;
@@ -120,6 +121,9 @@ pub enum Command {
         incarnation: Incarnation,
         /// Release that failed. The report is refused if the permit is for another release by now.
         release: ReleaseId,
+        /// Settings with which it failed. The same holds for them.
+        #[serde(with = "Field::<4>")]
+        settings: RevisionId,
         /// Observed error, for people.
         reason: String,
     },
@@ -313,6 +317,8 @@ pub enum Command {
     SetPresence(#[serde(with = "Variant::<4>")] Presence),
     /// Takes a server out of the mesh, and leaves its join token valid.
     Depart(#[serde(with = "Variant::<4>")] Departure),
+    /// Defines a group, or changes its settings.
+    Settings(#[serde(with = "Variant::<4>")] SettingsCommand),
 }
 
 impl Command {
@@ -336,6 +342,8 @@ impl Command {
             | Self::Depart(Departure::Leave { person } | Departure::Dismiss { person, .. })
             | Self::Quarantine { person, .. } => (Some(person), None),
             Self::CreateRollout(new) => (Some(&new.person), None),
+            Self::Settings(SettingsCommand::Define(order)) => (Some(&order.person), None),
+            Self::Settings(SettingsCommand::Change(change)) => (Some(&change.person), None),
             Self::RaiseLevel(rise) => (rise.person.as_ref(), None),
             Self::Override { reason, person, .. } => (Some(reason), Some(person)),
             Self::RequestMaintenance { work, person, .. } => (Some(work), Some(person)),
@@ -547,6 +555,9 @@ pub enum CloseProof {
         release: ReleaseId,
         /// Rollout that the proof is for. A later rollout may want the same release again.
         rollout: RolloutId,
+        /// Settings of the process. A rollback may want the same release with other ones.
+        #[serde(with = "Field::<4>")]
+        settings: RevisionId,
     },
     /// Disk of the holder shows that no disruptive step was taken.
     NeverBegan,

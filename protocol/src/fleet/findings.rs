@@ -98,7 +98,10 @@ impl Fleet {
     ) -> Option<&'a Rollout> {
         let gives_way = |it: &Rollout| match it.catches_up {
             true => self.task_permit(&it.group).is_none() && !it.tasks.iter().any(is_unknown),
-            false => Some(it.release) != release && self.awaits_correction(group),
+            false => {
+                (Some(it.release) != release || group.settings.newest != group.last_settings())
+                    && self.awaits_correction(group)
+            }
         };
         group.active().filter(|it| !gives_way(it))
     }

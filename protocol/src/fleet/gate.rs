@@ -119,7 +119,11 @@ mod tests {
             self.begin(number).unwrap();
             let gated = self.fleet.gated_stage(&self.fleet.groups()[&self.group]);
             assert_eq!(gated, None, "it is not ready");
-            let proof = CloseProof::Ready { release: self.new, rollout: self.rollout };
+            let proof = CloseProof::Ready {
+                release: self.new,
+                rollout: self.rollout,
+                settings: Default::default(),
+            };
             self.close(number, number, proof).unwrap();
         }
     }

@@ -18,6 +18,7 @@ use crate::fleet::job::Timetable;
 use crate::fleet::policy::{Policy, PolicyChange, Strategy};
 use crate::fleet::release::Release;
 use crate::fleet::rollout::{Rollout, RolloutPhase};
+use crate::fleet::settings::Settings;
 use crate::id::{Generation, GroupName, NodeId, ReleaseId, RolloutId, Sequence, ServiceName};
 use crate::limits::{GROUPS_MAX, REASON_BYTES_MAX, WATCHERS_MAX};
 use crate::mutant::{self, Mutant};
@@ -70,6 +71,9 @@ pub struct Group {
     /// Whether `stable` is a release of files, which every server can replace by a switch.
     #[serde(with = "Field::<4>")]
     pub switches_files: bool,
+    /// Definition, variables and secrets.
+    #[serde(with = "Field::<4>")]
+    pub settings: Settings,
 }
 
 /// State of a node as a member of a group.
@@ -156,6 +160,7 @@ impl Group {
             timetable: Timetable::default(),
             health: Health::default(),
             switches_files: false,
+            settings: Settings::default(),
         }
     }
 
@@ -239,8 +244,9 @@ impl Group {
     /// Returns the release to which a rollback of the last rollout goes. A repeated rollback must not bring back the release
     /// from which the first one has saved the group. A restart changes no release, so the rollout before it counts.
     pub fn rollback_target(&self) -> Option<ReleaseId> {
-        let changes =
-            |it: &Rollout| it.previous.is_some() || !(it.phase.is_over() || it.catches_up);
+        let changes = |it: &Rollout| {
+            (it.previous.is_some() && !it.restart) || !(it.phase.is_over() || it.catches_up)
+        };
         let at = self.rollouts.iter().rposition(changes)?;
         let (earlier, [last, restarts @ ..]) = self.rollouts.split_at_checked(at)? else {
             return None;
@@ -356,6 +362,7 @@ impl Fleet {
             return Err(Refusal::Order(text));
         }
         let group = self.group_mut(name)?;
+        group.settings.forget(node);
         if group.members_mut().remove(&node).is_none() {
             return Ok(Vec::new());
         }
@@ -456,7 +463,7 @@ impl Fleet {
         self.groups.get_mut(name).ok_or_else(|| Refusal::Unknown(format!("group {name}")))
     }
 
-    fn group_or_new(&mut self, name: &GroupName) -> Result<&mut Group, Refusal> {
+    pub(super) fn group_or_new(&mut self, name: &GroupName) -> Result<&mut Group, Refusal> {
         if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(name) {
             return Err(Refusal::Limit(format!("a mesh has at most {GROUPS_MAX} groups")));
         }

@@ -133,11 +133,14 @@ impl Group {
             members: Arc::default(),
             watchers: BTreeSet::new(),
             health: Health::default(),
+            settings: self.settings.for_new_mesh(),
             ..self.clone()
         };
         if let Some(rollout) = group.active_mut() {
             (rollout.phase, rollout.ended_at) = (RolloutPhase::Aborted, Some(now));
         }
+        // No server is to start with the revision of that rollout, which is gone.
+        group.rollouts.iter_mut().filter(|it| !it.is_settled()).for_each(|it| it.settings = None);
         // The new servers begin without a past: the runs of the old ones would never end.
         group.timetable = Timetable::default();
         group.completed.retain(|release| confirmed.contains(release));

@@ -8,6 +8,7 @@
 //!   results
 //! * [`roster`]: members and voters; [`join_token`]: tokens with which servers join
 //! * [`group`], [`policy`] and [`removed_group`]: groups; [`freeze`]: times without new releases; [`release`]: releases
+//! * [`settings`]: definitions, variables and secrets of groups
 //! * [`rollout`] with [`rollout_lifecycle`]: rollouts; [`permit`] with [`permit_lifecycle`]: permits
 //! * [`canary`]: weights that give a release a share of the users; [`gate`]: checks between two stages
 //! * [`findings`]: what the leader has seen in a rollout; [`health`]: crashes and alarms; [`way_back`]: rules of a rollback
@@ -46,6 +47,7 @@ pub mod removed_group;
 pub mod rollout;
 pub mod rollout_lifecycle;
 pub mod roster;
+pub mod settings;
 pub mod signed_command;
 pub mod switch;
 mod takeover;
@@ -231,6 +233,7 @@ impl Fleet {
             Command::CatchUp(stale) => self.catch_up(index, verified, stale),
             Command::SetPresence(presence) => self.set_presence(presence),
             Command::Depart(departure) => self.depart(by, departure),
+            Command::Settings(command) => self.apply_settings(index, verified, command),
             Command::Admit(candidate) => self.admit(candidate, verified.at),
             Command::Describe { addresses, incarnation } => {
                 self.check_incarnation(by, *incarnation)?;
@@ -282,8 +285,8 @@ impl Fleet {
             Command::Close { permit, incarnation, proof } => {
                 self.close(*permit, by, *incarnation, proof)
             }
-            Command::Fail { permit, incarnation, release, reason } => {
-                self.fail(*permit, by, *incarnation, *release, reason)
+            Command::Fail { permit, incarnation, release, settings, reason } => {
+                self.fail(*permit, by, *incarnation, (*release, *settings), reason)
             }
             Command::Override { permit, phase, fenced, .. } => {
                 self.close_by_override(*permit, *phase, *fenced)

@@ -10,7 +10,9 @@ use crate::fleet::maintenance::WorkState;
 use crate::fleet::permit::{Permit, PermitKind, PermitPhase, Purpose, RolloutStep};
 use crate::fleet::rollout::Rollout;
 use crate::fleet::task::TaskOutcome;
-use crate::id::{GroupName, Incarnation, LogIndex, NodeId, Nonce, PermitId, ReleaseId, RolloutId};
+use crate::id::{
+    GroupName, Incarnation, LogIndex, NodeId, Nonce, PermitId, ReleaseId, RevisionId, RolloutId,
+};
 use crate::limits::REASON_BYTES_MAX;
 use crate::mutant::{self, Mutant};
 use crate::text;
@@ -161,7 +163,11 @@ impl Fleet {
         self.check_incarnation(by, incarnation)?;
         let permit = self.permits.get(&id).filter(|permit| permit.node == by);
         let permit = permit.ok_or(Refusal::Permit(id))?.clone();
-        if !proves(&permit, incarnation, proof) {
+        let has_other_settings = match proof {
+            CloseProof::Ready { settings, .. } => !self.wants_settings(&permit, *settings),
+            _ => false,
+        };
+        if !proves(&permit, incarnation, proof) || has_other_settings {
             return Err(Refusal::Permit(id));
         }
         let mut events = vec![Event::PermitChanged(id, by)];
@@ -193,6 +199,13 @@ impl Fleet {
         Ok(events)
     }
 
+    /// Returns whether the holder of a rollout's permit is to run with this revision.
+    fn wants_settings(&self, permit: &Permit, revision: RevisionId) -> bool {
+        permit.step().is_some_and(|step| {
+            self.wanted_settings(&step.group, permit.node).of(step.release) == revision
+        })
+    }
+
     /// Records the release that the holder of a rollout's permit runs when the permit closes.
     fn record_running(&mut self, permit: &Permit, release: Option<ReleaseId>) {
         if let Some(step) = permit.step() {
@@ -217,11 +230,12 @@ impl Fleet {
         id: PermitId,
         by: NodeId,
         incarnation: Incarnation,
-        release: ReleaseId,
+        (release, settings): (ReleaseId, RevisionId),
         reason: &str,
     ) -> Result<Vec<Event>, Refusal> {
         self.check_incarnation(by, incarnation)?;
-        let permit = self.permits.get_mut(&id).filter(|permit| permit.node == by);
+        let is_current = self.permits.get(&id).is_some_and(|it| self.wants_settings(it, settings));
+        let permit = self.permits.get_mut(&id).filter(|permit| permit.node == by && is_current);
         let step = permit.and_then(Permit::step_mut).filter(|step| step.release == release);
         let step = step.ok_or(Refusal::Permit(id))?;
         let reason = text::shorten(reason, REASON_BYTES_MAX);
@@ -276,7 +290,8 @@ impl Fleet {
 fn proves(permit: &Permit, incarnation: Incarnation, proof: &CloseProof) -> bool {
     match (proof, permit.phase, &permit.purpose) {
         (
-            CloseProof::Ready { release, rollout } | CloseProof::Prepared { release, rollout, .. },
+            CloseProof::Ready { release, rollout, .. }
+            | CloseProof::Prepared { release, rollout, .. },
             PermitPhase::Begun { incarnation: begun, .. },
             Purpose::Rollout(step),
         ) => {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::Field;
 use crate::fleet::event::Refusal;
 use crate::fleet::findings::Findings;
+use crate::fleet::settings::SettingsStep;
 use crate::fleet::switch::SwitchStep;
 use crate::fleet::task::Task;
 use crate::fleet::way_back::RollbackLimits;
@@ -76,6 +77,9 @@ pub struct Rollout {
     /// Whether the leader has begun the rollout for stale servers. Any deployment or rollback replaces it.
     #[serde(with = "Field::<4>")]
     pub catches_up: bool,
+    /// New settings that the rollout brings.
+    #[serde(with = "Field::<4>")]
+    pub settings: Option<SettingsStep>,
 }
 
 /// State of a rollout.

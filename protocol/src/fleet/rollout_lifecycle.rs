@@ -4,7 +4,7 @@ use crate::fleet::Fleet;
 use crate::fleet::command::{Command, Decision, Direction, NewRollout, Order, Verdict};
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::findings::{Findings, GuardResult};
-use crate::fleet::group::{Group, GroupMember, Standing};
+use crate::fleet::group::{Group, Standing};
 use crate::fleet::permit::Permit;
 use crate::fleet::release::Release;
 use crate::fleet::rollout::{Rollout, RolloutPhase};
@@ -38,7 +38,9 @@ impl Fleet {
         let group = self.group(&new.group)?;
         // Any server may order its own restart, which corrects nothing.
         let in_the_way = match verified.command {
-            Command::CreateRollout(_) => self.rollout_in_the_way(group, Some(new.release)),
+            Command::CreateRollout(_) | Command::Settings(_) => {
+                self.rollout_in_the_way(group, Some(new.release))
+            }
             _ => group.active(),
         };
         if let Some(active) = in_the_way {
@@ -81,6 +83,7 @@ impl Fleet {
             limits: RollbackLimits::default(),
             replaced_by: None,
             catches_up: false,
+            settings: None,
         };
         rollout.pause_for_task(None);
         // A restart must not undo the choice of another service whose first release is still to come.
@@ -101,7 +104,9 @@ impl Fleet {
         }
         group.forget_prepared();
         group.generation = group.generation.next();
+        let last_settings = group.last_settings();
         group.rollouts.push(rollout);
+        group.carry_settings(&verified.command, last_settings);
         if group.rollouts.len() > ROLLOUT_HISTORY {
             group.rollouts.remove(group.least_needed_rollout());
         }
@@ -136,9 +141,7 @@ impl Fleet {
         let nothing = || Refusal::Order(format!("{name} has no release in service yet"));
         let release = group.stable.ok_or_else(nothing)?;
         let is_new = group.active().is_none();
-        let other = |it: &GroupMember| it.running.is_some_and(|running| running != release);
-        if is_new && group.members.values().filter(|it| it.standing != Standing::Absent).any(other)
-        {
+        if is_new && group.runs_several_releases() {
             let text =
                 format!("{name} runs more than one release: deploy one of them everywhere first");
             return Err(Refusal::Order(text));
@@ -177,7 +180,7 @@ impl Fleet {
         permit.step().is_some_and(|step| {
             let rollouts = self.groups.get(&step.group).map(|group| group.rollouts.iter());
             let mut rollouts = rollouts.into_iter().flatten();
-            rollouts.any(|rollout| rollout.id == step.rollout && rollout.restart)
+            rollouts.any(|rollout| rollout.id == step.rollout && rollout.renews())
         })
     }
 
@@ -329,7 +332,7 @@ impl Fleet {
     ) -> Result<Vec<Event>, Refusal> {
         let rollout = self.active(name)?;
         // During a restart, a server that runs the release may still have to restart.
-        if let Some(target) = rollout.target().filter(|_| !rollout.restart) {
+        if let Some(target) = rollout.target().filter(|_| !rollout.renews()) {
             for node in &decision.found_on_target {
                 if self.permit_in(name, *node).is_none() {
                     self.set_running(name, *node, Some(target));
@@ -446,6 +449,7 @@ impl Fleet {
         });
         let mut events: Vec<_> = retargeted.collect();
         self.group_mut(name)?.switch_back(previous);
+        self.group_mut(name)?.take_settings_back();
         events.extend(self.reassign_permits(name));
         Ok(events)
     }
@@ -468,6 +472,7 @@ impl Fleet {
         group.completed.retain(|earlier| *earlier != release);
         group.completed.push(release);
         group.sequence = group.sequence.max(sequence);
+        group.complete_settings();
         self.end(name, RolloutPhase::Done, now)
     }
 

@@ -154,7 +154,7 @@ impl Fleet {
             member.admitted_to.extend(named.iter().cloned());
         }
         member.rights = member.rights.clone().and(rights.clone());
-        Ok(Vec::new())
+        Ok(admits.then_some(Event::RosterChanged).into_iter().collect())
     }
 
     pub(super) fn describe(
@@ -247,6 +247,8 @@ impl Fleet {
             {
                 permit.also_in.insert(name.clone());
             }
+            group.settings.forget(node);
+            group.settings.definition.iter_mut().for_each(|it| _ = it.balancers.remove(&node));
             let (served, watched) =
                 (group.members_mut().remove(&node), group.watchers.remove(&node));
             if served.is_some() || watched {

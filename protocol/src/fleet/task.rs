@@ -505,7 +505,12 @@ mod tests {
         assert_eq!(mesh.fleet.permit_of(node(2)).unwrap().step().unwrap().release, bad);
         mesh.roll_out(next);
         assert!(mesh.grant_task(1).is_err(), "the cap is used up");
-        mesh.close(2, 2, CloseProof::Ready { release: stable, rollout: left }).unwrap();
+        mesh.close(
+            2,
+            2,
+            CloseProof::Ready { release: stable, rollout: left, settings: Default::default() },
+        )
+        .unwrap();
         mesh.run_task(1, TaskOutcome::Succeeded);
         mesh.restarts_one().unwrap();
     }

@@ -346,7 +346,12 @@ fn a_rollback_after_a_restart_undoes_the_last_deployment() {
     for number in 1..=3 {
         mesh.grant(&[number], PermitKind::Restart, &[]).unwrap();
         mesh.begin(number).unwrap();
-        mesh.close(number, number, CloseProof::Ready { release, rollout: mesh.rollout }).unwrap();
+        mesh.close(
+            number,
+            number,
+            CloseProof::Ready { release, rollout: mesh.rollout, settings: Default::default() },
+        )
+        .unwrap();
     }
     mesh.complete();
     assert_eq!(mesh.fleet.groups()[&mesh.group].rollback_target(), good);
@@ -378,7 +383,16 @@ fn the_first_server_of_a_rollout_goes_alone() {
     mesh.grant(&[1], PermitKind::Restart, &[]).unwrap();
     assert_eq!(mesh.grant(&[2], PermitKind::Repair, &[]), Err(alone));
     mesh.begin(1).unwrap();
-    mesh.close(1, 1, CloseProof::Ready { release: mesh.new, rollout: mesh.rollout }).unwrap();
+    mesh.close(
+        1,
+        1,
+        CloseProof::Ready {
+            release: mesh.new,
+            rollout: mesh.rollout,
+            settings: Default::default(),
+        },
+    )
+    .unwrap();
     mesh.grant(&[2, 3], PermitKind::Restart, &[]).unwrap();
 }
 
@@ -407,7 +421,12 @@ fn a_restart_is_a_rollout_of_the_release_that_runs_which_each_server_proves_anew
     mesh.grant(&[1], PermitKind::Restart, &[]).unwrap();
     mesh.begin(1).unwrap();
     let release = mesh.fleet.groups()[&group].stable.unwrap();
-    mesh.close(1, 1, CloseProof::Ready { release, rollout: mesh.rollout }).unwrap();
+    mesh.close(
+        1,
+        1,
+        CloseProof::Ready { release, rollout: mesh.rollout, settings: Default::default() },
+    )
+    .unwrap();
     assert_eq!(behind(&mesh), 19);
     mesh.grant(&[2, 3], PermitKind::Restart, &[]).unwrap();
 }
@@ -431,7 +450,12 @@ fn one_server_is_restarted_alone_and_leaves_once_its_permit_is_closed() {
         || Command::LeaveGroup { group: group.clone(), incarnation, person: person.clone() };
     assert!(matches!(mesh.say(3, leave()).outcome, Err(Refusal::Order(_))));
     mesh.begin(3).unwrap();
-    mesh.close(3, 3, CloseProof::Ready { release, rollout: mesh.rollout }).unwrap();
+    mesh.close(
+        3,
+        3,
+        CloseProof::Ready { release, rollout: mesh.rollout, settings: Default::default() },
+    )
+    .unwrap();
     mesh.ok(3, leave());
     assert_eq!(mesh.fleet.groups()[&group].counted().count(), 3);
 }
@@ -468,13 +492,25 @@ fn grants_that_were_judged_before_a_permit_closed_without_a_proof_are_refused() 
 fn a_permit_closes_by_its_holder_s_proof_in_the_incarnation_that_began_it_and_not_otherwise() {
     let mut mesh = Mesh::new(4, "1");
     mesh.grant(&[2], PermitKind::Restart, &[]).unwrap();
-    let ready = CloseProof::Ready { release: mesh.new, rollout: mesh.rollout };
+    let ready = CloseProof::Ready {
+        release: mesh.new,
+        rollout: mesh.rollout,
+        settings: Default::default(),
+    };
     assert!(mesh.close(2, 2, ready.clone()).is_err(), "it has not begun");
     mesh.begin(2).unwrap();
     assert!(mesh.close(2, 3, ready.clone()).is_err(), "another node's");
     assert!(
-        mesh.close(2, 2, CloseProof::Ready { release: ReleaseId([4; 32]), rollout: mesh.rollout })
-            .is_err()
+        mesh.close(
+            2,
+            2,
+            CloseProof::Ready {
+                release: ReleaseId([4; 32]),
+                rollout: mesh.rollout,
+                settings: Default::default()
+            }
+        )
+        .is_err()
     );
     mesh.ok(2, Command::Live { incarnation: Incarnation(2) });
     assert!(mesh.close(2, 2, ready.clone()).is_err(), "an old incarnation's");
@@ -498,8 +534,15 @@ fn a_proof_for_one_rollout_closes_nothing_in_a_later_one_of_the_same_release() {
         mesh.roll_out(wanted);
     }
     let rollout = mesh.rollout;
-    assert!(mesh.close(2, 2, CloseProof::Ready { release, rollout: first }).is_err());
-    mesh.close(2, 2, CloseProof::Ready { release, rollout }).unwrap();
+    assert!(
+        mesh.close(
+            2,
+            2,
+            CloseProof::Ready { release, rollout: first, settings: Default::default() }
+        )
+        .is_err()
+    );
+    mesh.close(2, 2, CloseProof::Ready { release, rollout, settings: Default::default() }).unwrap();
 }
 
 #[test]
@@ -602,7 +645,16 @@ fn a_cap_that_falls_revokes_nothing_and_grants_nothing() {
     mesh.ok(1, Command::SetGroup { group, change, person: String::new() });
     assert_eq!(mesh.fleet.permits().len(), 2);
     mesh.begin(1).unwrap();
-    mesh.close(1, 1, CloseProof::Ready { release: mesh.new, rollout: mesh.rollout }).unwrap();
+    mesh.close(
+        1,
+        1,
+        CloseProof::Ready {
+            release: mesh.new,
+            rollout: mesh.rollout,
+            settings: Default::default(),
+        },
+    )
+    .unwrap();
     assert!(mesh.grant(&[3], PermitKind::Restart, &[]).is_err());
 }
 
@@ -631,7 +683,16 @@ fn turning_back_retargets_the_permits_that_are_out() {
     mesh.begin(1).unwrap();
     let (permit, incarnation) = (mesh.permit(1), Incarnation(1));
     let release = mesh.new;
-    mesh.ok(1, Command::Fail { permit, incarnation, release, reason: "no".into() });
+    mesh.ok(
+        1,
+        Command::Fail {
+            permit,
+            incarnation,
+            release,
+            reason: "no".into(),
+            settings: Default::default(),
+        },
+    );
     let back = Verdict::Rollback { reason: "no".into() };
     let decision = Decision { verdict: Some(back), ..mesh.decision() };
     mesh.ok(1, Command::Decide(decision));
@@ -648,7 +709,16 @@ fn who_resumes_lets_those_that_failed_try_again() {
     mesh.begin(1).unwrap();
     let (permit, incarnation) = (mesh.permit(1), Incarnation(1));
     let release = mesh.new;
-    mesh.ok(1, Command::Fail { permit, incarnation, release, reason: "no".into() });
+    mesh.ok(
+        1,
+        Command::Fail {
+            permit,
+            incarnation,
+            release,
+            reason: "no".into(),
+            settings: Default::default(),
+        },
+    );
     mesh.steer(Order::Pause).unwrap();
     assert!(mesh.fleet.permits()[&permit].failure().is_some(), "a pause forgets nothing");
     let events = mesh.steer(Order::Resume).unwrap();
@@ -667,7 +737,13 @@ fn a_failure_on_what_a_permit_is_no_longer_for_is_old_news() {
     let back = Verdict::Rollback { reason: "no".into() };
     let decision = Decision { verdict: Some(back), ..mesh.decision() };
     mesh.ok(1, Command::Decide(decision));
-    let late = Command::Fail { permit, incarnation, release, reason: "no".into() };
+    let late = Command::Fail {
+        permit,
+        incarnation,
+        release,
+        reason: "no".into(),
+        settings: Default::default(),
+    };
     assert!(mesh.say(2, late).outcome.is_err());
     assert_eq!(mesh.fleet.permits()[&permit].failure(), None);
 }
@@ -678,7 +754,16 @@ fn what_an_aborted_rollout_left_under_way_ends_in_the_next_one() {
     mesh.grant(&[1], PermitKind::Restart, &[]).unwrap();
     mesh.begin(1).unwrap();
     let (permit, incarnation, release) = (mesh.permit(1), Incarnation(1), mesh.new);
-    mesh.ok(1, Command::Fail { permit, incarnation, release, reason: "no".into() });
+    mesh.ok(
+        1,
+        Command::Fail {
+            permit,
+            incarnation,
+            release,
+            reason: "no".into(),
+            settings: Default::default(),
+        },
+    );
     mesh.steer(Order::Abort).unwrap();
     let next = mesh.register(&test_signer().1, 3);
     mesh.roll_out(next);
@@ -736,7 +821,16 @@ fn a_holder_comes_to_count_in_no_other_group() {
     mesh.grant(&[1], PermitKind::Restart, &[]).unwrap();
     assert!(mesh.say(1, enroll.clone()).outcome.is_err());
     mesh.begin(1).unwrap();
-    mesh.close(1, 1, CloseProof::Ready { release: mesh.new, rollout: mesh.rollout }).unwrap();
+    mesh.close(
+        1,
+        1,
+        CloseProof::Ready {
+            release: mesh.new,
+            rollout: mesh.rollout,
+            settings: Default::default(),
+        },
+    )
+    .unwrap();
     mesh.ok(1, enroll);
 }
 
@@ -941,7 +1035,16 @@ fn commands_and_the_state_keep_their_form() {
     mesh.grant(&[2], PermitKind::Restart, &[]).unwrap();
     mesh.begin(2).unwrap();
     let (permit, release) = (mesh.permit(2), mesh.new);
-    mesh.ok(2, Command::Fail { permit, incarnation, release, reason: "no".into() });
+    mesh.ok(
+        2,
+        Command::Fail {
+            permit,
+            incarnation,
+            release,
+            reason: "no".into(),
+            settings: Default::default(),
+        },
+    );
     assert!(mesh.steer(Order::Promote).is_err(), "no server has the release");
     for order in [Order::Pause, Order::Resume, Order::Rollback] {
         mesh.steer(order).unwrap();
@@ -950,7 +1053,11 @@ fn commands_and_the_state_keep_their_form() {
     let (release, rollout) = (mesh.fleet.permits()[&permit].step().unwrap().release, mesh.rollout);
     mesh.ok(
         2,
-        Command::Close { permit, incarnation, proof: CloseProof::Ready { release, rollout } },
+        Command::Close {
+            permit,
+            incarnation,
+            proof: CloseProof::Ready { release, rollout, settings: Default::default() },
+        },
     );
     mesh.steer(Order::Abort).unwrap();
     mesh.roll_out(mesh.new);

@@ -187,7 +187,10 @@ impl Subject<'_> {
         let Rollout { id, group, release, restart, .. } = self.rollout;
         let version = self.version(*release);
         let what = if *restart { "restart" } else { "rollout" };
-        let summary = format!("{group}: the {what} of {version} {words}");
+        let settings =
+            self.rollout.settings.as_ref().map(|it| format!(" with a change of {}", it.names));
+        let summary =
+            format!("{group}: the {what} of {version}{} {words}", settings.unwrap_or_default());
         Event {
             group: Some(group.to_string()),
             rollout: Some(id.to_string()),
@@ -197,6 +200,9 @@ impl Subject<'_> {
     }
 
     fn previous(self) -> String {
+        if self.rollout.is_of_settings() {
+            return "the earlier settings".to_owned();
+        }
         self.rollout.previous.map(|release| self.version(release)).unwrap_or_default()
     }
 

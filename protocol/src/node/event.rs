@@ -14,6 +14,8 @@ use crate::fleet::command::{Direction, Order};
 use crate::fleet::job::RunId;
 use crate::fleet::maintenance::{MaintenanceKind, WorkState};
 use crate::fleet::policy::PolicyChange;
+use crate::fleet::settings::definition::Layout;
+use crate::fleet::settings::revision::Change;
 use crate::fleet::signed_command::OutsideOrder;
 use crate::fleet::task::TaskOutcome;
 use crate::fleet::way_back::RollbackLimits;
@@ -23,6 +25,7 @@ use crate::id::{
 };
 use crate::level::Level;
 use crate::membership::{Address, ConnectionCommand, ConnectionEvent};
+use crate::node::settings::Offer;
 use crate::slot::InstanceName;
 use crate::swarm::{TransferCommand, TransferEvent};
 use crate::time::UnixTime;
@@ -107,6 +110,8 @@ pub enum Output {
     Job(JobAction),
     /// Stop the service of a removed group for good. Answered by `Cleared`.
     Clear(GroupName),
+    /// Settings with which the processes of a group start from now on. Not answered.
+    Settings(GroupName, Offer),
     /// Measure a gate. Answered by `Measured`.
     Measure(Measurement),
     /// Find out whether a daemon with the key of this node answers at one of these addresses. Answered by `TwinSought`.
@@ -190,6 +195,21 @@ pub enum Note {
 /// Request of a person.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
+    /// Defines a group, or adds to its definition.
+    DefineGroup {
+        /// Group to define.
+        group: GroupName,
+        /// Ports and paths of its service.
+        layout: Layout,
+        /// Further servers.
+        servers: Vec<NodeName>,
+        /// Further servers beside its balancers.
+        balancers: Vec<NodeName>,
+        /// Person who gives the order.
+        person: String,
+    },
+    /// Changes `vars` and variables of a group.
+    ChangeSettings(Change),
     /// Set a group's policy, and make the group if there is none.
     SetGroup {
         /// Group to change.

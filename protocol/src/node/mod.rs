@@ -40,6 +40,7 @@ mod relay;
 mod removals;
 pub mod requests;
 pub mod sessions;
+pub mod settings;
 mod start;
 mod stored;
 mod takeover;
@@ -129,6 +130,7 @@ pub struct Node {
     wall_clock: UnixTime,
     registration: Registration,
     whereabouts: Whereabouts,
+    settings: settings::LocalSettings,
     pending_updates: PendingUpdates,
     application: Application,
     removals: Removals,

@@ -9,6 +9,8 @@ use crate::fleet::group::Group;
 use crate::fleet::level::Rise;
 use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::rollout::Rollout;
+use crate::fleet::settings::SettingsCommand;
+use crate::fleet::settings::definition::{Definition, DefinitionOrder};
 use crate::fleet::way_back::LimitsOrder;
 use crate::id::{Generation, GroupName, NodeId, NodeName, RequestId};
 use crate::level::Level;
@@ -68,6 +70,15 @@ impl Node {
             Operation::SetGroup { group, change, person } => {
                 Command::SetGroup { group, change, person }
             }
+            Operation::DefineGroup { group, layout, servers, balancers, person } => {
+                let ids = |names: &[NodeName]| {
+                    names.iter().map(|it| self.named(it)).collect::<Result<_, _>>()
+                };
+                let added =
+                    Definition { layout, servers: ids(&servers)?, balancers: ids(&balancers)? };
+                Command::Settings(SettingsCommand::Define(DefinitionOrder { group, added, person }))
+            }
+            Operation::ChangeSettings(change) => Command::Settings(SettingsCommand::Change(change)),
             Operation::Register { header } => {
                 let (needed, present) = (Level::of_frame(&header.bytes), self.fleet().level());
                 if needed > present {

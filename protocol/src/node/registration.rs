@@ -71,6 +71,7 @@ impl Node {
         self.join_groups(now);
         self.report_unconfigured(now);
         self.watch_balancers(now);
+        self.share_keys(now);
         self.report_boot(now);
     }
 

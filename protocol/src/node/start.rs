@@ -25,6 +25,7 @@ use crate::node::registration::Registration;
 use crate::node::relay::Relay;
 use crate::node::requests::{OWN, Requests};
 use crate::node::sessions::Sessions;
+use crate::node::settings::LocalSettings;
 use crate::node::stored::{StartError, StoredNode};
 use crate::node::updates::PendingUpdates;
 use crate::node::voters::VoterSearch;
@@ -54,6 +55,8 @@ pub struct NodeConfig {
     pub key: SecretKey,
     /// Operator for whom the node signs the orders of people, if it may give any.
     pub operator: Option<Signer>,
+    /// Root key of the mesh, if the node has it. With it, a group's secrets outlive all of its servers.
+    pub recovery: Option<SecretKey>,
     /// Mesh that the node belongs to.
     pub mesh: MeshId,
     /// Proof of membership.
@@ -284,6 +287,7 @@ impl Node {
             entries_from: None,
             registration: Registration::new(now),
             whereabouts: Whereabouts::default(),
+            settings: LocalSettings::default(),
             pending_updates: PendingUpdates::all(),
             tokens: BTreeMap::new(),
             last_token: crate::disk::Token::default(),

@@ -32,6 +32,7 @@ fn config(key: SecretKey, mesh: MeshId, certificate: Certificate, name: &str) ->
         node,
         key,
         operator: None,
+        recovery: None,
         mesh,
         certificate,
         boot: BootId(1),

@@ -112,6 +112,7 @@ impl Node {
             self.follow_voters(now);
         }
         if desired_state {
+            self.spread_offers();
             let urgent = self.fleet().groups().values().filter_map(Group::returns_to).collect();
             self.swarm.handle(now, swarm::Input::Urgent(urgent));
             let mut desired = DesiredState::of(self.replica.fleet(), self.config.node);

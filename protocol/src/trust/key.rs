@@ -26,6 +26,8 @@ pub enum SignaturePurpose {
     Takeover,
     /// Committed entries of the log, signed by the leader.
     Batch,
+    /// Key of some variables of a group, which a server passes on to another one.
+    SharedKey,
 }
 
 impl SignaturePurpose {
@@ -40,6 +42,7 @@ impl SignaturePurpose {
             Self::Order => b"baton order v1\0",
             Self::Takeover => b"baton takeover v1\0",
             Self::Batch => b"baton batch v1\0",
+            Self::SharedKey => b"baton shared key v1\0",
         }
     }
 

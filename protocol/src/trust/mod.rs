@@ -18,6 +18,7 @@ pub mod key;
 mod passed_check;
 pub mod recovery;
 pub mod release;
+pub mod sealing;
 pub mod takeover;
 pub mod token;
 

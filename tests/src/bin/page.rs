@@ -41,10 +41,9 @@ struct Arguments {
 fn main() -> ExitCode {
     let Arguments { nodes, running, seconds } = Arguments::parse();
     let (mut mesh, ports) = (Mesh::start(7, "1"), [0; 7].map(|_| free_port()));
-    ports
-        .iter()
-        .enumerate()
-        .for_each(|(at, port)| mesh.add_keys(at, &format!("web_listen = '127.0.0.1:{port}'")));
+    ports.iter().enumerate().for_each(|(at, port)| {
+        mesh.add_keys(at, &format!("web_listen = '127.0.0.1:{port}'\nweb_sign_in = false"))
+    });
     mesh.deploy_as("v1", "calm");
     while mesh.nodes.len() < ports.len() + nodes - running {
         let before = mesh.nodes.len();

@@ -58,7 +58,10 @@ fn a_release_file_and_a_repository_are_planned_and_nothing_changes() {
 fn status_doctor_the_page_and_the_metrics_agree_on_whether_all_is_well() {
     let mut mesh = Mesh::start(3, "1");
     let [page, metrics] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
-    mesh.add_keys(0, &format!("web_listen = '{page}'\nmetrics_listen = '{metrics}'"));
+    mesh.add_keys(
+        0,
+        &format!("web_listen = '{page}'\nmetrics_listen = '{metrics}'\nweb_sign_in = false"),
+    );
     mesh.deploy("v1");
     let get = |address: &str| run(Command::new("curl").args(["-sSf", address])).code(0).stdout;
     let is_well = |mesh: &Mesh| {

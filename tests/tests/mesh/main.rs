@@ -23,6 +23,7 @@ mod other_balancers;
 mod remote;
 mod repositories;
 mod rollouts;
+mod settings;
 mod side_by_side;
 mod trouble;
 mod voters;

@@ -12,6 +12,7 @@ mod containers;
 mod first_steps;
 mod gallery;
 mod generated_units;
+mod groups;
 mod maintenance;
 mod readme;
 mod service;

@@ -6,6 +6,7 @@ mod logging;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
 
 use baton_node::config::Config;
 use baton_node::daemon::DaemonError;
@@ -53,15 +54,17 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             "warning: other users of this machine can see a token in arguments: use --token-file",
         );
     }
-    let config =
-        load_config(
-            shared,
-            config,
-            |key| if key == "token" { token.clone() } else { keys.get(key) },
-        )?;
+    let shared = shared.clone();
+    let load = move || {
+        load_config(&shared, config.clone(), |key| {
+            if key == "token" { token.clone() } else { keys.get(key) }
+        })
+    };
+    let config = load()?;
     logging::start(config.monitoring.log_format);
-    let ended = baton_node::daemon::run(config).await;
-    if let Err(error @ DaemonError::Node(NodeError::StartsAgain)) = &ended {
+    let ended =
+        baton_node::daemon::run(config, Arc::new(move || load().map_err(|it| it.message))).await;
+    if let Err(error @ DaemonError::Node(NodeError::StartsAgain | NodeError::Reloads)) = &ended {
         tell_line(&error.to_string());
         // Not every daemon has a service manager that would start it again.
         let mut words = std::env::args_os();

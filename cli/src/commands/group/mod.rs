@@ -1,11 +1,13 @@
-//! `baton group`: shows, sets and removes groups.
+//! `baton group`: creates, shows, sets and removes groups.
 
+mod create;
 mod remove;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_node::api::request::GroupRequest;
+use baton_node::api::settings::SettingsRequest;
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::service::directory::persist;
@@ -20,13 +22,18 @@ use clap::builder::{BoolishValueParser, PossibleValue};
 use crate::context::Shared;
 use crate::group_option::GroupOption;
 use crate::output::show;
+use crate::settings::{Activation, await_joined, view_of};
 use crate::value::{Percent, named, parse_duration, parse_item, parse_percent, percentages};
-use crate::views::groups::groups_table;
+use crate::views::groups::{groups_table, settings_lines};
+
+/// Time in which a daemon starts again after the ports or paths of one of its groups have changed.
+const RELOADED_AFTER: Duration = Duration::from_secs(3);
 
 /// Subcommands of `baton group`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Set the rollout policy of a group. Options that you leave out keep their values.
+    Create(create::Arguments),
+    /// Set the rollout policy of a group, or its vars, ports and paths. Options that you leave out keep their values.
     ///
     /// Examples:
     ///
@@ -39,6 +46,8 @@ pub enum Command {
     ///   baton group set web --freeze "Fri 15:00..Mon 08:00" --time-zone Europe/Berlin
     ///
     ///   baton group set staging --jobs off
+    ///
+    ///   baton group set web --var workers=8 --persist uploads
     Set(Box<SetArguments>),
     /// List the groups.
     List,
@@ -116,6 +125,13 @@ pub struct SetArguments {
     /// Accept a min-healthy of 0; `--allow-unproven=false` revokes this.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
     allow_unproven: Option<bool>,
+    #[command(flatten)]
+    options: create::Options,
+    /// Placeholder of --var to remove; may be given more than once.
+    #[arg(long = "unset-var", value_name = "NAME")]
+    unset_vars: Vec<String>,
+    #[command(flatten)]
+    activation: Activation,
 }
 
 /// Sets a policy, or lists the groups.
@@ -123,6 +139,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let client = shared.client();
     let arguments = match command {
         Command::Set(arguments) => *arguments,
+        Command::Create(arguments) => return create::run(shared, arguments).await,
         Command::Remove(arguments) => return remove::run(shared, arguments).await,
         Command::List => {
             show(shared.output, &client.groups().await?, |groups| groups_table(groups));
@@ -130,18 +147,14 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         }
         Command::Show { group } => {
             let group = GroupOption { group }.resolve(&client).await?;
-            let found = client.groups().await?.into_iter().find(|it| it.name == group.as_str());
-            let unknown = || {
-                Failed::refused(format!(
-                    "there is no group {group}; to list them: baton group list"
-                ))
-            };
-            show(shared.output, &found.ok_or_else(unknown)?, |it| {
+            show(shared.output, &view_of(shared, &group).await?, |it| {
                 let paths = persist::to_back_up(&shared.data_dir, &group);
                 let data = paths.iter().map(|it| {
                     format!("\nusers' data on this server, for backups: {}", it.display())
                 });
-                groups_table(std::slice::from_ref(it)) + &data.collect::<String>()
+                groups_table(std::slice::from_ref(it))
+                    + &settings_lines(&it.settings)
+                    + &data.collect::<String>()
             });
             return Ok(Exit::Done);
         }
@@ -184,6 +197,21 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             .warn(&format!("warning: the freeze window {window} is in the past"));
     }
     client.set_group(&group, &GroupRequest { change, person: person() }).await?;
+    let mut vars = arguments.options.vars();
+    vars.extend(arguments.unset_vars.into_iter().map(|name| (name, None)));
+    if arguments.options.has_layout() {
+        client.define_group(&group, &arguments.options.definition()).await?;
+        // The daemons of the group start again within this time.
+        tokio::time::sleep(RELOADED_AFTER).await;
+        await_joined(shared, &group, &[]).await?;
+        shared.tell(|| format!("the services get new paths of persist at their next start: baton restart -g {group}"));
+    }
+    if !vars.is_empty() {
+        return arguments
+            .activation
+            .change(shared, &group, SettingsRequest { vars, ..Default::default() })
+            .await;
+    }
     let groups = client.groups().await?;
     let set: Vec<_> = groups.into_iter().filter(|it| it.name == group.as_str()).collect();
     show(shared.output, &set, |groups| groups_table(groups));

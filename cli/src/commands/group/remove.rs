@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::context::Shared;
 use crate::output::{done, is_affirmed};
+use crate::settings::view_of;
 
 /// Time for which the command waits for the servers. A service has 10 s to end by default, and each of its workers too.
 const STOPPED_WITHIN: Duration = Duration::from_secs(60);
@@ -46,6 +47,9 @@ pub async fn run(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcom
             "{effect}. To do so: baton group remove {group} --yes"
         )));
     }
+    let named = view_of(shared, &group).await.map(|it| it.settings.servers).unwrap_or_default();
+    let configured =
+        Vec::from_iter(servers.iter().filter(|it| !named.contains(*it)).map(String::as_str));
     client.remove_group(&group, &ByPerson { person: person() }).await?;
     let left = wait_for_servers(&client, &group).await?;
     let mut words = format!("{group} is removed");
@@ -55,10 +59,10 @@ pub async fn run(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcom
             ". Its service has not stopped yet on {left}, and will as soon as it can: baton status"
         );
     }
-    if !servers.is_empty() {
+    if !configured.is_empty() {
         words += &format!(
-            "\nnext, on {}: delete [groups.{group}] from /etc/baton/node.toml, then: systemctl restart baton",
-            servers.join(", ")
+            "\nnext, on {}: delete [groups.{group}] from /etc/baton/node.toml, then: systemctl reload baton",
+            configured.join(", ")
         );
     }
     done(shared.output, json!({"group": group, "servers": servers, "not_stopped": left}), &words);
@@ -69,7 +73,15 @@ pub async fn run(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcom
 async fn wait_for_servers(client: &Client, group: &GroupName) -> Result<BTreeSet<String>, Failed> {
     let until = Instant::now() + STOPPED_WITHIN;
     loop {
-        let mut status = client.status().await?;
+        let mut status = match client.status().await {
+            Ok(status) => status,
+            Err(failed) if Instant::now() >= until => return Err(failed),
+            // The daemon here starts again without a group that the mesh had defined.
+            Err(_) => {
+                sleep(LOOK_EVERY).await;
+                continue;
+            }
+        };
         let left = status.uncleared.remove(group.as_str()).unwrap_or_default();
         let silent = status.silent.unwrap_or_default();
         if left.iter().all(|server| silent.contains(server)) || Instant::now() >= until {

@@ -104,7 +104,7 @@ fn before(last: &RolloutView, past: &[PastRollout]) -> Result<String, Failed> {
     if let Some(version) = &last.returns_to {
         return Ok(version.clone());
     }
-    if last.previous.is_some() && !last.back {
+    if last.previous.is_some() && !last.back && !last.restart {
         return Err(Failed::refused(format!(
             "{group} has gone back to {version} already. To choose another version: baton rollback -g {group} --to VERSION",
             group = last.group,

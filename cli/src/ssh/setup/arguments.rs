@@ -38,6 +38,11 @@ pub struct Servers {
 }
 
 impl Servers {
+    /// Returns these hosts, as `--with` names them.
+    pub fn members(members: Vec<String>, package: Option<PathBuf>) -> Self {
+        Self { members, witnesses: Vec::new(), inventory: None, limit: Vec::new(), package }
+    }
+
     /// Returns whether no other server is named.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty() && self.witnesses.is_empty() && self.inventory.is_none()

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use baton_node::api::view::{GroupView, Status};
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::monitor::rules::{Finding, Observations, connections};
+use baton_protocol::id::NodeName;
 use baton_protocol::trust::certificate::MemberRole;
 use futures::{StreamExt as _, stream};
 use serde::Serialize;
@@ -39,8 +40,8 @@ const GROUPS_WITHIN: Duration = Duration::from_secs(8);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Next step if no server says yet what it runs.
-const NEXT: &str = "next: baton adopt UNIT -g GROUP, if your service runs under systemd already (for a container: --container NAME). Otherwise name the groups of each \
-                    server in its /etc/baton/node.toml, and run: baton deploy DIRECTORY -g GROUP";
+const NEXT: &str = "next: baton adopt UNIT -g GROUP, if your service runs under systemd already (for a container: --container NAME). Otherwise: \
+                    baton group create GROUP --servers SERVER,… --port PORT --balancer SERVER";
 
 /// Runs tasks, a few at a time. Returns the results and the failures, both in the order of the tasks.
 async fn run_all<T, F>(tasks: Vec<F>) -> (Vec<T>, Vec<Failed>)
@@ -91,7 +92,7 @@ impl Connected {
     }
 
     /// Installs baton on each server and lets it into the mesh, which exists and whose daemon runs here.
-    pub async fn set_up(self, shared: &Shared) -> Outcome {
+    async fn join_all(self, shared: &Shared) -> Result<(Vec<Joined>, Status), Failed> {
         let Self { package, servers, .. } = self;
         let set_up = |(host, remote)| set_up(shared.clone(), Arc::clone(&package), host, remote);
         let (servers, failures) = run_all(servers.into_iter().map(set_up).collect()).await;
@@ -108,6 +109,23 @@ impl Connected {
             // The first failure explains the second one.
             (Err(_), Err(failed)) | (Err(failed), Ok(_)) => return Err(failed),
         };
+        Ok((servers, status))
+    }
+
+    /// Lets the servers into the mesh, and returns the names that they have there.
+    pub async fn add(self, shared: &Shared) -> Result<Vec<NodeName>, Failed> {
+        let has_this_one = !self.here.is_empty();
+        let (servers, status) = self.join_all(shared).await?;
+        let mut names = Vec::from_iter(status.node.filter(|_| has_this_one));
+        for Joined { remote, .. } in &servers {
+            names.push(server::name(remote)?);
+        }
+        names.iter().map(|it| it.parse().map_err(Failed::error)).collect()
+    }
+
+    /// Lets the servers into the mesh, and says what comes next.
+    pub async fn set_up(self, shared: &Shared) -> Outcome {
+        let (servers, status) = self.join_all(shared).await?;
         let changed = servers.into_iter().filter(|server| server.is_changed);
         let changed = changed.map(|server| server.host.login.host).collect();
         let spare = status.to_spare();
@@ -140,7 +158,13 @@ async fn without_group(shared: &Shared, founder: &str) -> Result<Vec<String>, Fa
     }
 }
 
-fn next_step(GroupView { name, version, .. }: &GroupView, idle: &str) -> String {
+fn next_step(GroupView { name, version, settings, .. }: &GroupView, idle: &str) -> String {
+    if !idle.is_empty() && settings.defined {
+        return format!(
+            "in no group yet: {idle}\nnext: baton server add {} -g {name}",
+            idle.replace(", ", " ")
+        );
+    }
     if !idle.is_empty() {
         return format!(
             "in no group yet: {idle}\nnext: add [groups.{name}] to /etc/baton/node.toml there, and restart baton. An adopted \

@@ -74,6 +74,18 @@ pub async fn is_member(shared: &Shared, server: &Remote) -> Result<bool, Failed>
     Ok(false)
 }
 
+/// Returns the name that a server has in its mesh.
+pub fn name(server: &Remote) -> Result<String, Failed> {
+    let status = serde_json::from_str::<Status>(&server.run(STATUS, Input::Nothing)?.stdout);
+    let unknown = || {
+        Failed::error(format!(
+            "{}: its daemon does not say its name. Repeat this command",
+            server.host
+        ))
+    };
+    status.ok().and_then(|it| it.node).ok_or_else(unknown)
+}
+
 /// Lets the server into the mesh of this node.
 pub async fn join(shared: &Shared, server: &Remote, role: MemberRole) -> Result<(), Failed> {
     let token =

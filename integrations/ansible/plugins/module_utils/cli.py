@@ -37,10 +37,10 @@ class Baton:
                 module.exit_json(msg=MISSING, **if_missing)
             module.fail_json(msg=MISSING)
 
-    def run(self, *arguments):
+    def run(self, *arguments, data=None):
         """Runs a command, and returns its answer whatever the exit code is."""
         command = [self.program, "-o", "json"] + list(arguments)
-        answer = Answer(*self.module.run_command(command))
+        answer = Answer(*self.module.run_command(command, data=data, binary_data=True))
         self.warn(answer.stderr)
         return answer
 
@@ -49,9 +49,9 @@ class Baton:
         for warning in re.findall(r"(?m)^warning: (.*(?:\n  .*)*)", stderr):
             self.module.warn(warning)
 
-    def ask(self, *arguments):
+    def ask(self, *arguments, data=None):
         """Runs a command, and returns the data that it prints. The module fails if the command does."""
-        answer = self.run(*arguments)
+        answer = self.run(*arguments, data=data)
         if answer.code != 0:
             self.fail(answer)
         return answer.data

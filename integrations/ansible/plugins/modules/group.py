@@ -4,12 +4,12 @@
 
 DOCUMENTATION = r"""
 module: group
-short_description: Set the rollout policy of a group
+short_description: Define a group, and set its rollout policy
 version_added: 0.1.0
 description:
   - Sets how many servers of a group may be down at once, and how a rollout proceeds, as C(baton group set) does.
   - Options that you leave out keep their values.
-  - Which servers belong to a group is a setting of each server. See O(baton.mesh.server#role:main:baton_config).
+  - Names its servers, ports and paths, as C(baton group create) does. Servers, paths and vars that you leave out stay.
 author:
   - The baton project (!UNKNOWN)
 options:
@@ -17,6 +17,27 @@ options:
     description: Name of the group. It is created if it does not exist.
     type: str
     required: true
+  servers:
+    description: Servers of the mesh that run the service.
+    type: list
+    elements: str
+  balancers:
+    description: Servers of the mesh whose nginx or HAProxy sends users to the group.
+    type: list
+    elements: str
+  port:
+    description: Port of the service. It cannot change once the group is in service.
+    type: int
+  second_port:
+    description: Port on which a new release starts beside the old one.
+    type: int
+  persist:
+    description: Paths in the service's directory that outlast a release, such as V(uploads).
+    type: list
+    elements: str
+  vars:
+    description: Values of the placeholders in C(baton.toml). A change restarts the servers in turn. For secrets, see M(baton.mesh.env).
+    type: dict
   max_unavailable:
     description:
       - How many servers may be down at once.
@@ -161,6 +182,16 @@ def to_arguments(params):
     return arguments
 
 
+def missing_definition(params, groups):
+    """Returns the options of `baton group create` that the group lacks, and those of `baton group set` for its vars."""
+    present = next((group.get("settings", {}) for group in groups if group["name"] == params["name"]), {})
+    defined = ["--%s=%d" % (name.replace("_", "-"), params[name]) for name in ("port", "second_port") if params[name] not in (None, present.get(name))]
+    for name, option in (("servers", "servers"), ("balancers", "balancer"), ("persist", "persist")):
+        defined += ["--%s=%s" % (option, item) for item in params[name] or [] if item not in present.get(name, [])]
+    values = (params["vars"] or {}).items()
+    return defined, ["--var=%s=%s" % (name, value) for name, value in values if present.get("vars", {}).get(name) != str(value)]
+
+
 def policy_of(groups, name):
     """Returns the policy of a group, or None if there is no such group."""
     for group in groups:
@@ -173,6 +204,12 @@ def main():
     module = AnsibleModule(
         argument_spec=dict(
             name=dict(type="str", required=True),
+            servers=dict(type="list", elements="str"),
+            balancers=dict(type="list", elements="str"),
+            port=dict(type="int"),
+            second_port=dict(type="int"),
+            persist=dict(type="list", elements="str"),
+            vars=dict(type="dict"),
             max_unavailable=dict(type="str"),
             min_healthy=dict(type="str"),
             strategy=dict(type="str", choices=["rolling", "canary", "blue-green"]),
@@ -194,12 +231,16 @@ def main():
     )
     name = module.params["name"]
     baton = Baton(module, if_missing=dict(changed=True))
-    before = policy_of(baton.ask("group", "list"), name)
+    groups = baton.ask("group", "list")
+    before = policy_of(groups, name)
     after = dict(before or {}, **wanted_policy(module.params))
-    changed = before != after
+    defined, values = missing_definition(module.params, groups)
+    changed = before != after or bool(defined or values)
     if changed and not module.check_mode:
-        answer = baton.ask("group", "set", name, *to_arguments(module.params))
-        after = policy_of(answer, name)
+        if defined:
+            baton.ask("group", "create", name, *defined)
+        baton.ask("group", "set", name, *to_arguments(module.params), *values)
+        after = policy_of(baton.ask("group", "list"), name)
     module.exit_json(changed=changed, policy=after, diff=dict(before=before or {}, after=after))
 
 

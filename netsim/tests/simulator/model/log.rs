@@ -74,7 +74,7 @@ impl Grants {
             Said::Ready { by, permit, incarnation: at } => {
                 let (permit, incarnation) = (id(permit), incarnation_of(at));
                 let Setting { release, rollout, .. } = self.setting;
-                let proof = CloseProof::Ready { release, rollout };
+                let proof = CloseProof::Ready { release, rollout, settings: Default::default() };
                 (by, Command::Close { permit, incarnation, proof })
             }
             Said::NeverBegan { by, permit, incarnation: at } => {

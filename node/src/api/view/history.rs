@@ -74,7 +74,11 @@ pub fn past_rollouts(this: &Node, name: &GroupName) -> Option<Vec<PastRollout>> 
             author: origin.map(|origin| origin.author.clone()),
             repository: origin.and_then(|origin| origin.repository.clone()),
             phase: Some(phase),
-            reason: reason.or_else(|| remark(fleet, group, rollout)),
+            reason: match (&rollout.settings, reason.or_else(|| remark(fleet, group, rollout))) {
+                (Some(step), Some(reason)) => Some(format!("change of {}; {reason}", step.names)),
+                (Some(step), None) => Some(format!("with a change of {}", step.names)),
+                (None, reason) => reason,
+            },
             back: rollout.is_back(),
             awaits_correction: !rollout.phase.is_over() && fleet.awaits_correction(group),
             over: rollout.phase.is_over(),

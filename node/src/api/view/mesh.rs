@@ -29,6 +29,7 @@ use super::rollout::{RolloutState, RolloutView, phase_and_reason, rollout_summar
 use super::spread::{SpreadingRelease, spreading};
 use super::traffic::{self, VersionTraffic};
 use crate::api::health::FollowerState;
+use crate::api::settings::SettingsView;
 use crate::wall_clock::since_1970;
 
 /// The mesh, as one node sees it.
@@ -225,6 +226,15 @@ pub struct GroupView {
     /// Members that have changed settings since their service was started, with the names of these.
     #[serde(default)]
     pub outdated: Vec<String>,
+    /// Settings that the mesh has for the group.
+    #[serde(default)]
+    pub settings: SettingsView,
+    /// Members whose `node.toml` overrides settings of the group, with the names of these; known to the leader alone.
+    #[serde(default)]
+    pub overrides: BTreeMap<String, Vec<String>>,
+    /// Members that get no secrets, because no order or token has named the group for them.
+    #[serde(default)]
+    pub unadmitted: Vec<String>,
     /// Members whose service a person has stopped, each with the command that starts it; known to the leader alone.
     #[serde(default)]
     pub switched_off: Vec<String>,
@@ -500,8 +510,16 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             fleet.removed().contains_key(&it.node)
                 && fleet.disrupted(group_name, group).contains(&it.node)
         });
+        let overrides = group.members.keys().filter_map(|node| {
+            let names = &evidence?.service(now, fleet, group_name, *node)?.settings.overrides;
+            (!names.is_empty()).then(|| (fleet.called(*node), names.clone()))
+        });
+        let unadmitted = group.members.keys().filter(|node| fleet.is_shut_out(group_name, **node));
         GroupView {
             states: states.collect(),
+            settings: SettingsView::of(fleet, group),
+            overrides: overrides.collect(),
+            unadmitted: unadmitted.map(|node| fleet.called(*node)).collect(),
             alarms: group
                 .health
                 .alarms

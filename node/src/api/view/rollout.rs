@@ -40,6 +40,9 @@ pub struct RolloutView {
     /// Whether the leader has begun the rollout for servers that had missed one. Any deployment or rollback replaces it.
     #[serde(default)]
     pub catches_up: bool,
+    /// Names of the settings that change with the rollout.
+    #[serde(default)]
+    pub settings: Option<String>,
     /// Current phase.
     pub phase: RolloutState,
     /// Reason of the phase, if it has one.
@@ -474,6 +477,7 @@ pub fn rollout_summary(
         previous: rollout.previous.map(|release| fleet.version_of(release)),
         restart: rollout.restart,
         catches_up: rollout.catches_up,
+        settings: rollout.settings.as_ref().map(|it| it.names.clone()),
         awaits_approval: phase == RolloutState::Paused
             && reason.as_deref().is_some_and(is_approval),
         awaits_dependency: phase == RolloutState::Blocked

@@ -127,7 +127,14 @@ fn versions(
     let view = |release| {
         let steps = counts.get(&release).cloned().unwrap_or_default();
         VersionTraffic {
-            version: fleet.version_of(release),
+            version: match group
+                .rollouts
+                .iter()
+                .rfind(|it| it.is_of_settings() && it.counted_as() == release)
+            {
+                Some(rollout) => format!("{} with new settings", fleet.version_of(rollout.release)),
+                None => fleet.version_of(release),
+            },
             weight_percent: (100 * weights.get(&Some(release)).unwrap_or(&0) + all / 2)
                 .checked_div(all),
             requests: evidence.requests(name).map(|_| steps.iter().copied().sum()),

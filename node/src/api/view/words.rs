@@ -38,6 +38,12 @@ impl fmt::Display for PlannedStage {
 impl RolloutView {
     /// Names the rollout: "rollout of v2".
     pub fn title(&self) -> String {
+        if let Some(names) = self.changed_alone() {
+            return format!(
+                "{}change of {names}",
+                if self.back && !self.over { "rollback of the " } else { "" }
+            );
+        }
         match (&self.previous, self.back && !self.over) {
             (Some(previous), true) => format!("rollback from {} to {previous}", self.version),
             _ if self.restart => format!("restart of {}", self.version),
@@ -46,10 +52,16 @@ impl RolloutView {
         }
     }
 
+    /// Returns the names of the settings that change, if the release stays the same.
+    pub fn changed_alone(&self) -> Option<&str> {
+        self.settings.as_deref().filter(|_| self.restart)
+    }
+
     /// Says how many servers have arrived.
     pub fn arrivals(&self) -> String {
         let Self { arrived, total, .. } = self;
         match self.previous.as_ref().filter(|_| self.back) {
+            Some(_) if self.restart => format!("{arrived} of {total} have the earlier settings"),
             Some(previous) => format!("{arrived} of {total} on {previous} again"),
             None if *total == 0 => "first installation".to_owned(),
             None => format!("{arrived} of {total} done"),

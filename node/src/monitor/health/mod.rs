@@ -141,6 +141,8 @@ impl SelfCheck {
         });
         let health = NodeHealth {
             variables: variables.await.unwrap_or_default(),
+            has_open_page: self.config.monitoring.web_listen.is_some()
+                && self.config.monitoring.web_sign_in == Some(false),
             node: self.node,
             clock_ahead_ms: 0,
             disk_free_bytes: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),

@@ -106,6 +106,7 @@ pub async fn examine(caller: &Caller) -> Result<Examination, Failed> {
             advice.extend(seen.status.caveats());
             advice.extend(balancer::http_checks(&seen));
             advice.extend(servers::unclear_variables(&seen));
+            advice.extend(servers::open_pages(&seen));
         }
     }
     Ok(Examination { well: findings.is_empty(), findings, advice })

@@ -109,6 +109,20 @@ pub fn unclear_variables(seen: &Observations) -> Vec<String> {
     Plan::by_text(unclear.map(|(node, _, problem)| (node, &problem.text)))
 }
 
+/// Recommends a sign-in where the web page needs none.
+pub fn open_pages(seen: &Observations) -> Option<String> {
+    let open = Vec::from_iter(
+        seen.health.nodes.iter().filter(|it| it.has_open_page).map(|it| it.node.as_str()),
+    );
+    (!open.is_empty()).then(|| {
+        format!(
+            "every user and service can read the web page on {}. To ask for a sign-in, write web_sign_in = true at the top of \
+             /etc/baton/node.toml there, and run: systemctl reload baton",
+            open.join(", ")
+        )
+    })
+}
+
 fn variables_problems(
     seen: &Observations,
 ) -> impl Iterator<Item = (&String, &GroupName, &VariablesProblem)> {

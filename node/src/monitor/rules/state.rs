@@ -232,11 +232,38 @@ impl Notices {
             );
             self.advice(text);
         }
+        self.of_settings(group);
         for (permit, node) in &group.orphaned_permits {
             let text = format!(
                 "{name}: {node} was removed, and its permit still uses up the cap. Once it is powered off: baton rollout override {permit} --fenced --reason WHY"
             );
             self.symptom("permits", &text, STATUS, &[]);
+        }
+    }
+
+    fn of_settings(&mut self, group: &GroupView) {
+        let name = &group.name;
+        if !group.settings.pending.is_empty() {
+            let names = named(&Vec::from_iter(group.settings.pending.iter().cloned()));
+            self.advice(format!("{name}: a change of {names} waits for the next deployment; to apply it now: baton restart -g {name}"));
+        }
+        if !group.overrides.is_empty() {
+            let servers = Vec::from_iter(
+                group
+                    .overrides
+                    .iter()
+                    .map(|(server, names)| format!("{server} ({})", names.join(", "))),
+            );
+            self.advice(format!(
+                "{name}: node.toml or its env_file overrides settings of the group on {}",
+                named(&servers)
+            ));
+        }
+        for server in group.unadmitted.iter().take(NAMED_MAX) {
+            let text = format!(
+                "{name}: {server} has joined by its own node.toml, and gets no secrets. If it belongs to the group: baton server allow {server} --group {name}"
+            );
+            self.symptom("services", &text, STATUS, &[]);
         }
     }
 

@@ -7,6 +7,7 @@ pub(crate) mod monitoring;
 pub(crate) mod plans;
 pub(crate) mod releases;
 pub(crate) mod rollouts;
+pub(crate) mod settings;
 pub(crate) mod transfers;
 
 use axum::Json;

@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 
 use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::id::{ReleaseId, RevisionId};
 
 use super::Service;
 use crate::service::leaving::Leaving;
 use crate::service::memory;
+use crate::service::offer::{record_start, started_with};
 use crate::service::settings::{SETTINGS_FILE, Settings};
 use crate::service::supervisor::Supervisor;
 
@@ -43,6 +45,45 @@ impl<S: Supervisor> Service<S> {
         if changed != self.changed {
             self.changed.clone_from(&changed);
             self.tell(ServiceEvent::Outdated(changed)).await;
+        }
+    }
+
+    /// Prepares a start with `revision`. If the daemon dies during it, nobody knows which settings the process has.
+    pub(super) fn forget_revision(&self, revision: RevisionId) -> Result<(), String> {
+        match started_with(&self.setup.dir) == revision {
+            true => Ok(()),
+            false => record_start(&self.setup.dir, RevisionId::UNKNOWN),
+        }
+    }
+
+    /// Reports the revision of that start, unless the offer has changed meanwhile. After a failure, the old process may still run.
+    pub(super) async fn settle_revision(
+        &mut self,
+        release: ReleaseId,
+        revision: RevisionId,
+        has_started: bool,
+    ) {
+        let is_certain = self.setup.launcher.offer.of(release).id == revision;
+        let revision = if is_certain { revision } else { RevisionId::UNKNOWN };
+        if has_started && let Err(error) = record_start(&self.setup.dir, revision) {
+            tracing::warn!(group = %self.setup.group, error, "the next daemon will restart the service, as its settings are not recorded");
+        }
+        self.tell_revision(revision).await;
+    }
+
+    /// Reports the revision with which the service was last started, if that is news.
+    pub(super) async fn tell_revision(&mut self, revision: RevisionId) {
+        if std::mem::replace(&mut self.revision, revision) != revision {
+            self.tell(ServiceEvent::StartedWith(revision)).await;
+        }
+    }
+
+    /// Reports which settings of the group this server overrides.
+    pub(super) async fn check_overrides(&mut self) {
+        let names = self.setup.launcher.overrides();
+        if names != self.overrides {
+            self.overrides.clone_from(&names);
+            self.tell(ServiceEvent::Overrides(names)).await;
         }
     }
 

@@ -17,7 +17,7 @@ use baton_protocol::agent::warm_up::WarmUp;
 use baton_protocol::artifact::service::Run;
 use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::fleet::canary::Weight;
-use baton_protocol::id::{GroupName, ReleaseId};
+use baton_protocol::id::{GroupName, ReleaseId, RevisionId};
 use baton_protocol::slot::InstanceName;
 use baton_protocol::time;
 use tokio::sync::mpsc;
@@ -27,6 +27,7 @@ use super::boot;
 use super::hooks::Hooks;
 use super::launch::{Audience, Launch, Launcher};
 use super::leaving::Leaving;
+use super::offer::started_with;
 use super::settings::{Settings, SettingsKey};
 use super::shim::message::Start;
 use super::shutdown::Shutdown;
@@ -62,6 +63,10 @@ struct Service<S> {
     started_with: Option<Settings>,
     /// Names of the changed settings that were reported last.
     changed: Option<String>,
+    /// Names of the group's settings that were last reported as overridden.
+    overrides: Vec<String>,
+    /// Revision of the group's settings that was reported last.
+    revision: RevisionId,
     /// How the process has ended since the service was last ready. This says more than the probes that fail.
     crash: Option<String>,
     /// Whether the service has been ready since the daemon last started it.
@@ -122,6 +127,8 @@ async fn run<S: Supervisor>(
         running: None,
         started_with: None,
         changed: None,
+        overrides: Vec::new(),
+        revision: RevisionId::default(),
         crash: None,
         has_arrived: true,
         is_half_given_back: false,
@@ -159,7 +166,7 @@ async fn run<S: Supervisor>(
                 service.probe_at = Instant::now() + service.ask();
             }
             _ = counts.tick(), if service.arrivals.is_some() => service.count().await,
-            _ = comparisons.tick() => { service.compare_settings().await; service.check_memory().await; service.check_leaving().await; }
+            _ = comparisons.tick() => { service.compare_settings().await; service.check_overrides().await; service.check_memory().await; service.check_leaving().await; }
         }
     }
 }
@@ -176,6 +183,8 @@ impl<S: Supervisor> Service<S> {
 
     /// Looks for a service that runs already, for example since an earlier daemon.
     async fn find(&mut self) {
+        // At boot, the unit waits until the node knows from this whether it is stale.
+        self.tell_revision(started_with(&self.setup.dir)).await;
         let event = match self.supervisor.find().await {
             ProcessState::Running(release) => ServiceEvent::Found { running: Some(release) },
             ProcessState::GivenUp(reason) => ServiceEvent::GivenUp { reason },
@@ -214,12 +223,16 @@ impl<S: Supervisor> Service<S> {
 
     async fn act(&mut self, action: ServiceAction) {
         match action {
-            ServiceAction::Start { release } => {
-                let started = self.begin(release, Audience::Users).await;
-                self.tell_start(release, started).await;
-            }
-            ServiceAction::Prepare { release } => {
-                let started = self.prepare(release).await;
+            ServiceAction::Start { release } | ServiceAction::Prepare { release } => {
+                let revision = self.setup.launcher.offer.of(release).id;
+                let started = match self.forget_revision(revision) {
+                    Ok(()) if action == (ServiceAction::Start { release }) => {
+                        self.begin(release, Audience::Users).await
+                    }
+                    Ok(()) => self.prepare(release).await,
+                    failed => failed,
+                };
+                self.settle_revision(release, revision, started.is_ok()).await;
                 self.tell_start(release, started).await;
             }
             ServiceAction::Stop => self.stop().await,
@@ -322,7 +335,8 @@ impl<S: Supervisor> Service<S> {
         }
     }
 
-    async fn tell_start(&self, release: ReleaseId, started: Result<(), String>) {
+    async fn tell_start(&mut self, release: ReleaseId, started: Result<(), String>) {
+        self.check_overrides().await;
         self.tell_notes().await;
         self.tell(match started {
             Ok(()) => ServiceEvent::Started { release },
@@ -344,6 +358,7 @@ impl<S: Supervisor> Service<S> {
         failpoint::reach(Failpoint::StartRecorded);
         let launch = self.setup.launcher.load_for(release, audience)?;
         self.setup.launcher.check_listener(&launch)?;
+        self.setup.launcher.check_variables(&launch)?;
         self.setup.launcher.admit(&launch)?;
         self.port = self.port_check_at_start()?;
         self.setup.hooks.run(Hook::BeforeStart, Some(&launch)).await?;
@@ -485,6 +500,8 @@ mod tests {
             port_owner: None,
             container: None,
             reload: Vec::new(),
+            takes_group_env: false,
+            overridden: Vec::new(),
         };
         let launcher = Launcher {
             kind: ServiceKind::Shim,
@@ -495,6 +512,7 @@ mod tests {
             secrets: Default::default(),
             sharing: Default::default(),
             notes: Default::default(),
+            offer: Default::default(),
         };
         let setup = Setup {
             group: group.clone(),

@@ -35,6 +35,8 @@ struct Known {
     variables: BTreeSet<PathBuf>,
     /// Credentials, by name and path.
     credentials: BTreeSet<(String, PathBuf)>,
+    /// Variables that the mesh has given since the daemon started, each with its name.
+    given: BTreeSet<(String, String)>,
     /// Name of each value. A process still has its values after their file has changed, so earlier ones stay.
     names: BTreeMap<String, String>,
 }
@@ -43,7 +45,7 @@ impl Secrets {
     /// Returns the secrets that these settings name.
     pub fn of<'a>(environments: impl Iterator<Item = &'a Environment>) -> Self {
         let mut known = Known::default();
-        for Environment { file, command, credentials } in environments {
+        for Environment { file, command, credentials, .. } in environments {
             known.variables.extend(file.clone());
             known.variables.extend((!command.is_empty()).then(|| PRINTED.into()));
             known.credentials.extend(credentials.clone());
@@ -56,6 +58,11 @@ impl Secrets {
         let mut known = self.locked();
         known.variables.extend(files);
         known.read();
+    }
+
+    /// Remembers the values of variables, by their names.
+    pub fn learn_values<'a>(&self, variables: impl Iterator<Item = (&'a String, &'a str)>) {
+        self.locked().given.extend(variables.map(|(name, value)| (name.clone(), value.to_owned())));
     }
 
     /// Replaces each secret in a text by its name, such as `${STRIPE_KEY}`. Shorten the text only afterward.
@@ -107,7 +114,9 @@ impl Known {
             .credentials
             .iter()
             .flat_map(|(name, path)| texts(path).into_iter().map(move |text| (name.clone(), text)));
-        for (name, value) in variables.flat_map(|it| readings(&it)).chain(credentials) {
+        for (name, value) in
+            variables.flat_map(|it| readings(&it)).chain(credentials).chain(self.given.clone())
+        {
             // A report may have only the last lines of a key. Logs in JSON, and most languages, print escapes.
             let json = serde_json::Value::from(value.trim()).to_string();
             let escaped = json.get(1..json.len() - 1).unwrap_or_default();
@@ -158,7 +167,9 @@ mod tests {
         fs::write(&file, variables).unwrap();
         fs::write(&key, credential).unwrap();
         let credentials = [("tls-key".to_owned(), key)].into();
-        Secrets::of([Environment { file: Some(file), command: Vec::new(), credentials }].iter())
+        Secrets::of(
+            [Environment { file: Some(file), credentials, ..Environment::default() }].iter(),
+        )
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Lines of a unit file that give the server's settings and secrets to a service.
 //!
 //! systemd reads the values itself before each start, so that services start without baton, and so that no value stands
-//! in a unit file. It drops a line with `export`, so a unit first lets `sed` copy such a file into memory without that word.
+//! in a unit file. It drops a line with `export`, so `sed` first copies such a file into memory without that word.
 
 use std::path::{Path, PathBuf};
 
@@ -56,8 +56,9 @@ impl Exports {
 
 /// Returns the lines for the section `[Service]` of a unit file.
 pub(super) fn lines(unit: &UnitConfig, exports: Exports) -> String {
-    let Environment { file, command, credentials } = &unit.environment;
-    let mut text = String::new();
+    let Environment { of_group, file, command, credentials } = &unit.environment;
+    let mut text =
+        of_group.iter().map(|it| format!("EnvironmentFile={}\n", it.display())).collect::<String>();
     if let Some(file) = file {
         let copied =
             plain_copy::lines(file, unit.is_adopted()).filter(|_| exports == Exports::Read);
@@ -178,6 +179,7 @@ mod tests {
         let mut unit = UnitConfig::adopted("shop.service", "/srv/shop", &[]).unwrap();
         assert_eq!(lines(&unit, Exports::Read), "");
         unit.environment = Environment {
+            of_group: None,
             file: Some("/etc/shop.env".into()),
             command: vec!["vault".to_owned(), "50% \"a\" $b".to_owned()],
             credentials: [("tls.key".to_owned(), "/etc/tls.key".into())].into(),

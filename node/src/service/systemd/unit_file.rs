@@ -64,7 +64,12 @@ pub fn check(unit: &UnitConfig, run: &Run) -> Result<(), String> {
 
 /// Returns a variable of the release that loads code into every program of its unit, also into one that runs as root.
 fn loader(run: &Run) -> Option<&String> {
-    run.env.keys().find(|name| name.starts_with("LD_") || *name == "GCONV_PATH")
+    run.env.keys().find(|name| is_loader(name))
+}
+
+/// Returns whether a variable of this name is such a one.
+pub(crate) fn is_loader(name: &str) -> bool {
+    name.starts_with("LD_") || name == "GCONV_PATH"
 }
 
 /// Returns the text of the unit file. The unit names the directory of one release, and so changes the files and the

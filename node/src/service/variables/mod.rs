@@ -1,7 +1,9 @@
 //! Files with the variables of a service: `env_file`, and the output of `env_command`.
 //!
 //! * `entries`: their syntax; `oddities`: lines that are probably meant otherwise
+//! * `dotenv`: the files that `baton env import` reads
 
+pub mod dotenv;
 mod entries;
 mod oddities;
 #[cfg(test)]
@@ -27,6 +29,16 @@ const NAMED_MAX: usize = 20;
 pub(crate) fn has_prefixes(file: &Path) -> bool {
     let is_dropped = |it: &OddLine| it.oddity == Oddity::Prefix;
     read(file).is_ok_and(|text| odd_lines(&text, Reader::Systemd).iter().any(is_dropped))
+}
+
+/// Returns the names that a file sets.
+pub(crate) fn names_in(file: &Path) -> Vec<String> {
+    let text = read(file).unwrap_or_default();
+    entries(&text)
+        .into_iter()
+        .filter(|it| it.value.is_some())
+        .map(|it| it.name.to_owned())
+        .collect()
 }
 
 /// File whose problems are to be named.

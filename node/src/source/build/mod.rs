@@ -63,7 +63,12 @@ pub async fn run(
     }
     let directory = caller.client.build_directory(&group).await?;
     caller.tell(|| format!("building {service} in {}", directory.display()));
-    unit::run(caller, group, &directory, &source.path, &build).await?;
+    let variables = caller.client.build_variables(&group).await?;
+    let built =
+        unit::run(caller, group, (&directory, &source.path), variables.as_deref(), &build).await;
+    // The file is in memory, and the next build replaces one that stays.
+    let _ = variables.map(std::fs::remove_file);
+    built?;
     let output = output(&source.path, build.output.as_ref(), &text)?;
     Ok(Built::Directory(output))
 }

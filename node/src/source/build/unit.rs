@@ -20,6 +20,7 @@ use crate::caller::Caller;
 use crate::exit::{Exit, Failed};
 use crate::host::systemctl::{escaped, systemctl};
 use crate::host::user;
+use crate::service::secrets::Secrets;
 use crate::service::systemd::Systemd;
 use crate::service::systemd::journal::last_lines;
 use crate::service::systemd::task::TaskState;
@@ -84,15 +85,15 @@ const SETTINGS: [&str; 23] = [
     "Environment=LANG=C.UTF-8",
 ];
 
-/// Runs a build on the files in `checkout`, which it sees at `directory`. Returns once none of its processes is left.
+/// Runs a build on the files in `checkout`, which it sees at `directory`, with the `variables` in a file. Returns once none of its processes is left.
 ///
 /// # Errors
 /// The build has failed. The message has its last lines.
 pub async fn run(
     caller: &Caller,
     group: &GroupName,
-    directory: &Path,
-    checkout: &Path,
+    (directory, checkout): (&Path, &Path),
+    variables: Option<&Path>,
     build: &BuildSpec,
 ) -> Result<(), Failed> {
     // No group has an @ in its name, so no service has this unit.
@@ -101,7 +102,11 @@ pub async fn run(
     let guard = Guard::start(&unit, checkout)?;
     user::ensure(&user).map_err(|error| Failed::error(format!("the user {user}: {error}")))?;
     give(checkout, &user)?;
-    let settings = settings(caller, group, directory, checkout, build);
+    let mut settings = settings(caller, group, directory, checkout, build).to_vec();
+    settings.extend(variables.map(|file| format!("EnvironmentFile={}", file.display())));
+    // The output reaches the logs of CI systems, and GitHub.
+    let secrets = Secrets::default();
+    secrets.learn(variables.map(Path::to_owned));
     let mut command = tokio::process::Command::new("systemd-run");
     command.args(["--quiet", "--wait", "--pipe", &format!("--unit={unit}")]);
     for setting in SETTINGS.into_iter().chain(settings.iter().map(String::as_str)) {
@@ -118,7 +123,8 @@ pub async fn run(
     let ended = match running.stdout.take() {
         None => running.wait().await,
         Some(output) => {
-            let mut shown = pin!(show(|line| caller.console.warn(line), output, &mut lines));
+            let mut shown =
+                pin!(show(|line| caller.console.warn(&secrets.hide(line)), output, &mut lines));
             tokio::select! {
                 () = &mut shown => running.wait().await,
                 ended = running.wait() => {
@@ -129,6 +135,7 @@ pub async fn run(
             }
         }
     };
+    let lines = VecDeque::from_iter(lines.iter().map(|line| secrets.hide(line)));
     let result = match ended.map_err(Failed::error)?.success() {
         true => Ok(()),
         false if started.elapsed() >= build.timeout => {

@@ -102,19 +102,20 @@ impl Page {
         }
     }
 
-    pub(super) fn document(&self, overview: &Overview) -> Markup {
+    /// Returns the whole page. Without an overview, it only says how to sign in.
+    pub(super) fn document(&self, overview: Option<&Overview>) -> Markup {
         html! {
             (DOCTYPE)
             html lang="en" {
                 head {
                     meta charset="utf-8";
                     meta name="viewport" content="width=device-width, initial-scale=1";
-                    title { (self.title(overview)) }
+                    title { (overview.map_or_else(|| "Sign in · baton".to_owned(), |it| self.title(it))) }
                     link rel="icon" href="/icon.svg";
                     link rel="stylesheet" href="/page.css";
                     script type="module" src="/page.js" {}
                 }
-                body {
+                body .private[overview.is_none()] {
                     a.skip href="#main" { "Skip to the content" }
                     (self.header(overview))
                     aside aria-label="Messages" {
@@ -123,7 +124,14 @@ impl Page {
                         p #verdict-aloud .unseen role="status" {}
                     }
                     main #main tabindex="-1" {
-                        @for section in self.sections(overview) { (section.html()) }
+                        @if let Some(overview) = overview {
+                            @for section in self.sections(overview) { (section.html()) }
+                        } @else {
+                            div #sign-in {
+                                h1 { "Sign in" }
+                                p { "For a link that signs you in, run on this server: " code { "sudo baton web" } }
+                            }
+                        }
                     }
                     (confirmation())
                 }
@@ -131,12 +139,13 @@ impl Page {
         }
     }
 
-    fn header(&self, Overview { status, .. }: &Overview) -> Markup {
+    fn header(&self, overview: Option<&Overview>) -> Markup {
+        let status = overview.map(|it| &it.status);
         html! {
             header {
                 p.brand {
-                    strong { "baton" } " " (status.mesh.as_deref().unwrap_or_default())
-                    @if let Some(node) = &status.node { span.quiet { " on " (node) } }
+                    strong { "baton" } " " (status.and_then(|it| it.mesh.as_deref()).unwrap_or_default())
+                    @if let Some(node) = status.and_then(|it| it.node.as_ref()) { span.quiet { " on " (node) } }
                 }
                 nav aria-label="Views" {
                     @for (page, path, name) in &MENU {
@@ -144,7 +153,7 @@ impl Page {
                     }
                 }
                 p.session {
-                    span.guest.quiet { "Read-only. To sign in: " code { "baton web" } }
+                    @if status.is_some() { span.guest.quiet { "Read-only. To sign in: " code { "baton web" } } }
                     span.operator { span #person {} " " button #sign-out type="button" { "Sign out" } }
                 }
             }

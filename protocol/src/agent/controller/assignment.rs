@@ -5,6 +5,7 @@ use core::time::Duration;
 use crate::fleet::canary::CanaryStage;
 use crate::fleet::group::Standing;
 use crate::fleet::permit::PermitPhase;
+use crate::fleet::settings::WantedSettings;
 use crate::fleet::switch::Standby;
 use crate::id::{PermitId, ReleaseId, RolloutId};
 use crate::slot::SideBySide;
@@ -52,6 +53,22 @@ pub struct Assignment {
     pub canary: Option<CanaryStage>,
     /// Names of the changed settings that the log records for the service.
     pub outdated: Option<String>,
+    /// Revisions of the group's settings with which processes start.
+    pub settings: WantedSettings,
+    /// Whether the node can read the variables in them.
+    pub access: Access,
+}
+
+/// Access of a node to the variables of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Access {
+    /// The node has all keys, or there are no variables.
+    #[default]
+    Open,
+    /// Another node is to pass keys on.
+    Awaited,
+    /// Nobody has admitted the node to the group.
+    Denied,
 }
 
 /// Open permit, as its holder sees it.

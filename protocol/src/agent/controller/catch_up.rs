@@ -14,9 +14,11 @@ use super::{Context, ServiceController};
 const STALE: &str = "it has missed a rollout, and stays out until it has the group's release";
 
 impl ServiceController {
-    /// Returns the release that the service is to have instead of the installed one.
+    /// Returns the release that the service is to have instead of the installed one, or with other settings.
     pub(in crate::agent) fn missed(&self) -> Option<ReleaseId> {
-        let is_other = |wanted: &ReleaseId| self.journal.installed.is_some_and(|it| it != *wanted);
+        let is_other = |wanted: &ReleaseId| {
+            self.journal.installed.is_some_and(|it| it != *wanted || self.has_missed_settings(it))
+        };
         // After a switch of blue-green, the other slot takes over.
         let is_beside = |wanted: &ReleaseId| self.spare.process.release() == Some(*wanted);
         let wanted = self.assignment.wanted.filter(|_| !mutant::active(Mutant::StaleServes));
@@ -65,7 +67,9 @@ impl ServiceController {
     /// Whether the service has the release that it had missed, and the log does not know that yet.
     pub(super) fn has_caught_up(&self) -> bool {
         let wanted = self.assignment.wanted;
-        wanted.is_some() && wanted == self.journal.installed && wanted != self.assignment.running
+        wanted.is_some_and(|it| !self.lacks_settings(&self.active, it))
+            && wanted == self.journal.installed
+            && wanted != self.assignment.running
     }
 
     /// Returns the status of a service that stays out.

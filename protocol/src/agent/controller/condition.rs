@@ -31,6 +31,7 @@ impl ServiceController {
             is_half_given_back: self.is_half_given_back,
             files: self.files.clone(),
             has_hooks: self.assignment.has_hooks,
+            settings: self.settings_report(),
         }
     }
 
@@ -38,6 +39,9 @@ impl ServiceController {
         let moving = |step: &str| Condition::moving(step, self.left_open);
         if self.usage != Usage::InUse {
             return self.withdrawal_condition();
+        }
+        if let Some(locked) = self.locked_condition() {
+            return locked;
         }
         // The step of a holder would hide that only a person can bring its service back.
         if let (Process::SwitchedOff { reason }, Some(_)) =

@@ -1,11 +1,11 @@
 //! Instance of a service: the process in one slot, and what its balancers were told.
 
 use crate::agent::releases::ReleaseManager;
-use crate::agent::report::{Condition, MemoryShortage};
+use crate::agent::report::{Condition, MemoryShortage, OVERRIDES_MAX};
 use crate::agent::service::{Process, RestartPolicy, ServiceEvent};
 use crate::artifact::service::ServiceSpec;
 use crate::fleet::canary::Weight;
-use crate::id::{ReleaseId, Round};
+use crate::id::{ReleaseId, RevisionId, Round};
 use crate::limits::REASON_BYTES_MAX;
 use crate::slot::Slot;
 use crate::text;
@@ -27,6 +27,10 @@ pub(super) struct Instance {
     pub(super) proven_since: Option<Instant>,
     /// Names of the settings that the node has changed since the process was started.
     pub(super) outdated: Option<String>,
+    /// Revision of the group's settings with which the process was last started.
+    pub(super) revision: RevisionId,
+    /// Names of the group's settings that the server overrides.
+    pub(super) overrides: Vec<String>,
     pub(super) shortage: Option<MemoryShortage>,
     /// Warning that another program has the port of the process.
     pub(super) foreign_port: Option<String>,
@@ -49,6 +53,8 @@ impl Instance {
             ailment: Ailment::default(),
             proven_since: None,
             outdated: None,
+            revision: RevisionId::default(),
+            overrides: Vec::new(),
             shortage: None,
             foreign_port: None,
             balance: None,
@@ -85,6 +91,16 @@ impl Instance {
                 self.restart.ended(now);
             }
             ServiceEvent::Probed(Ok(())) if is_to_run => self.restart.reset(),
+            _ => {}
+        }
+    }
+
+    pub(super) fn observe_settings(&mut self, event: &ServiceEvent) {
+        match event {
+            ServiceEvent::StartedWith(revision) => self.revision = *revision,
+            ServiceEvent::Overrides(names) => {
+                self.overrides = names.iter().take(OVERRIDES_MAX).cloned().collect()
+            }
             _ => {}
         }
     }

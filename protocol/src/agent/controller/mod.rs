@@ -13,7 +13,7 @@
 //!   ready
 //! * `instance`: the service in one slot; `side_by_side`: the new instance starts first, and takes over; `spare`: the instance
 //!   before and after its time in service; `assets`: static files of two releases; `workers`: processes without requests;
-//!   `files`: releases without a process
+//!   `files`: releases without a process; `settings`: revisions of the group's settings
 
 pub(crate) mod ailment;
 mod assets;
@@ -28,6 +28,7 @@ pub mod output;
 pub(crate) mod permit;
 mod readiness;
 mod replacement;
+mod settings;
 mod side_by_side;
 mod spare;
 mod state;
@@ -50,7 +51,7 @@ use crate::artifact::service::ServiceSpec;
 use crate::failpoint::{self, Failpoint};
 use crate::fleet::command::Command;
 use crate::fleet::group::Standing;
-use crate::id::{GroupName, Incarnation, Nonce, PermitId, ReleaseId, RolloutId, Round};
+use crate::id::{GroupName, Incarnation, Nonce, PermitId, ReleaseId, RevisionId, RolloutId, Round};
 use crate::limits::REASON_BYTES_MAX;
 use crate::mutant::{self, Mutant};
 use crate::slot::Slot;
@@ -58,7 +59,7 @@ use crate::text;
 use crate::time::Instant;
 
 use assets::AssetExchange;
-pub use assignment::{Assignment, HeldPermit};
+pub use assignment::{Access, Assignment, HeldPermit};
 use drain::Drain;
 use instance::Instance;
 pub use output::{Balance, ControllerOutput, ServiceAction, TrafficHook};
@@ -97,6 +98,8 @@ pub struct ServiceController {
     assets: Option<AssetExchange>,
     state: ServiceState,
     target: Option<ReleaseId>,
+    /// Revision of the settings that the target was to have when it was chosen.
+    target_settings: RevisionId,
     /// Permit under which this incarnation has stopped the service, or found it stopped. Any process since then was
     /// started anew.
     renewed: Option<PermitId>,
@@ -154,6 +157,7 @@ impl ServiceController {
             assets: None,
             state: ServiceState::Steady,
             target: None,
+            target_settings: RevisionId::default(),
             renewed: None,
             traffic_update: None,
             handed_back: None,
@@ -225,6 +229,9 @@ impl ServiceController {
             }
             (_, ServiceEvent::Note(note)) => self.note(note),
             (_, ServiceEvent::HalfGivenBack(is_so)) => self.is_half_given_back = *is_so,
+            (_, ServiceEvent::StartedWith(_) | ServiceEvent::Overrides(_)) => {
+                self.recall(slot, event)
+            }
             (_, ServiceEvent::Workers(state)) => {
                 let instance =
                     if slot == self.active.slot { &mut self.active } else { &mut self.spare };

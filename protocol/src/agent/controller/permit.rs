@@ -16,7 +16,7 @@ use crate::id::{Incarnation, Nonce, PermitId};
 use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 
-use super::assignment::HeldPermit;
+use super::assignment::{Access, HeldPermit};
 use super::readiness::stop_timeout;
 use super::state::{AfterRecording, ServiceState};
 use super::timing::REPEAT;
@@ -38,7 +38,9 @@ impl ServiceController {
     pub(super) fn evaluate(&mut self, at: Context<'_>, held: &HeldPermit) {
         self.keep_running(at); // until it may move, however long that takes
         let untouched = self.is_untouched(at, held) || mutant::active(Mutant::MoveForgotten);
-        let is_there = self.active.process.ready_since(held.release).is_some() && !held.restart;
+        let is_there = self.active.process.ready_since(held.release).is_some()
+            && !held.restart
+            && !self.runs_other_settings(&self.active);
         let is_off = matches!(self.active.process, Process::SwitchedOff { .. });
         // A repair may take long, and another server can use the permit meanwhile.
         let nothing_to_do =
@@ -51,7 +53,9 @@ impl ServiceController {
         }
         // While the process is unknown, an earlier incarnation may still be stopping it.
         let known = self.active.process != Process::Unknown;
-        let may_ask = known && at.library.is_startable(held.release);
+        let may_ask = known
+            && at.library.is_startable(held.release)
+            && self.assignment.access == Access::Open;
         let Some(incarnation) = at.incarnation.filter(|_| may_ask) else { return };
         if untouched && self.journal.step != JournalStep::Asked(held.id, incarnation) {
             // Without this record, a crash after `Begin` would leave a journal that cannot tell whether anything was
@@ -207,7 +211,7 @@ impl ServiceController {
         failpoint::reach(Failpoint::Begun);
         let untouched = self.assignment.held.as_ref().is_some_and(|it| self.is_untouched(at, it));
         self.journal.step = JournalStep::Begun(permit);
-        self.target = self.assignment.held.as_ref().map(|held| held.release);
+        self.aim_at(self.assignment.held.as_ref().map(|held| held.release));
         // The disk must have this before the first step. Otherwise a crash during the move would leave a journal that
         // says "nothing was moved", and the permit would close while the service is down.
         self.record(AfterRecording::Move { asked_at, untouched });

@@ -111,7 +111,9 @@ impl ServiceController {
             PermitPhase::Begun { nonce: begun, .. } if self.is_to_start_anew() => {
                 CloseProof::Serves { release, begun }
             }
-            _ => CloseProof::Ready { release, rollout: held.rollout },
+            _ => {
+                CloseProof::Ready { release, rollout: held.rollout, settings: self.active.revision }
+            }
         };
         let permit = held.id;
         self.propose(Command::Close { permit, incarnation, proof });
@@ -151,10 +153,10 @@ impl ServiceController {
             self.repeat_at = at.now;
             self.move_on(at); // an operator has resumed the rollout
         } else if let Some(incarnation) = at.incarnation.filter(|_| self.repeat_due(at.now)) {
-            let (permit, release) = (held.id, held.release);
+            let (permit, release, settings) = (held.id, held.release, self.target_settings);
             // After the boot, the holder goes on under the same permit.
             if !self.is_shutting_down {
-                self.propose(Command::Fail { permit, incarnation, release, reason });
+                self.propose(Command::Fail { permit, incarnation, release, settings, reason });
             }
         }
     }

@@ -49,10 +49,14 @@ impl ServiceController {
 
     /// Whether the permit demands a restart that has not happened yet.
     pub(super) fn is_to_start_anew(&self) -> bool {
-        self.moving_under().is_some_and(|held| held.restart && self.renewed != Some(held.id))
+        self.moving_under().is_some_and(|held| {
+            let runs_it = self.active.process.release() == Some(held.release);
+            (held.restart && self.renewed != Some(held.id))
+                || (runs_it && self.runs_other_settings(&self.active))
+        })
     }
 
-    /// Follows a permit whose release has changed, or that is closed.
+    /// Follows a permit whose release or settings have changed, or that is closed.
     pub(super) fn retarget(&mut self, at: Context<'_>) {
         if !self.state.is_under_permit() {
             return;
@@ -67,8 +71,10 @@ impl ServiceController {
             return;
         };
         let release = held.release;
-        if self.target != Some(release) && !self.awaits_correction(at) {
-            self.target = Some(release);
+        let is_other = self.target != Some(release)
+            || self.target_settings != self.assignment.settings.of(release);
+        if is_other && !self.awaits_correction(at) {
+            self.aim_at(Some(release));
             self.repeat_at = at.now;
             self.move_on(at);
         }
@@ -104,8 +110,9 @@ impl ServiceController {
     }
 
     pub(super) fn record_and_start(&mut self) {
-        if let Some(held) = self.moving_under() {
-            (self.target, self.renewed) = (Some(held.release), Some(held.id));
+        if let Some((release, permit)) = self.moving_under().map(|held| (held.release, held.id)) {
+            self.aim_at(Some(release));
+            self.renewed = Some(permit);
         }
         self.journal.installed = self.target.or(self.journal.installed);
         self.journal.weight = self.assigned_weight();

@@ -30,8 +30,7 @@ impl ServiceController {
             Some(SideBySide::Socket) => !is_failing,
             // If only the spare still serves, it has to stay.
             Some(SideBySide::Port(_)) => {
-                let has_target =
-                    self.spare.process.release() == self.target && !self.is_to_start_anew();
+                let has_target = self.is_spare_usable();
                 !is_failing
                     || !self.is_spare_balanced()
                     || (has_target && !self.spare.process.is_failing())
@@ -39,9 +38,16 @@ impl ServiceController {
         }
     }
 
+    /// Whether the spare runs the target as the permit wants it.
+    fn is_spare_usable(&self) -> bool {
+        self.spare.process.release() == self.target
+            && !self.is_to_start_anew()
+            && !self.runs_other_settings(&self.spare)
+    }
+
     /// Begins to prepare the target. A spare that already runs it is used, unless the permit demands a restart.
     pub(super) fn prepare(&mut self, at: Context<'_>) {
-        let cleared = self.spare.process.release() == self.target && !self.is_to_start_anew();
+        let cleared = self.is_spare_usable();
         self.spare.restart.reset();
         self.service(ServiceAction::WatchConnections(false));
         self.enter(ServiceState::Preparing { since: at.now, cleared });
@@ -151,6 +157,7 @@ impl ServiceController {
     /// Follows a switch in the log, and returns whether it did. This takes nothing away, and needs no permit.
     pub(super) fn follows_switch(&mut self, at: Context<'_>) -> bool {
         let is_due = self.usage == Usage::InUse
+            && !self.runs_other_settings(&self.spare)
             && self.switched_to().is_some_and(|it| self.is_spare_proven(at.now, it));
         if is_due {
             self.shift();

@@ -135,7 +135,9 @@ impl ServiceController {
     fn supervise_spare(&mut self, at: Context<'_>) {
         let wanted = self.wanted_spare(at.now);
         let is_off = matches!(self.spare.process, Process::SwitchedOff { .. });
-        if self.spare_release().map_or(is_off, |release| Some(release) != wanted) {
+        // A switch back to it would bring a password that has been replaced.
+        let is_outdated = self.runs_other_settings(&self.spare);
+        if is_outdated || self.spare_release().map_or(is_off, |release| Some(release) != wanted) {
             // If the active instance has failed since it took over, the rollback needs this one.
             let is_last = self.active.ready_since().is_none() && self.spare.ready_since().is_some();
             if !is_last || wanted.is_some() || matches!(self.state, ServiceState::Preparing { .. })

@@ -5,6 +5,7 @@ use crate::agent::service::Process;
 use crate::fleet::command::Command;
 use crate::fleet::group::Standing;
 
+use super::assignment::Access;
 use super::output::{Balance, ServiceAction};
 use super::state::AfterRecording;
 use super::{Context, ServiceController};
@@ -73,8 +74,15 @@ impl ServiceController {
         let Some(wanted) = wanted else { return false };
         let is_new = self.assignment.standing == Standing::New;
         let other_runs = self.active.process.release().is_some_and(|release| release != wanted);
-        let is_installed = self.journal.installed == Some(wanted) && !other_runs;
-        if !is_new || is_installed || self.active.process == Process::Unknown {
+        // A service that works may have users already, as after its adoption. It gets new settings under a permit.
+        let may_be_mended =
+            self.active.process.is_failing() && self.lacks_settings(&self.active, wanted);
+        let is_installed = self.journal.installed == Some(wanted) && !other_runs && !may_be_mended;
+        if !is_new
+            || is_installed
+            || self.assignment.access != Access::Open
+            || self.active.process == Process::Unknown
+        {
             return false;
         }
         self.target = Some(wanted);

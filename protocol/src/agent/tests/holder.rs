@@ -145,6 +145,8 @@ impl Holder {
                 has_port: false,
                 canary: None,
                 outdated: None,
+                settings: Default::default(),
+                access: Default::default(),
                 side_by_side: None,
                 running: None,
                 standby: None,

@@ -81,7 +81,7 @@ impl RolloutEvaluation<'_> {
         if !mutant::active(Mutant::ErrorsIgnored) {
             guard.compared = Comparison {
                 history,
-                release: rollout.release,
+                release: rollout.counted_as(),
                 previous,
                 before: record.before,
                 from: from.max(recovered),
@@ -91,10 +91,10 @@ impl RolloutEvaluation<'_> {
         let (timeline, certainty) = (&history.timeline, guard.compared.certainty());
         // A new leader counts anew. Until it has seen more requests than the last one, the earlier numbers say more.
         if timeline.rollout == Some(rollout.id)
-            && timeline.total(rollout.release).total() > record.release.total()
+            && timeline.total(rollout.counted_as()).total() > record.release.total()
         {
             (record.release, record.previous) =
-                (timeline.total(rollout.release), timeline.total(previous));
+                (timeline.total(rollout.counted_as()), timeline.total(previous));
             guard.used_since.get_or_insert(now);
         }
         record.result = match certainty {
@@ -121,6 +121,10 @@ impl RolloutEvaluation<'_> {
             self.fleet.version_of(self.rollout.release),
             self.fleet.version_of(self.rollout.previous?),
         );
+        let (new, repeat) = match self.rollout.is_of_settings() {
+            true => (format!("{new} with the new settings"), "repeat the change"),
+            false => (new, "deploy"),
+        };
         let is_proven = beside.certainty == Certainty::Worse;
         let finding = match is_proven {
             true => format!(
@@ -139,7 +143,7 @@ impl RolloutEvaluation<'_> {
         };
         let (name, finding) = (self.name, finding + refusals);
         let verdict = self.turn_back(format!(
-            "{finding}\nFor the cause, on a server that had {new}: {}. If these answers are intended, deploy with --no-error-guard",
+            "{finding}\nFor the cause, on a server that had {new}: {}. If these answers are intended, {repeat} with --no-error-guard",
  self.log()
         ));
         // Without old servers beside it, the release cannot be told from an outage that has begun at the same time.

@@ -234,7 +234,7 @@ impl<'a> RolloutEvaluation<'a> {
 
     fn newcomers(self) -> impl Iterator<Item = NodeId> + 'a {
         let new = self.group.members.iter().filter(|(_, it)| it.standing == Standing::New);
-        new.map(|(node, _)| *node)
+        new.map(|(node, _)| *node).filter(move |node| !self.fleet.is_shut_out(self.name, *node))
     }
 
     /// Whether new members are still working on their first proof. One that has never reported is not waited for.
@@ -301,12 +301,14 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns members that run the target although the log does not know it yet, such as one that an operator brought
     /// back.
     fn found(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> BTreeSet<NodeId> {
-        if self.rollout.restart {
+        if self.rollout.renews() {
             return BTreeSet::new(); // they ran it before, too
         }
         let holders = self.holders();
         let serves = |node: &&NodeId| {
+            let settings = self.fleet.wanted_settings(self.name, **node).of(target);
             !holders.contains(node)
+                && self.service(**node).is_some_and(|it| it.settings.revision == settings)
                 && self.evidence.serves(self.now, self.fleet, self.name, **node, target)
         };
         behind.iter().filter(serves).copied().collect()

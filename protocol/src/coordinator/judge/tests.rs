@@ -155,7 +155,7 @@ impl Lead {
         let (release, rollout, incarnation) = (self.mesh.new, self.mesh.rollout, Incarnation(1));
         let permit = self.mesh.permit(number);
         self.mesh.begin(number).unwrap();
-        let proof = CloseProof::Ready { release, rollout };
+        let proof = CloseProof::Ready { release, rollout, settings: Default::default() };
         self.mesh.ok(number, Command::Close { permit, incarnation, proof });
         self.says(number, Condition::Available, release);
         self.handle(Input::Changed { roster: true });
@@ -610,7 +610,10 @@ fn the_reason_of_a_rollback_has_the_last_line_of_the_service() {
     let number = (1..=3).find(|number| node(*number) == holder).unwrap();
     let (permit, release, incarnation) = (lead.mesh.permit(number), lead.mesh.new, Incarnation(1));
     lead.mesh.begin(number).unwrap();
-    lead.mesh.ok(number, Command::Fail { permit, incarnation, release, reason });
+    lead.mesh.ok(
+        number,
+        Command::Fail { permit, incarnation, release, reason, settings: Default::default() },
+    );
     lead.passes(1);
     let RolloutPhase::RollingBack { reason } = &lead.rollout().phase else { panic!("it goes on") };
     assert!(

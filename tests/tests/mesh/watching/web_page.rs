@@ -26,11 +26,16 @@ const MONITORING: &str = include_str!("../../../../docs/guide/monitoring.md");
 fn an_operator_watches_three_servers_and_gives_each_order() {
     let mut mesh = Mesh::start(3, "1");
     let origin = format!("127.0.0.1:{}", free_port());
-    mesh.add_keys(0, &format!("web_listen = '{origin}'"));
+    mesh.add_keys(0, &format!("web_listen = '{origin}'\nweb_sign_in = false"));
+    let private = format!("web_listen = '127.0.0.1:{}'", free_port());
+    mesh.add_keys(1, &private);
     mesh.add_config(0, "[gates.smoke]\ncommand = ['echo', '12 of 12 orders placed']\n");
     mesh.deploy("v1");
     let policy = ["group", "set", "web", "--stages", "30,100", "--soak", "1h", "--gates", "smoke"];
     mesh.cli(0, &policy).code(0);
+    let doctor = mesh.cli(0, &["doctor"]).stdout;
+    assert!(doctor.contains("can read the web page on n1. "), "{doctor}");
+    script(None, &["private", mesh.cli(1, &["web"]).code(0).stdout.lines().next().unwrap()]);
     let link = command(MONITORING, "baton web").run_in(&mesh).code(0).stdout;
     let releases = ["v2", "v3", "v4", "v5"].map(|version| mesh.release(version, ""));
     let mut words = vec!["actions", link.lines().next().unwrap()];

@@ -45,6 +45,11 @@ const LIMITS: &[(&str, &[Limit])] = &[
     ("Mesh", &[
         ("protocol/src/limits.rs", "NODES_MAX", Count, "servers"),
         ("protocol/src/limits.rs", "GROUPS_MAX", Count, "groups"),
+        ("protocol/src/limits.rs", "VARIABLES_MAX", Count, "variables of a group, and its `vars`"),
+        ("protocol/src/limits.rs", "VARIABLE_NAME_BYTES_MAX", Bytes, "name of a variable"),
+        ("protocol/src/limits.rs", "VARIABLE_BYTES_MAX", Bytes, "value of a variable"),
+        ("protocol/src/limits.rs", "SETTINGS_BYTES_MAX", Bytes, "all variables and `vars` of a group, with up to 112 bytes more for each variable"),
+        ("protocol/src/limits.rs", "PERSIST_MAX", Count, "paths of `--persist`"),
         ("protocol/src/limits.rs", "NAME_BYTES_MAX", Bytes, "length of the name of a mesh, server, group, service or version"),
         ("protocol/src/limits.rs", "REASON_BYTES_MAX", Bytes, "length of a reason, or of the last lines that a report quotes"),
         ("protocol/src/fleet/roster.rs", "ADDRESSES_MAX", Count, "addresses of a server"),

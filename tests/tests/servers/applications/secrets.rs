@@ -3,6 +3,7 @@
 use super::{allow_quick_restarts, deploy, mesh_of};
 
 const SETTINGS: &str = r#"
+web_sign_in = false
 env_file = "/etc/shop.env"
 env_command = ["sh", "-c", "echo LEASE=s3cr3t-$(date +%N)"]
 credentials = { tls-key = "/etc/shop.key" }

@@ -4,13 +4,42 @@ require_relative '../../puppet_x/baton_mesh'
 
 Puppet::Type.newtype(:baton_group) do
   desc <<~DOC
-    @summary Rollout policy of a group, as `baton group set` changes it.
+    @summary Definition and rollout policy of a group, as `baton group create` and `baton group set` change them.
 
     Declare it on one server that may give orders. Properties that you leave out keep their values.
   DOC
 
   newparam(:name, namevar: true) do
     desc 'Name of the group. Setting a property creates the group.'
+  end
+
+  {
+    servers: 'Servers of the mesh that run the service. Further ones stay.',
+    balancers: 'Servers of the mesh whose nginx or HAProxy sends users to the group. Further ones stay.',
+    persist: 'Paths that outlast a release, such as `uploads`. Further ones stay.'
+  }.each do |name, text|
+    newproperty(name, array_matching: :all) do
+      desc text
+
+      def insync?(current)
+        BatonMesh::Policy.covers?(current, should)
+      end
+    end
+  end
+
+  { port: 'Port of the service.', second_port: 'Port on which a new release starts beside the old one.' }.each do |name, text|
+    newproperty(name) do
+      desc text
+      munge { |value| Integer(value) }
+    end
+  end
+
+  newproperty(:vars) do
+    desc 'Values of the placeholders in `baton.toml`. A change restarts the servers in turn. Further ones stay.'
+
+    def insync?(current)
+      BatonMesh::Policy.covers?(current, should)
+    end
   end
 
   newproperty(:max_unavailable) do

@@ -17,7 +17,7 @@ use crate::service::systemd::{SystemdError, container, stop, unit_file};
 use crate::store::write_atomically;
 
 /// Name of the file with the environment variables of a release.
-const VARIABLES: &str = "variables";
+pub(super) const VARIABLES: &str = "variables";
 
 /// Process of a release that has a unit: the service, or a worker.
 pub(super) struct Process<'a> {
@@ -158,8 +158,32 @@ impl UnitSupervisor {
             Some(_) => container::variables(all),
             None => unit_file::variables([("LANG", "C.UTF-8")].into_iter().chain(all)),
         };
+        self.write_private(file, &text)
+    }
+
+    /// Returns an adopted unit that also gets the variables of the group, from a file with this name.
+    pub(super) fn with_group_variables(
+        &self,
+        unit: &UnitConfig,
+        launch: Option<&Launch>,
+        name: &str,
+    ) -> Result<UnitConfig, String> {
+        let variables = launch.into_iter().flat_map(|it| self.launcher.group_variables(&it.given));
+        let (text, mut unit) = (
+            unit_file::variables(variables.map(|(name, value)| (name.as_str(), value))),
+            unit.clone(),
+        );
+        if !text.is_empty() {
+            let file = self.dir.join(format!("group-{name}"));
+            self.write_private(&file, &text)?;
+            unit.environment.of_group = Some(file);
+        }
+        Ok(unit)
+    }
+
+    /// Writes a file that other users must not read.
+    fn write_private(&self, file: &Path, text: &str) -> Result<(), String> {
         std::fs::create_dir_all(&self.dir).map_err(failed_at(&self.dir))?;
-        // Other users must not read the variables.
         std::fs::set_permissions(&self.dir, Permissions::from_mode(0o700))
             .map_err(failed_at(&self.dir))?;
         write_atomically(file, text.as_bytes()).map_err(|error| error.to_string())

@@ -264,14 +264,16 @@ impl UnitSupervisor {
                 }
                 let link = self.launcher.store.current_link(&self.launcher.link());
                 let launch = release.and_then(|it| self.launcher.load(it).ok());
+                let unit =
+                    self.with_group_variables(&self.unit, launch.as_ref(), generated::VARIABLES)?;
                 let writable =
                     launch.map(|it| self.launcher.writable_mounts(&it)).unwrap_or_default();
-                let text = drop_in::text(&self.unit, release.map(|_| link.as_path()), self.exports)
-                    + &writable;
+                let text =
+                    drop_in::text(&unit, release.map(|_| link.as_path()), self.exports) + &writable;
                 let changed = drop_in::put(&self.unit, Some(&text));
                 let path = drop_in::path(&self.unit);
                 let changed = changed.map_err(|error| format!("{}: {error}", path.display()))?;
-                self.write_together(release.map(|_| link.as_path()), &writable)? || changed
+                self.write_together(&unit, release.map(|_| link.as_path()), &writable)? || changed
             }
             (UnitOrigin::Generated { .. }, Some(release)) => self.write_unit(release).await?,
             (UnitOrigin::Generated { .. }, None) => self.watch_container()?,
@@ -289,7 +291,7 @@ impl UnitSupervisor {
         let own = OwnFiles::load(&self.dir);
         if own.is_some_and(|own| own.leaves) {
             let removed = drop_in::put(&self.unit, None).map_err(|it| it.to_string())?;
-            return match self.write_together(None, "")? || removed {
+            return match self.write_together(&self.unit, None, "")? || removed {
                 true => self.systemd.reload().await.map_err(|it| it.to_string()),
                 false => Ok(()),
             };

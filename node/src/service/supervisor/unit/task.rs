@@ -173,6 +173,7 @@ impl UnitSupervisor {
         let inherited = inherited.map_err(|error| format!("{service}: {error}"))?;
         if self.has_drop_in() {
             let inherited = inherited.ok_or_else(|| format!("systemd cannot load {service}"))?;
+            let unit = self.with_group_variables(&unit, launch, variables)?;
             let tree = launch.map(|launch| self.launcher.mountable(launch)).transpose()?;
             let (directory, ours) = (
                 unit.directory.display(),

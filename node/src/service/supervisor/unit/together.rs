@@ -6,6 +6,7 @@ use tokio::time::sleep;
 
 use super::UnitSupervisor;
 use super::generated::failed_at;
+use crate::config::UnitConfig;
 use crate::service::systemd::{JOB_LOOK_EVERY, UNITS, UnitState, drop_in};
 
 impl UnitSupervisor {
@@ -13,6 +14,7 @@ impl UnitSupervisor {
     /// names. Returns whether systemd must read its files again.
     pub(super) fn write_together(
         &self,
+        service: &UnitConfig,
         link: Option<&Path>,
         writable: &str,
     ) -> Result<bool, String> {
@@ -24,7 +26,7 @@ impl UnitSupervisor {
             tracing::warn!(%group, unit, "the unit has left the group, and keeps its release until you restart it");
         }
         let mut has_changed = !removed.is_empty();
-        for unit in config.together_units() {
+        for unit in config.together.iter().map(|name| service.named(name)) {
             let text = link.map(|link| drop_in::text(&unit, Some(link), self.exports) + writable);
             has_changed |=
                 drop_in::put(&unit, text.as_deref()).map_err(failed_at(&drop_in::path(&unit)))?;

@@ -7,12 +7,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use baton_protocol::agent::service::WorkerState;
+use baton_protocol::id::RevisionId;
 
 use super::UnitSupervisor;
 use super::generated::{Process, failed_at};
 use crate::config::UnitConfig;
 use crate::service::adopted::{OwnFiles, WORKERS_LINK};
 use crate::service::launch::Launch;
+use crate::service::offer::started_with;
 use crate::service::systemd::environment::Exports;
 use crate::service::systemd::{SystemdError, UNITS, UnitState, drop_in, environment, unit_file};
 use crate::store::write_atomically;
@@ -58,7 +60,7 @@ impl UnitSupervisor {
         }
         let record = self.dir.with_file_name(group).join(RECORD);
         let is_recorded =
-            std::fs::read_to_string(&record).is_ok_and(|it| it == launch.release.to_string());
+            std::fs::read_to_string(&record).is_ok_and(|it| it == self.workers_record(launch));
         // An adoption restarts nothing, and the slot gets its link with the first deployment.
         let is_deployed = || self.launcher.store.current_link(&self.launcher.link()).exists();
         if self.workers.is_due || (!is_recorded && is_deployed()) {
@@ -68,6 +70,14 @@ impl UnitSupervisor {
             }
         }
         self.worker_state(&watched).await.map_err(|it| it.to_string())
+    }
+
+    /// Returns the text of the record for the service that runs: its release, and the revision of its settings if it has any.
+    fn workers_record(&self, launch: &Launch) -> String {
+        match started_with(&self.dir) {
+            RevisionId(0) => launch.release.to_string(),
+            revision => format!("{} {revision}", launch.release),
+        }
     }
 
     fn worker_units(&self, launch: &Launch) -> Vec<UnitConfig> {
@@ -95,7 +105,8 @@ impl UnitSupervisor {
         }
         self.restart_workers(units).await.map_err(|it| it.to_string())?;
         self.workers = Workers::default();
-        write_atomically(record, launch.release.to_string().as_bytes()).map_err(|it| it.to_string())
+        write_atomically(record, self.workers_record(launch).as_bytes())
+            .map_err(|it| it.to_string())
     }
 
     fn write_drop_ins(&self, launch: &Launch, units: &[UnitConfig]) -> Result<(), String> {
@@ -108,6 +119,7 @@ impl UnitSupervisor {
         let link = store.current_link(&name);
         let stays = !OwnFiles::load(&self.dir).is_some_and(|own| own.leaves);
         for unit in units {
+            let unit = &self.with_group_variables(unit, Some(launch), "worker-variables")?;
             let text = stays.then(|| {
                 drop_in::text(unit, Some(&link), Exports::Read)
                     + &self.launcher.writable_mounts(launch)

@@ -1,0 +1,192 @@
+//! Parts of the commands that change the settings of a group: the rollout of a change, and the wait for new servers.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use baton_node::api::settings::{SettingsChanged, SettingsRequest};
+use baton_node::api::view::{GroupView, ServiceState};
+use baton_node::caller::person;
+use baton_node::deploy::wait::wait;
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_protocol::id::{GroupName, NodeName};
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::context::Shared;
+use crate::output::done;
+use crate::value::parse_duration;
+
+/// Time for servers to take up a group, for which their daemons start again.
+const JOINED_WITHIN: Duration = Duration::from_secs(40);
+
+/// Time for which a new server may be down before it is named as failed. A release has a minute to get ready by default.
+const DOWN_AT_MOST: Duration = Duration::from_secs(120);
+
+/// Time for new servers to fetch the release and to prove it.
+const SERVING_WITHIN: Duration = Duration::from_secs(3600);
+
+/// Pause between two looks at the servers.
+pub const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Options about the rollout of a change.
+#[derive(Debug, clap::Args)]
+pub struct Activation {
+    /// Restart nothing now. The next deployment or `baton restart` brings the change.
+    #[arg(long)]
+    no_restart: bool,
+    /// Go on although the service fails more requests with the change.
+    #[arg(long, conflicts_with = "no_restart")]
+    no_error_guard: bool,
+    /// Exit without waiting for the end of the rollout.
+    #[arg(long)]
+    no_wait: bool,
+    /// How long to wait. The rollout continues after this time.
+    #[arg(long, default_value = "1h", value_parser = parse_duration)]
+    timeout: Duration,
+}
+
+impl Activation {
+    /// Changes settings, and follows their rollout.
+    pub async fn change(
+        &self,
+        shared: &Shared,
+        group: &GroupName,
+        request: SettingsRequest,
+    ) -> Outcome {
+        let Self { no_restart, no_error_guard, no_wait, timeout } = *self;
+        let (caller, request) = (
+            shared.caller(),
+            SettingsRequest { no_restart, no_error_guard, person: person(), ..request },
+        );
+        let SettingsChanged { changed, rollout } =
+            caller.client.change_settings(&group, &request).await?;
+        let is_removed = |name: &&String| {
+            matches!(request.vars.get(*name), Some(None))
+                || matches!(request.variables.get(*name), Some(None))
+        };
+        let (unset, set): (Vec<_>, Vec<_>) = changed.iter().partition(is_removed);
+        let part = |(verb, names): (&str, Vec<&String>)| {
+            (!names.is_empty()).then(|| {
+                format!("{verb} {}", Vec::from_iter(names.into_iter().cloned()).join(", "))
+            })
+        };
+        let mut words =
+            match Vec::from_iter([("set", set), ("unset", unset)].into_iter().filter_map(part)) {
+                parts if parts.is_empty() => format!("{group} has these settings already"),
+                parts => format!(
+                    "{}{} for {group}",
+                    if request.dry_run { "would " } else { "" },
+                    parts.join(" and ")
+                ),
+            };
+        if rollout.is_some() && !no_wait {
+            shared.tell(|| words);
+            return wait(&caller, group, rollout, timeout).await;
+        }
+        let view = view_of(shared, group).await?;
+        if rollout.is_some() {
+            words += &format!(
+                "\nthe rollout is in progress. To wait for its end: baton rollout show -g {group} --wait"
+            );
+        } else if request.dry_run {
+            words += "\nnothing was changed";
+        } else if !view.settings.pending.is_empty() {
+            words += &format!(
+                "\nthe next deployment brings the change. To apply it now: baton restart -g {group}"
+            );
+        } else if view.last_rollout.is_some_and(|it| it.awaits_correction) {
+            words += &format!(
+                "\nto try the first release again with it: baton rollout resume -g {group}"
+            );
+        }
+        done(
+            shared.output,
+            json!({"group": group, "changed": changed, "rollout": rollout}),
+            &words,
+        );
+        Ok(Exit::Done)
+    }
+}
+
+/// Returns a group as the leader sees it.
+pub async fn view_of(shared: &Shared, group: &GroupName) -> Result<GroupView, Failed> {
+    let found = shared.client().groups().await?.into_iter().find(|it| it.name == group.as_str());
+    found.ok_or_else(|| {
+        Failed::refused(format!("there is no group {group}; to list them: baton group list"))
+    })
+}
+
+/// Waits until servers have taken up a group, and until a leader is known again. The daemon here may be one of them.
+pub async fn await_joined(
+    shared: &Shared,
+    group: &GroupName,
+    servers: &[NodeName],
+) -> Result<(), Failed> {
+    let (client, until) = (shared.client(), Instant::now() + JOINED_WITHIN);
+    let mut missing = BTreeSet::from_iter(servers.iter().map(NodeName::to_string));
+    loop {
+        for node in client.nodes().await.unwrap_or_default() {
+            if node.groups.iter().any(|it| it == group.as_str()) {
+                missing.remove(&node.name);
+            }
+        }
+        if missing.is_empty() && client.status().await.is_ok_and(|it| it.silent.is_some()) {
+            return Ok(());
+        }
+        if Instant::now() >= until {
+            let message = match Vec::from_iter(missing).join(", ") {
+                none if none.is_empty() => "the mesh has no leader: baton doctor".to_owned(),
+                missing => format!(
+                    "{group} is defined, and has not been taken up yet on {missing}. A server that is off follows when it is back. On any \
+                     other, see: journalctl -u baton. Then repeat this command"
+                ),
+            };
+            return Err(Failed { exit: Exit::Paused, message });
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Waits until servers run the release of their group and get users, and returns what to tell about them.
+pub async fn await_serving(
+    shared: &Shared,
+    group: &GroupName,
+    servers: &[NodeName],
+) -> Result<String, Failed> {
+    let names = Vec::from_iter(servers.iter().map(NodeName::to_string));
+    let (mut down_since, until) = (None, Instant::now() + SERVING_WITHIN);
+    loop {
+        let status = shared.client().status().await.ok().filter(|it| it.silent.is_some());
+        let view = status.and_then(|it| it.groups.into_iter().find(|it| it.name == group.as_str()));
+        let is_down = |name: &&String| {
+            view.as_ref().is_none_or(|it| {
+                matches!(it.states.get(*name), Some(ServiceState::Down | ServiceState::Silent))
+            })
+        };
+        let down = Vec::from_iter(names.iter().filter(is_down).cloned());
+        down_since = down_since.or(Some(Instant::now())).filter(|_| !down.is_empty());
+        if let Some(view) = view {
+            let (servers, is_one) = (names.join(", "), names.len() == 1);
+            let Some(version) = view.version else {
+                return Ok(format!("{group} has {servers}, and no release yet"));
+            };
+            if !names.iter().any(|it| view.states.contains_key(it)) {
+                let (runs, them) = if is_one { ("runs", "it") } else { ("run", "them") };
+                let balancers = (!view.watchers.is_empty())
+                    .then(|| format!(", and {} sends to {them}", view.watchers.join(" and ")));
+                return Ok(format!("{servers} {runs} {version}{}", balancers.unwrap_or_default()));
+            }
+        }
+        if down_since.is_some_and(|it| it.elapsed() >= DOWN_AT_MOST) || Instant::now() >= until {
+            let late = if down.is_empty() { names } else { down };
+            return Err(Failed {
+                exit: Exit::Paused,
+                message: format!(
+                    "{group} is not in service yet on {}: baton doctor",
+                    late.join(", ")
+                ),
+            });
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}

@@ -1,0 +1,56 @@
+//! Rules Settings and Secrets: failed settings do not stay, and only servers that an operator has admitted can read a variable.
+
+use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::command::Command;
+use baton_protocol::fleet::settings::SettingsCommand;
+use baton_protocol::fleet::signed_command::VerifiedCommand;
+use baton_protocol::node::settings::Offer;
+
+use super::Judge;
+use crate::engine::event::Host;
+use crate::host::simulated_host::SimulatedHost;
+use crate::run::mesh::group;
+
+/// Checks a command that has taken effect.
+pub(super) fn check_author(verified: &VerifiedCommand) -> Result<(), String> {
+    let may_release = verified.operator.as_ref().is_some_and(|it| !it.rights.services.is_empty());
+    match matches!(verified.command, Command::Settings(SettingsCommand::Change(_))) && !may_release
+    {
+        true => Err("rule Secrets: a key that may release nothing sets a variable".to_owned()),
+        false => Ok(()),
+    }
+}
+
+/// Returns why a service of a group at rest is not on the settings in force.
+pub(crate) fn lagging(fleet: &Fleet, host: Host, machine: &SimulatedHost) -> Option<String> {
+    let (has, wanted) =
+        (machine.service.settings.id, fleet.groups().get(&group())?.settings.in_force);
+    (has != wanted).then(|| {
+        format!("rule Settings: host {host} runs with revision {has}, and not with {wanted}")
+    })
+}
+
+impl Judge {
+    /// Checks the settings that a daemon has opened.
+    pub(crate) fn offered(&mut self, host: Host, machine: &SimulatedHost, offer: &Offer) {
+        let revisions = [&offer.usual].into_iter().chain(offer.on_trial.iter().map(|(_, it)| it));
+        let can_read = revisions.flat_map(|it| it.variables.values()).any(Option::is_some);
+        if can_read && !self.admitted.contains(&machine.config.node) {
+            self.fail(&format!(
+                "rule Secrets: host {host} reads a secret, and nobody has admitted it"
+            ));
+        }
+    }
+
+    /// Checks the settings with which a service has just been told to start.
+    pub(crate) fn starts_with(&mut self, host: Host, machine: &SimulatedHost, offer: &Offer) {
+        let group = machine.daemon.as_ref().and_then(|it| it.fleet().groups().get(&group()));
+        if group.and_then(|it| it.active()).is_some_and(|it| it.is_back())
+            && offer.on_trial.is_some()
+        {
+            self.fail(&format!(
+                "rule Settings: host {host} starts with settings that were taken back"
+            ));
+        }
+    }
+}

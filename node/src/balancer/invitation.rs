@@ -1,0 +1,123 @@
+//! `--balancer`: the node beside a balancer runs `baton lb … --apply` for a group whose definition names that node.
+//!
+//! The command restarts the daemon, so it runs as a process of its own, and leaves its result in a file.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use baton_protocol::id::GroupName;
+use baton_protocol::node::Node;
+use serde::{Deserialize, Serialize};
+
+use crate::api::settings::BalancerSetup;
+use crate::config::Config;
+use crate::host::systemctl::systemctl;
+
+/// Configuration of HAProxy on Debian and on Red Hat.
+const HAPROXY_FILE: &str = "/etc/haproxy/haproxy.cfg";
+
+/// Runs the command in its arguments. Its output gets the name of its result only at its end.
+const SCRIPT: &str = r#"if "$@" >"$0.running" 2>&1; then mv "$0.running" "$0.done"; else mv "$0.running" "$0.failed"; fi"#;
+
+/// Question of another node: how far the setup for a group is. The first one begins it.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Invitation {
+    pub(crate) set_up_balancer: GroupName,
+}
+
+impl Invitation {
+    /// Refuses a setup that no operator has asked for, or that would give users to a server which nobody has admitted.
+    pub(crate) fn check(&self, this: &Node) -> Result<(), String> {
+        let (fleet, name) = (this.fleet(), &self.set_up_balancer);
+        let group = fleet.groups().get(name);
+        if !group
+            .and_then(|it| it.settings.definition.as_ref())
+            .is_some_and(|it| it.balancers.contains(&this.id()))
+        {
+            return Err(format!("no order has named it as a balancer of {name}"));
+        }
+        match group
+            .into_iter()
+            .flat_map(|it| it.members.keys())
+            .find(|node| !fleet.may_read(name, **node))
+        {
+            Some(node) => Err(format!(
+                "{0} has joined {name} by itself, and would get its users. To admit it: baton server allow {0} --group {name}",
+                fleet.called(*node)
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Takes the next step. Blocks.
+    pub(crate) fn answer(&self, config: &Config) -> BalancerSetup {
+        self.step(config).unwrap_or_else(|why| BalancerSetup::Failed { why })
+    }
+
+    fn step(&self, config: &Config) -> Result<BalancerSetup, String> {
+        let (group, directory) = (&self.set_up_balancer, &config.run_dir);
+        let base = directory.join(format!("{group}+balancer"));
+        let file = |ending: &str| PathBuf::from(format!("{}.{ending}", base.display()));
+        let failed = |error: std::io::Error| format!("{}: {error}", base.display());
+        fs::create_dir_all(directory).map_err(failed)?;
+        // The process inherits the lock, and so has it for as long as it lives.
+        let lock = File::create(file("lock")).map_err(failed)?;
+        if lock.try_lock().is_err() {
+            return Ok(BalancerSetup::Working);
+        }
+        let take = |ending| {
+            let text = fs::read_to_string(file(ending)).ok()?;
+            fs::remove_file(file(ending)).ok().map(|()| text.trim().to_owned())
+        };
+        if let Some(words) = take("done") {
+            return Ok(BalancerSetup::Done { words });
+        }
+        if let Some(why) = take("failed") {
+            return Err(why.replace("baton: ", ""));
+        }
+        if config.balancer.groups().any(|(it, _)| it == group) && take("running").is_none() {
+            return Ok(BalancerSetup::Done { words: format!("its balancer has {group} already") });
+        }
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", SCRIPT]).arg(&base).arg(std::env::current_exe().map_err(failed)?);
+        command.arg("--data-dir").arg(&config.data_dir).arg("--socket").arg(&config.api_socket);
+        command.args(["lb"]).args(arguments(config, group)?).args(["-g", group.as_str()]);
+        let mut running = command.stdin(lock).spawn().map_err(failed)?;
+        std::thread::spawn(move || running.wait());
+        Ok(BalancerSetup::Working)
+    }
+}
+
+/// Returns the arguments of `baton lb` for the balancer that runs here. What a person has written there is not for the mesh to replace.
+fn arguments(config: &Config, group: &GroupName) -> Result<Vec<&'static str>, String> {
+    let by_hand = format!(
+        "baton lb nginx -g {group} --apply, or: baton lb haproxy -g {group} --apply {HAPROXY_FILE}"
+    );
+    let runs = |unit| systemctl(&["is-active", "--quiet", unit]).is_ok();
+    match (runs("nginx"), runs("haproxy")) {
+        _ if !config.balancer.follows => {
+            Err(format!("its node.toml has follow = false. Run there: {by_hand}"))
+        }
+        (true, false) => Ok(vec!["nginx", "--apply"]),
+        (false, true) if has_backend(Path::new(HAPROXY_FILE), group) => Err(format!(
+            "HAProxy has a backend {group} already. To let baton take it over, run there: baton lb haproxy -g {group} --apply {HAPROXY_FILE}"
+        )),
+        (false, true) => Ok(vec!["haproxy", "--apply", HAPROXY_FILE]),
+        (true, true) => {
+            Err(format!("both nginx and HAProxy run there. Choose one, and run there: {by_hand}"))
+        }
+        (false, false) => Err(
+            "neither nginx nor HAProxy runs there. Install one of them, and repeat this command"
+                .to_owned(),
+        ),
+    }
+}
+
+fn has_backend(file: &Path, group: &GroupName) -> bool {
+    let text = String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned();
+    text.lines().map(str::split_whitespace).any(|mut words| {
+        matches!(words.next(), Some("backend" | "listen")) && words.next() == Some(group.as_str())
+    })
+}

@@ -1,0 +1,186 @@
+//! Groups that the mesh defines for this node. The daemon keeps a copy of them in its data directory, because it needs its groups
+//! before it has the log. `node.toml` overrides each value.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use baton_protocol::fleet::settings::definition::{Layout, LocalDefinition};
+use baton_protocol::id::GroupName;
+
+use super::group::{GroupConfig, GroupSettings};
+use super::{ConfigError, Source, unit};
+use crate::host::file;
+
+/// Name of the copy in the data directory.
+const FILE: &str = "groups.json";
+
+/// Definition of each group.
+pub type Definitions = BTreeMap<GroupName, LocalDefinition>;
+
+/// Sources of the groups of a node.
+#[derive(Clone, Debug, Default)]
+pub struct GroupSources {
+    /// Tables of `node.toml`.
+    pub(super) tables: BTreeMap<GroupName, GroupSettings>,
+    /// Definitions, as the daemon has stored them last.
+    pub definitions: Definitions,
+}
+
+impl GroupSources {
+    pub(super) fn load(
+        tables: BTreeMap<GroupName, GroupSettings>,
+        data_dir: &Path,
+    ) -> Result<Self, ConfigError> {
+        let path = data_dir.join(FILE);
+        let wrong = |why: String| ConfigError::Value {
+            at: Source::Default,
+            key: "groups".to_owned(),
+            why: format!(
+                "{} cannot be read: {why}. Delete it, and the daemon writes it anew",
+                path.display()
+            ),
+        };
+        let definitions = match std::fs::read(&path) {
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|it| wrong(it.to_string()))?,
+            // Whoever may not look into the data directory cannot act on its groups either.
+            Err(error) if !path.exists() || error.kind() == io::ErrorKind::PermissionDenied => {
+                Definitions::new()
+            }
+            Err(error) => return Err(wrong(error.to_string())),
+        };
+        Ok(Self { tables, definitions })
+    }
+
+    /// Replaces the definitions, also on the disk.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn store(&mut self, definitions: Definitions, data_dir: &Path) -> io::Result<()> {
+        file::replace(&data_dir.join(FILE), &serde_json::to_string_pretty(&definitions)?)?;
+        self.definitions = definitions;
+        Ok(())
+    }
+
+    /// Returns the definitions as this node is to take them. An adopted service whose table goes, as in `baton unadopt`, must not
+    /// become one that baton writes, for as long as the node `is_member` of its group.
+    pub fn accepted(
+        &self,
+        mut definitions: Definitions,
+        is_member: impl Fn(&GroupName) -> bool,
+    ) -> Definitions {
+        for (name, definition) in &mut definitions {
+            definition.is_named &= match self.tables.get(name) {
+                Some(table) => {
+                    table.units.is_empty()
+                        && table.container.as_ref().is_none_or(|it| it.name.is_none())
+                }
+                None => !is_member(name) || self.definitions.get(name).is_none_or(|it| it.is_named),
+            };
+        }
+        definitions
+    }
+
+    /// Returns whether `node.toml` has a table for a group.
+    pub fn has_table(&self, group: &GroupName) -> bool {
+        self.tables.contains_key(group)
+    }
+
+    /// Returns the settings of each group.
+    pub fn resolve(&self, data_dir: &Path) -> BTreeMap<GroupName, GroupConfig> {
+        let named = self.definitions.iter().filter(|(_, it)| it.is_named).map(|(name, _)| name);
+        let resolve = |name: &GroupName| {
+            let mut settings = self.tables.get(name).cloned().unwrap_or_default();
+            if let Some(definition) = self.definitions.get(name) {
+                settings.fill_in(&definition.layout, directory_of(data_dir, name));
+            }
+            (name.clone(), settings.resolve(name, data_dir))
+        };
+        self.tables.keys().chain(named).map(resolve).collect()
+    }
+}
+
+/// Returns the directory of a group with `persist` from the mesh. It lies beside the data directory, which no service can see.
+fn directory_of(data_dir: &Path, group: &GroupName) -> PathBuf {
+    let mut parent = std::path::absolute(data_dir)
+        .unwrap_or_else(|_| data_dir.to_owned())
+        .components()
+        .collect::<PathBuf>()
+        .into_os_string();
+    parent.push("-groups");
+    PathBuf::from(parent).join(group.as_str())
+}
+
+impl GroupSettings {
+    /// Takes from a layout what the table leaves open, and notes what it overrides.
+    fn fill_in(&mut self, layout: &Layout, directory: PathBuf) {
+        if let Some(port) = layout.port.map(|it| it.to_string())
+            && *self.vars.entry("port".to_owned()).or_insert_with(|| port.clone()) != port
+        {
+            self.overridden.push("port");
+        }
+        if layout.second_port.is_some() {
+            let own = self.second_port;
+            self.second_port = own.or(layout.second_port);
+            if self.check().is_err() {
+                self.second_port = own;
+            }
+            self.overridden
+                .extend((self.second_port != layout.second_port).then_some("second_port"));
+        }
+        let persist =
+            Vec::from_iter(layout.persist.iter().filter_map(|it| unit::persisted(it).ok()));
+        // In a directory of the administrator, the mesh could name files that are not meant for the service.
+        if !persist.is_empty() && self.directory.is_none() && self.container.is_none() {
+            (self.directory, self.persist) = (Some(directory), persist);
+        } else if !persist.iter().all(|it| self.persist.contains(it)) {
+            self.overridden.push("persist");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+
+    fn groups(file: &str, is_named: bool) -> BTreeMap<GroupName, GroupConfig> {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, data_dir) = (dir.path().join("node.toml"), dir.path().display().to_string());
+        std::fs::write(&path, file).unwrap();
+        let flag = |key: &str| {
+            [("data_dir", data_dir.as_str()), ("name", "web1")]
+                .iter()
+                .find(|it| it.0 == key)
+                .map(|it| it.1.to_owned())
+        };
+        let load = || Config::load(Some(&path), |_| None, flag).unwrap();
+        let layout = Layout {
+            port: Some(8000),
+            second_port: Some(8001),
+            persist: ["uploads".to_owned()].into(),
+        };
+        let definitions = [("web".parse().unwrap(), LocalDefinition { layout, is_named })].into();
+        load().sources.store(definitions, dir.path()).unwrap();
+        load().groups
+    }
+
+    #[test]
+    fn a_definition_fills_in_what_the_file_leaves_open() {
+        assert!(groups("", false).is_empty());
+        for (file, is_named) in [("", true), ("[groups.web]", false)] {
+            let (_, web) = groups(file, is_named).pop_first().unwrap();
+            assert_eq!(web.second.unwrap().ports, [8000, 8001]);
+            assert!(web.unit.directory.to_str().unwrap().ends_with("-groups/web"));
+            assert_eq!((web.unit.persist, web.overridden), (vec!["uploads".into()], vec![]));
+        }
+        let adopted =
+            "[groups.web]\nunit = 'shop.service'\ndirectory = '/srv/shop'\nvars = { port = '80' }";
+        let (_, web) = groups(adopted, true).pop_first().unwrap();
+        assert_eq!(
+            (web.vars["port"].as_str(), web.second, web.unit.persist.len()),
+            ("80", None, 0)
+        );
+        assert_eq!(web.overridden, ["port", "second_port", "persist"]);
+    }
+}

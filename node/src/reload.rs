@@ -1,0 +1,113 @@
+//! Changes of the configuration while the daemon runs: a reload of `node.toml`, and new definitions of groups in the mesh.
+//!
+//! The daemon checks the new configuration, and then starts again in the same process. Services notice nothing of that.
+
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::driver::NodeHandle;
+use crate::service::kind::Init;
+use crate::service::services::{groups_of, lost_slot};
+
+/// Pause between two looks at the definitions in the log.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Pause after definitions could not be applied.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+
+/// Function that reads the configuration as the next daemon would.
+pub type Load = Arc<dyn Fn() -> Result<Config, String> + Send + Sync>;
+
+/// Means to start the daemon again. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Reloader {
+    pub(crate) load: Load,
+    pub(crate) present: Arc<Config>,
+    pub(crate) node: NodeHandle,
+}
+
+impl Reloader {
+    /// Lets the daemon start again, unless its configuration is wrong.
+    pub(crate) async fn reload(&self) -> Result<(), String> {
+        let checked = (self.load)().and_then(|next| self.check(&next));
+        checked.map_err(|why| format!("{why}\nThe daemon goes on with its old settings"))?;
+        self.node.reload().await;
+        Ok(())
+    }
+
+    /// Refuses a configuration with which the next daemon would not start, or would be another node.
+    fn check(&self, next: &Config) -> Result<(), String> {
+        if (&next.data_dir, &next.run_dir) != (&self.present.data_dir, &self.present.run_dir) {
+            return Err("data_dir and run_dir change only with a restart of the daemon".to_owned());
+        }
+        groups_of(next, Init::here())
+            .map_err(|it| crate::driver::NodeError::NeedsSystemd(it).to_string())?;
+        if let Some(group) = lost_slot(next, &self.node.store()).map_err(|it| it.to_string())? {
+            return Err(crate::driver::NodeError::SlotInUse(group).to_string());
+        }
+        let (old, new) = (addresses(&self.present), addresses(next));
+        for (at, address) in new.iter().enumerate() {
+            if new.iter().take(at).any(|it| it == address && it.port() != 0) {
+                return Err(format!("two keys have the address {address}"));
+            }
+            // This daemon still has its own ports, so only the IP address can be tried there.
+            let is_ours = old.iter().any(|it| it.port() == address.port());
+            let tried = SocketAddr::new(address.ip(), if is_ours { 0 } else { address.port() });
+            TcpListener::bind(tried)
+                .map_err(|error| format!("cannot listen on {address}: {error}"))?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the stored definitions equal to those in the log, and reloads once they change a group of this node.
+    pub(crate) async fn follow_definitions(self) {
+        let (mut sources, data_dir) = (self.present.sources.clone(), &self.present.data_dir);
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let known = sources.clone();
+            // An old state of the log may lack a group whose service runs.
+            let seen = self.node.look(move |this, _| {
+                let fleet = Some(this.fleet()).filter(|_| this.agent().has_current_log())?;
+                let is_member = |name: &_| {
+                    fleet.groups().get(name).is_some_and(|it| it.members.contains_key(&this.id()))
+                };
+                Some(known.accepted(
+                    fleet.definitions_for(this.id(), |it| known.has_table(it))?,
+                    is_member,
+                ))
+            });
+            let Some(definitions) = seen.await.flatten() else { continue };
+            let stored = match definitions == sources.definitions {
+                true => Ok(()),
+                false => sources
+                    .store(definitions, data_dir)
+                    .map_err(|it| format!("{}: {it}", data_dir.display())),
+            };
+            let applied = match stored {
+                Ok(()) if sources.resolve(data_dir) == self.present.groups => continue,
+                Ok(()) => self.reload().await,
+                failed => failed,
+            };
+            if let Err(error) = applied {
+                tracing::error!(
+                    error,
+                    "the groups that the mesh defines for this server cannot be applied"
+                );
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }
+}
+
+/// Returns the addresses without which a daemon does not start.
+fn addresses(config: &Config) -> Vec<SocketAddr> {
+    let all = [
+        Some(config.listen),
+        config.agent_check,
+        config.remote_listen,
+        config.monitoring.metrics_listen,
+    ];
+    all.into_iter().flatten().collect()
+}

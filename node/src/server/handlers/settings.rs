@@ -1,0 +1,138 @@
+//! Calls about the settings of a group, and those of this node.
+
+use std::path::{Path as FilePath, PathBuf};
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use baton_protocol::fleet::settings::definition::Layout;
+use baton_protocol::fleet::settings::edit::Edit;
+use baton_protocol::fleet::settings::revision::Activation;
+use baton_protocol::id::{GroupName, NodeName};
+use baton_protocol::node::Operation;
+use baton_protocol::trust::key::SecretKey;
+
+use super::{Body, Node, Reply, look, operate, parsed};
+use crate::api::problem::Problem;
+use crate::api::request::Accepted;
+use crate::api::settings::{
+    self, BalancerSetup, DefinitionRequest, SettingsChanged, SettingsRequest, VariableView,
+};
+use crate::balancer::invitation::Invitation;
+use crate::host::file::replace_private;
+use crate::keys;
+use crate::reload::Reloader;
+use crate::service::systemd::environment::PRINTED;
+use crate::service::systemd::unit_file;
+
+/// Time for the node beside a balancer to answer. It asks systemd first.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+
+fn no_group(group: &GroupName) -> Problem {
+    Problem::refused(format!("there is no group {group}; to list the groups: baton group list"))
+}
+
+pub(crate) async fn define(
+    State(node): Node,
+    Path(group): Path<String>,
+    Body(body): Body<DefinitionRequest>,
+) -> Reply<Accepted> {
+    let DefinitionRequest { port, second_port, persist, servers, balancers, person } = body;
+    let layout = Layout { port, second_port, persist };
+    operate(
+        &node,
+        Operation::DefineGroup { group: parsed(&group)?, layout, servers, balancers, person },
+    )
+    .await
+}
+
+pub(crate) async fn set_up_balancer(
+    State(node): Node,
+    Path((group, name)): Path<(String, String)>,
+) -> Reply<BalancerSetup> {
+    let (set_up_balancer, wanted): (GroupName, NodeName) = (parsed(&group)?, parsed(&name)?);
+    let found = look(&node, move |this, _| {
+        this.fleet().members().iter().find(|(_, it)| it.name == wanted).map(|(id, _)| *id)
+    });
+    let id =
+        found.await?.0.ok_or_else(|| Problem::refused(format!("there is no server {name}")))?;
+    let question = serde_json::to_vec(&Invitation { set_up_balancer }).map_err(Problem::busy)?;
+    let answer = node
+        .ask(id, question, ANSWERS_WITHIN)
+        .await
+        .and_then(|it| serde_json::from_slice(&it).ok());
+    answer.map(Json).ok_or_else(|| Problem::busy(format!("{name} does not answer")))
+}
+
+pub(crate) async fn change(
+    State(node): Node,
+    Path(group): Path<String>,
+    Body(body): Body<SettingsRequest>,
+) -> Reply<SettingsChanged> {
+    let SettingsRequest { vars, variables, build, no_restart, no_error_guard, dry_run, person } =
+        body;
+    let activation = match (no_restart, no_error_guard) {
+        (true, _) => Activation::Deferred,
+        (false, true) => Activation::Unguarded,
+        (false, false) => Activation::Now,
+    };
+    let edit =
+        Edit { group: parsed(&group)?, vars, variables, for_builds: build, activation, person };
+    let key = SecretKey::from_seed(keys::random().map_err(Problem::busy)?);
+    let sealed = look(&node, move |this, _| {
+        let group = this.fleet().groups().get(&edit.group).ok_or_else(|| no_group(&edit.group))?;
+        let refused = |it: baton_protocol::fleet::event::Refusal| Problem::refused(it.to_string());
+        // Otherwise a key without the right could try out values.
+        this.check_may_change(&edit.group).map_err(refused)?;
+        let edit = this.without_unchanged(edit);
+        let applies = group.needs_new_settings() && activation != Activation::Deferred;
+        let is_needed = applies || !edit.vars.is_empty() || !edit.variables.is_empty();
+        is_needed.then(|| this.fleet().seal(&edit, &key).map_err(refused)).transpose()
+    });
+    let Some(change) = sealed.await?.0? else { return Ok(Json(SettingsChanged::default())) };
+    let changed = change.vars.keys().chain(change.variables.keys()).cloned().collect();
+    if dry_run {
+        return Ok(Json(SettingsChanged { changed, rollout: None }));
+    }
+    let Json(Accepted { rollout, .. }) = operate(&node, Operation::ChangeSettings(change)).await?;
+    Ok(Json(SettingsChanged { changed, rollout }))
+}
+
+pub(crate) async fn variables(
+    State(node): Node,
+    Path(group): Path<String>,
+) -> Reply<Vec<VariableView>> {
+    let group: GroupName = parsed(&group)?;
+    let views = look(&node, move |this, _| {
+        this.fleet().groups().get(&group).map(settings::variables).ok_or_else(|| no_group(&group))
+    });
+    views.await?.0.map(Json)
+}
+
+pub(crate) async fn build_variables(
+    State(node): Node,
+    Path(group): Path<String>,
+) -> Reply<Option<PathBuf>> {
+    let name: GroupName = parsed(&group)?;
+    let Json(variables) = look(&node, move |this, _| this.build_variables(&name)).await?;
+    if let Some((name, _)) = variables.iter().find(|(_, value)| value.is_none()) {
+        return Err(Problem::refused(format!(
+            "the build needs the variable {name}, which this server cannot read: deploy on a server of {group}"
+        )));
+    }
+    let text = unit_file::variables(
+        variables
+            .iter()
+            .filter_map(|(name, value)| Some((name.as_str(), value.as_ref()?.0.as_str()))),
+    );
+    let file = FilePath::new(PRINTED).join(format!("baton-build@{group}.env"));
+    if !text.is_empty() {
+        replace_private(&file, &text)
+            .map_err(|error| Problem::busy(format!("{}: {error}", file.display())))?;
+    }
+    Ok(Json((!text.is_empty()).then_some(file)))
+}
+
+pub(crate) async fn reload(State(reloader): State<Reloader>) -> Reply<Accepted> {
+    reloader.reload().await.map(|()| Json(Accepted::default())).map_err(Problem::refused)
+}

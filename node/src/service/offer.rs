@@ -1,0 +1,125 @@
+//! Settings that the mesh has for a group, as the runtime gives them to its processes.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use baton_protocol::artifact::service::ServiceSpec;
+use baton_protocol::id::{ReleaseId, RevisionId};
+use baton_protocol::node::settings::{Offer, OpenRevision};
+
+use super::launch::{Launch, Launcher};
+use super::systemd::environment::last_output;
+use super::systemd::unit_file::is_loader;
+use super::variables::names_in;
+use crate::store::write_atomically;
+
+/// Name of the file with the revision with which an instance was last started.
+const STARTED_WITH: &str = "revision";
+
+/// Present offer for one group. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct SharedOffer(Arc<RwLock<Offer>>);
+
+impl SharedOffer {
+    pub(crate) fn set(&self, offer: Offer) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = offer;
+    }
+
+    fn get(&self) -> Offer {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the settings for a process of `release`.
+    pub(crate) fn of(&self, release: ReleaseId) -> Arc<OpenRevision> {
+        Arc::clone(self.get().of(release))
+    }
+}
+
+/// Returns the variables of a revision that this server can read.
+pub(crate) fn readable(revision: &OpenRevision) -> impl Iterator<Item = (&String, &str)> {
+    revision.variables.iter().filter_map(|(name, value)| Some((name, value.as_ref()?.0.as_str())))
+}
+
+/// Returns the revision with which the instance in `dir` was last started.
+pub(crate) fn started_with(dir: &Path) -> RevisionId {
+    match std::fs::read_to_string(dir.join(STARTED_WITH)) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => RevisionId::default(),
+        read => {
+            read.ok().and_then(|it| it.trim().parse().ok()).map_or(RevisionId::UNKNOWN, RevisionId)
+        }
+    }
+}
+
+/// Records that revision.
+pub(crate) fn record_start(dir: &Path, revision: RevisionId) -> Result<(), String> {
+    if started_with(dir) == revision {
+        return Ok(());
+    }
+    std::fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    write_atomically(&dir.join(STARTED_WITH), revision.to_string().as_bytes())
+        .map_err(|it| it.to_string())
+}
+
+impl Launcher {
+    /// Returns the variables of a revision that the processes get on this server.
+    pub(crate) fn group_variables<'a>(
+        &self,
+        given: &'a OpenRevision,
+    ) -> impl Iterator<Item = (&'a String, &'a str)> + use<'a> {
+        let takes = self.config.takes_group_env;
+        readable(given).filter(move |_| takes)
+    }
+
+    /// Lays the variables of the group over those of a release.
+    pub(super) fn add_variables(&self, spec: &mut ServiceSpec, given: &OpenRevision) {
+        for run in [&mut spec.run].into_iter().chain(spec.workers.values_mut()) {
+            run.env.extend(
+                self.group_variables(given).map(|(name, value)| (name.clone(), value.to_owned())),
+            );
+        }
+    }
+
+    /// Refuses a start whose processes would not get each variable of the group as it is.
+    pub(crate) fn check_variables(&self, launch: &Launch) -> Result<(), String> {
+        let has_command = !self.config.unit.environment.command.is_empty();
+        for (name, value) in launch.given.variables.iter().filter(|_| self.config.takes_group_env) {
+            let why = match (value, &launch.container) {
+                (None, _) => "cannot be read on this server: baton status",
+                (Some(value), Some(_)) if value.0.contains(['\n', '\r']) => {
+                    "has a line break, which no engine passes on to a container: encode it, for example with base64"
+                }
+                (_, None) if has_command && is_loader(name) => {
+                    "is refused where node.toml has an env_command"
+                }
+                _ => continue,
+            };
+            return Err(format!("the variable {name} of {} {why}", self.group));
+        }
+        Ok(())
+    }
+
+    /// Returns the names of the group's settings for which this server has values of its own. Blocks.
+    pub(crate) fn overrides(&self) -> Vec<String> {
+        let (Offer { usual, on_trial }, unit) = (self.offer.get(), self.config.unit_of(self.slot));
+        let revisions = || [&usual].into_iter().chain(on_trial.iter().map(|(_, it)| it));
+        let vars = revisions()
+            .flat_map(|it| it.vars.keys())
+            .filter(|it| self.config.vars.contains_key(*it));
+        let mut variables = BTreeSet::from_iter(revisions().flat_map(|it| it.variables.keys()));
+        let mut names = Vec::from_iter(self.config.overridden.iter().map(|it| (*it).to_owned()));
+        if !variables.is_empty() && !self.config.takes_group_env {
+            names.push("all variables, unless it has group_env = true".to_owned());
+            variables.clear();
+        } else if !variables.is_empty() {
+            let printed = (!unit.environment.command.is_empty()).then(|| last_output(&unit));
+            let own = BTreeSet::from_iter(
+                unit.environment.file.iter().chain(&printed).flat_map(|it| names_in(it)),
+            );
+            variables.retain(|it| own.contains(*it));
+        }
+        variables.extend(vars);
+        names.extend(variables.into_iter().cloned());
+        names
+    }
+}

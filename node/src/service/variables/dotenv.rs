@@ -1,0 +1,176 @@
+//! Variables from a file: in the form that the dotenv libraries share, or as a service gets them from its `env_file`.
+//!
+//! These libraries replace `$NAME`, each in its own way. That would change a password with a `$`, so nothing is replaced here.
+
+use std::collections::BTreeMap;
+
+use baton_protocol::fleet::settings::revision::check_name;
+
+use super::entries::{entries, without_export};
+
+const BLANKS: [char; 2] = [' ', '\t'];
+
+/// Content of a file. Its messages have the numbers of lines, and no values.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Variables {
+    /// Value of each name.
+    pub values: BTreeMap<String, String>,
+    /// Lines that may be meant otherwise.
+    pub warnings: Vec<String>,
+}
+
+impl Variables {
+    fn add(&mut self, line: usize, name: &str, value: String) -> Result<(), String> {
+        check_name(name).map_err(|why| format!("line {line}: {why}"))?;
+        if value.contains(crate::host::saved::is_foreign) {
+            return Err(format!("line {line}: the value of {name} is not in UTF-8"));
+        }
+        if self.values.insert(name.to_owned(), value).is_some() {
+            self.warnings.push(format!("line {line} sets {name} again, and counts"));
+        }
+        Ok(())
+    }
+
+    /// Reads the dotenv form.
+    ///
+    /// # Errors
+    /// The first line that is not valid.
+    pub fn from_dotenv(text: &str) -> Result<Self, String> {
+        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let (mut found, mut rest, mut line) = (Self::default(), text.as_str(), 1);
+        while !rest.is_empty() {
+            let (first, mut next) = rest.split_once('\n').unwrap_or((rest, ""));
+            if !first.trim().is_empty() && !first.trim_start().starts_with('#') {
+                let (name, _) = first
+                    .split_once('=')
+                    .ok_or_else(|| format!("line {line} is not NAME=value"))?;
+                let written = rest.get(name.len() + 1..).unwrap_or_default();
+                let (name, value) = (without_export(name.trim()), value(written));
+                let (value, after) = value.map_err(|why| format!("line {line}: {why}"))?;
+                let is_literal = written.trim_start().starts_with('\'')
+                    || (first.contains("\\${") && !value.contains("\\${"));
+                if value.contains("${") && !is_literal {
+                    found
+                        .warnings
+                        .push(format!("line {line}: ${{…}} in {name} stays as it is written"));
+                }
+                found.add(line, name, value)?;
+                next = after;
+            }
+            line += rest.get(..rest.len() - next.len()).unwrap_or_default().matches('\n').count();
+            rest = next;
+        }
+        Ok(found)
+    }
+
+    /// Reads a file as systemd gives it to a service.
+    ///
+    /// # Errors
+    /// The first line that is not valid.
+    pub fn from_systemd(text: &str) -> Result<Self, String> {
+        let mut found = Self::default();
+        for entry in entries(text) {
+            let value = entry
+                .value
+                .filter(|it| !it.is_open)
+                .ok_or_else(|| format!("line {} is not NAME=value", entry.line))?;
+            found.add(entry.line, entry.name, value.text)?;
+        }
+        Ok(found)
+    }
+
+    /// Reads a file as an engine gives it to a container: quotes are a part of the value.
+    ///
+    /// # Errors
+    /// The first line that is not valid.
+    pub fn from_engine(text: &str) -> Result<Self, String> {
+        let mut found = Self::default();
+        let lines = (1..).zip(
+            text.trim_start_matches('\u{feff}').lines().map(|it| it.trim_start_matches(BLANKS)),
+        );
+        for (line, text) in lines.filter(|(_, it)| !it.is_empty() && !it.starts_with('#')) {
+            let (name, value) =
+                text.split_once('=').ok_or_else(|| format!("line {line} is not NAME=value"))?;
+            found.add(line, without_export(name), value.to_owned())?;
+        }
+        Ok(found)
+    }
+}
+
+/// Reads the value at the beginning of a text, and returns it with the lines after it.
+fn value(written: &str) -> Result<(String, &str), &'static str> {
+    let start = written.trim_start_matches(BLANKS);
+    let Some(quote) = start.chars().next().filter(|it| matches!(it, '"' | '\'')) else {
+        let (text, after) = written.split_once('\n').unwrap_or((written, ""));
+        let comment = [" #", "\t#"].iter().filter_map(|it| text.find(it)).min();
+        return Ok((
+            text.get(..comment.unwrap_or(text.len()))
+                .unwrap_or(text)
+                .trim_matches(BLANKS)
+                .to_owned(),
+            after,
+        ));
+    };
+    let (mut text, mut signs) = (String::new(), start.get(1..).unwrap_or_default().chars());
+    loop {
+        match signs.next().ok_or("a quote is not closed")? {
+            sign if sign == quote => break,
+            '\\' if quote == '"' => match signs.next().ok_or("a quote is not closed")? {
+                'n' => text.push('\n'),
+                'r' => text.push('\r'),
+                't' => text.push('\t'),
+                sign @ ('"' | '\\' | '$') => text.push(sign),
+                other => text.extend(['\\', other]),
+            },
+            sign => text.push(sign),
+        }
+    }
+    let (end, after) = signs.as_str().split_once('\n').unwrap_or((signs.as_str(), ""));
+    let is_whole = end.trim().is_empty() || end.trim_start().starts_with('#');
+    is_whole.then_some((text, after)).ok_or("text follows the closing quote")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_usual_spelling_gives_the_value_that_is_meant() {
+        for (text, value) in [
+            ("A=b", "b"),
+            ("\u{feff}# note\r\n\r\n export A = b c # note\r\n", "b c"),
+            ("A=django-insecure-#$x\\n'=", "django-insecure-#$x\\n'="),
+            ("A= # empty", ""),
+            ("A='a\\n\"${B}\"' # note", "a\\n\"${B}\""),
+            ("A=\"a\\n\\\"b\\\" \\d #\"", "a\n\"b\" \\d #"),
+            ("A=\"first\r\nB=second\"\r\n", "first\nB=second"),
+        ] {
+            let expected = Variables {
+                values: [("A".to_owned(), value.to_owned())].into(),
+                warnings: Vec::new(),
+            };
+            assert_eq!(Variables::from_dotenv(text), Ok(expected), "{text:?}");
+        }
+        assert_eq!(Variables::from_dotenv("A=1\nA=${B}").unwrap().warnings.len(), 2);
+        assert_eq!(Variables::from_systemd("export A=b # c").unwrap().values["A"], "b # c");
+        assert_eq!(Variables::from_engine("A='b'\r\n").unwrap().values["A"], "'b'");
+    }
+
+    #[test]
+    fn a_mistake_is_named_by_its_line_and_never_quoted() {
+        for wrong in ["hunter2", "B='hunter2", "B=\"a\"hunter2", "hunter2 x=1", "=hunter2"] {
+            let why = Variables::from_dotenv(&format!("A='1\n2'\n{wrong}\n")).unwrap_err();
+            assert!(why.starts_with("line 3") && !why.contains("hunter2"), "{why}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_text_makes_a_reader_panic(text in "[A=\"'\\\\ #\n\r$ä]{0,24}") {
+            for read in [Variables::from_dotenv, Variables::from_systemd, Variables::from_engine] {
+                let found = read(&text).unwrap_or_default();
+                proptest::prop_assert!(found.values.keys().all(|it| check_name(it).is_ok()));
+            }
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Definition of a group: what its servers would otherwise read in `node.toml`, as far as that gives no power over a machine.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::fleet::Fleet;
+use crate::fleet::event::{Event, Refusal};
+use crate::id::{GroupName, NodeId};
+use crate::limits::{PATH_COMPONENT_BYTES_MAX, PERSIST_MAX, WATCHERS_MAX};
+use crate::trust::certificate::MemberRole;
+
+/// Definition of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Definition {
+    /// Ports and paths of the service.
+    pub layout: Layout,
+    /// Servers that run the service without a line in their files.
+    pub servers: BTreeSet<NodeId>,
+    /// Servers that may give the group to the balancer beside them.
+    pub balancers: BTreeSet<NodeId>,
+}
+
+/// Ports and paths of a service. A daemon starts anew when they change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layout {
+    /// Value of `${port}`.
+    pub port: Option<u16>,
+    /// Port of the second slot.
+    pub second_port: Option<u16>,
+    /// Paths that outlast a release.
+    pub persist: BTreeSet<String>,
+}
+
+/// Definition as one server needs it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalDefinition {
+    /// Ports and paths of the service.
+    pub layout: Layout,
+    /// Whether an order has put the server into the group.
+    pub is_named: bool,
+}
+
+/// Order that creates a definition, or adds to it. Nothing is ever taken away, so it can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DefinitionOrder {
+    /// Group to define.
+    pub group: GroupName,
+    /// Parts to add.
+    pub added: Definition,
+    /// Person who gave the order.
+    pub person: String,
+}
+
+impl Definition {
+    /// Returns whether the definition names any server.
+    pub fn names_servers(&self) -> bool {
+        !self.servers.is_empty() || !self.balancers.is_empty()
+    }
+
+    pub(super) fn without_servers(&self) -> Self {
+        Self { layout: self.layout.clone(), ..Self::default() }
+    }
+
+    fn and(mut self, added: &Self) -> Self {
+        self.layout.port = added.layout.port.or(self.layout.port);
+        self.layout.second_port = added.layout.second_port.or(self.layout.second_port);
+        self.layout.persist.extend(added.layout.persist.iter().cloned());
+        self.servers.extend(&added.servers);
+        self.balancers.extend(&added.balancers);
+        self
+    }
+}
+
+impl Layout {
+    fn check(&self) -> Result<(), String> {
+        match (self.port, self.second_port) {
+            (Some(0), _) | (_, Some(0)) => {
+                return Err("a port is a number from 1 to 65535".to_owned());
+            }
+            (None, Some(_)) => return Err("a second port needs a first one: add --port".to_owned()),
+            (Some(first), Some(second)) if first == second => {
+                return Err("the second port must differ from the first".to_owned());
+            }
+            _ => {}
+        }
+        if self.persist.len() > PERSIST_MAX {
+            return Err(format!("persist has at most {PERSIST_MAX} paths"));
+        }
+        let fits = |it: char| !it.is_control() && !" :%\"'\\$".contains(it);
+        let is_valid = |path: &&String| {
+            path.len() <= PATH_COMPONENT_BYTES_MAX
+                && path.chars().all(fits)
+                && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
+        };
+        self.persist.iter().find(|path| !is_valid(path)).map_or(Ok(()), |path| {
+            Err(format!(
+                "{:?} is not a path inside the service's directory, such as uploads, without a space or one of : % $ \" ' \\",
+                crate::text::shorten(path, 60)
+            ))
+        })
+    }
+
+    /// Returns whether a service that runs with `self` would lose a port by `next`.
+    fn moves_to(&self, next: &Self) -> bool {
+        [(self.port, next.port), (self.second_port, next.second_port)]
+            .iter()
+            .any(|(old, new)| old.is_some() && old != new)
+    }
+}
+
+impl Fleet {
+    pub(super) fn define(&mut self, order: &DefinitionOrder) -> Result<Vec<Event>, Refusal> {
+        let DefinitionOrder { group: name, added, .. } = order;
+        let group = self.groups.get(name);
+        let before = group.and_then(|it| it.settings.definition.clone()).unwrap_or_default();
+        let definition = before.clone().and(added);
+        definition.layout.check().map_err(Refusal::Order)?;
+        if definition.balancers.len() > WATCHERS_MAX {
+            return Err(Refusal::Limit(format!("a group has at most {WATCHERS_MAX} balancers")));
+        }
+        if before.layout.moves_to(&definition.layout)
+            && group.is_some_and(|it| it.counted().next().is_some())
+        {
+            return Err(Refusal::Order(format!(
+                "{name} is in service, and all its servers would change their port at once. Create another group with the new port"
+            )));
+        }
+        self.check_named(name, added)?;
+        self.check_ports_free(name, &definition)?;
+        self.group_or_new(name)?.settings.definition = Some(definition);
+        for node in &added.servers {
+            self.member_mut(*node)?.admitted_to.insert(name.clone());
+        }
+        Ok(vec![Event::GroupChanged(name.clone())])
+    }
+
+    /// Checks that the tokens of the named servers allow them the group.
+    fn check_named(&self, name: &GroupName, added: &Definition) -> Result<(), Refusal> {
+        let servers = added.servers.iter().map(|node| (node, true));
+        for (node, serves) in servers.chain(added.balancers.iter().map(|node| (node, false))) {
+            let member = self.members.get(node).filter(|it| !it.has_left);
+            let member =
+                member.ok_or_else(|| Refusal::Unknown(format!("server {}", self.called(*node))))?;
+            if serves && member.role == MemberRole::Witness {
+                return Err(Refusal::Order(format!(
+                    "{} is a witness, and runs no service",
+                    member.name
+                )));
+            }
+            let (scope, option) = match serves {
+                true => (&member.rights.groups, "group"),
+                false => (&member.rights.balancers, "balancer"),
+            };
+            if !scope.contains(name) {
+                let (server, option) = (member.name.clone(), format!("--{option} {name}"));
+                return Err(Refusal::GroupNotAllowed { server, option });
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a port that another defined group has on one of the servers.
+    fn check_ports_free(&self, name: &GroupName, definition: &Definition) -> Result<(), Refusal> {
+        let ports = |it: &Definition| it.layout.port.into_iter().chain(it.layout.second_port);
+        let others = self.groups.iter().filter(|(other, _)| *other != name);
+        for (other, theirs) in
+            others.filter_map(|(name, it)| Some((name, it.settings.definition.as_ref()?)))
+        {
+            let port = ports(definition).find(|port| ports(theirs).any(|it| it == *port));
+            if let Some((port, node)) =
+                port.zip(definition.servers.intersection(&theirs.servers).next())
+            {
+                return Err(Refusal::Order(format!(
+                    "the group {other} has port {port} on {}",
+                    self.called(*node)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the definitions that concern `node`, which has the groups in `configured`. Returns `None` while it must clear a removed
+    /// group, for which it needs the present ones.
+    pub fn definitions_for(
+        &self,
+        node: NodeId,
+        configured: impl Fn(&GroupName) -> bool,
+    ) -> Option<BTreeMap<GroupName, LocalDefinition>> {
+        if self.removed_groups.values().any(|left| left.contains(&node)) || self.has_left(node) {
+            return None;
+        }
+        let local = self.groups.iter().filter_map(|(name, group)| {
+            let Definition { layout, servers, .. } = group.settings.definition.as_ref()?;
+            let is_named = servers.contains(&node);
+            (is_named || configured(name))
+                .then(|| (name.clone(), LocalDefinition { layout: layout.clone(), is_named }))
+        });
+        Some(local.collect())
+    }
+}

@@ -1,0 +1,115 @@
+//! Settings of a group that live in the log (rules Settings and Secrets of `docs/safety.md`).
+//!
+//! * [`definition`]: servers, ports and `persist`, which hold at once
+//! * [`revision`]: `vars` and variables, which a rollout brings to the servers; `activation`: that rollout
+//! * [`keys`]: who can read the variables; [`edit`]: a person's change, before it is encrypted
+
+mod activation;
+pub mod definition;
+pub mod edit;
+pub mod keys;
+pub mod revision;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::fleet::Fleet;
+use crate::fleet::event::{Event, Refusal};
+use crate::fleet::signed_command::VerifiedCommand;
+use crate::id::{GroupName, KeyId, LogIndex, RevisionId};
+
+pub use activation::{SettingsStep, WantedSettings};
+use definition::{Definition, DefinitionOrder};
+use keys::{KeyCopies, SharedKey};
+use revision::{Change, Revision};
+
+impl RevisionId {
+    /// Stands for the settings of a process about which nothing is known. They differ from all others.
+    pub const UNKNOWN: Self = Self(u64::MAX);
+}
+
+/// Settings of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// Definition; `None` if only the files of its servers describe the group.
+    pub definition: Option<Definition>,
+    /// Revision that the last rollout has completed.
+    pub in_force: RevisionId,
+    /// Revision with all changes, also those that wait for a rollout.
+    pub newest: RevisionId,
+    /// These two revisions, and that of the last rollout.
+    revisions: BTreeMap<RevisionId, Arc<Revision>>,
+    /// Keys of the variables in these revisions.
+    keys: Arc<BTreeMap<KeyId, KeyCopies>>,
+}
+
+/// Command about the settings of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SettingsCommand {
+    /// Defines a group, or adds to its definition.
+    Define(DefinitionOrder),
+    /// Changes `vars` and variables.
+    Change(Change),
+    /// Passes keys on to servers that have come later.
+    Share(GroupName, Vec<SharedKey>),
+}
+
+impl Settings {
+    /// Returns a revision. An unknown one is empty, as that before the first change.
+    pub fn revision(&self, id: RevisionId) -> Arc<Revision> {
+        self.revisions.get(&id).cloned().unwrap_or_default()
+    }
+
+    /// Returns the keys of the variables.
+    pub fn keys(&self) -> &BTreeMap<KeyId, KeyCopies> {
+        &self.keys
+    }
+
+    /// Returns whether changes wait for a rollout.
+    pub fn is_pending(&self) -> bool {
+        self.newest != self.in_force
+    }
+
+    /// Forgets the revisions that nobody can start any more, and their keys. That of the last rollout is `on_trial`.
+    fn tidy(&mut self, on_trial: RevisionId) {
+        let kept = [self.in_force, self.newest, on_trial];
+        self.revisions.retain(|id, _| kept.contains(id));
+        let variables = || self.revisions.values().flat_map(|it| it.variables.values());
+        Arc::make_mut(&mut self.keys).retain(|key, _| variables().any(|it| it.key == *key));
+    }
+
+    /// Returns the settings for a mesh with another root key, in which nobody could read the variables.
+    pub(super) fn for_new_mesh(&self) -> Self {
+        let vars = self.revision(self.in_force).vars.clone();
+        let revision = Arc::new(Revision { vars, variables: BTreeMap::new() });
+        Self {
+            definition: self.definition.as_ref().map(Definition::without_servers),
+            in_force: self.in_force,
+            newest: self.in_force,
+            revisions: (!revision.vars.is_empty())
+                .then_some((self.in_force, revision))
+                .into_iter()
+                .collect(),
+            keys: Arc::default(),
+        }
+    }
+}
+
+impl Fleet {
+    pub(super) fn apply_settings(
+        &mut self,
+        index: LogIndex,
+        verified: &VerifiedCommand,
+        command: &SettingsCommand,
+    ) -> Result<Vec<Event>, Refusal> {
+        match command {
+            SettingsCommand::Define(order) => self.define(order),
+            SettingsCommand::Change(change) => self.change_settings(index, verified, change),
+            SettingsCommand::Share(group, keys) => self.share_keys(group, keys),
+        }
+    }
+}

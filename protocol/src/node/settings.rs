@@ -1,0 +1,175 @@
+//! Settings of the groups on this node: what its services start with, and the keys that it passes on to new servers.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::fleet::command::Command;
+use crate::fleet::event::Refusal;
+use crate::fleet::settings::edit::Edit;
+use crate::fleet::settings::keys::Secret;
+use crate::fleet::settings::{SettingsCommand, WantedSettings};
+use crate::id::{GroupName, ReleaseId, RevisionId};
+use crate::node::Node;
+use crate::node::event::Output;
+use crate::time::Instant;
+use crate::trust::credential::Signer;
+use crate::trust::key::SecretKey;
+
+/// Time between the turns of two servers to pass a key on. Usually the first one does, and the others have nothing left to do.
+const TURN: Duration = Duration::from_secs(1);
+
+/// Turn of the last servers, and of the holder of the recovery key.
+const LAST_TURN: u32 = 5;
+
+/// Revision of a group's settings, in plain text.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OpenRevision {
+    /// Id of the revision.
+    pub id: RevisionId,
+    /// Values of the `${name}` placeholders.
+    pub vars: BTreeMap<String, String>,
+    /// Variables, each with its value if this node can read it.
+    pub variables: BTreeMap<String, Option<Secret>>,
+}
+
+/// Settings with which the processes of a group start on this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Offer {
+    /// Revision in force.
+    pub usual: Arc<OpenRevision>,
+    /// Release that gets another revision, and that revision.
+    pub on_trial: Option<(ReleaseId, Arc<OpenRevision>)>,
+}
+
+impl Offer {
+    /// Returns the revision for a process of `release`.
+    pub fn of(&self, release: ReleaseId) -> &Arc<OpenRevision> {
+        self.on_trial
+            .as_ref()
+            .filter(|(tried, _)| *tried == release)
+            .map_or(&self.usual, |(_, it)| it)
+    }
+}
+
+/// State of this node's work on settings.
+#[derive(Debug, Default)]
+pub(super) struct LocalSettings {
+    /// Revisions that the runtime was offered last, and whether the node had all keys then.
+    offered: BTreeMap<GroupName, (WantedSettings, bool)>,
+    /// Time since which a server of each group lacks a key.
+    lacking_since: BTreeMap<GroupName, Instant>,
+}
+
+impl Node {
+    /// Returns the settings with which the processes of a group start now.
+    pub fn offer(&self, group: &GroupName) -> Offer {
+        let wanted = self.fleet().wanted_settings(group, self.config.node);
+        let open = |id| {
+            let Some((vault, it)) = self.fleet().vault(group).zip(self.fleet().groups().get(group))
+            else {
+                return Arc::default();
+            };
+            let revision = it.settings.revision(id);
+            let mut values = vault.open(it.settings.keys(), &revision, &[&self.config.key]);
+            let variables =
+                revision.variables.keys().map(|name| (name.clone(), values.remove(name)));
+            Arc::new(OpenRevision {
+                id,
+                vars: revision.vars.clone(),
+                variables: variables.collect(),
+            })
+        };
+        Offer {
+            usual: open(wanted.usual),
+            on_trial: wanted.on_trial.map(|(release, id)| (release, open(id))),
+        }
+    }
+
+    /// Tells the runtime of changed offers. This comes before the agent can start anything with them.
+    pub(super) fn spread_offers(&mut self) {
+        for name in Vec::from_iter(self.config.groups.keys().cloned()) {
+            let is_open = self
+                .fleet()
+                .groups()
+                .get(&name)
+                .is_none_or(|it| it.settings.is_open_to(self.config.node));
+            let state = (self.fleet().wanted_settings(&name, self.config.node), is_open);
+            if self
+                .settings
+                .offered
+                .insert(name.clone(), state)
+                .unwrap_or((WantedSettings::default(), true))
+                != state
+            {
+                let offer = self.offer(&name);
+                self.outputs.push_back(Output::Settings(name, offer));
+            }
+        }
+    }
+
+    fn holders(&self) -> Vec<&SecretKey> {
+        [&self.config.key].into_iter().chain(&self.config.recovery).collect()
+    }
+
+    /// Checks that the key of this node may change the variables of a group.
+    ///
+    /// # Errors
+    /// The reason, with the key that would be needed.
+    pub fn check_may_change(&self, group: &GroupName) -> Result<(), Refusal> {
+        self.fleet().check_releaser(
+            self.wall_clock,
+            self.config.operator.as_ref().map(Signer::credential),
+            group,
+        )
+    }
+
+    /// Returns the variables for a build of a group, each with its value if this node can read it. The rollout of that build brings
+    /// the pending changes, so these count.
+    pub fn build_variables(&self, group: &GroupName) -> BTreeMap<String, Option<Secret>> {
+        let Some((vault, it)) = self.fleet().vault(group).zip(self.fleet().groups().get(group))
+        else {
+            return BTreeMap::new();
+        };
+        let mut revision = Arc::unwrap_or_clone(it.settings.revision(it.settings.newest));
+        revision.variables.retain(|_, it| it.for_builds);
+        let mut values = vault.open(it.settings.keys(), &revision, &self.holders());
+        revision.variables.into_keys().map(|name| (name.clone(), values.remove(&name))).collect()
+    }
+
+    /// Returns an edit without what would change nothing, as far as this node can read the present values.
+    pub fn without_unchanged(&self, mut edit: Edit) -> Edit {
+        self.fleet().drop_unchanged(&mut edit, &self.holders());
+        edit
+    }
+
+    /// Passes keys on to the servers that lack them, when the turn of this node has come.
+    pub(super) fn share_keys(&mut self, now: Instant) {
+        let before = core::mem::take(&mut self.settings.lacking_since);
+        let (fleet, me) = (self.replica.fleet(), self.config.node);
+        let mut commands = Vec::new();
+        for (name, group) in fleet.groups() {
+            if !group.members.contains_key(&me) && self.config.recovery.is_none() {
+                continue;
+            }
+            let Some((key, _)) = fleet.missing_copies(name).first().copied() else { continue };
+            let since = before.get(name).copied().unwrap_or(now);
+            self.settings.lacking_since.insert(name.clone(), since);
+            let holders =
+                group.settings.keys().get(&key).into_iter().flat_map(|it| it.servers.keys());
+            let turn = (0..LAST_TURN)
+                .zip(holders)
+                .find(|(_, node)| **node == me)
+                .map_or(LAST_TURN, |(turn, _)| turn);
+            let Some(vault) = fleet.vault(name).filter(|_| now.since(since) >= TURN * turn) else {
+                continue;
+            };
+            let copies = fleet.make_copies(vault, &self.holders());
+            commands
+                .extend((!copies.is_empty()).then(|| SettingsCommand::Share(name.clone(), copies)));
+        }
+        for command in commands {
+            self.propose(now, Command::Settings(command));
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Encryption to an Ed25519 key, by HPKE (RFC 9180) with X25519, HKDF-SHA256 and ChaCha20-Poly1305.
+//!
+//! The key is converted to X25519, as `age` does with ssh keys. So every node and every recovery key can receive secrets.
+
+use ed25519_dalek::{SigningKey, VerifyingKey};
+use hpke::aead::ChaCha20Poly1305;
+use hpke::kdf::HkdfSha256;
+use hpke::kem::X25519HkdfSha256;
+use hpke::{Deserializable as _, Kem, OpModeR, OpModeS, Serializable as _};
+use rand_chacha::ChaCha20Rng;
+use rand_core::SeedableRng as _;
+use serde::{Deserialize, Serialize};
+
+use crate::trust::key::SecretKey;
+
+/// Bytes that sealing adds to a text: a public key and a tag.
+pub const OVERHEAD_BYTES: usize = 32 + 16;
+
+/// Bytes that only the holder of one key can read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sealed(#[serde(with = "serde_bytes")] pub Vec<u8>);
+
+impl Sealed {
+    /// Seals `text` to the key `public`, for one `context`. Returns `None` if that is no valid key.
+    ///
+    /// The protocol has no randomness that is fit for secrets. So the ephemeral key derives from the secret `entropy` and
+    /// from all other inputs.
+    pub fn new(
+        public: &[u8; 32],
+        context: &[u8],
+        text: &[u8],
+        entropy: &SecretKey,
+    ) -> Option<Self> {
+        let public = VerifyingKey::from_bytes(public).ok()?.to_montgomery().to_bytes();
+        let mut seed = blake3::Hasher::new_derive_key("baton v1 ephemeral key of a sealed text");
+        for part in [&entropy.seed()[..], &public, blake3::hash(context).as_bytes(), text] {
+            seed.update(part);
+        }
+        let mut rng = ChaCha20Rng::from_seed(*seed.finalize().as_bytes());
+        let public = <X25519HkdfSha256 as Kem>::PublicKey::from_bytes(&public).ok()?;
+        let seal =
+            hpke::single_shot_seal_with_rng::<ChaCha20Poly1305, HkdfSha256, X25519HkdfSha256>;
+        let (key, text) = seal(&OpModeS::Base, &public, context, text, &[], &mut rng).ok()?;
+        Some(Self([key.to_bytes().as_slice(), &text].concat()))
+    }
+
+    /// Returns the text; `None` if it was sealed to another key or for another context, or was changed.
+    pub fn open(&self, key: &SecretKey, context: &[u8]) -> Option<Vec<u8>> {
+        let secret = SigningKey::from_bytes(&key.seed()).to_scalar_bytes();
+        let secret = <X25519HkdfSha256 as Kem>::PrivateKey::from_bytes(&secret).ok()?;
+        let (sender, text) = self.0.split_at_checked(32)?;
+        let sender = <X25519HkdfSha256 as Kem>::EncappedKey::from_bytes(sender).ok()?;
+        let open = hpke::single_shot_open::<ChaCha20Poly1305, HkdfSha256, X25519HkdfSha256>;
+        open(&OpModeR::Base, &secret, &sender, context, text, &[]).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_its_key_opens_a_text_and_only_in_its_context() {
+        let [key, other, entropy] = [1, 2, 3].map(|it| SecretKey::from_seed([it; 32]));
+        let sealed = Sealed::new(&key.public(), b"web", b"hunter2", &entropy).unwrap();
+        assert_eq!(sealed.0.len(), 7 + OVERHEAD_BYTES);
+        assert_eq!(sealed.open(&key, b"web").unwrap(), b"hunter2");
+        assert_eq!((sealed.open(&other, b"web"), sealed.open(&key, b"db")), (None, None));
+        for at in 0..sealed.0.len() {
+            let mut changed = sealed.clone();
+            changed.0[at] ^= 1;
+            assert_eq!(changed.open(&key, b"web"), None);
+            assert_eq!(Sealed(sealed.0[..at].to_vec()).open(&key, b"web"), None);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! From two servers to ten, without a file that anybody edits.
+
+use baton_tests::client::Client;
+use baton_tests::guide::{command, exact_steps};
+use baton_tests::lab::Lab;
+use baton_tests::package::debian_package;
+use baton_tests::receiver::Receiver;
+
+use super::{ENV, GROUPS, put_shop, say, value};
+use crate::shop::assert_none_failed;
+
+const NEW: [&str; 8] = ["web3", "web4", "web5", "web6", "web7", "web8", "web9", "web10"];
+
+/// Value with all that a shell, systemd or a dotenv file would change.
+const ODD: &str = " s3cr3t 'a' \"b\" \\n \\ $HOME `c` %n # ä\r\n\tend\\\n";
+
+/// Prints all that a server shows of its mesh, and the arguments of its processes.
+const SHOWN: &str = r#"
+for words in status audit doctor events 'rollout list -g web' 'group show web' 'env list -g web'; do baton $words; baton $words -o json; done
+for path in overview export health groups/web/variables environments/web; do curl -s --unix-socket /var/lib/baton/baton.sock baton/v1/$path; done
+code=$(baton web | sed -n 's/.*sign-in=//p')
+token=$(curl -s -H 'Content-Type: application/json' -d "{\"code\": \"$code\"}" localhost:7403/session | cut -d'"' -f4)
+for page in / /groups/web /audit /history; do curl -s -m 1 -H "Authorization: Bearer $token" "localhost:7403/live?page=$page"; done
+baton export /tmp/mesh.tar && cat /tmp/mesh.tar /var/lib/baton/state.redb /proc/[0-9]*/cmdline
+journalctl -u baton; systemctl show baton-web; cat /etc/systemd/system/baton-web.service
+"#;
+
+#[test]
+fn two_servers_become_ten_and_get_a_new_secret_without_a_failed_request() {
+    let Some(package) = debian_package() else { return };
+    let Some(lab) = Lab::start(["web1", "web2", "lb1", "db1"].into_iter().chain(NEW)) else {
+        return;
+    };
+    let (web1, lb1) = (&lab["web1"], &lab["lb1"]);
+    let webs = || lab.servers().iter().filter(|it| it.name.starts_with("web"));
+    let receiver = Receiver::start(lab.host_address().into());
+    web1.install_package(&package);
+    lab.allow_ssh("web1");
+    lb1.output("systemctl enable --now haproxy");
+    lb1.output(
+        r"printf 'frontend public\n bind :80\n default_backend web\n' >>/etc/haproxy/haproxy.cfg",
+    );
+    say(web1, "baton init acme --with web2,db1 --witness lb1", 0);
+    lab["db1"].put_file(
+        "/etc/baton/node.toml",
+        format!("[notifications.chat]\nwebhook = 'http://{}/hook'\n", receiver.address),
+    );
+    say(&lab["db1"], "systemctl reload baton", 0);
+    put_shop(web1, "");
+    web1.put_file(
+        "/root/.env.production",
+        "\u{feff}# shop\r\nexport STRIPE_KEY='first s3cr3t'\r\nDEBUG=false # note\r\n",
+    );
+
+    exact_steps::<3>(GROUPS, "Create a group").iter().for_each(|step| step.follow(&lab, 0));
+    say(web1, "baton group create db --servers db1", 0);
+    assert_eq!(
+        [value(web1, "STRIPE_KEY"), value(&lab["web2"], "DEBUG")],
+        ["first s3cr3t", "false"]
+    );
+    let users = Client::browse_at((lb1.address, 80).into(), "/pay", 50);
+    let added = say(web1, &format!("baton server add {} -g web", NEW.join(",")), 0);
+    assert!(added.contains("and lb1 sends to them"), "{added}");
+    assert!(webs().all(|it| value(it, "STRIPE_KEY") == "first s3cr3t"));
+    assert!(webs().all(|it| it.shell("grep -q '^[^#]' /etc/baton/node.toml").code == 1));
+    command(GROUPS, "baton server add").follow(&lab, 0);
+
+    say(web1, "baton group set web --max-unavailable 3 --min-healthy 3s", 0);
+    command(ENV, "baton env set STRIPE_KEY").answer(&lab, ODD).code(0);
+    webs().for_each(|it| assert_eq!(value(it, "STRIPE_KEY"), ODD));
+    let failed =
+        command(ENV, "baton env set STRIPE_KEY").answer(&lab, "fatal s3cr3t").code(3).stdout;
+    assert!(failed.contains("cannot use ${STRIPE_KEY}"), "{failed}");
+    webs().for_each(|it| assert_eq!(value(it, "STRIPE_KEY"), ODD));
+    assert_none_failed(users);
+
+    // This one passes the probe.
+    let users = Client::browse_at((lb1.address, 80).into(), "/pay", 100);
+    let failed =
+        command(ENV, "baton env set STRIPE_KEY").answer(&lab, "expired s3cr3t").code(3).stdout;
+    assert!(failed.contains("with the new settings has failed"), "{failed}");
+    users.finish();
+    webs().for_each(|it| assert_eq!(value(it, "STRIPE_KEY"), ODD));
+
+    let found = |server: &str, line: &str| {
+        lab[server].output(&format!("({line}) 2>&1 | grep -aoE 'STRIPE_KEY|s3cr[3]t' | sort -u"))
+    };
+    for server in ["web1", "lb1", "db1"] {
+        lab[server].put_file("/root/shown", SHOWN);
+        assert_eq!(found(server, "sh shown").trim(), "STRIPE_KEY", "{server}");
+    }
+    for server in ["lb1", "db1"] {
+        lab[server].shell("grep -rlsa 's3cr[3]t' /etc /var/lib/baton /var/log /run /tmp /root /srv -D skip | grep .").code(1);
+    }
+    receiver.wait_for("/hook", "STRIPE_KEY");
+    assert!(receiver.received("/hook", "s3cr3t").is_empty());
+}

@@ -1,0 +1,52 @@
+//! Groups, variables and secrets that are set once for all servers.
+
+mod growth;
+mod kinds;
+
+use baton_tests::lab::Server;
+
+const GROUPS: &str = include_str!("../../../../docs/guide/groups.md");
+const ENV: &str = include_str!("../../../../docs/guide/env.md");
+
+const RELEASE: &str = r#"
+service = "shop"
+[run]
+command = ["gunicorn", "--threads", "8", "--bind", "0.0.0.0:${port}", "shop:app"]
+[ready]
+http = "http://127.0.0.1:${port}/"
+"#;
+
+/// Service that shows a variable at `/env/NAME`. With some values of its key, it does not start, or fails at `/pay`.
+const SHOP: &str = r#"
+import os
+KEY = os.environ.get("STRIPE_KEY", "")
+if KEY.startswith("fatal"):
+    raise SystemExit("cannot use " + KEY)
+
+def app(request, answer):
+    request["wsgi.input"].read()
+    path = request["PATH_INFO"]
+    body = os.environb.get(path[5:].encode(), b"") if path.startswith("/env/") else b"ok"
+    answer("500 Error" if path == "/pay" and KEY.startswith("expired") else "200 OK", [("Content-Length", str(len(body)))])
+    return [body]
+"#;
+
+fn put_shop(server: &Server, more: &str) {
+    server.put_file("/root/shop/baton.toml", format!("{RELEASE}{more}"));
+    server.put_file("/root/shop/shop.py", SHOP);
+}
+
+/// Returns the value that the service on a server has, on whichever of its ports.
+fn value(server: &Server, name: &str) -> String {
+    server
+        .shell(&format!("curl -sf localhost:8000/env/{name} || curl -sf localhost:8001/env/{name}"))
+        .stdout
+}
+
+/// Runs `baton`, and returns all output. The command must end with this exit code.
+#[track_caller]
+fn say(server: &Server, line: &str, code: i32) -> String {
+    let said = server.shell(&format!("({line}) 2>&1")).code(code).stdout;
+    println!("$ {line}\n{said}");
+    said
+}
