@@ -54,7 +54,8 @@ impl Report {
     }
 
     fn newly_staged(&mut self, view: &RolloutView) -> Vec<String> {
-        let staged = view.nodes.iter().filter(|node| node.staged == Some(true) && !view.back);
+        let spreads = !view.back && !view.restart;
+        let staged = view.nodes.iter().filter(|node| node.staged == Some(true) && spreads);
         let new = staged.filter(|node| self.staged.insert(node.name.clone()));
         new.map(|node| format!("{} has the whole release {}", node.name, view.version)).collect()
     }

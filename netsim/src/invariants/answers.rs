@@ -115,11 +115,12 @@ impl Ledger {
     }
 }
 
-/// Whether the answer rightly says that the mesh, as the node knows it, is below the level of the order.
+/// Whether a change of the settings is refused because the server has no key for it.
 fn lacks_right(operation: &Operation, answer: &Result<Answer, Failure>) -> bool {
     matches!((operation, answer), (Operation::ChangeSettings(_), Err(Failure::Refused(why))) if why.contains("of this server may sign"))
 }
 
+/// Whether the answer rightly says that the mesh, as the node knows it, is below the level of the order.
 fn needs_level(replica: &Fleet, answer: &Result<Answer, Failure>) -> bool {
     let (needed, present) = (Level::HIGHEST, replica.level());
     let refusal = Failure::Refused(Refusal::NeedsLevel { needed, present }.to_string());

@@ -373,6 +373,11 @@ impl Judge {
         self.check(worked_on);
         let group = self.newest.groups().get(&group());
         if !group.is_some_and(|it| it.counts(machine.config.node)) {
+            // A holder that returns from an absence takes its first step before it counts again.
+            if matches!(action, ServiceAction::Start { .. }) {
+                let stepped = steps::check(self, machine, now, host, action);
+                self.check(stepped);
+            }
             return;
         }
         if machine.side_by_side().is_some() {

@@ -111,21 +111,20 @@ pub(super) fn check(
         let one = (host, machine.daemon_run, permit);
         Some((one, *judge.steps.begun.get(&one)?))
     });
+    let refuse = |why: &str| {
+        if starts {
+            return Ok(());
+        }
+        Err(format!("rule Two steps: host {host} does {action:?} under {permit:?}, and {why}"))
+    };
     let Some((one, asked)) = begun else {
-        return if starts { Ok(()) } else { unasked(host, action) };
+        return refuse("no Begin that this incarnation has asked for is committed");
     };
     let local = machine.local(now);
     if !judge.steps.moving.contains(&one) && local.since(asked) > ECHO_MAX {
-        return if starts { Ok(()) } else { unasked(host, action) };
+        return refuse("its Begin is too old");
     }
     judge.steps.moves(host, machine.daemon_run, one.2);
     let open = judge.newest.permits().contains_key(&one.2) || judge.overridden.contains(&one.2);
-    if open || starts { Ok(()) } else { unasked(host, action) }
-}
-
-fn unasked(host: Host, action: &ServiceAction) -> Result<(), String> {
-    Err(format!(
-        "rule Two steps: host {host} does {action:?}, and no Begin that this incarnation has asked for \
-         in time is committed for a permit that is open"
-    ))
+    if open { Ok(()) } else { refuse("that permit is closed") }
 }

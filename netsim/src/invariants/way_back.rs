@@ -37,7 +37,7 @@ pub(super) struct Rollbacks {
 fn rollback(fleet: &Fleet) -> Option<(&Group, &Rollout)> {
     let group = fleet.groups().get(&group()).filter(|_| fleet.level() >= Level::FOURTH)?;
     let returns =
-        |it: &&Rollout| !it.restart && it.target().is_some_and(|it| group.completed.contains(&it));
+        |it: &&Rollout| !it.renews() && it.target().is_some_and(|it| group.completed.contains(&it));
     Some((group, group.active().filter(returns)?))
 }
 

@@ -183,8 +183,11 @@ pub(super) fn error_guard(
             previous,
             before,
         }) => {
-            let (new, old) =
-                (fleet.version_of(rollout.release), fleet.version_of(rollout.previous?));
+            let (new, old) = if rollout.is_of_settings() {
+                ("the new settings".to_owned(), "the old ones".to_owned())
+            } else {
+                (fleet.version_of(rollout.release), fleet.version_of(rollout.previous?))
+            };
             format!("failed requests: {release} with {new}, {} with {old}", previous + before)
         }
         _ if rollout.restart || group.is_return(rollout) => return None,

@@ -51,7 +51,7 @@ fn two_slots_behind_nginx_get_vars_paths_and_secrets_without_a_failed_request() 
         say(web1, "baton deploy ./shop --build --version v1", 0)
             .contains("token ${NPM_TOKEN}, key .")
     );
-    assert_eq!(say(web2, "baton run cat built", 0).trim(), "10");
+    assert_eq!(say(web2, "baton run -- cat built", 0).trim(), "10");
     let of_task =
         [web1, web2].map(|it| it.shell("cat /var/lib/baton-groups/web/uploads/task").stdout);
     assert_eq!(of_task.concat(), "first-key 8");
@@ -143,7 +143,7 @@ fn an_adopted_unit_gets_the_variables_only_if_its_server_allows_that() {
     web1.output("sed -i '/^\\[groups.web\\]/a group_env = true' /etc/baton/node.toml");
     say(web1, "systemctl reload baton && baton restart", 0);
     assert_eq!(
-        [value(web1, "DEBUG"), say(web1, "baton run printenv DEBUG", 0)],
+        [value(web1, "DEBUG"), say(web1, "baton run -- printenv DEBUG", 0)],
         ["group", "group\n"]
     );
 }

@@ -21,7 +21,7 @@ const SHOP: &str = r#"
 import os
 KEY = os.environ.get("STRIPE_KEY", "")
 if KEY.startswith("fatal"):
-    raise SystemExit("cannot use " + KEY)
+    raise RuntimeError("cannot use " + KEY)
 
 def app(request, answer):
     request["wsgi.input"].read()
