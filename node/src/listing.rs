@@ -14,7 +14,7 @@ use futures::StreamExt as _;
 use crate::api::client::Client;
 use crate::balancer::configuration::mandate::{self, Mandate};
 use crate::balancer::configuration::relist::Relisting;
-use crate::balancer::{Balancer as _, haproxy::Reader, nginx::Steering};
+use crate::balancer::{Balancer as _, haproxy::Reader, invitation, nginx::Steering};
 use crate::clock;
 use crate::config::BalancerKind;
 use crate::connection::who_answers;
@@ -87,13 +87,15 @@ impl Keeper {
         };
         let Some(seen) = load()?.filter(|it| it.balancer == self.balancer) else { return Ok(()) };
         // An old log, as from a restored disk, would remove servers.
-        let (name, list) = (group.clone(), seen.list.clone());
+        let (name, list, ports) = (group.clone(), seen.list.clone(), seen.ports.clone());
         let members = node.look(move |this, _| {
-            Applicant::all(this.fleet(), &name, &list).filter(|_| this.agent().has_current_log())
+            let members = Applicant::all(this.fleet(), &name, &list)?;
+            let ports = invitation::with_second_port(this, &name, ports);
+            this.agent().has_current_log().then_some((members, ports))
         });
-        let Some(members) = members.await.flatten() else { return Ok(()) };
+        let Some((members, ports)) = members.await.flatten() else { return Ok(()) };
         let proven = self.prove(&members, &seen.list).await;
-        let (next, obstacles) = next_list((&seen.list, &seen.ports), &members, &proven);
+        let (next, obstacles) = next_list((&seen.list, &ports), &members, &proven);
         let is_due = self.batch.is_due(clock::now(), &seen.list, &next);
         self.failure.take_if(|_| next == seen.list);
         if !is_due && seen.untried.is_none() && seen.problems == self.problems(&seen, &obstacles) {

@@ -152,6 +152,7 @@ impl Services {
                     dir.clone(),
                     launcher.config.unit.directory.clone(),
                     self.shim.clone(),
+                    self.secrets.clone(),
                 );
                 instance::start(setup, FilesSupervisor::new(shim, launcher, dir))
             }

@@ -12,6 +12,7 @@ use baton_protocol::limits::JOB_STOP_WITHIN;
 use tokio::time::{Instant, sleep_until};
 
 use super::launch::{Launcher, Occasion, TaskLaunch};
+use super::secrets::Secrets;
 use super::shim::exec::{ExecError, News, ServiceHandle, ShimProgram};
 use super::shim::message::{Ended, Exited, Start, State};
 use super::supervisor::unit::UnitSupervisor;
@@ -136,7 +137,7 @@ async fn run_in_shim(
                 return TaskOutcome::Unknown { reason };
             }
         };
-        return outcome(&exited);
+        return outcome(&exited, &launcher.secrets);
     }
 }
 
@@ -160,8 +161,8 @@ pub(crate) fn clear_earlier(dir: &Path) {
     }
 }
 
-fn outcome(exited: &Exited) -> TaskOutcome {
-    let lines = crate::text::without_colors(&exited.last_lines.join("\n"));
+fn outcome(exited: &Exited, secrets: &Secrets) -> TaskOutcome {
+    let lines = secrets.hide(&exited.last_lines.join("\n"));
     let reason = format!("{}\n{lines}", exited.ended).trim_end().to_owned();
     match exited.ended {
         Ended::Code(0) => TaskOutcome::Succeeded,

@@ -486,8 +486,13 @@ mod tests {
         let (tell, mut told) = mpsc::channel(8);
         let group: GroupName = "web".parse().unwrap();
         let program = ShimProgram { program: dir.path().join("no-such-shim"), options: Vec::new() };
-        let shim =
-            ShimSupervisor::new(group.clone(), dir.path().join("run"), "/srv/web".into(), program);
+        let shim = ShimSupervisor::new(
+            group.clone(),
+            dir.path().join("run"),
+            "/srv/web".into(),
+            program,
+            Default::default(),
+        );
         let unit = crate::config::UnitConfig::adopted("web.service", "/srv/web", &[]).unwrap();
         let config = crate::config::GroupConfig {
             vars: BTreeMap::new(),

@@ -14,6 +14,7 @@ use super::{ProcessState, Supervisor};
 use crate::host::user::ProcessUser;
 use crate::service::attempts::Attempts;
 use crate::service::launch::{Audience, Launch};
+use crate::service::secrets::Secrets;
 use crate::service::settings::SettingsFiles;
 use crate::service::shim::exec::{ExecError, News, ServiceHandle, ShimProgram};
 use crate::service::shim::message::{Exited, Start, State};
@@ -27,6 +28,7 @@ pub(crate) struct ShimSupervisor {
     /// Events of the shim, subscribed to once it has answered.
     news: Option<mpsc::Receiver<News>>,
     workers: ShimWorkers,
+    secrets: Secrets,
 }
 
 impl ShimSupervisor {
@@ -36,11 +38,12 @@ impl ShimSupervisor {
         dir: PathBuf,
         directory: PathBuf,
         program: ShimProgram,
+        secrets: Secrets,
     ) -> Self {
         let workers =
             ShimWorkers::new(group.clone(), dir.with_file_name(""), directory, program.clone());
         let handle = ServiceHandle::new(dir, program);
-        Self { group, handle, running: None, news: None, workers }
+        Self { group, handle, running: None, news: None, workers, secrets }
     }
 
     /// Returns how the process has ended by itself, if the news say so.
@@ -61,7 +64,7 @@ impl ShimSupervisor {
         // A stop on request has already been reported.
         (ours && !exited.asked).then(|| {
             self.running = None;
-            in_words(&exited)
+            in_words(&exited, &self.secrets)
         })
     }
 }
@@ -124,7 +127,7 @@ impl Supervisor for ShimSupervisor {
         };
         attempts.succeeded();
         self.running = None;
-        exited.map_or_else(|| "stopped".to_owned(), |it| in_words(&it))
+        exited.map_or_else(|| "stopped".to_owned(), |it| in_words(&it, &self.secrets))
     }
 
     async fn retire(&mut self, run: &Run) {
@@ -135,7 +138,7 @@ impl Supervisor for ShimSupervisor {
         match is_in_use {
             true => self
                 .workers
-                .tend(launch)
+                .tend(launch, &self.secrets)
                 .await
                 .unwrap_or_else(|it| WorkerState::Failed(format!("a worker: {it}"))),
             false if launch.spec.workers.is_empty() => WorkerState::Running,
@@ -181,11 +184,11 @@ impl Supervisor for ShimSupervisor {
 }
 
 /// Describes how a service ended, with its last output.
-pub(super) fn in_words(exited: &Exited) -> String {
+pub(super) fn in_words(exited: &Exited, secrets: &Secrets) -> String {
     let mut text = format!("ended with {}", exited.ended);
     if !exited.last_lines.is_empty() {
         text.push('\n');
-        text.push_str(&crate::text::without_colors(&exited.last_lines.join("\n")));
+        text.push_str(&secrets.hide(&exited.last_lines.join("\n")));
     }
     text::shorten(&text, REASON_BYTES_MAX)
 }
@@ -198,8 +201,13 @@ mod tests {
     #[test]
     fn the_end_of_an_earlier_process_of_the_release_is_not_that_of_the_service() {
         let program = ShimProgram { program: "shim".into(), options: Vec::new() };
-        let mut shim =
-            ShimSupervisor::new("web".parse().unwrap(), "run".into(), "srv".into(), program);
+        let mut shim = ShimSupervisor::new(
+            "web".parse().unwrap(),
+            "run".into(),
+            "srv".into(),
+            program,
+            Secrets::default(),
+        );
         let release = ReleaseId([1; 32]);
         shim.running = Some((release, 200));
         let end_of = |pid| {

@@ -10,6 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::shim::in_words;
 use crate::service::launch::Launch;
+use crate::service::secrets::Secrets;
 use crate::service::shim::exec::{ExecError, ServiceHandle, ShimProgram};
 use crate::service::shim::message::{Start, State};
 
@@ -60,7 +61,11 @@ impl ShimWorkers {
     }
 
     /// Stops the workers of other releases, starts those of this one, and returns their state.
-    pub(super) async fn tend(&mut self, launch: &Launch) -> Result<WorkerState, ExecError> {
+    pub(super) async fn tend(
+        &mut self,
+        launch: &Launch,
+        secrets: &Secrets,
+    ) -> Result<WorkerState, ExecError> {
         self.stops.retain(|it| !it.is_finished());
         if self.stops.is_empty() {
             self.stop_others(launch).await?;
@@ -78,8 +83,10 @@ impl ShimWorkers {
                 State::Running(_) => continue,
                 State::Ending(_) => return Ok(WorkerState::Replacing),
                 State::Exited(exited) if has_run && !exited.asked => {
-                    state =
-                        WorkerState::Failed(format!("the worker {name} has {}", in_words(&exited)));
+                    state = WorkerState::Failed(format!(
+                        "the worker {name} has {}",
+                        in_words(&exited, secrets)
+                    ));
                 }
                 State::Exited(_) | State::Idle if state == WorkerState::Running => {
                     state = WorkerState::Replacing

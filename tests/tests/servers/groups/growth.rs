@@ -43,7 +43,7 @@ fn two_servers_become_ten_and_get_a_new_secret_without_a_failed_request() {
     say(web1, "baton init acme --with web2,db1 --witness lb1", 0);
     lab["db1"].put_file(
         "/etc/baton/node.toml",
-        format!("[notifications.chat]\nwebhook = 'http://{}/hook'\n", receiver.address),
+        format!("[notifications.chat]\nwebhook = '{}/hook'\n", receiver.address),
     );
     say(&lab["db1"], "systemctl reload baton", 0);
     put_shop(web1, "");
