@@ -86,16 +86,11 @@ pub fn options_for(mutant: Mutant) -> Options {
             return Options { hosts: 5, site: true, ..Options::default() };
         }
         Mutant::FailedSettingsStay
-        | Mutant::StaleSettingsStay
         | Mutant::SecretForAnyMember
         | Mutant::VariablesByAnyOperator => {
-            return Options {
-                hosts: 5,
-                settings: true,
-                churn: mutant == Mutant::StaleSettingsStay,
-                ..Options::default()
-            };
+            return Options { hosts: 5, settings: true, ..Options::default() };
         }
+        Mutant::StaleSettingsStay => return scenario!("missed-secret.toml"),
         Mutant::StaleServes => return scenario!("rollback-past-the-dead.toml"),
         Mutant::TooManyAbsent | Mutant::AbsentWhileUsed => return scenario!("absent-servers.toml"),
         Mutant::AnyRolloutReplaced => (5, false),

@@ -19,6 +19,7 @@ impl Failure {
             jobs,
             site,
             churn,
+            settings,
             mutant,
             without,
             story,
@@ -40,6 +41,7 @@ impl Failure {
                 words.extend(jobs.then(|| "--jobs".to_owned()));
                 words.extend(site.then(|| "--site".to_owned()));
                 words.extend(churn.then(|| "--churn".to_owned()));
+                words.extend(settings.then(|| "--settings".to_owned()));
             }
         }
         words.extend(mutant.map(|mutant| format!("--mutant {mutant:?}")));

@@ -81,7 +81,8 @@ impl Default for Options {
 impl Options {
     /// Returns the options for a scenario.
     pub fn of(story: Story) -> Self {
-        Self { hosts: story.hosts, story: Some(Arc::new(story)), ..Self::default() }
+        let (hosts, settings) = (story.hosts, !story.new_secret.is_zero());
+        Self { hosts, settings, story: Some(Arc::new(story)), ..Self::default() }
     }
 
     fn title(&self, seed: u64) -> String {

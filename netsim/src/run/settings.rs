@@ -107,6 +107,15 @@ impl Director {
         }
     }
 
+    /// Changes the value once, as a scenario says.
+    pub(super) fn change_secret_after(&mut self, world: &mut World, delay: Duration) {
+        if self.options.settings {
+            let value = good_value(world);
+            self.plan.last = self.plan.last.max(world.now.after(delay + Duration::from_secs(5)));
+            change(world, (delay, 0), value, Activation::Now);
+        }
+    }
+
     /// Admits the servers of the group, and corrects a fatal value that no rollback has taken back.
     pub(super) fn mend_settings(&self, world: &mut World) {
         if !self.options.settings {

@@ -366,6 +366,7 @@ impl Director {
             self.deploy(world, *behavior);
         }
         self.open_source(world, story);
+        self.change_secret_after(world, story.new_secret);
         for planned in &story.faults {
             self.plan.add(world, planned.at, planned.fault.clone());
         }

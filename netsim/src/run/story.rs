@@ -75,6 +75,9 @@ pub struct Story {
     /// Releases after the first one, each rolled out when the one before is over.
     #[serde(default)]
     pub(crate) releases: Vec<ReleaseBehavior>,
+    /// Time at which an operator changes a secret of the group. Without it, the group has none.
+    #[serde(default, with = "seconds")]
+    pub(crate) new_secret: Duration,
     /// Pushes to a branch, instead of `releases`.
     #[serde(default, rename = "push")]
     pub(crate) pushes: Vec<Push>,

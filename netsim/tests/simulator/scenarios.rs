@@ -57,6 +57,7 @@ fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
         (Mutant::LastServerTaken, "the last serving server"),
         (Mutant::AnyRolloutReplaced, "rule Correction"),
         (Mutant::StaleServes, "comes back with a stale release"),
+        (Mutant::StaleSettingsStay, "rule Settings"),
         (Mutant::TooManyAbsent, "servers are absent"),
         (Mutant::AbsentWhileUsed, "becomes absent while it gets users"),
         (Mutant::JobTwice, "twice"),

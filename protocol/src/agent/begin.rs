@@ -57,6 +57,8 @@ pub(super) struct Beginning {
     /// Nonce of the last request.
     nonce: Nonce,
     handed_back: Option<PermitId>,
+    /// Permit that an earlier incarnation has begun. The log forgets that with the next `Begin`, and a restored disk has no journal.
+    inherited: Option<PermitId>,
     repeat_at: Instant,
     /// Number of journals that are not on disk yet.
     writes: u32,
@@ -72,6 +74,7 @@ impl Beginning {
             journal,
             nonce,
             handed_back: None,
+            inherited: None,
             repeat_at: Instant::ZERO,
             writes: 0,
             outputs: VecDeque::new(),
@@ -86,6 +89,11 @@ impl Beginning {
     /// Returns the permit under which the holder has begun, or may have, by its disk.
     pub(super) fn journal(&self) -> Option<PermitId> {
         self.journal
+    }
+
+    /// Returns whether the log has shown that an earlier incarnation has begun under `permit`.
+    pub(super) fn inherits(&self, permit: PermitId) -> bool {
+        self.inherited == Some(permit)
     }
 
     /// Returns whether the holder may act.
@@ -114,6 +122,9 @@ impl Beginning {
         permit: PermitId,
         phase: PermitPhase,
     ) {
+        if matches!(phase, PermitPhase::Begun { incarnation: begun, .. } if begun != incarnation) {
+            self.inherited = Some(permit);
+        }
         if matches!(self.state, State::Idle) {
             self.ask(now, now, phase);
         }
@@ -141,7 +152,7 @@ impl Beginning {
         let nonce = self.nonce;
         // Once "never began" was proposed it must stay true, as the proposal may arrive late.
         let handed_back = self.handed_back == Some(permit);
-        let is_late = now.since(first) >= ASKS_FOR && self.is_untouched(incarnation, permit, phase);
+        let is_late = now.since(first) >= ASKS_FOR && self.is_untouched(permit);
         if handed_back || is_late {
             if now >= self.repeat_at {
                 self.repeat_at = now.after(REPEAT);
@@ -174,12 +185,8 @@ impl Beginning {
     }
 
     /// Whether nothing was done under this permit. That an earlier incarnation has begun may mean that it has.
-    fn is_untouched(&self, incarnation: Incarnation, permit: PermitId, phase: PermitPhase) -> bool {
-        let began_here = match phase {
-            PermitPhase::Granted => true,
-            PermitPhase::Begun { incarnation: begun, .. } => begun == incarnation,
-        };
-        began_here && self.journal != Some(permit)
+    fn is_untouched(&self, permit: PermitId) -> bool {
+        !self.inherits(permit) && self.journal != Some(permit)
     }
 
     /// Repeats the request soon, as the leader rejected it.

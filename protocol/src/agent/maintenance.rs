@@ -82,7 +82,8 @@ impl MaintenanceHolder {
         self.held.as_ref().is_some_and(|held| match held.phase {
             PermitPhase::Granted => false,
             PermitPhase::Begun { incarnation, .. } => {
-                incarnation != self.incarnation && !held.state.is_over()
+                (incarnation != self.incarnation || self.beginning.inherits(held.permit))
+                    && !held.state.is_over()
             }
         })
     }

@@ -251,6 +251,12 @@ fn a_disk_restored_during_the_work_does_not_put_the_services_into_use() {
     holder.runs(Some(Holder::old()));
     holder.passes(3);
     assert_eq!(holder.last_balance(), None);
+    let late = PermitPhase::Begun { incarnation: INCARNATION, nonce: holder.asked().unwrap() };
+    holder.now = holder.now.after(core::time::Duration::from_secs(6));
+    holder.permitted(late, WorkState::Open);
+    holder.passes(12);
+    assert_eq!(holder.last_balance(), None, "the log no longer shows the earlier incarnation");
+    assert!(!holder.closes_by(&CloseProof::NeverBegan));
 }
 
 #[test]
