@@ -3,7 +3,6 @@
 use super::{allow_quick_restarts, deploy, mesh_of};
 
 const SETTINGS: &str = r#"
-web_sign_in = false
 env_file = "/etc/shop.env"
 env_command = ["sh", "-c", "echo LEASE=s3cr3t-$(date +%N)"]
 credentials = { tls-key = "/etc/shop.key" }
@@ -59,6 +58,8 @@ fn no_report_quotes_a_secret() {
     let task = "[[task]]\nname = 'migrate'\ncommand = ['sh', '-c', '. ./leak; sleep 1; exit 1']";
     fails("task", good, task, 4, &all);
 
+    server.output("sed -i '1i web_sign_in = false' /etc/baton/node.toml && baton config reload");
+    server.wait_for("curl -sf localhost:7403/groups/web | grep -q shop");
     let everything = "baton audit; baton status; baton rollout list -g web -o json; baton doctor; \
                       curl --silent localhost:7403/ localhost:7403/groups/web; cat /var/lib/baton/events/*";
     let shown = server.shell(everything).stdout;
