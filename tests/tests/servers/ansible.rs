@@ -63,7 +63,7 @@ fn playbooks_deploy_and_their_second_run_changes_nothing() {
 
     controller.play(&["site.yml"]);
     controller.assert_served("v1");
-    assert_eq!(lab["web2"].output("baton run printenv SHOP_NAME").trim(), "Acme \"$upplies\"");
+    assert_eq!(lab["web2"].output("baton run -- printenv SHOP_NAME").trim(), "Acme \"$upplies\"");
     for again in [&["site.yml"][..], &["site.yml", "--check"]] {
         let recap = controller.play(again);
         assert_eq!(recap.matches("changed=0 ").count(), 3, "{again:?} changes something");
