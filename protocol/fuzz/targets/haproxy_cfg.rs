@@ -9,6 +9,8 @@ mod additions;
 mod backend;
 #[path = "../../../node/src/api/view/balanced.rs"]
 mod balanced;
+#[path = "../../../node/src/balancer_kind.rs"]
+mod balancer_kind;
 #[path = "../../../node/src/balancer/configuration/canary.rs"]
 mod canary;
 #[path = "../../../node/src/balancer/configuration/edit.rs"]

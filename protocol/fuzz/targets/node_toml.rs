@@ -3,15 +3,19 @@
 #![no_main]
 #![allow(dead_code, unused_imports)]
 
+#[path = "../../../node/src/balancer_kind.rs"]
+mod balancer_kind;
 #[path = "../../../node/src/config/mod.rs"]
 mod config;
 #[path = "../../../node/src/host/engine.rs"]
 mod engine;
+#[path = "../../../node/src/host/file.rs"]
+mod file;
 #[path = "../../../node/src/host/saved.rs"]
 mod saved;
 
 mod host {
-    pub(crate) use crate::{engine, saved};
+    pub(crate) use crate::{engine, file, saved};
 }
 
 mod store {
