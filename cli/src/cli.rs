@@ -4,15 +4,19 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use baton_node::exit::{Exit, Failed};
+use baton_node::exit::{Exit, Failed, code_of};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
-    adopt, audit, config, daemon, deploy, doctor, drain, env, events, export, follow, gate, group,
-    guard, import, init, job, join, key, lb, leave, level, logs, migrate, new, notify, permit,
-    recover, release, restart, rollout, run, server, status, task, token, top, upgrade, web,
+    adopt, audit, config, connect, daemon, deploy, doctor, drain, env, events, export, follow,
+    gate, group, guard, import, init, job, join, key, lb, leave, level, logs, migrate, new, notify,
+    permit, recover, relayed, release, restart, rollout, run, server, status, task, token, top,
+    upgrade, web,
 };
 use crate::context::Shared;
+use crate::laptop::Laptop;
+use crate::laptop::place::Place;
+use crate::laptop::relay::{self, Feed, Relay};
 use crate::output::tell_line;
 use crate::{demo, help};
 
@@ -98,6 +102,7 @@ enum Command {
     Audit,
 
     Init(init::Arguments),
+    Connect(connect::Arguments),
     Join(join::Arguments),
     Leave(leave::Arguments),
     New(new::Arguments),
@@ -144,6 +149,11 @@ enum Command {
     #[command(hide = true)]
     Unfollow(follow::RemoveArguments),
 
+    #[command(hide = true)]
+    Receive,
+    #[command(hide = true)]
+    SetupStep,
+
     #[command(hide = true, name = "demo-service")]
     DemoService(demo::service::Args),
     #[command(hide = true, name = "demo-reaper")]
@@ -156,6 +166,7 @@ impl Command {
         let is_free = matches!(
             self,
             Self::Deploy(_)
+                | Self::Connect(_)
                 | Self::Plan(_)
                 | Self::Sign(_)
                 | Self::Release(release::Command::Sign(_))
@@ -167,7 +178,12 @@ impl Command {
                 | Self::DemoService(_)
                 | Self::DemoReaper(_)
         );
-        !is_free
+        let names_server = match self {
+            Self::Logs(arguments) => arguments.names_server(),
+            Self::Run(arguments) => arguments.names_server(),
+            _ => false,
+        };
+        !is_free && !names_server
     }
 }
 
@@ -181,7 +197,7 @@ pub fn run() -> ExitCode {
     };
     let is_daemon = matches!(cli.command, Command::Daemon(_));
     // Run on a worker: between this thread and a worker, each message would cost a context switch.
-    let done = runtime.block_on(runtime.spawn(act(cli)));
+    let done = runtime.block_on(runtime.spawn(act(cli, Place::of(&matches))));
     let code = done.unwrap_or_else(|panic| Err(Failed::error(panic))).unwrap_or_else(report);
     // Tasks that still block must not keep the program from ending. The daemon also kills the commands that it runs.
     runtime.shutdown_timeout(if is_daemon { SHUTDOWN_WITHIN } else { Duration::ZERO });
@@ -193,11 +209,25 @@ fn report(failed: Failed) -> ExitCode {
     failed.exit.into()
 }
 
-async fn act(Cli { shared, command }: Cli) -> Result<ExitCode, Failed> {
-    if !shared.remote.is_empty() && command.needs_node() {
+async fn act(Cli { mut shared, command }: Cli, place: Place) -> Result<ExitCode, Failed> {
+    tokio::spawn(relay::hang_up_with_connection());
+    if place != Place::Local {
+        shared.laptop = Laptop::find(&shared)?;
+    }
+    if let (Some(laptop), Place::Server { is_named, has_input }) = (&shared.laptop, place) {
+        let input = match (has_input, &command) {
+            (_, Command::Guard(_)) => Feed::Own,
+            (true, _) => Feed::Secret,
+            (false, _) => Feed::Nothing,
+        };
+        let relay = Relay::typed()?.with_input(input);
+        let server = if is_named { laptop.enter_named()? } else { laptop.enter()? };
+        return relay.status(&server).await.map(code_of);
+    }
+    if !shared.remote.is_empty() && shared.laptop.is_none() && command.needs_node() {
         return Err(Failed::refused(
             "from outside the mesh, a key can only deploy: --remote and BATON_REMOTE work with baton deploy and baton plan alone. \
-             Run this command on a server",
+             Run this command on a server, or over ssh: baton connect USER@SERVER",
         ));
     }
     let shared = &shared;
@@ -249,6 +279,9 @@ async fn act(Cli { shared, command }: Cli) -> Result<ExitCode, Failed> {
         Command::Daemon(arguments) => daemon::run(shared, *arguments).await,
         Command::Config(command) => config::run(shared, command).await,
         Command::New(arguments) => new::run(shared, arguments),
+        Command::Connect(arguments) => connect::run(shared, arguments),
+        Command::Receive => relayed::receive(),
+        Command::SetupStep => relayed::setup_step(shared).await,
         Command::Releases => release::run(shared, release::Command::List).await,
         Command::Status => status::run(shared).await,
         Command::Doctor => doctor::run(shared).await,

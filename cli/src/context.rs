@@ -1,6 +1,6 @@
 //! Options that all commands share.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use baton_node::api::client::Client;
@@ -8,7 +8,9 @@ use baton_node::caller::Caller;
 use baton_node::host::paths::{DATA_DIR, SOCKET};
 use clap::Args;
 
+use crate::laptop::{Laptop, relay};
 use crate::output::Format;
+use crate::ssh::destination;
 use crate::terminal::Terminal;
 
 /// Options of every command.
@@ -21,6 +23,10 @@ pub struct Shared {
     /// Socket of the node to talk to [default: DATA_DIR/baton.sock].
     #[arg(long, global = true, env = "BATON_SOCKET")]
     pub socket: Option<PathBuf>,
+    /// Run the command on this server, over ssh with your own keys and sudo. Of several, the first that answers is used [default: those
+    /// that `baton init` or `baton connect` has remembered for the present directory].
+    #[arg(long, global = true, env = "BATON_SSH", value_name = "[USER@]HOST", value_delimiter = ',', value_parser = destination_or_none)]
+    ssh: Vec<String>,
     /// Server of the mesh that deploys for this machine, which is outside: HOST or HOST:PORT. Separate several by commas. Only for
     /// `baton deploy` and `baton plan`, with a key in the variable BATON_KEY.
     #[arg(long, global = true, env = "BATON_REMOTE", value_name = "HOST", value_delimiter = ',')]
@@ -28,9 +34,28 @@ pub struct Shared {
     /// Output format.
     #[arg(short, long, global = true, value_enum, ignore_case = true, default_value = "text")]
     pub output: Format,
+    /// Servers on which the command works, if not on this machine.
+    #[arg(skip)]
+    pub laptop: Option<Laptop>,
+}
+
+/// An empty text stands for this machine.
+fn destination_or_none(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() { Ok(String::new()) } else { destination(text.trim()) }
 }
 
 impl Shared {
+    /// Returns the servers of `--ssh`.
+    pub fn named_servers(&self) -> impl Iterator<Item = &String> {
+        self.ssh.iter().filter(|it| !it.is_empty() && !relay::is_relayed())
+    }
+
+    /// Returns whether the options say that a node of this machine is meant.
+    pub fn names_node(&self) -> bool {
+        let is_declined = !self.ssh.is_empty() || std::env::var_os("BATON_SSH").is_some();
+        is_declined || self.socket.is_some() || self.data_dir != Path::new(DATA_DIR)
+    }
+
     /// Returns a client for the node of this machine.
     pub fn client(&self) -> Client {
         Client::Local(self.socket_path())

@@ -10,10 +10,10 @@ use baton_protocol::trust::credential::Signer;
 use baton_protocol::trust::key::SecretKey;
 use baton_protocol::trust::token::Contacts;
 use baton_protocol::trust::{self, recovery};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::context::Shared;
-use crate::output::show;
+use crate::output::{Format, show};
 
 /// Keys of a mesh that is about to be founded.
 pub struct Keys {
@@ -55,22 +55,29 @@ impl Keys {
             recovery_key: recovery::to_text(&root),
         };
         // Print the recovery key before anything else can fail: it is never shown again.
-        show(shared.output, &founded, |it| {
-            format!(
-                "mesh {}. Recovery key, shown once; keep it off this machine. If this machine is lost, `baton recover` \
-                 needs it:\n\n    {}\n",
-                it.mesh, it.recovery_key
-            )
-        });
+        founded.show(shared.output, "this machine");
         start(shared).await
     }
 }
 
-#[derive(Serialize)]
-struct Founded {
+/// Result of a founding.
+#[derive(Serialize, Deserialize)]
+pub struct Founded {
     mesh: String,
     id: String,
     recovery_key: String,
+}
+
+impl Founded {
+    /// Prints the recovery key of the mesh, which `founder` has founded.
+    pub fn show(&self, format: Format, founder: &str) {
+        show(format, self, |it| {
+            format!(
+                "mesh {}. Recovery key, shown once; keep it off {founder}. If {founder} is lost, `baton recover` needs it:\n\n    {}\n",
+                it.mesh, it.recovery_key
+            )
+        });
+    }
 }
 
 /// Starts the daemon if its unit is installed, and returns whether it runs.

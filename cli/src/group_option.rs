@@ -1,6 +1,7 @@
 //! Option `-g`, which may be left out if there is only one group.
 
 use baton_node::api::client::Client;
+use baton_node::api::view::GroupView;
 use baton_node::exit::Failed;
 use baton_protocol::id::GroupName;
 
@@ -20,14 +21,22 @@ impl GroupOption {
 
     /// Returns the group that is named, or else the only one of the mesh.
     pub async fn resolve(self, client: &Client) -> Result<GroupName, Failed> {
+        match self.group {
+            Some(group) => Ok(group),
+            None => self.among(&client.groups().await?),
+        }
+    }
+
+    /// Like [`Self::resolve`], for these groups.
+    pub fn among(self, groups: &[GroupView]) -> Result<GroupName, Failed> {
         if let Some(group) = self.group {
             return Ok(group);
         }
-        let names: Vec<_> = client.groups().await?.into_iter().map(|group| group.name).collect();
+        let names = Vec::from_iter(groups.iter().map(|group| group.name.as_str()));
         match names.as_slice() {
             [only] => only.parse().map_err(Failed::error),
             [] => Err(Failed::refused(
-                "the mesh has no group yet: add [groups.NAME] to /etc/baton/node.toml on its servers, or run baton adopt",
+                "the mesh has no group yet: baton group create NAME --servers SERVER,… --port PORT, or baton adopt",
             )),
             several => Err(Failed::refused(format!(
                 "name one of the groups with -g: {}",

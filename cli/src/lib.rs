@@ -8,6 +8,7 @@ mod demo;
 mod founding;
 mod group_option;
 mod help;
+mod laptop;
 mod maintenance;
 mod node_config;
 mod output;

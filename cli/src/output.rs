@@ -22,6 +22,16 @@ pub enum Format {
     Json,
 }
 
+impl Format {
+    /// Returns the option that chooses this format in another command.
+    pub fn option(self) -> &'static str {
+        match self {
+            Self::Text => "--output=text",
+            Self::Json => "--output=json",
+        }
+    }
+}
+
 /// Prints `value` as JSON, or as the text that `text` makes of it.
 pub fn show<T: Serialize>(format: Format, value: &T, text: impl FnOnce(&T) -> String) {
     match format {

@@ -110,7 +110,12 @@ impl Activation {
 
 /// Returns a group as the leader sees it.
 pub async fn view_of(shared: &Shared, group: &GroupName) -> Result<GroupView, Failed> {
-    let found = shared.client().groups().await?.into_iter().find(|it| it.name == group.as_str());
+    view_among(shared.client().groups().await?, group)
+}
+
+/// Returns one of these groups.
+pub fn view_among(groups: Vec<GroupView>, group: &GroupName) -> Result<GroupView, Failed> {
+    let found = groups.into_iter().find(|it| it.name == group.as_str());
     found.ok_or_else(|| {
         Failed::refused(format!("there is no group {group}; to list them: baton group list"))
     })

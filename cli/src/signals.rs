@@ -1,10 +1,16 @@
 //! Signals by which a person ends a command.
 
 use std::future::{pending, ready};
+use std::time::Duration;
 
 use baton_node::exit::Failed;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
+use tokio::time::sleep;
+
+/// Interval at which the readers of the output are looked for.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Ctrl-C, SIGTERM and SIGHUP, which ends a lost SSH session. From its creation on, no signal is missed, even if nobody
 /// waits for it at the moment.
@@ -52,6 +58,22 @@ impl Signals {
     }
 }
 
+/// Waits until neither the output nor the errors of this process have a reader.
+pub async fn unheard() {
+    loop {
+        sleep(LOOK_EVERY).await;
+        let (output, errors) = (std::io::stdout(), std::io::stderr());
+        let mut ends = [&output as &dyn std::os::fd::AsFd, &errors]
+            .map(|end| PollFd::from_borrowed_fd(end.as_fd(), PollFlags::empty()));
+        let polled = poll(&mut ends, Some(&Timespec::default()));
+        let is_closed =
+            |end: &PollFd<'_>| end.revents().intersects(PollFlags::ERR | PollFlags::HUP);
+        if polled.is_ok() && ends.iter().all(is_closed) {
+            return;
+        }
+    }
+}
+
 /// Returns whether this process was started with SIGHUP ignored, as by `nohup`.
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -71,7 +93,7 @@ mod tests {
         let mut signals = Signals::catch().unwrap();
         assert!(!signals.has_arrived().await);
         kill_process(getpid(), Signal::TERM).unwrap();
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        sleep(Duration::from_millis(100)).await;
         assert!(signals.has_arrived().await);
         assert!(!signals.has_arrived().await);
     }

@@ -1,11 +1,30 @@
-//! Options that name an asset or an image as the source of a release.
+//! Options that name the source of a release.
 
 use std::path::PathBuf;
 
+use baton_node::deploy::names_files;
 use baton_node::host::engine::Engine;
 use baton_node::source::asset::AssetChoice;
 use baton_node::source::checksum::Checksum;
 use baton_node::source::image::ImageChoice;
+use baton_protocol::id::Version;
+
+/// Source of a release, as a command names it.
+pub struct Files {
+    pub what: String,
+    pub asset: AssetChoice,
+    pub image: ImageChoice,
+    pub version: Option<Version>,
+    /// Whether the `[build]` of a directory runs first.
+    pub builds: bool,
+}
+
+impl Files {
+    /// Returns whether these are files, and not a version that the mesh has.
+    pub fn are_named(&self) -> bool {
+        names_files(&self.what, &self.asset, &self.image)
+    }
+}
 
 /// Options that name an asset of a GitHub release.
 #[derive(Clone, Debug, Default, clap::Args)]

@@ -1,32 +1,37 @@
 //! Runs commands on other servers through the caller's own `ssh`, with the caller's keys, agent and configuration.
 
+mod connection;
 pub mod login;
+pub mod mesh;
 pub mod package;
 pub mod setup;
+mod sudo;
 
 use std::fs::File;
-use std::io::{self, Write as _};
+use std::io::{self, Cursor, Read};
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
-use std::process::{Command, ExitStatus, Output, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 
-use baton_node::exit::Failed;
+use baton_node::exit::{Exit, Failed};
+use connection::Connection;
 use login::Login;
+use serde::de::DeserializeOwned;
+use sudo::Root;
 
-/// Options that keep `ssh` from asking questions, from trusting an unknown server, and from waiting for ever.
-const OPTIONS: [&str; 5] = [
-    "-oBatchMode=yes",
-    "-oStrictHostKeyChecking=yes",
+/// Options that keep `ssh` from asking questions, and from trusting an unknown server.
+const UNATTENDED: [&str; 2] = ["-oBatchMode=yes", "-oStrictHostKeyChecking=yes"];
+
+/// Options that keep `ssh` from waiting for ever, and from running a command of the user's configuration instead.
+const OPTIONS: [&str; 4] = [
     "-oConnectTimeout=10",
     "-oServerAliveInterval=10",
     "-oServerAliveCountMax=3",
+    "-oRemoteCommand=none",
 ];
 
 /// Exit code of `ssh` if the connection has failed. All others are those of the remote command.
 pub const NO_CONNECTION: i32 = 255;
-
-/// Tells whether the login is root, or may become root. Ends with an error if neither is true.
-const BECOME_ROOT: &str =
-    r#"if [ "$(id -u)" = 0 ]; then echo root; else sudo -n true && echo sudo; fi"#;
 
 /// Search path of root. A login over ssh may lack the directories that `dpkg` needs.
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -44,8 +49,12 @@ pub fn destination(text: &str) -> Result<String, String> {
 pub struct Remote {
     /// Name of the server in messages.
     pub host: String,
-    login: Login,
-    with_sudo: bool,
+    pub login: Login,
+    root: Root,
+    /// Connection that all commands share; without it, each has its own.
+    connection: Option<Connection>,
+    /// Whether systemd had stopped baton's daemon at the login.
+    pub is_stopped: bool,
 }
 
 /// Standard input of a remote command.
@@ -59,108 +68,219 @@ pub enum Input<'a> {
 /// Result of a remote command.
 pub struct Ended {
     pub succeeded: bool,
+    status: ExitStatus,
     pub stdout: String,
     pub stderr: String,
 }
 
 impl Ended {
-    fn of(output: &Output) -> Self {
+    pub fn of(output: &Output) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
-        Self { succeeded: output.status.success(), stdout, stderr }
+        Self { succeeded: output.status.success(), status: output.status, stdout, stderr }
+    }
+
+    /// Returns the error of a baton that has failed on `host`, with its exit code.
+    pub fn failure(&self, host: &str) -> Failed {
+        let why = self.stderr.trim().trim_start_matches("baton: ");
+        let exit = Some(Exit::of(self.status)).filter(|it| *it != Exit::Done);
+        Failed { message: format!("{host}: {why}"), exit: exit.unwrap_or(Exit::Error) }
     }
 }
 
 impl Remote {
-    /// Logs in once, to see whether commands can run as root.
+    /// Logs in once, to see whether commands can run as root. Asks nothing.
     pub fn connect(login: impl Into<Login>) -> Result<Self, Failed> {
         let login = login.into();
-        let ended = run(&login, &format!("sh -c {}", quoted(BECOME_ROOT)), Input::Nothing)?;
-        let host = login.host.clone();
-        if !ended.succeeded {
-            let why = last_line(&ended.stderr);
-            return Err(Failed::refused(format!(
-                "{host}: this login cannot become root: {why}. Name root@{}, or allow sudo without a password there",
-                without_user(&login.destination)
-            )));
-        }
-        Ok(Self { host, login, with_sudo: ended.stdout.trim() == "sudo" })
+        let mut remote = Self {
+            host: login.host.clone(),
+            login,
+            root: Root::Is,
+            connection: None,
+            is_stopped: false,
+        };
+        let ended = remote.finish(
+            remote.ssh(&format!("sh -c {}", quoted(sudo::PROBE)), "-T"),
+            None,
+            Input::Nothing,
+        )?;
+        let found = ended
+            .stdout
+            .lines()
+            .find_map(sudo::Found::in_line)
+            .unwrap_or_else(|| sudo::Found::nothing(&ended.stderr));
+        remote.root = found.root(&remote.login, false)?;
+        Ok(remote)
+    }
+
+    /// Opens one connection for all commands. At a terminal, `ssh` and `sudo` may ask the person.
+    pub fn open(login: Login) -> Result<Self, Failed> {
+        let (connection, found) = tokio::task::block_in_place(|| Connection::open(&login))?;
+        let root = found.root(&login, connection::may_ask())?;
+        Ok(Self {
+            host: login.host.clone(),
+            login,
+            root,
+            connection: Some(connection),
+            is_stopped: found.is_stopped,
+        })
+    }
+
+    /// Asks now for the password that `sudo` needs, if it needs one. Returns that password.
+    pub fn unlock(&self) -> Result<Option<&str>, Failed> {
+        let accepts = |password: &str| {
+            Ok(self.finish(self.as_root("true", false), Some(password), Input::Nothing)?.succeeded)
+        };
+        self.root.password(&self.host, accepts)
+    }
+
+    /// Returns whether a command at a terminal would ask for a password that the person has typed already.
+    pub fn would_ask_again(&self) -> bool {
+        self.root.has_password()
     }
 
     /// Runs a shell script as root.
     pub fn run(&self, script: &str, input: Input<'_>) -> Result<Ended, Failed> {
-        run(&self.login, &self.as_root(script), input)
+        self.finish(self.as_root(script, false), self.unlock()?, input)
+    }
+
+    /// Runs baton with these words as root, and reads its JSON.
+    pub fn ask<T: DeserializeOwned>(&self, words: &str, input: Input<'_>) -> Result<T, Failed> {
+        let ended = self.run(&format!("exec baton {words} -o json"), input)?;
+        if !ended.succeeded {
+            return Err(ended.failure(&self.host));
+        }
+        let answer = serde_json::from_str(last_line(&ended.stdout));
+        answer.map_err(|error| {
+            Failed::error(format!("{}: the answer of its baton cannot be read: {error}", self.host))
+        })
+    }
+
+    /// Starts a shell script as root, with these places for its output and its errors.
+    pub fn start(
+        &self,
+        script: &str,
+        input: Input<'_>,
+        (output, errors): (Stdio, Stdio),
+    ) -> Result<Child, Failed> {
+        let mut ssh = self.as_root(script, false);
+        ssh.stdout(output).stderr(errors);
+        start(ssh, self.unlock()?, input).map_err(|error| self.no_ssh(&error))
+    }
+
+    /// Starts a shell script as root, at the terminal of this process.
+    pub fn start_at_terminal(&self, script: &str) -> Result<Child, Failed> {
+        self.as_root(script, true).spawn().map_err(|error| self.no_ssh(&error))
     }
 
     /// Runs a shell script as root. All its output goes to the standard error of this process at once.
     pub fn run_aloud(&self, script: &str, input: File) -> Result<ExitStatus, Failed> {
-        aloud(ssh_to(&self.login, &self.as_root(script)), input)
+        let mut running =
+            self.start(script, Input::File(input), (io::stderr().into(), Stdio::inherit()))?;
+        tokio::task::block_in_place(|| running.wait()).map_err(Failed::error)
     }
 
     /// Replaces this process by `ssh`, which runs a shell script as root. Returns only if that is impossible.
     pub fn hand_over(&self, script: &str, has_terminal: bool) -> Failed {
-        let terminal = if has_terminal { "-t" } else { "-T" };
-        let mut ssh = ssh();
-        ssh.args(OPTIONS).args(self.login.options());
-        ssh.args([terminal, "--", &self.login.destination, &self.as_root(script)]);
-        Failed::error(format!("ssh cannot be run: {}", ssh.exec()))
+        self.no_ssh(&self.as_root(script, has_terminal).exec())
     }
 
-    /// Returns the remote command that runs a shell script as root.
-    fn as_root(&self, script: &str) -> String {
-        let sudo = if self.with_sudo { "sudo -n " } else { "" };
-        format!("{sudo}env {PATH} LC_ALL=C.UTF-8 sh -c {}", quoted(script))
+    /// Lets a port of this machine lead to an address on the server, for as long as the shared connection lasts.
+    pub fn forward(&self, here: SocketAddr, there: SocketAddr) -> bool {
+        self.connection.as_ref().is_some_and(|it| it.forward(here, there))
+    }
+
+    /// Fails if a command has ended because the shared connection has. The command's own exit code may be the same.
+    pub fn check_connection(&self, status: ExitStatus) -> Result<(), Failed> {
+        let lost = self
+            .connection
+            .as_ref()
+            .filter(|it| status.code() == Some(NO_CONNECTION) && it.is_lost());
+        lost.map_or(Ok(()), |_| {
+            Err(Failed::error(format!("the connection to {} was lost. A rollout that has begun goes on. To continue, repeat this command", self.host)))
+        })
+    }
+
+    /// Returns the call of `ssh` that runs a shell script as root. A baton in it works on that server, whatever root has connected to.
+    fn as_root(&self, script: &str, has_terminal: bool) -> Command {
+        let command = format!(
+            "{}env {PATH} LC_ALL=C.UTF-8 BATON_SSH= sh -c {}",
+            self.root.prefix(has_terminal),
+            quoted(script)
+        );
+        self.ssh(&command, if has_terminal { "-t" } else { "-T" })
+    }
+
+    fn ssh(&self, command: &str, terminal: &str) -> Command {
+        let mut ssh = ssh();
+        ssh.args(self.connection.iter().flat_map(Connection::options))
+            .args(UNATTENDED)
+            .args(OPTIONS);
+        ssh.args(self.login.options()).args([terminal, "--", &self.login.destination, command]);
+        ssh
+    }
+
+    fn finish(
+        &self,
+        ssh: Command,
+        password: Option<&str>,
+        input: Input<'_>,
+    ) -> Result<Ended, Failed> {
+        // Other tasks go on meanwhile, such as the setup of other servers.
+        let output = tokio::task::block_in_place(|| output(ssh, password, input))
+            .map_err(|error| self.no_ssh(&error))?;
+        let ended = Ended::of(&output);
+        self.check_connection(output.status)?;
+        if output.status.code() == Some(NO_CONNECTION) {
+            return Err(Failed::error(self.login.explain(&ended.stderr)));
+        }
+        Ok(ended)
+    }
+
+    fn no_ssh(&self, error: &io::Error) -> Failed {
+        Failed::error(format!("{}: ssh cannot be run: {error}", self.host))
     }
 }
 
-fn ssh_to(login: &Login, command: &str) -> Command {
-    let mut ssh = ssh();
-    ssh.args(OPTIONS).args(login.options()).args(["-T", "--", &login.destination, command]);
-    ssh
+fn shell(script: &str) -> Command {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script]);
+    shell
 }
 
 /// Runs a shell script on this server, like [`Remote::run_aloud`] on another one.
 pub fn run_here_aloud(script: &str, input: File) -> Result<ExitStatus, Failed> {
-    let mut shell = Command::new("sh");
-    shell.args(["-c", script]);
-    aloud(shell, input)
-}
-
-fn aloud(mut command: Command, input: File) -> Result<ExitStatus, Failed> {
-    tokio::task::block_in_place(|| command.stdin(input).stdout(io::stderr()).status())
+    tokio::task::block_in_place(|| shell(script).stdin(input).stdout(io::stderr()).status())
         .map_err(Failed::error)
-}
-
-fn run(login: &Login, command: &str, input: Input<'_>) -> Result<Ended, Failed> {
-    let mut ssh = ssh_to(login, command);
-    // Other tasks go on meanwhile, such as the setup of other servers.
-    let output = tokio::task::block_in_place(|| output(&mut ssh, input))
-        .map_err(|error| Failed::error(format!("{}: ssh cannot be run: {error}", login.host)))?;
-    let ended = Ended::of(&output);
-    if output.status.code() == Some(NO_CONNECTION) {
-        return Err(Failed::error(login.explain(&ended.stderr)));
-    }
-    Ok(ended)
 }
 
 /// Runs a shell script on this server, like [`Remote::run`] on another one.
 pub fn run_here(script: &str, input: Input<'_>) -> Result<Ended, Failed> {
-    let output = output(Command::new("sh").args(["-c", script]), input);
+    let output = output(shell(script), None, input);
     output.map(|output| Ended::of(&output)).map_err(|error| Failed::error(format!("sh: {error}")))
 }
 
-fn output(command: &mut Command, input: Input<'_>) -> io::Result<Output> {
-    let (stdin, text) = match input {
-        Input::Nothing => (Stdio::null(), None),
-        Input::Text(text) => (Stdio::piped(), Some(text)),
-        Input::File(file) => (Stdio::from(file), None),
+fn output(mut command: Command, password: Option<&str>, input: Input<'_>) -> io::Result<Output> {
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    start(command, password, input)?.wait_with_output()
+}
+
+/// Starts a command. A password is the first line of its input, and `sudo` reads no further.
+fn start(mut command: Command, password: Option<&str>, input: Input<'_>) -> io::Result<Child> {
+    let rest: Box<dyn Read + Send> = match (password, input) {
+        (None, Input::Nothing) => return command.stdin(Stdio::null()).spawn(),
+        (None, Input::File(file)) => return command.stdin(file).spawn(),
+        (_, Input::Nothing) => Box::new(io::empty()),
+        (_, Input::File(file)) => Box::new(file),
+        (_, Input::Text(text)) => Box::new(Cursor::new(text.to_owned())),
     };
-    let mut running = command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    if let (Some(mut stdin), Some(text)) = (running.stdin.take(), text) {
-        // If the command ended early, its own message says more than the broken pipe.
-        let _ = stdin.write_all(text.as_bytes());
+    let mut all = Cursor::new(password.map(|it| format!("{it}\n")).unwrap_or_default()).chain(rest);
+    let mut running = command.stdin(Stdio::piped()).spawn()?;
+    if let Some(mut stdin) = running.stdin.take() {
+        // If the command ends early, its own message says more than the broken pipe.
+        std::thread::spawn(move || io::copy(&mut all, &mut stdin));
     }
-    running.wait_with_output()
+    Ok(running)
 }
 
 /// Returns the person who called `sudo`, if anybody did.

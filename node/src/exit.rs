@@ -29,6 +29,24 @@ pub enum Exit {
     RollbackIncomplete = 9,
 }
 
+impl Exit {
+    /// Returns the code with which another baton has ended.
+    pub fn of(status: ExitStatus) -> Self {
+        let all = [
+            Self::Done,
+            Self::Refused,
+            Self::RolledBack,
+            Self::Paused,
+            Self::Conflict,
+            Self::NoQuorum,
+            Self::TimedOut,
+            Self::Frozen,
+            Self::RollbackIncomplete,
+        ];
+        all.into_iter().find(|it| status.code() == Some(*it as i32)).unwrap_or(Self::Error)
+    }
+}
+
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
         Self::from(exit as u8)

@@ -6,7 +6,9 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_protocol::agent::listing::{Applicant, Batch, List, Obstacle, next_list};
+use baton_protocol::agent::listing::{
+    Applicant, Batch, List, Obstacle, next_list, with_second_port,
+};
 use baton_protocol::id::{GroupName, NodeId, NodeName};
 use baton_protocol::time::Instant;
 use futures::StreamExt as _;
@@ -14,7 +16,7 @@ use futures::StreamExt as _;
 use crate::api::client::Client;
 use crate::balancer::configuration::mandate::{self, Mandate};
 use crate::balancer::configuration::relist::Relisting;
-use crate::balancer::{Balancer as _, haproxy::Reader, invitation, nginx::Steering};
+use crate::balancer::{Balancer as _, haproxy::Reader, nginx::Steering};
 use crate::clock;
 use crate::config::BalancerKind;
 use crate::connection::who_answers;
@@ -90,7 +92,7 @@ impl Keeper {
         let (name, list, ports) = (group.clone(), seen.list.clone(), seen.ports.clone());
         let members = node.look(move |this, _| {
             let members = Applicant::all(this.fleet(), &name, &list)?;
-            let ports = invitation::with_second_port(this, &name, ports);
+            let ports = with_second_port(this.fleet(), this.id(), &name, ports);
             this.agent().has_current_log().then_some((members, ports))
         });
         let Some((members, ports)) = members.await.flatten() else { return Ok(()) };

@@ -5,6 +5,7 @@
 use std::io::Write as _;
 
 use crate::lab::Lab;
+use crate::lab::laptop::LAPTOP;
 use crate::mesh::Mesh;
 use crate::programs::{Ended, run_with_input};
 
@@ -69,6 +70,14 @@ fn steps_of(block: &str) -> Vec<Step<'_>> {
     block.lines().filter_map(run).map(|(server, command)| Step::Run { server, command }).collect()
 }
 
+fn type_on(lab: &Lab, server: &str, line: &str, input: &str) -> Ended {
+    let shell = match server {
+        LAPTOP => Some(lab[server].typing(line)),
+        _ => lab[server].command(&["bash", "--login", "-c", line]),
+    };
+    run_with_input(&mut shell.expect("the server is on"), input)
+}
+
 impl Step<'_> {
     /// Follows the instruction. A command must end with this exit code.
     pub fn follow(&self, lab: &Lab, code: i32) {
@@ -93,10 +102,12 @@ impl Step<'_> {
 
     /// Runs the command on its server, and types `input` when the command asks.
     pub fn answer(&self, lab: &Lab, input: &str) -> Ended {
-        self.record(|server, line| {
-            let shell = lab[server].command(&["bash", "--login", "-c", line]);
-            run_with_input(&mut shell.expect("the server is on"), input)
-        })
+        self.record(|server, line| type_on(lab, server, line, input))
+    }
+
+    /// Runs the command in the place of `{}` in a longer line, for example because it does not end by itself.
+    pub fn run_within(&self, lab: &Lab, outer: &str) -> Ended {
+        self.record(|server, line| type_on(lab, server, &outer.replace("{}", line), ""))
     }
 
     /// Runs the command in a mesh on this machine. The first node stands for `web1`, the second for `web2`, and so on.

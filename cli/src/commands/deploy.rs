@@ -7,23 +7,31 @@ use baton_node::deploy::remote::Outside;
 use baton_node::deploy::{self, Request, plan};
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::service::adopted::changes;
+use baton_node::source::asset::AssetChoice;
+use baton_node::source::definition::present_project_builds;
+use baton_node::source::image::ImageChoice;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::{ServiceName, Version};
-use clap::builder::ArgPredicate;
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;
+use crate::laptop::{Laptop, relay, transfer};
 use crate::output::show;
-use crate::source_options::{AssetArguments, ImageArguments};
+use crate::source_options::{AssetArguments, Files, ImageArguments};
 use crate::value::parse_duration;
 use crate::views::rollout::follow;
 
-/// Roll out a directory, an image, a release file or a seeded version, and wait for the end.
+/// Roll out a project, a directory, an image, a release file or a seeded version, and wait for the end.
 ///
-/// On a machine outside the mesh, such as a CI runner, name a server with --remote. The variable BATON_KEY then holds a key that
-/// `baton key new` has made, and the server has `remote_listen` in its configuration. Only new parts are uploaded.
+/// Without arguments, deploys the project in the present directory, after the [build] of its baton.toml if it has one. From a laptop, only
+/// new parts are uploaded, and the build runs on the server.
+///
+/// On a CI runner without ssh, name a server with --remote. The variable BATON_KEY then holds a key that
+/// `baton key new` has made, and the server has `remote_listen` in its configuration.
 ///
 /// Examples:
+///
+///   baton deploy
 ///
 ///   baton deploy ./build -g web --version v42
 ///
@@ -40,13 +48,8 @@ use crate::views::rollout::follow;
 /// A project can name a command that builds the release first: see [build] in `baton config example baton.toml`.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Directory, release file, version that was seeded before, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.
-    #[arg(
-        required = false,
-        required_unless_present = "image",
-        default_value_if("image", ArgPredicate::IsPresent, ".")
-    )]
-    what: String,
+    /// Directory, release file, version that was seeded before, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH [default: the project in the present directory].
+    what: Option<String>,
     #[command(flatten)]
     group: GroupOption,
     /// Service of the release that is made from the directory, instead of the one in baton.toml.
@@ -80,9 +83,28 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    fn files(&self) -> Result<Files, Failed> {
+        let (asset, image): (AssetChoice, ImageChoice) =
+            (self.asset.clone().into(), self.image.clone().into());
+        // A laptop has looked at its own directory.
+        let is_project = self.what.is_none()
+            && image.image.is_none()
+            && asset.asset.is_none()
+            && !relay::is_relayed();
+        let builds = (is_project && present_project_builds()?) || self.build;
+        Ok(Files {
+            what: self.what.clone().unwrap_or_else(|| ".".to_owned()),
+            asset,
+            image,
+            version: self.version.clone(),
+            builds,
+        })
+    }
+
     /// Returns the request, the caller that talks to the right node, and the key of a machine outside the mesh.
     async fn resolve(self, shared: &Shared) -> Result<(Request, Caller, Option<Outside>), Failed> {
-        let Self { what, group, service, version, ignore_freeze, asset, image, build, .. } = self;
+        let Files { what, asset, image, version, builds } = self.files()?;
+        let Self { group, service, ignore_freeze, .. } = self;
         let mut caller = shared.caller();
         let (group, outside) = match shared.remote.as_slice() {
             [] => {
@@ -104,9 +126,10 @@ impl Arguments {
             group,
             service,
             version,
-            asset: asset.into(),
-            image: image.into(),
-            builds: build,
+            asset,
+            image,
+            builds,
+            typed: relay::typed(),
             no_error_guard: self.no_error_guard,
             queue: self.queue.then_some(self.timeout),
         };
@@ -114,8 +137,16 @@ impl Arguments {
     }
 }
 
+/// Returns the laptop, unless a key and `--remote` are the way into the mesh.
+fn laptop(shared: &Shared) -> Option<&Laptop> {
+    shared.laptop.as_ref().filter(|_| shared.remote.is_empty())
+}
+
 /// `baton deploy`.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    if let Some(laptop) = laptop(shared) {
+        return transfer::relay_with(shared, laptop, arguments.files()?).await;
+    }
     let Arguments { ignore_freeze, no_wait, timeout, .. } = arguments;
     let direction = if ignore_freeze { Direction::Urgent } else { Direction::Forward };
     let (request, caller, outside) = arguments.resolve(shared).await?;
@@ -128,6 +159,9 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 
 /// `baton plan`.
 pub async fn preview(shared: &Shared, arguments: Arguments) -> Outcome {
+    if let Some(laptop) = laptop(shared) {
+        return transfer::relay_with(shared, laptop, arguments.files()?).await;
+    }
     let ignore_freeze = arguments.ignore_freeze;
     let (request, caller, outside) = arguments.resolve(shared).await?;
     let mut plan = match outside {

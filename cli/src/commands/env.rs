@@ -1,6 +1,7 @@
 //! `baton env`: the variables and secrets of a group.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
@@ -19,6 +20,8 @@ use clap::builder::BoolishValueParser;
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;
+use crate::laptop::relay::{self, Feed, Relay};
+use crate::laptop::{Laptop, transfer};
 use crate::node_config::load_config;
 use crate::output::{show, table, tell_line, yes};
 use crate::settings::Activation;
@@ -138,9 +141,23 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
                 .await
         }
         Command::Import { file, env_file, archive, options } => {
+            if let Some(laptop) = &shared.laptop {
+                return import_from_laptop(
+                    shared,
+                    laptop,
+                    file.as_deref(),
+                    archive.as_deref(),
+                    env_file,
+                )
+                .await;
+            }
             let group = options.group.clone().resolve(&client).await?;
             let Variables { values, warnings } = match archive {
-                Some(archive) => from_archive(shared, &archive, &group)?,
+                Some(archive) => from_archive(
+                    shared,
+                    transfer::uploaded()?.as_ref().map_or(&archive, |it| &it.path),
+                    &group,
+                )?,
                 None if env_file => from_env_file(shared, &group)?,
                 None => from_dotenv(file.as_deref())?,
             };
@@ -160,6 +177,28 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             Ok(Exit::Done)
         }
     }
+}
+
+/// Lets a server import. A file with values goes there as standard input, so that no disk gets it.
+async fn import_from_laptop(
+    shared: &Shared,
+    laptop: &Laptop,
+    file: Option<&Path>,
+    archive: Option<&Path>,
+    env_file: bool,
+) -> Outcome {
+    let input = match file.filter(|it| *it != Path::new("-")) {
+        Some(file) => Feed::File(File::open(file).map_err(|error| {
+            Failed::refused(format!("{}: {error}. Nothing was changed", file.display()))
+        })?),
+        None => Feed::Secret,
+    };
+    let server = if env_file { laptop.enter_named()? } else { laptop.enter()? };
+    let relay = match archive {
+        Some(archive) => transfer::upload(shared, &server, transfer::named_file(archive)?)?,
+        None => Relay::typed()?,
+    };
+    relay.with_input(input).run(&server).await
 }
 
 fn check_names(names: &[String]) -> Result<(), Failed> {
@@ -228,6 +267,9 @@ fn prompt(question: &str) -> Result<String, Failed> {
 
 fn from_dotenv(file: Option<&Path>) -> Result<Variables, Failed> {
     let (name, text) = match file.filter(|it| *it != Path::new("-")) {
+        Some(file) if relay::is_relayed() => {
+            (file.display().to_string(), saved::read_from(std::io::stdin(), FILE_BYTES_MAX))
+        }
         Some(file) => (file.display().to_string(), saved::read(file, FILE_BYTES_MAX)),
         None if std::io::stdin().is_terminal() => {
             return Err(Failed::refused("name a file, or give it on standard input"));

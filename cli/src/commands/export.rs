@@ -1,6 +1,7 @@
 //! `baton export`: writes the mesh to an archive.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_node::api::export::Export;
@@ -9,10 +10,14 @@ use baton_node::api::view::ReleaseView;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::succession::archive::Writer;
 use baton_node::succession::destination::Destination;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::context::Shared;
-use crate::output::{done, tell_line};
+use crate::laptop::relay::Relay;
+use crate::laptop::transfer::download as download_from;
+use crate::output::{Format, done, tell_line};
+use crate::ssh::Remote;
 use crate::transfer;
 
 /// Time without progress after which a release counts as one that no server has.
@@ -30,17 +35,70 @@ pub struct Arguments {
     file: PathBuf,
 }
 
+/// Content of an archive.
+#[derive(Serialize, Deserialize)]
+struct Exported {
+    #[serde(skip_deserializing)]
+    file: PathBuf,
+    releases: Vec<String>,
+    missing: Vec<String>,
+    groups: usize,
+    audit_entries: usize,
+}
+
 pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
-    let export = shared.client().export().await?;
-    if export.index.nodes.is_empty() {
-        return Err(Failed::refused("this server is in no mesh yet"));
-    }
     let cannot_write = |error: std::io::Error| {
         Failed::refused(format!("cannot write {}: {error}", file.display()))
     };
     let destination = Destination::open(&file).map_err(cannot_write)?;
     let handle = destination.handle().map_err(cannot_write)?;
-    let mut writer = Writer::begin(handle, &file, &export).map_err(Failed::error)?;
+    let exported = match &shared.laptop {
+        Some(laptop) => download(&laptop.enter()?, handle)?,
+        None => write(shared, handle, &file).await?,
+    };
+    let is_output = destination.is_output();
+    if let Some(earlier) = destination.finish(!exported.missing.is_empty()).map_err(cannot_write)? {
+        tell_line(&format!(
+            "the earlier archive may have those files, and stays as {}",
+            earlier.display()
+        ));
+    }
+    let Exported { releases, groups, audit_entries, .. } = &exported;
+    let words = format!(
+        "{}: groups: {groups}, releases: {}, entries of the audit log: {audit_entries}",
+        file.display(),
+        releases.len()
+    );
+    let result = json!(Exported { file, ..exported });
+    match (is_output, shared.output) {
+        (true, Format::Text) => tell_line(&words),
+        (true, Format::Json) => tell_line(&result.to_string()),
+        (false, format) => done(format, result, &words),
+    }
+    Ok(Exit::Done)
+}
+
+/// Lets a server write the archive.
+fn download(server: &Remote, handle: File) -> Result<Exported, Failed> {
+    let result = download_from(
+        server,
+        &format!("exec {}", Relay::new(["export", "-", "-ojson"]).line()),
+        handle,
+    )?;
+    serde_json::from_value(result).map_err(|_| {
+        Failed::refused(format!(
+            "{} has an older baton. Use: ssh {0} sudo baton export - >FILE",
+            server.host
+        ))
+    })
+}
+
+async fn write(shared: &Shared, handle: File, file: &Path) -> Result<Exported, Failed> {
+    let export = shared.client().export().await?;
+    if export.index.nodes.is_empty() {
+        return Err(Failed::refused("this server is in no mesh yet"));
+    }
+    let mut writer = Writer::begin(handle, file, &export).map_err(Failed::error)?;
     let here = shared.client().transfers().await?;
     let is_kept = |it: &&ReleaseView| {
         export.kept.contains(&it.id) || here.iter().any(|copy| copy.staged && copy.release == it.id)
@@ -79,28 +137,8 @@ pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
         }
     }
     writer.finish().map_err(Failed::error)?;
-    let is_output = destination.is_output();
-    if let Some(earlier) = destination.finish(!missing.is_empty()).map_err(cannot_write)? {
-        tell_line(&format!(
-            "the earlier archive may have those files, and stays as {}",
-            earlier.display()
-        ));
-    }
-    let (groups, audit) = (export.index.groups.len(), export.index.audit.len());
-    let words = format!(
-        "{}: groups: {groups}, releases: {}, entries of the audit log: {audit}",
-        file.display(),
-        included.len()
-    );
-    match is_output {
-        true => tell_line(&words),
-        false => done(
-            shared.output,
-            json!({"file": file, "releases": included, "missing": missing}),
-            &words,
-        ),
-    }
-    Ok(Exit::Done)
+    let (groups, audit_entries) = (export.index.groups.len(), export.index.audit.len());
+    Ok(Exported { file: PathBuf::new(), releases: included, missing, groups, audit_entries })
 }
 
 fn is_in_service(export: &Export, release: &ReleaseView) -> bool {

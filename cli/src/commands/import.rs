@@ -15,6 +15,8 @@ use baton_protocol::id::ReleaseId;
 
 use crate::context::Shared;
 use crate::founding::Keys;
+use crate::laptop::relay::Feed;
+use crate::laptop::transfer;
 use crate::output::{is_affirmed, joined_or_dash, table, tell_line};
 
 /// Found a new mesh from an archive of `baton export`.
@@ -36,12 +38,19 @@ pub struct Arguments {
 }
 
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    if let Some(laptop) = &shared.laptop {
+        let (file, server) = (transfer::named_file(&arguments.file)?, laptop.enter_named()?);
+        return transfer::upload(shared, &server, file)?.with_input(Feed::Own).run(&server).await;
+    }
+    let uploaded = transfer::uploaded()?;
     let dir = &shared.data_dir;
     std::fs::create_dir_all(dir)
         .map_err(|error| Failed::refused(format!("{}: {error}", dir.display())))?;
     let scratch =
         tempfile::Builder::new().prefix(".import-").tempdir_in(dir).map_err(Failed::error)?;
-    let archive = Archive::open(&arguments.file, scratch.path()).map_err(Failed::refused)?;
+    let archive =
+        Archive::open(uploaded.as_ref().map_or(&arguments.file, |it| &it.path), scratch.path())
+            .map_err(Failed::refused)?;
     if MeshFile::mesh_in(dir).map_err(Failed::error)?.is_some_and(|mesh| mesh != archive.mesh) {
         return Err(Failed::refused(
             "this server is in another mesh than the one that was exported; nothing was changed",

@@ -10,16 +10,21 @@ use baton_protocol::id::{MeshName, NodeId};
 
 use crate::context::Shared;
 use crate::founding::{Keys, start};
-use crate::output::{Format, print_line};
+use crate::output::{Format, is_confirmed, print_line};
+use crate::ssh::mesh::Mesh;
 use crate::ssh::setup::Servers;
 
-/// Found a mesh on this machine.
+/// Found a mesh: from a laptop, or on this machine.
 ///
-/// Creates the keys of the mesh, and makes this node its first voter. Starts the daemon if its systemd unit is
-/// installed.
+/// Installs baton on the servers of --with and --witness over ssh, with your own keys, and lets them into the mesh. After a failure, the
+/// same command continues where it stopped.
 ///
-/// With --with and --witness, also installs baton on other servers over ssh, with your own keys, and lets them into
-/// the mesh. After a failure, the same command continues where it stopped.
+/// Without root, this machine stays outside, and the first server founds the mesh. Later commands in the present directory then work on
+/// that mesh:
+///
+///   baton init acme --with dev@web1,dev@web2 --witness dev@lb1
+///
+/// As root, this machine founds the mesh, and is its first voter:
 ///
 ///   baton init acme --with web2 --witness lb1
 ///
@@ -36,8 +41,19 @@ pub struct Arguments {
 
 /// Founds the mesh, and sets up the other servers if any are named.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let Arguments { name, servers } = arguments;
+    let Arguments { name, mut servers } = arguments;
+    if shared.named_servers().next().is_some() || (!servers.is_empty() && stays_outside(shared)?) {
+        servers.lead_with(&Vec::from_iter(shared.named_servers().cloned()));
+        let mut servers = servers.open()?;
+        let mesh = servers.found_there(shared, &name).await?;
+        return servers.set_up(shared, &mesh).await;
+    }
     if servers.is_empty() {
+        if !may_found_here(shared) {
+            return Err(Failed::refused(format!(
+                "only root can found a mesh on this machine: sudo baton init {name}. From a laptop, name the servers: baton init {name} --with USER@SERVER,…"
+            )));
+        }
         let started = found(shared, name.clone()).await?;
         if shared.output == Format::Text {
             print_line(&next_steps(&name, started));
@@ -53,11 +69,29 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         false => found(shared, name).await?,
     };
     match runs {
-        true => servers.set_up(shared).await,
+        true => servers.set_up(shared, &Mesh::Here(shared.clone())).await,
         false => Err(Failed::error(format!(
             "the daemon does not run here. Start it ({}), and repeat this command",
             daemon::BY_HAND
         ))),
+    }
+}
+
+fn may_found_here(shared: &Shared) -> bool {
+    shared.names_node()
+        || rustix::process::geteuid().is_root()
+        || rustix::fs::access(&shared.data_dir, rustix::fs::Access::WRITE_OK).is_ok()
+}
+
+/// Returns whether this machine is a laptop. A person who has logged in over ssh may be on a server, and have forgotten `sudo`.
+fn stays_outside(shared: &Shared) -> Result<bool, Failed> {
+    let question = "You are not root, so this machine stays outside the mesh. Go on?";
+    match may_found_here(shared) {
+        true => Ok(false),
+        false if std::env::var_os("SSH_CONNECTION").is_none() || is_confirmed(question) => Ok(true),
+        false => {
+            Err(Failed::refused("nothing was changed. To found the mesh on this machine, use sudo"))
+        }
     }
 }
 

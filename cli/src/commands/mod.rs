@@ -3,6 +3,7 @@
 pub mod adopt;
 pub mod audit;
 pub mod config;
+pub mod connect;
 pub mod daemon;
 pub mod deploy;
 pub mod doctor;
@@ -28,6 +29,7 @@ pub mod new;
 pub mod notify;
 pub mod permit;
 pub mod recover;
+pub mod relayed;
 pub mod release;
 pub mod restart;
 pub mod rollout;

@@ -13,7 +13,7 @@ use crate::output::done;
 ///
 /// Knows Django, Flask, FastAPI; Rails, Rack; WordPress, Laravel, Symfony, other PHP; Next.js, Nuxt, NestJS, Angular, Astro, SvelteKit,
 /// React Router, other Node.js; Gatsby, Eleventy, Docusaurus, VitePress, Hexo, Hugo, Zola, Jekyll, MkDocs, other static sites; Spring
-/// Boot, other Java, Go, Rust, gRPC, and a Dockerfile. Prints the probe, the lines for node.toml, what it has assumed, and what it does
+/// Boot, other Java, Go, Rust, gRPC, and a Dockerfile. Prints the probe, how to set up its group, what it has assumed, and what it does
 /// not know. Never changes a baton.toml that exists. Needs no mesh.
 ///
 /// Example:  baton new ./shop
@@ -41,14 +41,18 @@ pub fn run(shared: &Shared, Arguments { directory, service, dry_run }: Arguments
         let lines: String = lines.iter().map(|it| format!("  - {it}\n")).collect();
         if lines.is_empty() { lines } else { format!("{title}\n{lines}") }
     };
+    let (commands, indented) = (proposal.group_commands(), |text: &str| {
+        String::from_iter(text.lines().map(|it| format!("    {it}\n")))
+    });
     let notes = [
         format!("The probe: {probe}\n"),
         section("Check what baton has assumed:", &guesses),
         section("baton does not know:", &unknown),
         section("Mind:", warnings),
-        "In /etc/baton/node.toml of each server, followed by `systemctl restart baton`:\n"
-            .to_owned(),
-        node_toml.lines().map(|it| format!("    {it}\n")).collect(),
+        match commands.is_empty() {
+            true => format!("In /etc/baton/node.toml of each server, followed by `systemctl restart baton`:\n{}", indented(&node_toml)),
+            false => format!("Set up its group:\n{}", indented(&commands.join("\n"))),
+        },
     ]
     .concat();
     let words = match &path {
@@ -60,7 +64,7 @@ pub fn run(shared: &Shared, Arguments { directory, service, dry_run }: Arguments
         None => format!("found {found}\n{notes}\n{text}"),
     };
     let json = serde_json::json!({
-        "found": found, "guesses": guesses, "unknown": unknown, "warnings": warnings, "probe": probe, "node_toml": node_toml, "path": path, "text": text,
+        "found": found, "guesses": guesses, "unknown": unknown, "warnings": warnings, "probe": probe, "node_toml": node_toml, "commands": commands, "path": path, "text": text,
     });
     done(shared.output, json, &words);
     Ok(Exit::Done)

@@ -4,25 +4,23 @@ use std::ffi::OsString;
 use std::io::IsTerminal as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
-use std::time::Duration;
+use std::sync::Arc;
 
 use baton_node::exit::{Failed, code_of};
 use baton_node::host::systemctl::escaped;
 use baton_node::service::environment::ServiceEnvironment;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use tokio::time::sleep;
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;
-use crate::signals::Signals;
+use crate::laptop::Laptop;
+use crate::laptop::relay::{Feed, Relay};
+use crate::signals::{Signals, unheard};
+use crate::ssh::mesh::Mesh;
 use crate::ssh::{Remote, destination, quoted};
 
 /// Passes the command on to a shell, which finds it in the directory of the release or in the search path. The shell stays,
 /// because systemd counts some signals as success.
 const SHELL: [&str; 4] = ["/bin/sh", "-c", r#"trap : INT QUIT; (exec "$@"); exit $?"#, "sh"];
-
-/// Interval at which the readers of the output are looked for.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Run a command as a service would run: with its user, files, settings and secrets.
 ///
@@ -44,12 +42,32 @@ pub struct Arguments {
     command: Vec<OsString>,
 }
 
+impl Arguments {
+    /// Returns whether the command names the server on which it runs.
+    pub fn names_server(&self) -> bool {
+        self.on.is_some()
+    }
+}
+
 /// Runs the command, and returns its exit code.
 ///
 /// # Errors
 /// The command cannot be run.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Failed> {
     let Arguments { group, on, command } = arguments;
+    if let Some(laptop) = &shared.laptop {
+        let server = match on {
+            Some(host) => Arc::new(Remote::open(laptop.login_of(&host))?),
+            None => server_of(laptop, group.clone()).await?,
+        };
+        let group = group.group.map(|it| format!("--group={it}"));
+        let words = ["run".to_owned()]
+            .into_iter()
+            .chain(group)
+            .chain(["--".to_owned()])
+            .chain(command.iter().map(|it| it.to_string_lossy().into_owned()));
+        return Relay::new(words).with_input(Feed::Own).status(&server).await.map(code_of);
+    }
     if let Some(host) = on {
         let words: Vec<_> = command.iter().map(|word| quoted(&word.to_string_lossy())).collect();
         let script = format!("exec baton run{} -- {}", group.as_option(), words.join(" "));
@@ -76,6 +94,20 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
             run.args(&SHELL[1..]).args(command).current_dir(directory).envs(variables);
             Err(cannot_run(&run.exec()))
         }
+    }
+}
+
+/// Logs in to a server of the group: the one through which the laptop works, if that is in it.
+async fn server_of(laptop: &Laptop, group: GroupOption) -> Result<Arc<Remote>, Failed> {
+    let entry = Arc::new(laptop.enter()?);
+    let mesh = Mesh::There(Arc::clone(&entry));
+    let (status, mut nodes) = (mesh.status().await?, mesh.nodes().await?);
+    let group = group.among(&status.groups)?;
+    nodes.retain(|it| it.groups.iter().any(|name| name == group.as_str()));
+    match nodes.iter().find(|it| it.connected).filter(|_| nodes.iter().all(|it| it.id != status.id))
+    {
+        Some(other) => Remote::open(laptop.login_of(&other.name)).map(Arc::new),
+        None => Ok(entry),
     }
 }
 
@@ -116,22 +148,6 @@ async fn follow(run: Command, unit: &str) -> Result<ExitCode, Failed> {
     let stopped = tokio::process::Command::new("systemctl").args(["stop", unit]).status().await;
     stopped.map_err(Failed::error)?;
     running.wait().await.map(code_of).map_err(Failed::error)
-}
-
-/// Waits until neither the output nor the errors of this process have a reader.
-async fn unheard() {
-    loop {
-        sleep(LOOK_EVERY).await;
-        let (output, errors) = (std::io::stdout(), std::io::stderr());
-        let mut ends = [&output as &dyn std::os::fd::AsFd, &errors]
-            .map(|end| PollFd::from_borrowed_fd(end.as_fd(), PollFlags::empty()));
-        let polled = poll(&mut ends, Some(&Timespec::default()));
-        let is_closed =
-            |end: &PollFd<'_>| end.revents().intersects(PollFlags::ERR | PollFlags::HUP);
-        if polled.is_ok() && ends.iter().all(is_closed) {
-            return;
-        }
-    }
 }
 
 fn cannot_run(error: &std::io::Error) -> Failed {

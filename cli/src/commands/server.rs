@@ -17,9 +17,11 @@ use serde_json::json;
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;
+use crate::laptop::relay::Relay;
 use crate::output::{done, joined_or_dash, or_dash, short_id, show, table, yes};
-use crate::settings::{await_joined, await_serving, view_of};
+use crate::settings::{await_joined, await_serving, view_among};
 use crate::ssh::destination;
+use crate::ssh::mesh::{Mesh, Step};
 use crate::ssh::setup::Servers;
 
 /// List the servers of the mesh, or add, replace, remove or quarantine one.
@@ -150,7 +152,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             );
         }
         Some(Command::Add { hosts, group, package }) => {
-            add(shared, hosts, &group.resolve(&client).await?, package).await?;
+            return add(shared, hosts, group, package).await;
         }
         Some(Command::Replace { node }) => replace(shared, &node).await?,
         Some(Command::Allow { node, groups, balancers }) => {
@@ -177,17 +179,20 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 async fn add(
     shared: &Shared,
     hosts: Vec<String>,
-    group: &GroupName,
+    group: GroupOption,
     package: Option<PathBuf>,
-) -> Result<(), Failed> {
-    let (client, settings) = (shared.client(), view_of(shared, group).await?.settings);
+) -> Outcome {
+    let mesh = Mesh::of(shared)?;
+    let groups = mesh.status().await?.groups;
+    let group = &group.among(&groups)?;
+    let settings = view_among(groups, group)?.settings;
     if !settings.defined {
         return Err(Failed::refused(format!(
             "only the node.toml of each server describes {group}, so a new one would not know how to run it. Define it first: baton group \
              create {group} --port PORT"
         )));
     }
-    let nodes = client.nodes().await?;
+    let nodes = mesh.nodes().await?;
     let (members, new): (Vec<_>, Vec<_>) =
         hosts.into_iter().partition(|host| nodes.iter().any(|it| it.name == *host));
     let mut servers = members
@@ -196,21 +201,29 @@ async fn add(
         .collect::<Result<Vec<NodeName>, _>>()
         .map_err(Failed::refused)?;
     if !new.is_empty() {
-        if !token::can_issue(&shared.caller()) {
+        if !mesh.take::<bool>(Step::CanAdmit).await? {
             return Err(Failed::refused(
                 "only the server that founded the mesh can let a new one in: run this there. If it is lost: baton recover",
             ));
         }
-        servers.extend(Servers::members(new, package).connect().await?.add(shared).await?);
+        let new = Servers::members(new, package);
+        let new = if shared.laptop.is_some() { new.open()? } else { new.connect().await? };
+        servers.extend(new.add(shared, &mesh).await?);
+    }
+    if let Mesh::There(server) = &mesh {
+        let names = Vec::from_iter(servers.iter().map(NodeName::as_str)).join(",");
+        return Relay::new(["server", "add", &names, "-g", group.as_str(), shared.output.option()])
+            .run(server)
+            .await;
     }
     let request =
         DefinitionRequest { servers: servers.clone(), person: person(), ..Default::default() };
-    client.define_group(&group, &request).await?;
+    shared.client().define_group(&group, &request).await?;
     await_joined(shared, group, &servers).await?;
     let words = await_serving(shared, group, &servers).await?;
     let changed = servers.iter().any(|it| !settings.servers.contains(it.as_str()));
     done(shared.output, json!({"group": group, "servers": servers, "changed": changed}), &words);
-    Ok(())
+    Ok(Exit::Done)
 }
 
 /// Removes a server. Returns whether the mesh has no quorum to record that, so that its servers have only cut off the node.

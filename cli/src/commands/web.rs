@@ -1,28 +1,35 @@
 //! `baton web`: prints a link that signs in to the web page.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::os::fd::OwnedFd;
+use std::process::Stdio;
 
 use baton_node::api::monitoring::Link;
 use baton_node::api::request::ByPerson;
 use baton_node::caller::person;
-use baton_node::exit::{Exit, Outcome};
-use serde_json::json;
+use baton_node::exit::{Exit, Failed, Outcome};
+use serde_json::{Value, json};
 
 use crate::context::Shared;
+use crate::laptop::relay;
 use crate::output::done;
+use crate::ssh::{Input, Remote};
 
 /// Print a link to the web page of this server, which signs you in.
 ///
 /// The page shows the servers, rollouts, history and audit log, live. Without this link it is read-only. With it, you can
 /// pause, resume, promote, abort and roll back for an hour.
 ///
-/// By default, only this server reaches the page. From your own machine, this opens a tunnel and prints the link:
+/// By default, only the server itself reaches the page. On a laptop, the command also opens a tunnel to it, until Ctrl-C.
 ///
-///   ssh -L 7403:127.0.0.1:7403 web1 'sudo baton web; sleep 1h'
+/// Example:  baton web
 #[derive(Debug, clap::Args)]
 pub struct Arguments {}
 
 pub async fn run(shared: &Shared) -> Outcome {
+    if let Some(laptop) = &shared.laptop {
+        return through_tunnel(shared, &laptop.enter()?).await;
+    }
     let request = ByPerson { person: person() };
     let Link { address, code, seconds } = shared.client().make_link(&request).await?;
     // Not `localhost`: that name also stands for ::1, where another program could listen and take the code.
@@ -43,6 +50,35 @@ pub async fn run(shared: &Shared) -> Outcome {
     }
     done(shared.output, json!({"link": link, "seconds": seconds}), &words);
     Ok(Exit::Done)
+}
+
+/// Opens a tunnel to the page of a server, and prints a link through it.
+async fn through_tunnel(shared: &Shared, server: &Remote) -> Outcome {
+    let answer: Value = server.ask("web", Input::Nothing)?;
+    let parts = answer["link"].as_str().and_then(|it| it.strip_prefix("http://")?.split_once('/'));
+    let parts = parts.and_then(|(address, rest)| Some((address.parse::<SocketAddr>().ok()?, rest)));
+    let (there, rest) =
+        parts.ok_or_else(|| Failed::error(format!("{}: its link cannot be read", server.host)))?;
+    // The same port if it is free, so that a bookmark stays right.
+    let free =
+        |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).and_then(|it| it.local_addr()).ok();
+    let here =
+        [there.port(), 0].into_iter().filter_map(free).find(|here| server.forward(*here, there));
+    let link =
+        format!("http://{}/{rest}", here.ok_or_else(|| Failed::error("ssh opens no tunnel"))?);
+    let words = format!(
+        "{link}\nThis link works once. The tunnel to {} stays open until Ctrl-C.",
+        server.host
+    );
+    done(shared.output, json!({"link": link, "seconds": answer["seconds"]}), &words);
+    // This ends with the connection, which closes its input.
+    let (input, _open) = std::io::pipe().map_err(Failed::error)?;
+    let waiting = server.start(
+        "exec cat",
+        Input::File(OwnedFd::from(input).into()),
+        (Stdio::null(), Stdio::null()),
+    )?;
+    relay::wait(server, waiting).await.map(|_| Exit::Done)
 }
 
 fn tunnel(address: SocketAddr, server: &str) -> String {

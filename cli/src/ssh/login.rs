@@ -1,6 +1,8 @@
 //! Logins on other servers, with advice for those that fail.
 
-use crate::ssh::{last_line, quoted, without_user};
+use serde::{Deserialize, Serialize};
+
+use crate::ssh::{caller, last_line, quoted, without_user};
 
 /// Part of the message about a server whose host key is not known.
 pub const UNKNOWN_HOST_KEY: &str = "the host key is not known here";
@@ -13,7 +15,7 @@ const STORING_SSH: &str =
     "ssh -o StrictHostKeyChecking=ask -o UserKnownHostsFile=/etc/ssh/ssh_known_hosts";
 
 /// Arguments with which `ssh` logs in to a server.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Login {
     /// Name of the server in messages.
     pub host: String,
@@ -83,6 +85,9 @@ impl Login {
             Some(file) => format!(
                 "The key {file} is not on this server: log in here with ssh -A to use the keys of your own machine"
             ),
+            None if caller().is_none() => {
+                "baton uses your own keys, agent and ~/.ssh/config".to_owned()
+            }
             None => {
                 "With sudo, keys in an agent need: sudo --preserve-env=SSH_AUTH_SOCK baton init …"
                     .to_owned()

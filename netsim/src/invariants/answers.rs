@@ -13,6 +13,7 @@ use baton_protocol::fleet::{Applied, Fleet};
 use baton_protocol::id::{LogIndex, NodeId, NodeName};
 use baton_protocol::level::Level;
 use baton_protocol::node::{Answer, Failure, Operation};
+use baton_protocol::trust::credential::Signer;
 
 /// Committed request, with its result.
 #[derive(Debug)]
@@ -68,8 +69,7 @@ impl Ledger {
         let open = matches!(answer, Err(Failure::NoQuorum(_) | Failure::Busy) | Ok(Answer::CutOff));
         let is_refused_here = is_unknown(replica, operation)
             || removes_voter(replica, operation)
-            || needs_level(replica, answer)
-            || lacks_right(operation, answer);
+            || needs_level(replica, answer);
         if open || (answer.is_err() && is_refused_here) {
             return;
         }
@@ -115,9 +115,14 @@ impl Ledger {
     }
 }
 
-/// Whether a change of the settings is refused because the server has no key for it.
-fn lacks_right(operation: &Operation, answer: &Result<Answer, Failure>) -> bool {
-    matches!((operation, answer), (Operation::ChangeSettings(_), Err(Failure::Refused(why))) if why.contains("of this server may sign"))
+/// Whether a change of the settings is rightly refused, because the server's key may release nothing.
+pub(super) fn lacks_right(
+    key: Option<&Signer>,
+    operation: &Operation,
+    answer: &Result<Answer, Failure>,
+) -> bool {
+    key.is_some_and(|it| it.credential().rights.services.is_empty())
+        && matches!((operation, answer), (Operation::ChangeSettings(_), Err(Failure::Refused(_))))
 }
 
 /// Whether the answer rightly says that the mesh, as the node knows it, is below the level of the order.

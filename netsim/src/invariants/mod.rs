@@ -273,7 +273,9 @@ impl Judge {
         operation: &Operation,
         answer: &Result<Answer, Failure>,
     ) {
-        if let Some(daemon) = &machine.daemon {
+        if let Some(daemon) = &machine.daemon
+            && !answers::lacks_right(machine.config.operator.as_ref(), operation, answer)
+        {
             self.answers.answered(machine.config.node, daemon.fleet(), since, operation, answer);
         }
     }

@@ -4,7 +4,7 @@
 //!
 //! * `routes`: the table of all calls; [`client`]: makes them
 //! * [`request`], [`remote_request`]: their bodies; [`problem`]: their errors
-//! * [`view`], [`health`], [`monitoring`], [`export`], [`environment`]: their answers
+//! * [`view`], [`health`], [`monitoring`], [`export`], [`environment`], [`output`]: their answers
 
 pub mod client;
 pub mod environment;
@@ -12,6 +12,7 @@ pub mod export;
 mod first_forms;
 pub mod health;
 pub mod monitoring;
+pub mod output;
 pub mod problem;
 mod question;
 pub mod remote_request;

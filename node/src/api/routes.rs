@@ -15,6 +15,7 @@ use super::environment::ServiceEnvironment;
 use super::export::Export;
 use super::health::MeshHealth;
 use super::monitoring::{Link, NumberedEvent, Trial};
+use super::output::{OutputPage, OutputQuery};
 use super::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
 use super::request::{
     Accepted, ActionRequest, After, ByPerson, CredentialRequest, DeployRequest, FetchRequest,
@@ -177,6 +178,8 @@ routes! {
     POST "/v1/nodes/{name}/rights" extend_rights(name) with RightsRequest -> Accepted;
     "Show the last lines of a service"
     GET "/v1/logs/{group}" logs(group) with Lines -> Vec<String>;
+    "Read the lines of a service on any server"
+    GET "/v1/logs/{group}/servers/{name}" output(group, name) with OutputQuery -> OutputPage;
     "Show the environment of a service"
     GET "/v1/environments/{group}" environment(group) -> ServiceEnvironment;
     "Show where releases are built"

@@ -6,10 +6,8 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_protocol::fleet::group::Ports;
 use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
-use baton_protocol::slot::SideBySide;
 use serde::{Deserialize, Serialize};
 
 use crate::api::settings::BalancerSetup;
@@ -90,19 +88,6 @@ impl Invitation {
         std::thread::spawn(move || running.wait());
         Ok(BalancerSetup::Working)
     }
-}
-
-/// Adds the second port of the group's definition to the ports that `--apply` has found, if that definition names this node.
-pub(crate) fn with_second_port(this: &Node, group: &GroupName, ports: Vec<Ports>) -> Vec<Ports> {
-    let definition =
-        this.fleet().groups().get(group).and_then(|it| it.settings.definition.as_ref());
-    let second = definition
-        .filter(|it| it.balancers.contains(&this.id()))
-        .and_then(|it| it.layout.second_port);
-    let both = |it: Ports| {
-        [Some(it), second.map(|port| Ports { side_by_side: Some(SideBySide::Port(port)), ..it })]
-    };
-    ports.into_iter().flat_map(both).flatten().collect()
 }
 
 /// Returns the arguments of `baton lb` for the balancer that runs here. What a person has written there is not for the mesh to replace.

@@ -1,13 +1,14 @@
 //! Deployments, as the command of a person sees them: from a [source](crate::source) to the end of the rollout.
 //!
 //! * [`plan`]: what a deployment would do; [`seeding`]: makes the release on this server; [`wait`]: follows the rollout
-//! * `omissions`: files of the source that the service will not see; `queue`: waits for other rollouts
+//! * `omissions`: files of the source that the service will not see; `queue`: waits for other rollouts; `repetition`: continues after a lost connection
 //! * [`remote`]: the same from a machine outside the mesh, which has [`signed`] the release itself
 
 mod omissions;
 pub mod plan;
 mod queue;
 pub mod remote;
+mod repetition;
 pub mod seeding;
 pub mod signed;
 pub mod wait;
@@ -16,7 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use baton_protocol::fleet::command::Direction;
-use baton_protocol::id::{GroupName, NodeName, ServiceName, Version};
+use baton_protocol::id::{ChunkHash, GroupName, NodeName, ServiceName, Version};
 
 use crate::api::request::{Accepted, DeployRequest, RestartRequest};
 use crate::caller::{Caller, person};
@@ -26,6 +27,7 @@ use crate::source::asset::AssetChoice;
 use crate::source::build::{self, Built, Wanted};
 use crate::source::git::Repository;
 use crate::source::image::ImageChoice;
+use crate::source::upload::cache::Cache;
 use crate::source::{Source, definition};
 
 /// Time that a daemon gets after its start to join the groups of its `node.toml`.
@@ -46,6 +48,15 @@ pub async fn await_group(caller: &Caller, wanted: Option<&GroupName>) {
         }
     };
     let _ = tokio::time::timeout(JOINED_WITHIN, appears).await;
+}
+
+/// Machine on which a person has typed the command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Typed {
+    /// This one, so paths are its own.
+    Here,
+    /// A laptop, which has sent this upload if the command names files.
+    OnLaptop(Option<ChunkHash>),
 }
 
 /// Release that a person wants a group to run.
@@ -69,6 +80,8 @@ pub struct Request {
     pub no_error_guard: bool,
     /// Longest wait for other rollouts of the group; `None` refuses the deployment if one is under way.
     pub queue: Option<Duration>,
+    /// Machine that has the files.
+    pub typed: Typed,
 }
 
 impl Request {
@@ -85,23 +98,27 @@ impl Request {
             builds: false,
             no_error_guard: false,
             queue: None,
+            typed: Typed::Here,
         }
     }
 
     /// Returns whether a new release is to be made, rather than one deployed that the mesh has.
     pub(crate) fn has_files(&self) -> bool {
-        self.asset.asset.is_some() || self.image.image.is_some() || is_path(&self.what)
+        match self.typed {
+            Typed::Here => names_files(&self.what, &self.asset, &self.image),
+            Typed::OnLaptop(upload) => upload.is_some(),
+        }
+    }
+
+    /// Returns the files that a laptop has sent, and checked before.
+    fn uploaded(&self) -> Result<Option<Source>, Failed> {
+        let Typed::OnLaptop(Some(upload)) = self.typed else { return Ok(None) };
+        Cache::here()?.assemble(upload).map(Some)
     }
 
     /// Returns the files from which the release is made, or built.
     fn with_build(&self, caller: &Caller, source: Source) -> Result<Source, Failed> {
-        match (self.builds, source.is_commit) {
-            (true, _) => source.for_build(caller),
-            (false, true) => Ok(source),
-            // The directory of an asset has any name, and its files are built.
-            (false, false) if self.asset.asset.is_some() => Ok(source),
-            (false, false) => definition::refuse_unbuilt(&source.path).map(|()| source),
-        }
+        source.with_build(caller, self.builds, &self.asset)
     }
 }
 
@@ -112,27 +129,47 @@ pub async fn begin(
     repository: Option<&Repository>,
     direction: Direction,
 ) -> Result<Accepted, Failed> {
-    let client = &caller.client;
     let group = &request.group;
+    let turn = repetition::Turn::take(caller, request).await?;
+    let known = match &turn {
+        Some(turn) => turn.earlier_release(caller).await?,
+        None => (!request.has_files()).then(|| request.what.clone()),
+    };
     // Packing can take long, so first refuse what would be refused for any release.
-    plan::check_plan(&plan::planned(client, group, None).await?, request)?;
+    let plan = plan::planned(&caller.client, group, None).await?;
+    if let Some(release) = &known
+        && let Some(rollout) = repetition::under_way(caller, request, &plan, release).await
+    {
+        return Ok(rollout);
+    }
+    plan::check_plan(&plan, request)?;
     changes::obstacle(&caller.data_dir, group, &request.what)
         .map_or(Ok(()), |why| Err(Failed::refused(why)))?;
-    let release = match request.has_files() {
-        true => {
-            let source = match repository {
-                Some(repository) => Source::fetch(caller, repository, &request.asset)?,
-                None => Source::find(caller, &request.what, &request.asset)?,
-            };
-            let source = source.with_image(caller, &request.image, Some(group)).await?;
-            source.check(caller, request.version.as_ref())?;
-            let source = request.with_build(caller, source)?;
-            definition::take_from_project(caller, &source.path)?;
-            seed_complete(caller, request, source).await?
-        }
-        false => request.what.clone(),
+    let release = match known {
+        Some(release) => release,
+        None => seed_complete(caller, request, source(caller, request, repository).await?).await?,
     };
+    turn.map_or(Ok(()), |turn| turn.end(&release))?;
     queue::in_turn(caller, request, || order(caller, request, release.clone(), direction)).await
+}
+
+async fn source(
+    caller: &Caller,
+    request: &Request,
+    repository: Option<&Repository>,
+) -> Result<Source, Failed> {
+    if let Some(source) = request.uploaded()? {
+        return Ok(source);
+    }
+    let source = match repository {
+        Some(repository) => Source::fetch(caller, repository, &request.asset)?,
+        None => Source::find(caller, &request.what, &request.asset)?,
+    };
+    let source = source.with_image(caller, &request.image, Some(&request.group)).await?;
+    source.check(caller, request.version.as_ref())?;
+    let source = request.with_build(caller, source)?;
+    definition::take_from_project(caller, &source.path)?;
+    Ok(source)
 }
 
 /// Prints the plan for a release of the mesh, and starts its rollout.
@@ -144,6 +181,9 @@ async fn order(
 ) -> Result<Accepted, Failed> {
     let (client, group) = (&caller.client, &request.group);
     let mut plan = plan::planned(client, group, Some(&release)).await?;
+    if let Some(rollout) = repetition::under_way(caller, request, &plan, &release).await {
+        return Ok(rollout);
+    }
     plan.frozen.take_if(|_| direction == Direction::Urgent);
     plan::announce(caller, &plan)?;
     changes::describe_hidden(&caller.data_dir, Some(group))
@@ -200,9 +240,14 @@ async fn seed_complete(
     }
 }
 
-/// Returns whether `what` names files or a repository rather than a version. Versions have no slash.
-fn is_path(what: &str) -> bool {
-    what.contains('/') || what == "." || what == ".." || Path::new(what).exists()
+/// Returns whether the arguments of a command name files, an image or a repository rather than a version. Versions have no slash.
+pub fn names_files(what: &str, asset: &AssetChoice, image: &ImageChoice) -> bool {
+    asset.asset.is_some()
+        || image.image.is_some()
+        || what.contains('/')
+        || what == "."
+        || what == ".."
+        || Path::new(what).exists()
 }
 
 /// Starts a rollout of `release` on a group.

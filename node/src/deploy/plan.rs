@@ -23,22 +23,23 @@ pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed>
     };
     let (mut version, mut contents) = (version.clone(), Ok(Vec::new()));
     // A checkout vanishes with this value, and the daemon is still to read it.
-    let source = match request.has_files() {
-        true => Some(
-            Source::find(caller, what, &request.asset)?
+    let source = match request.uploaded()? {
+        None if request.has_files() => {
+            let source = Source::find(caller, what, &request.asset)?
                 .with_image(caller, &request.image, Some(group))
-                .await?,
-        ),
-        false => None,
+                .await?;
+            let source = request.with_build(caller, source)?;
+            if source.path.is_dir() && !source.is_commit {
+                contents = contents::check(&source.path);
+            }
+            Some(source)
+        }
+        uploaded => uploaded,
     };
-    let source = source.map(|it| request.with_build(caller, it)).transpose()?;
     match &source {
         None => question.release = Some(what.clone()),
         Some(source) => {
             version = version.or_else(|| source.version.clone());
-            if source.path.is_dir() && !source.is_commit {
-                contents = contents::check(&source.path);
-            }
             omissions::tell(caller, group, &source.path);
             question.directory =
                 is_complete(caller, request, source).await?.then(|| source.path.clone());

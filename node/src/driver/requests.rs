@@ -18,8 +18,8 @@ use crate::clock;
 /// Largest answer to another node's query in bytes: a control frame less its header.
 const QUERY_ANSWER_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX - 64;
 
-/// Function that answers a query of another node, or of this one.
-pub type AnswerQuery = Box<dyn FnMut(&[u8], &Node, Instant) -> QueryReply + Send + Sync>;
+/// Function that answers a query of another node, or of this one. The query comes with its sender.
+pub type AnswerQuery = Box<dyn FnMut((NodeId, &[u8]), &Node, Instant) -> QueryReply + Send + Sync>;
 
 /// Reply to a query.
 pub enum QueryReply {
@@ -71,7 +71,7 @@ impl Driver {
             Request::Look(view) => view(&self.node, clock::now()),
             Request::Query(question, answer) => self.ask_leader(question, answer),
             Request::Ask(node, question, answer) if node == self.node.id() => {
-                self.reply(&question, move |reply| drop(answer.send(reply)));
+                self.reply(node, &question, move |reply| drop(answer.send(reply)));
             }
             Request::Ask(node, question, answer) => self.ask(node, question, answer),
             Request::Seed(seed, answer) => self.seed(seed, answer),
@@ -95,7 +95,7 @@ impl Driver {
 
     pub(super) fn answer_query(&mut self, from: NodeId, number: u64, question: &[u8]) {
         let net = self.means.net.clone();
-        self.reply(question, move |mut answer| {
+        self.reply(from, question, move |mut answer| {
             // An answer too long for a frame is left out. The other node then uses its own view.
             if answer.len() > QUERY_ANSWER_BYTES_MAX {
                 answer.clear();
@@ -104,8 +104,13 @@ impl Driver {
         });
     }
 
-    fn reply(&mut self, question: &[u8], deliver: impl FnOnce(Vec<u8>) + Send + 'static) {
-        match (self.means.answer_query)(question, &self.node, clock::now()) {
+    fn reply(
+        &mut self,
+        from: NodeId,
+        question: &[u8],
+        deliver: impl FnOnce(Vec<u8>) + Send + 'static,
+    ) {
+        match (self.means.answer_query)((from, question), &self.node, clock::now()) {
             QueryReply::Now(answer) => deliver(answer),
             QueryReply::Later(answer) => drop(tokio::spawn(async { deliver(answer.await) })),
             QueryReply::Never => {}

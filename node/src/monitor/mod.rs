@@ -2,13 +2,14 @@
 //!
 //! * `overview`: the state that `baton status` and the web page show; `health`: self-checks, for `baton doctor`
 //! * `events`: what has happened; `notifications`: sends it to people; `metrics`: figures for Prometheus
-//! * `queries`: questions between the monitors of two nodes; `fitness`: the one that a plan asks
+//! * `queries`: questions between the monitors of two nodes; `fitness`: the one that a plan asks; `output`: that of `baton logs`
 
 pub(crate) mod events;
 pub(crate) mod fitness;
 pub(crate) mod health;
 pub mod metrics;
 pub(crate) mod notifications;
+mod output;
 pub(crate) mod overview;
 pub(crate) mod queries;
 pub mod rules;

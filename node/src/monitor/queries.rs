@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::health::{self, SelfCheck};
 use super::notifications::Notifier;
-use super::{Monitor, fitness};
+use super::{Monitor, fitness, output};
 use crate::api::Question;
 use crate::api::health::{MeshHealth, NodeHealth};
 use crate::api::settings::BalancerSetup;
@@ -33,7 +33,11 @@ const CHECKED_WITHIN: Duration = Duration::from_secs(6);
 pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
     let (mut claims, self_checks) = (Claims::default(), Arc::new(Semaphore::new(SELF_CHECKS_MAX)));
     let (config, looks) = (Arc::new(config), Arc::new(Semaphore::new(LOOKS_MAX)));
-    Box::new(move |question, node, now| {
+    let reads = Arc::new(Semaphore::new(output::READS_MAX));
+    Box::new(move |(from, question), node, now| {
+        if let Ok(question) = serde_json::from_slice::<output::Question>(question) {
+            return question.answer(from, node, Arc::clone(&config), &reads);
+        }
         if question == health::QUESTION {
             let Ok(place) = Arc::clone(&self_checks).try_acquire_owned() else {
                 return QueryReply::Never;

@@ -243,11 +243,31 @@ impl Proposal {
 
     /// Returns the command that deploys the project from its directory.
     pub fn next_command(&self) -> &'static str {
-        match (self.kind(), self.all.build.is_empty()) {
-            (Kind::Image, _) => "baton deploy --image IMAGE",
-            (_, false) => "baton deploy . --build",
-            (_, true) => "baton deploy .",
+        if self.kind() == Kind::Image { "baton deploy --image IMAGE" } else { "baton deploy" }
+    }
+
+    /// Returns the commands that set up the group; none if it needs lines of `node.toml`, which give power over a server.
+    pub fn group_commands(&self) -> Vec<String> {
+        let all = &self.all;
+        let is_plain = |path: &String| {
+            path.chars().all(|it| it.is_ascii_alphanumeric() || "._-/".contains(it))
+        };
+        if self.kind() != Kind::Process || all.user.is_some() || !all.persist.iter().all(is_plain) {
+            return Vec::new();
         }
+        let persist =
+            (!all.persist.is_empty()).then(|| format!(" --persist {}", all.persist.join(",")));
+        let port = all.port.as_deref().unwrap_or("8000");
+        let create = format!(
+            "baton group create web --servers SERVER,… --port {port}{} --balancer SERVER",
+            persist.unwrap_or_default()
+        );
+        [create]
+            .into_iter()
+            .chain(
+                all.secrets.as_ref().map(|it| format!("baton env import -g web <FILE # with {it}")),
+            )
+            .collect()
     }
 
     /// Returns the text of the file.

@@ -68,6 +68,28 @@ fn django_is_probed_at_its_health_check_under_an_allowed_name() {
 }
 
 #[test]
+fn django_whose_settings_come_from_the_environment_is_not_taken_for_its_manual() {
+    let (proposal, file) = proposed(&[
+        ("manage.py", "from django.core.management import execute_from_command_line"),
+        (
+            "diary/settings/base.py",
+            "ROOT_URLCONF = 'diary.urls'\nSTATIC_ROOT = 'x'\nSECRET_KEY = os.environ['DIARY_SECRET_KEY']",
+        ),
+        ("diary/settings/production.example.py", "SECRET_KEY = ''"),
+        ("mkdocs.yml", "site_name: Diary"),
+    ]);
+    assert_eq!(proposal.found(), "Django with migrations, static files");
+    assert!(proposal.text().contains("DJANGO_SETTINGS_MODULE = \"diary.settings.base\""));
+    assert!(
+        file.build
+            .unwrap()
+            .command
+            .concat()
+            .contains("&& DIARY_SECRET_KEY=build venv/bin/python manage.py collectstatic")
+    );
+}
+
+#[test]
 fn django_is_judged_by_its_settings_for_production_alone() {
     let (proposal, _) = proposed(&[
         ("manage.py", "setdefault('DJANGO_SETTINGS_MODULE', 'mysite.settings.dev')"),

@@ -87,6 +87,7 @@ pub(super) fn all() -> Api {
         .add(routes::leave(), members::leave)
         .add(routes::extend_rights(), members::extend_rights)
         .add(routes::logs(), groups::logs)
+        .add(routes::output(), groups::output)
         .add(routes::environment(), groups::environment)
         .add(routes::build_directory(), releases::build_directory)
         .add(routes::make_link(), monitoring::make_link)

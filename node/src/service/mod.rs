@@ -9,7 +9,7 @@
 //!   `removal`: its end with its group
 //! * `hooks`, `tasks`, [`environment`]: commands beside the service; `command`: a short command whose end is waited for
 //! * `variables`: its files of variables; `fitness`: what this server has against a release
-//! * `settings`: changes of its configuration; [`secrets`]: values that no report may quote; [`logs`]: its output
+//! * `settings`: changes of its configuration; [`secrets`]: values that no report may quote; [`logs`], [`output`]: its output
 
 pub mod adopted;
 pub(crate) mod attempts;
@@ -29,6 +29,7 @@ pub(crate) mod listener;
 pub mod logs;
 pub mod memory;
 pub(crate) mod offer;
+pub mod output;
 mod preparation;
 pub mod probe;
 pub(crate) mod removal;

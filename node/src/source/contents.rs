@@ -34,7 +34,7 @@ pub struct Contents {
     pub pointers: Vec<PathBuf>,
     settings: Vec<PathBuf>,
     histories: Vec<PathBuf>,
-    excluded: Vec<PathBuf>,
+    pub(super) excluded: Vec<PathBuf>,
     /// Files of the release.
     pub files: Vec<PathBuf>,
 }
@@ -79,6 +79,14 @@ impl Contents {
     pub fn left_out(&self) -> Option<String> {
         (!self.excluded.is_empty()).then(|| format!("left out: {}", text::named(&self.excluded)))
     }
+}
+
+/// Returns the files like `.env` in the `copy` of a `project` that git does not track, and that the release would not have.
+pub(super) fn excluded_secrets(project: &Path, copy: &Path) -> Vec<PathBuf> {
+    let (exclusions, mut found) =
+        (Exclusions::of(copy).unwrap_or_default(), Contents::all_of(copy).settings);
+    found.retain(|path| exclusions.covers_file(path) && !git::is_tracked(project, path));
+    found
 }
 
 fn is_pointer(entry: &fs::DirEntry) -> bool {

@@ -46,10 +46,29 @@ fn of_project(directory: &Path) -> Option<(PathBuf, String)> {
     })
 }
 
+/// Returns the `baton.toml` of the project whose `output` a directory is, if the directory has none of its own.
+pub(crate) fn lacking_from_project(directory: &Path) -> Option<PathBuf> {
+    let lacks = directory.join(SERVICE_FILE).symlink_metadata().is_err();
+    of_project(directory).filter(|_| lacks).map(|(path, _)| path)
+}
+
+/// Returns whether the project in the present directory has a `[build]`.
+///
+/// # Errors
+/// The directory has no `baton.toml`, and may be anything, such as a home directory.
+pub fn present_project_builds() -> Result<bool, Failed> {
+    let text = read_service_file(Path::new(".")).map_err(Failed::refused)?.ok_or_else(|| {
+        Failed::refused("the present directory has no baton.toml. To write one for the project in it: baton new. Or name a directory or a version: baton deploy --help")
+    })?;
+    Ok(service::parse(&text)
+        .map_err(|error| Failed::refused(format!("{SERVICE_FILE}: {error}")))?
+        .build
+        .is_some())
+}
+
 /// Returns whether a deployment would copy the `baton.toml` of its project into a directory, and says so. A plan writes nothing.
 pub(crate) fn would_take_from_project(caller: &Caller, directory: &Path) -> bool {
-    let lacks = directory.join(SERVICE_FILE).symlink_metadata().is_err();
-    let Some((source, _)) = of_project(directory).filter(|_| lacks) else { return false };
+    let Some(source) = lacking_from_project(directory) else { return false };
     caller.tell(|| {
         format!(
             "{} has no baton.toml; baton deploy copies {}",

@@ -1,4 +1,4 @@
-//! Sources of releases: directories, release files, commits, assets and images.
+//! Sources of releases: directories, release files, commits, assets and images, of this machine or as an [`upload`].
 
 pub mod archive;
 pub mod asset;
@@ -9,6 +9,7 @@ pub mod definition;
 pub mod git;
 pub mod github;
 pub mod image;
+pub mod upload;
 pub(crate) mod working_copy;
 
 use std::path::{Path, PathBuf};
@@ -119,6 +120,54 @@ impl Source {
         }
         warnings.iter().for_each(|warning| caller.console.warn(&format!("warning: {warning}")));
         Ok(())
+    }
+
+    /// Returns the files from which the release is made. With `builds`, those from which it is built.
+    pub(crate) fn with_build(
+        self,
+        caller: &Caller,
+        builds: bool,
+        asset: &AssetChoice,
+    ) -> Result<Self, Failed> {
+        match (builds, self.is_commit) {
+            (true, _) => self.for_build(caller),
+            (false, true) => Ok(self),
+            // The directory of an asset has any name, and its files are built.
+            (false, false) if asset.asset.is_some() => Ok(self),
+            (false, false) => definition::refuse_unbuilt(&self.path).map(|()| self),
+        }
+    }
+
+    /// Like [`Self::with_build`], for files that leave this machine. Names those that stay here.
+    pub fn for_upload(
+        self,
+        caller: &Caller,
+        builds: bool,
+        asset: &AssetChoice,
+    ) -> Result<Self, Failed> {
+        let (own, is_copied) = (self.path.clone(), builds && !self.is_commit);
+        let source = self.with_build(caller, builds, asset)?;
+        let mut left = Vec::new();
+        if is_copied {
+            let ignored = working_copy::WorkingCopy::of(&own)
+                .and_then(|it| it.ignored())
+                .map_err(Failed::refused)?;
+            left.extend(
+                ignored
+                    .into_iter()
+                    .map(|(path, is_directory)| if is_directory { path.join("") } else { path }),
+            );
+            for path in contents::excluded_secrets(&own, &source.path) {
+                std::fs::remove_file(source.path.join(&path)).map_err(Failed::error)?;
+                left.push(path);
+            }
+        } else if !source.is_commit && own.is_dir() {
+            left = contents::Contents::of(&own).excluded;
+        }
+        if !left.is_empty() {
+            caller.tell(|| format!("not uploaded: {}", crate::text::named(&left)));
+        }
+        Ok(source)
     }
 
     /// Returns a copy of a directory in which its `[build]` can run. The files of a commit are such a copy already.

@@ -65,6 +65,7 @@ pub use release_file::ReleaseFile;
 pub(crate) use release_file::write_release;
 pub use runnable::{SERVICE_FILE, check_runnable, inspect, read_service_file};
 pub use walk::HISTORY;
+pub(crate) use walk::list;
 
 use crate::host::private;
 use error::At;

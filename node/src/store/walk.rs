@@ -17,7 +17,7 @@ const ENTRIES_MAX: usize = 1_000_000;
 
 /// Directory as it was found. Files have their sizes and no chunks yet.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(crate) struct Found {
     pub entries: Vec<ManifestEntry>,
     /// Entries with mode bits that a release does not carry.
     pub dropped_bits: Vec<SafePath>,
@@ -33,7 +33,20 @@ pub(super) fn walk(source: &Path, except: &[PathBuf]) -> Result<Found, StoreErro
     if !fs::metadata(source).at("look at", source)?.is_dir() {
         return Err(StoreError::source(source, SourceError::NotADirectory));
     }
-    let (mut found, exclusions) = (Found::default(), Exclusions::of(source)?);
+    let found = list(source, except, &Exclusions::of(source)?)?;
+    // Checks names, parents and links. The content of the files is not known yet.
+    let empty = found.entries.iter().map(emptied).collect();
+    Manifest::new(Params::SMALL, None, empty).map_err(|error| StoreError::source(source, error))?;
+    Ok(found)
+}
+
+/// Lists a directory in the order of its paths, without the data of git.
+pub(crate) fn list(
+    source: &Path,
+    except: &[PathBuf],
+    exclusions: &Exclusions,
+) -> Result<Found, StoreError> {
+    let mut found = Found::default();
     let mut dirs = vec![source.to_owned()];
     while let Some(dir) = dirs.pop() {
         for path in entries(&dir)? {
@@ -58,9 +71,6 @@ pub(super) fn walk(source: &Path, except: &[PathBuf]) -> Result<Found, StoreErro
         return Err(StoreError::source(source, SourceError::Empty));
     }
     found.entries.sort_by(|a, b| a.path.cmp(&b.path));
-    // Checks names, parents and links. The content of the files is not known yet.
-    let empty = found.entries.iter().map(emptied).collect();
-    Manifest::new(Params::SMALL, None, empty).map_err(|error| StoreError::source(source, error))?;
     Ok(found)
 }
 

@@ -11,6 +11,7 @@ use crate::fleet::Fleet;
 use crate::fleet::group::{Ports, Standing};
 use crate::id::{GroupName, NodeId, NodeName};
 use crate::membership::Address;
+use crate::slot::SideBySide;
 use crate::time::Instant;
 
 /// Time for which the wanted list must stay the same, so that servers which come together cost one reload.
@@ -118,6 +119,23 @@ impl Applicant {
     pub fn listed<'a>(&self, list: &'a List) -> Option<&'a Entry> {
         list.get(&self.name).filter(|entry| entry.node == self.node)
     }
+}
+
+/// Adds the second port of a group's definition to the ports that `--apply` has found, if that definition names this `balancer`.
+pub fn with_second_port(
+    fleet: &Fleet,
+    balancer: NodeId,
+    group: &GroupName,
+    ports: Vec<Ports>,
+) -> Vec<Ports> {
+    let definition = fleet.groups().get(group).and_then(|it| it.settings.definition.as_ref());
+    let second = definition
+        .filter(|it| it.balancers.contains(&balancer))
+        .and_then(|it| it.layout.second_port);
+    let both = |it: Ports| {
+        [Some(it), second.map(|port| Ports { side_by_side: Some(SideBySide::Port(port)), ..it })]
+    };
+    ports.into_iter().flat_map(both).flatten().collect()
 }
 
 /// Returns the next list, and the members that are kept out of it or at their old address. `ports` are those of the group.

@@ -6,7 +6,7 @@
 //!
 //! * [`command`]: commands in the log; [`signed_command`]: their signatures; [`authority`]: who may give which; [`event`]: their
 //!   results
-//! * [`roster`]: members and voters; [`join_token`]: tokens with which servers join
+//! * [`roster`]: members and voters; [`join_token`]: tokens with which servers join; [`output_pass`]: who may read a service's output
 //! * [`group`], [`policy`] and [`removed_group`]: groups; [`freeze`]: times without new releases; [`release`]: releases
 //! * [`settings`]: definitions, variables and secrets of groups
 //! * [`rollout`] with [`rollout_lifecycle`]: rollouts; [`permit`] with [`permit_lifecycle`]: permits
@@ -39,6 +39,7 @@ pub mod join_token;
 pub mod level;
 pub mod maintenance;
 mod order_history;
+pub mod output_pass;
 pub mod permit;
 pub mod permit_lifecycle;
 pub mod policy;

@@ -3,6 +3,7 @@
 //! The name stays in the log. Otherwise each server whose `node.toml` still names the group would found it again at once.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +51,10 @@ impl Fleet {
         let group = self.groups.remove(name);
         let group = group.ok_or_else(|| Refusal::Unknown(format!("group {name}")))?;
         self.permits.retain(|_, permit| !permit.is_for(name));
+        // A new group of this name has other secrets and users.
+        Arc::make_mut(&mut self.members)
+            .values_mut()
+            .for_each(|it| _ = it.admitted_to.remove(name));
         if self.removed_groups.len() >= GROUPS_MAX {
             let fewest = self.removed_groups.iter().min_by_key(|(_, left)| left.len());
             let forgotten = fewest.map(|(name, _)| name.clone());

@@ -296,6 +296,11 @@ impl Signer {
         self.key.sign(SignaturePurpose::Order, bytes)
     }
 
+    /// Signs a pass to read the output of a service.
+    pub(crate) fn sign_pass(&self, bytes: &[u8]) -> Signature {
+        self.key.sign(SignaturePurpose::OutputPass, bytes)
+    }
+
     /// Returns the credential as the root key has signed it.
     pub fn signed_credential(&self) -> &SignedCredential {
         &self.signed

@@ -28,6 +28,8 @@ pub enum SignaturePurpose {
     Batch,
     /// Key of some variables of a group, which a server passes on to another one.
     SharedKey,
+    /// Pass of an operator, with which a server may read the output of a group's service on other servers.
+    OutputPass,
 }
 
 impl SignaturePurpose {
@@ -43,6 +45,7 @@ impl SignaturePurpose {
             Self::Takeover => b"baton takeover v1\0",
             Self::Batch => b"baton batch v1\0",
             Self::SharedKey => b"baton shared key v1\0",
+            Self::OutputPass => b"baton output pass v1\0",
         }
     }
 

@@ -14,6 +14,7 @@
 
 mod debian;
 mod engine;
+pub mod laptop;
 mod network;
 mod server;
 mod slot;

@@ -122,7 +122,7 @@ pub async fn run(
             "{group} has no server yet. To add one: baton server add HOST -g {group}"
         ));
     } else if view.version.is_none() {
-        lines.push(format!("next: baton deploy DIRECTORY -g {group}. Secrets come first: baton env import -g {group} <FILE"));
+        lines.push(format!("next: baton env import -g {group} <FILE, if the service has secrets. Then, in its directory: baton deploy -g {group}"));
     } else if !view.settings.pending.is_empty() || !options.persist.is_empty() {
         lines.push(format!("new vars and paths of persist hold from the next deployment on, or now: baton restart -g {group}"));
     } else if lines.is_empty() {

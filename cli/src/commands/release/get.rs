@@ -1,6 +1,7 @@
 //! `baton release get`: fetches a release from the mesh, and copies its files into a directory.
 
 use std::convert::Infallible;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,12 +11,16 @@ use baton_node::api::request::FetchRequest;
 use baton_node::api::view::Transfer;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::store::{StoreError, copy_release};
+use serde::Deserialize;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
 use crate::context::Shared;
+use crate::laptop::relay::Relay;
+use crate::laptop::transfer;
 use crate::output::done;
 use crate::signals::Signals;
+use crate::ssh::{Input, Remote, quoted, run_here};
 use crate::transfer::{fetch, keep};
 use crate::value::parse_duration;
 
@@ -41,6 +46,9 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let to = std::path::absolute(&arguments.to).map_err(Failed::error)?;
     // The directory is made twice: first to refuse a bad place before a long transfer, and then once signals are caught.
     drop(directory_beside(&to)?);
+    if let Some(laptop) = &shared.laptop {
+        return download(shared, &laptop.enter()?, &arguments, &to);
+    }
     let request = FetchRequest { release: arguments.release };
     let (transfer, tree) = fetch(shared, &request, arguments.timeout).await?;
     let (signals, copy) = (Signals::catch()?, directory_beside(&to)?);
@@ -59,11 +67,50 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         }
         _ => Failed::error(error),
     })?;
-    let moved = std::fs::rename(copy.path(), &to);
+    let Transfer { release, service, version, .. } = transfer;
+    deliver(shared, copy.path(), &to, Fetched { release, service, version })
+}
+
+/// Release that was fetched.
+#[derive(Deserialize)]
+struct Fetched {
+    release: String,
+    service: String,
+    version: Option<String>,
+}
+
+/// Lets a server fetch and check the release, and copies it from there.
+fn download(shared: &Shared, server: &Remote, arguments: &Arguments, to: &Path) -> Outcome {
+    let timeout = format!("--timeout={}ms", arguments.timeout.as_millis());
+    let get =
+        Relay::new(["release", "get", "--to=files", "-ojson", &timeout, "--", &arguments.release])
+            .line();
+    let script = format!(
+        r#"set -e; own=$(mktemp -d -p /var/tmp); trap 'rm -rf "$own"' EXIT; cd "$own"; {get} >&2; tar -c -C files ."#
+    );
+    let (copy, archive) = (directory_beside(to)?, directory_beside(to)?);
+    let archive = archive.path().join("files.tar");
+    let fetched =
+        transfer::download(server, &script, File::create(&archive).map_err(Failed::error)?)?;
+    let unpack = format!("tar -x --no-same-owner -C {}", quoted(&copy.path().to_string_lossy()));
+    let unpacked = run_here(&unpack, Input::File(File::open(&archive).map_err(Failed::error)?))?;
+    if !unpacked.succeeded {
+        return Err(Failed::error(unpacked.stderr.trim()));
+    }
+    deliver(shared, copy.path(), to, serde_json::from_value(fetched).map_err(Failed::error)?)
+}
+
+/// Gives the complete copy its name.
+fn deliver(
+    shared: &Shared,
+    copy: &Path,
+    to: &Path,
+    Fetched { release, service, version }: Fetched,
+) -> Outcome {
+    let moved = std::fs::rename(copy, to);
     moved.map_err(|error| {
         Failed::error(format!("cannot move the files to {}: {error}", to.display()))
     })?;
-    let Transfer { release, service, version, .. } = transfer;
     let words =
         format!("{service} {} is in {}", version.as_deref().unwrap_or_default(), to.display());
     let result =

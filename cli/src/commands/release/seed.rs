@@ -8,8 +8,9 @@ use baton_protocol::id::{ServiceName, Version};
 use clap::builder::ArgPredicate;
 
 use crate::context::Shared;
+use crate::laptop::transfer;
 use crate::output::{print_line, show};
-use crate::source_options::{AssetArguments, ImageArguments};
+use crate::source_options::{AssetArguments, Files, ImageArguments};
 
 /// Create a release from a directory or an image, or read it from its file, and spread it without activating it.
 ///
@@ -40,12 +41,26 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         print_line(service::EXAMPLE.trim_end());
         return Ok(Exit::Done);
     };
-    let caller = shared.caller();
-    let source = Source::find(&caller, &source, &asset.into())?
-        .with_image(&caller, &image.into(), None)
-        .await?;
+    let (caller, asset, image) = (shared.caller(), asset.into(), image.into());
+    if let Some(laptop) = &shared.laptop {
+        let files = Files { what: source, asset, image, version, builds: false };
+        if !files.are_named() {
+            return Err(Failed::refused(format!(
+                "{}: there is no such file or directory",
+                files.what
+            )));
+        }
+        return transfer::relay_with(shared, laptop, files).await;
+    }
+    let source = match transfer::uploaded()? {
+        Some(source) => source,
+        None => {
+            let source =
+                Source::find(&caller, &source, &asset)?.with_image(&caller, &image, None).await?;
+            source.check(&caller, version.as_ref()).map(|()| source)?
+        }
+    };
     build::refuse(&source)?;
-    source.check(&caller, version.as_ref())?;
     let seeded = seeding::seed(&caller, &source, service, version).await?;
     show(shared.output, &seeded, seeding::in_words);
     match seeded.obstacle {

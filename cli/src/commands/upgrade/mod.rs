@@ -6,15 +6,18 @@ mod here;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use baton_node::api::view::{LevelView, Status};
 use baton_node::caller::person;
 use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::source::CHECKOUTS;
 use baton_protocol::level::Level;
 use serde_json::json;
 
 use crate::context::Shared;
 use crate::output::{done, tell_line};
+use crate::ssh::mesh::Mesh;
 use crate::ssh::package::Package;
 use crate::ssh::{self, Remote, destination};
 
@@ -69,17 +72,28 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let copied = std::fs::copy(&arguments.package, &copy);
     copied.map_err(|error| Failed::refused(format!("{}: {error}", arguments.package.display())))?;
     let version = Package::find(Some(arguments.package.clone()))?.version;
-    let status = shared.client().status().await?;
+    if arguments.here && shared.laptop.is_some() {
+        return Err(Failed::refused(
+            "from a laptop, name the server: baton upgrade FILE --server SERVER",
+        ));
+    }
+    let mesh = Mesh::of(shared)?;
+    let status = mesh.status().await?;
     check_rest(&status)?;
     check_level(shared, &status, copy.path())?;
     if arguments.here {
         return here::run(shared, copy.path(), &version).await;
     }
-    let servers = reach(&status, in_order(shared, &status, &arguments.only).await?, &arguments)?;
+    let servers = reach(
+        shared,
+        (&mesh, &status),
+        in_order(&mesh, &status, &arguments.only).await?,
+        &arguments,
+    )?;
     let count = servers.len();
     for (number, (name, remote)) in (1..).zip(&servers) {
         tell_line(&format!("{name} ({number} of {count})"));
-        upgrade(remote.as_ref(), copy.path()).map_err(|failed| Failed {
+        upgrade(shared, remote.as_deref(), copy.path()).map_err(|failed| Failed {
             message: format!(
                 "{name}: {}\nThe upgrade has stopped. To go on, repeat this command",
                 failed.message
@@ -88,7 +102,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         })?;
     }
     let names: Vec<_> = servers.into_iter().map(|(name, _)| name).collect();
-    let level = shared.client().status().await?.level;
+    let level = mesh.status().await?.level;
     let outlook = level.as_ref().and_then(LevelView::outlook).map(|it| format!("\n{it}"));
     let words = format!(
         "done: {count} of {} servers run baton {version}{}",
@@ -106,7 +120,8 @@ fn check_level(shared: &Shared, status: &Status, package: &Path) -> Result<(), F
         return Ok(());
     }
     // Not in the directory for temporary files, where programs may be forbidden to run.
-    let directory = tempfile::tempdir_in(&shared.data_dir).map_err(Failed::error)?;
+    let parent = if shared.laptop.is_some() { Path::new(CHECKOUTS) } else { &shared.data_dir };
+    let directory = tempfile::tempdir_in(parent).map_err(Failed::error)?;
     let [package, files] = [package, directory.path()].map(|it| ssh::quoted(&it.to_string_lossy()));
     let script = format!(
         "dpkg-deb --extract {package} {files}/files && cd {files}/files && usr/bin/baton --version >/dev/null && \
@@ -140,12 +155,8 @@ fn check_rest(status: &Status) -> Result<(), Failed> {
 }
 
 /// Returns the names of the servers. Those that matter least go first, and the leader last, so that one election is enough.
-async fn in_order(
-    shared: &Shared,
-    status: &Status,
-    only: &[String],
-) -> Result<Vec<String>, Failed> {
-    let mut nodes = shared.client().nodes().await?;
+async fn in_order(mesh: &Mesh, status: &Status, only: &[String]) -> Result<Vec<String>, Failed> {
+    let mut nodes = mesh.nodes().await?;
     if let Some(name) = only.iter().find(|name| nodes.iter().all(|node| node.name != **name)) {
         return Err(Failed::refused(format!(
             "there is no server {name}; to list them: baton server list"
@@ -156,19 +167,33 @@ async fn in_order(
     Ok(nodes.into_iter().map(|node| node.name).collect())
 }
 
+/// Name of a server, with its login unless it is this one.
+type Reached = (String, Option<Arc<Remote>>);
+
 /// Logs in to all other servers, so that the upgrade does not begin if it cannot end.
 fn reach(
-    status: &Status,
+    shared: &Shared,
+    (mesh, status): (&Mesh, &Status),
     names: Vec<String>,
     arguments: &Arguments,
-) -> Result<Vec<(String, Option<Remote>)>, Failed> {
+) -> Result<Vec<Reached>, Failed> {
     let reach = |name: String| {
-        let host = arguments
+        let named = arguments
             .login
             .iter()
             .find(|(server, _)| *server == name)
-            .map_or(&name, |(_, host)| host);
-        let remote = (Some(&name) != status.node.as_ref()).then(|| Remote::connect(host.as_str()));
+            .map(|(_, host)| host.as_str());
+        let remote = match (mesh, &shared.laptop) {
+            (Mesh::Here(_), _) if Some(&name) == status.node.as_ref() => None,
+            (Mesh::There(server), _) if Some(&name) == status.node.as_ref() => {
+                Some(Ok(Arc::clone(server)))
+            }
+            (_, Some(laptop)) => Some(
+                Remote::open(named.map_or_else(|| laptop.login_of(&name), Into::into))
+                    .map(Arc::new),
+            ),
+            (_, None) => Some(Remote::connect(named.unwrap_or(&name)).map(Arc::new)),
+        };
         let remote = remote.transpose().map_err(|failed| Failed {
             message: format!(
                 "{}\nNothing was changed. For another login: --login {name}=USER@HOST. Without ssh, run on each server: baton \
@@ -177,30 +202,24 @@ fn reach(
             ),
             ..failed
         })?;
+        remote.as_ref().map(|it| it.unlock()).transpose()?;
         Ok((name, remote))
     };
     names.into_iter().map(reach).collect()
 }
 
 /// Upgrades another server, or this one.
-fn upgrade(remote: Option<&Remote>, package: &Path) -> Result<(), Failed> {
+fn upgrade(shared: &Shared, remote: Option<&Remote>, package: &Path) -> Result<(), Failed> {
     let input = File::open(package).map_err(Failed::error)?;
-    let script = format!("export SUDO_USER={}\n{ON_SERVER}", ssh::quoted(&person())); // for the audit log
+    // The audit log gets the name of the person, which on a laptop is that of the login.
+    let script = match shared.laptop {
+        Some(_) => ON_SERVER.to_owned(),
+        None => format!("export SUDO_USER={}\n{ON_SERVER}", ssh::quoted(&person())),
+    };
     let status = match remote {
         Some(remote) => remote.run_aloud(&script, input)?,
         None => ssh::run_here_aloud(&script, input)?,
     };
-    let known = [
-        Exit::Refused,
-        Exit::RolledBack,
-        Exit::Paused,
-        Exit::Conflict,
-        Exit::NoQuorum,
-        Exit::TimedOut,
-        Exit::RollbackIncomplete,
-    ];
-    let exit =
-        known.into_iter().find(|exit| status.code() == Some(*exit as i32)).unwrap_or(Exit::Error);
     let message = match status.code() {
         Some(0) => return Ok(()),
         None | Some(ssh::NO_CONNECTION) => {
@@ -208,5 +227,5 @@ fn upgrade(remote: Option<&Remote>, package: &Path) -> Result<(), Failed> {
         }
         Some(_) => "the upgrade has failed, for the reason above",
     };
-    Err(Failed { message: message.to_owned(), exit })
+    Err(Failed { message: message.to_owned(), exit: Exit::of(status) })
 }

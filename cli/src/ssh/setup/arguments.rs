@@ -48,6 +48,31 @@ impl Servers {
         self.members.is_empty() && self.witnesses.is_empty() && self.inventory.is_none()
     }
 
+    /// Makes these hosts the first members.
+    pub fn lead_with(&mut self, hosts: &[String]) {
+        self.members.splice(..0, hosts.iter().cloned());
+    }
+
+    /// Like [`Self::connect`], on a laptop. The logins take turns, because each may ask the person.
+    pub fn open(self) -> Result<Connected, Failed> {
+        let hosts = self.hosts()?;
+        let package = Arc::new(Package::find(self.package)?);
+        let (mut servers, mut failures) = (Vec::new(), Vec::new());
+        for host in hosts {
+            match Remote::open(host.login.clone()).and_then(|it| {
+                it.unlock()?;
+                Ok(it)
+            }) {
+                Ok(remote) => servers.push((host, Arc::new(remote))),
+                Err(failed) => failures.push(failed.message),
+            }
+        }
+        match failures.is_empty() {
+            true => Ok(Connected { package, here: Vec::new(), servers, founder: None }),
+            false => Err(Failed::refused(format!("{}\nNothing was changed", failures.join("\n")))),
+        }
+    }
+
     /// Finds the package and logs in to each server, before anything is changed.
     pub async fn connect(self) -> Result<Connected, Failed> {
         let hosts = self.hosts()?;
@@ -56,7 +81,7 @@ impl Servers {
         let (mut here, mut servers) = (Vec::new(), Vec::new());
         for (host, remote) in reached {
             match remote {
-                Some(remote) => servers.push((host, remote)),
+                Some(remote) => servers.push((host, Arc::new(remote))),
                 None => {
                     failures.extend(check_founder(&host).err());
                     here.push(host);
@@ -64,7 +89,7 @@ impl Servers {
             }
         }
         if failures.is_empty() {
-            return Ok(Connected { package, here, servers });
+            return Ok(Connected { package, here, servers, founder: None });
         }
         let mut lines: Vec<_> = failures.into_iter().map(|failed| failed.message).collect();
         if lines.iter().filter(|line| line.contains(UNKNOWN_HOST_KEY)).count() > 1 {

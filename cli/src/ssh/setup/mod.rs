@@ -1,9 +1,10 @@
-//! `baton init --with` and `--inventory`: sets up the other servers from this one, over ssh.
+//! `baton init --with` and `--inventory`: sets up servers over ssh, from the founder or from a laptop.
 //!
 //! Every step first finds out whether it is done already, so the command can be repeated after any failure.
 
 mod arguments;
 mod config;
+mod founder;
 mod host;
 mod inventory;
 mod server;
@@ -14,14 +15,17 @@ use std::time::{Duration, Instant};
 
 use baton_node::api::view::{GroupView, Status};
 use baton_node::exit::{Exit, Failed, Outcome};
-use baton_node::monitor::rules::{Finding, Observations, connections};
 use baton_protocol::id::NodeName;
 use baton_protocol::trust::certificate::MemberRole;
+use baton_protocol::trust::credential::{Rights, Scope};
 use futures::{StreamExt as _, stream};
 use serde::Serialize;
 
+use super::login::Login;
+use super::mesh::{LOOK_EVERY, Mesh, Step};
 use super::package::Package;
 use crate::context::Shared;
+use crate::laptop::projects::{self, ENTRIES_MAX};
 use crate::output::{Format, print_line, show};
 use crate::ssh::Remote;
 pub use arguments::Servers;
@@ -31,13 +35,8 @@ use host::Host;
 /// Number of servers that are set up at the same time. All get the package from this server.
 const SERVERS_AT_ONCE: usize = 8;
 
-/// Time limit for the new servers to connect to each other and to become voters.
-const COMPLETE_WITHIN: Duration = Duration::from_secs(20);
-
 /// Time in which a daemon that has just started joins the groups of its configuration.
 const GROUPS_WITHIN: Duration = Duration::from_secs(8);
-
-const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Next step if no server says yet what it runs.
 const NEXT: &str = "next: baton adopt UNIT -g GROUP, if your service runs under systemd already (for a container: --container NAME). Otherwise: \
@@ -66,7 +65,9 @@ pub struct Connected {
     package: Arc<Package>,
     /// Names of this server in the inventory.
     here: Vec<Host>,
-    servers: Vec<(Host, Remote)>,
+    servers: Vec<(Host, Arc<Remote>)>,
+    /// Server on which a laptop has founded the mesh.
+    founder: Option<Joined>,
 }
 
 #[derive(Serialize)]
@@ -91,20 +92,25 @@ impl Connected {
         Ok(is_new)
     }
 
-    /// Installs baton on each server and lets it into the mesh, which exists and whose daemon runs here.
-    async fn join_all(self, shared: &Shared) -> Result<(Vec<Joined>, Status), Failed> {
-        let Self { package, servers, .. } = self;
-        let set_up = |(host, remote)| set_up(shared.clone(), Arc::clone(&package), host, remote);
-        let (servers, failures) = run_all(servers.into_iter().map(set_up).collect()).await;
+    /// Installs baton on each server and lets it into the mesh.
+    async fn join_all(self, shared: &Shared, mesh: &Mesh) -> Result<(Vec<Joined>, Status), Failed> {
+        let Self { package, servers, founder, .. } = self;
+        let set_up = |(host, remote)| {
+            set_up((shared.clone(), mesh.clone()), Arc::clone(&package), host, remote)
+        };
+        let (mut servers, failures) = run_all(servers.into_iter().map(set_up).collect()).await;
         if let Some(exit) = failures.first().map(|failed| failed.exit) {
             let lines: Vec<_> = failures.into_iter().map(|failed| failed.message).collect();
             let message = format!("{}\nThen repeat this command", lines.join("\n"));
             return Err(Failed { message, exit });
         }
-        let completed = complete(shared).await;
+        // A laptop deploys through the first members, whichever of them answers.
+        let deployers = if founder.is_some() { ENTRIES_MAX } else { 0 };
+        servers.splice(..0, founder);
+        let completed = mesh.take(Step::Complete).await;
         // Also if a server is not reached from everywhere: a person corrects that without repeating this command.
-        let status = match (let_give_orders(shared, &servers).await, completed) {
-            (Ok(true), _) => complete(shared).await?,
+        let status = match (give_keys(shared, mesh, &servers, deployers).await, completed) {
+            (Ok(true), _) => mesh.take(Step::Complete).await?,
             (Ok(false), completed) => completed?,
             // The first failure explains the second one.
             (Err(_), Err(failed)) | (Err(failed), Ok(_)) => return Err(failed),
@@ -113,28 +119,37 @@ impl Connected {
     }
 
     /// Lets the servers into the mesh, and returns the names that they have there.
-    pub async fn add(self, shared: &Shared) -> Result<Vec<NodeName>, Failed> {
+    pub async fn add(self, shared: &Shared, mesh: &Mesh) -> Result<Vec<NodeName>, Failed> {
         let has_this_one = !self.here.is_empty();
-        let (servers, status) = self.join_all(shared).await?;
-        let mut names = Vec::from_iter(status.node.filter(|_| has_this_one));
-        for Joined { remote, .. } in &servers {
-            names.push(server::name(remote)?);
+        let (servers, status) = self.join_all(shared, mesh).await?;
+        let logins = logins(&servers)?;
+        let names = status
+            .node
+            .filter(|_| has_this_one)
+            .into_iter()
+            .chain(logins.iter().map(|(name, _)| name.clone()));
+        let names = names.map(|it| it.parse().map_err(Failed::error)).collect();
+        if let Some(directory) = shared.laptop.as_ref().and_then(|it| it.directory.as_ref()) {
+            projects::change(directory, |project| project.logins.extend(logins))?;
         }
-        names.iter().map(|it| it.parse().map_err(Failed::error)).collect()
+        names
     }
 
     /// Lets the servers into the mesh, and says what comes next.
-    pub async fn set_up(self, shared: &Shared) -> Outcome {
-        let (servers, status) = self.join_all(shared).await?;
+    pub async fn set_up(self, shared: &Shared, mesh: &Mesh) -> Outcome {
+        let (servers, status) = self.join_all(shared, mesh).await?;
+        if let Mesh::There(_) = mesh {
+            founder::remember(shared, &servers)?;
+        }
         let changed = servers.into_iter().filter(|server| server.is_changed);
         let changed = changed.map(|server| server.host.login.host).collect();
         let spare = status.to_spare();
-        let Status { mesh, members, voters, voters_to_spare, groups, id, .. } = status;
+        let Status { mesh: name, members, voters, voters_to_spare, groups, id, .. } = status;
         let next = match groups.first() {
-            Some(group) => next_step(group, &without_group(shared, &id).await?.join(", ")),
+            Some(group) => next_step(group, &without_group(mesh, &id).await?.join(", ")),
             None => NEXT.to_owned(),
         };
-        let completed = Completed { mesh, members, voters, voters_to_spare, changed };
+        let completed = Completed { mesh: name, members, voters, voters_to_spare, changed };
         show(shared.output, &completed, |it| {
             let (members, voters) = (it.members, it.voters.join(", "));
             format!("all {members} servers reach each other\nvoters: {voters} ({spare})\n{next}")
@@ -144,10 +159,10 @@ impl Connected {
 }
 
 /// Returns the members that are in no group, after they have had time to join theirs. The founder is left out, as it need not run a service.
-async fn without_group(shared: &Shared, founder: &str) -> Result<Vec<String>, Failed> {
+async fn without_group(mesh: &Mesh, founder: &str) -> Result<Vec<String>, Failed> {
     let until = Instant::now() + GROUPS_WITHIN;
     loop {
-        let mut nodes = shared.client().nodes().await?;
+        let mut nodes = mesh.nodes().await?;
         nodes.retain(|node| {
             node.id != founder && node.role == MemberRole::Member && node.groups.is_empty()
         });
@@ -182,41 +197,68 @@ fn next_step(GroupView { name, version, settings, .. }: &GroupView, idle: &str) 
 /// Server in the mesh.
 struct Joined {
     host: Host,
-    remote: Remote,
+    remote: Arc<Remote>,
     is_changed: bool,
+}
+
+/// Returns the login of each server, by its name in the mesh.
+fn logins(servers: &[Joined]) -> Result<Vec<(String, Login)>, Failed> {
+    servers.iter().map(|it| Ok((server::name(&it.remote)?, it.host.login.clone()))).collect()
+}
+
+/// Installs baton on a server. Returns whether it was missing.
+async fn install(
+    shared: &Shared,
+    package: &Package,
+    host: &Host,
+    remote: &Remote,
+) -> Result<bool, Failed> {
+    let installed = server::install(remote, package).await?;
+    let state = if installed { "installed" } else { "was installed already" };
+    tell(shared, host, &format!("baton {} {state}", package.version));
+    Ok(installed)
 }
 
 /// Installs baton on a server, configures it, and lets the server into the mesh.
 async fn set_up(
-    shared: Shared,
+    (shared, mesh): (Shared, Mesh),
     package: Arc<Package>,
     host: Host,
-    remote: Remote,
+    remote: Arc<Remote>,
 ) -> Result<Joined, Failed> {
-    let installed = server::install(&remote, &package).await?;
-    let state = if installed { "installed" } else { "was installed already" };
-    tell(&shared, &host, &format!("baton {} {state}", package.version));
+    let installed = install(&shared, &package, &host, &remote).await?;
     // This refuses a server of another mesh, whose configuration is not to be changed.
-    let was_member = server::is_member(&shared, &remote).await?;
+    let was_member = server::is_member(&mesh, &remote).await?;
     let configured = configure(&shared, &host, Some(&remote))?;
     if was_member {
         tell(&shared, &host, "was in the mesh already");
     } else {
-        server::join(&shared, &remote, host.role).await?;
+        server::join(&mesh, &remote, host.role).await?;
         tell(&shared, &host, &format!("joined as a {}", host.role));
     }
     Ok(Joined { host, remote, is_changed: configured || installed || !was_member })
 }
 
-/// Gives the members a key for orders. Returns whether any server got one.
+/// Gives the members a key for orders, and the first `deployers` of them one that signs releases, too. Returns whether any server got one.
 ///
 /// The new key restarts the daemon, so the voters must have been chosen before: if a server restarts while it becomes a
 /// voter, the next attempt is half a minute later.
-async fn let_give_orders(shared: &Shared, servers: &[Joined]) -> Result<bool, Failed> {
+async fn give_keys(
+    shared: &Shared,
+    mesh: &Mesh,
+    servers: &[Joined],
+    deployers: usize,
+) -> Result<bool, Failed> {
     let mut is_new = false;
-    for Joined { host, remote, .. } in servers {
-        if host.role == MemberRole::Member && server::let_give_orders(shared, remote).await? {
-            tell(shared, host, "may give orders, such as a rollback");
+    for (number, Joined { host, remote, .. }) in
+        servers.iter().filter(|it| it.host.role == MemberRole::Member).enumerate()
+    {
+        let (rights, words) = match number < deployers {
+            true => (Rights::all(), "may deploy and give orders, in place of the first server"),
+            false => (Rights::orders(Scope::All), "may give orders, such as a rollback"),
+        };
+        if server::give_key(mesh, remote, rights).await? {
+            tell(shared, host, words);
             is_new = true;
         }
     }
@@ -240,26 +282,5 @@ fn configure(shared: &Shared, host: &Host, server: Option<&Remote>) -> Result<bo
 fn tell(shared: &Shared, host: &Host, what: &str) {
     if shared.output == Format::Text {
         print_line(&format!("{}: {what}", host.login.host));
-    }
-}
-
-/// Waits until all servers reach each other, and until enough of them vote.
-async fn complete(shared: &Shared) -> Result<Status, Failed> {
-    let until = Instant::now() + COMPLETE_WITHIN;
-    loop {
-        let seen = Observations::collect(&shared.client()).await?;
-        let findings = connections::check(&seen);
-        let enough_vote = seen.status.voters_to_spare > 0 || seen.status.members < 3;
-        if findings.is_empty() && (enough_vote || Instant::now() >= until) {
-            return Ok(seen.status);
-        }
-        if Instant::now() >= until {
-            let findings: Vec<_> = findings.iter().map(Finding::to_text).collect();
-            return Err(Failed::error(format!(
-                "{}\nThen check again: baton doctor",
-                findings.join("\n")
-            )));
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
     }
 }

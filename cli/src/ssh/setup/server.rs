@@ -1,15 +1,13 @@
 //! Steps on another server. Each one finds out first whether it is done already.
 
-use baton_node::admission::{credential, token};
 use baton_node::api::view::Status;
 use baton_node::exit::Failed;
-use baton_node::succession::import;
-use baton_protocol::trust::certificate::{MemberRole, ServerRights};
-use baton_protocol::trust::credential::{Rights, Scope};
+use baton_protocol::trust::certificate::MemberRole;
+use baton_protocol::trust::credential::Rights;
 
-use crate::context::Shared;
+use crate::ssh::mesh::{Mesh, Step};
 use crate::ssh::package::{self, Package};
-use crate::ssh::{Input, Remote, last_line, without_user};
+use crate::ssh::{Input, Remote, last_line, quoted, without_user};
 
 /// Prints the state and the version of the installed package, or nothing.
 const INSTALLED: &str =
@@ -29,7 +27,7 @@ exit 1"#;
 pub async fn install(server: &Remote, package: &Package) -> Result<bool, Failed> {
     let installed = server.run(INSTALLED, Input::Nothing)?.stdout;
     // A program from before the levels has the same version.
-    if installed.trim() == format!("installed {}", package.version)
+    if last_line(&installed) == format!("installed {}", package.version)
         && server.run("baton level highest", Input::Nothing)?.succeeded
     {
         return Ok(false);
@@ -41,27 +39,25 @@ pub async fn install(server: &Remote, package: &Package) -> Result<bool, Failed>
     Ok(true)
 }
 
-/// Returns whether the server is in the mesh of this node.
+/// Returns whether the server is in the mesh.
 ///
 /// # Errors
 /// The server is in another mesh than the one that this was imported from, or its daemon does not start.
-pub async fn is_member(shared: &Shared, server: &Remote) -> Result<bool, Failed> {
-    if let Some(old) = import::predecessor(&shared.data_dir)
+pub async fn is_member(mesh: &Mesh, server: &Remote) -> Result<bool, Failed> {
+    if let Some(old) = mesh.take::<Option<String>>(Step::Predecessor).await?
         && server
-            .run(&format!("grep -qs '^mesh = .{old}' /var/lib/baton/mesh"), Input::Nothing)?
+            .run(
+                &format!("grep -qs {} /var/lib/baton/mesh", quoted(&format!("^mesh = .{old}"))),
+                Input::Nothing,
+            )?
             .succeeded
     {
         return Ok(false);
     }
-    let ended = server.run(STATUS, Input::Nothing)?;
-    if !ended.succeeded {
-        let (host, why) = (&server.host, last_line(&ended.stderr));
-        return Err(Failed::error(format!("{host}: {why}")));
-    }
-    if let Ok(status) = serde_json::from_str::<Status>(&ended.stdout)
+    if let Some(status) = status(server)?
         && status.node.is_some()
     {
-        let members = shared.client().nodes().await?;
+        let members = mesh.nodes().await?;
         if members.iter().any(|member| member.id == status.id) {
             return Ok(true);
         }
@@ -74,25 +70,33 @@ pub async fn is_member(shared: &Shared, server: &Remote) -> Result<bool, Failed>
     Ok(false)
 }
 
+/// Returns the status of a server's daemon; `None` if the server is in no mesh.
+pub fn status(server: &Remote) -> Result<Option<Status>, Failed> {
+    let ended = server.run(STATUS, Input::Nothing)?;
+    if !ended.succeeded {
+        return Err(Failed::error(format!("{}: {}", server.host, last_line(&ended.stderr))));
+    }
+    Ok(serde_json::from_str(last_line(&ended.stdout)).ok())
+}
+
 /// Returns the name that a server has in its mesh.
 pub fn name(server: &Remote) -> Result<String, Failed> {
-    let status = serde_json::from_str::<Status>(&server.run(STATUS, Input::Nothing)?.stdout);
     let unknown = || {
         Failed::error(format!(
             "{}: its daemon does not say its name. Repeat this command",
             server.host
         ))
     };
-    status.ok().and_then(|it| it.node).ok_or_else(unknown)
+    status(server)?.and_then(|it| it.node).ok_or_else(unknown)
 }
 
-/// Lets the server into the mesh of this node.
-pub async fn join(shared: &Shared, server: &Remote, role: MemberRole) -> Result<(), Failed> {
-    let token =
-        token::issue(&shared.caller(), token::NewToken::for_one(role, &ServerRights::all()))
-            .await?
-            .to_string();
-    let instead = import::predecessor(&shared.data_dir).map(|old| format!(" --instead-of {old}"));
+/// Lets the server into the mesh.
+pub async fn join(mesh: &Mesh, server: &Remote, role: MemberRole) -> Result<(), Failed> {
+    let token: String = mesh.take(Step::Token(role)).await?;
+    let instead = mesh
+        .take::<Option<String>>(Step::Predecessor)
+        .await?
+        .map(|old| format!(" --instead-of {}", quoted(&old)));
     let ended =
         server.run(&format!("baton join{}", instead.unwrap_or_default()), Input::Text(&token))?;
     if !ended.succeeded {
@@ -105,9 +109,9 @@ pub async fn join(shared: &Shared, server: &Remote, role: MemberRole) -> Result<
     Ok(())
 }
 
-/// Gives the server a key for orders, unless it has one, so that people can act there while the founding server is down. Returns
+/// Gives the server a key, unless it has one, so that people can act there while the founding server is down. Returns
 /// whether anything was changed.
-pub async fn let_give_orders(shared: &Shared, server: &Remote) -> Result<bool, Failed> {
+pub async fn give_key(mesh: &Mesh, server: &Remote, rights: Rights) -> Result<bool, Failed> {
     if server.run("test -e /var/lib/baton/signing.key", Input::Nothing)?.succeeded {
         return Ok(false);
     }
@@ -117,8 +121,7 @@ pub async fn let_give_orders(shared: &Shared, server: &Remote) -> Result<bool, F
     };
     // An IPv6 address is no name.
     let name = without_user(host).parse().or_else(|_| "operator".parse()).map_err(Failed::error)?;
-    let rights = Rights::orders(Scope::All);
-    let key = credential::issue(&shared.caller(), name, rights, None).await?.to_secret_text();
+    let key: String = mesh.take(Step::Key(name, rights)).await?;
     // The server may have an earlier baton, which knows only this name.
     let ended = server.run("baton credential use", Input::Text(&key))?;
     ended.succeeded.then_some(true).ok_or_else(|| failed(last_line(&ended.stderr)))

@@ -165,11 +165,15 @@ fn lost(error: hyper::Error) -> Failed {
 fn unreachable(socket: &Path, error: &io::Error) -> Failed {
     let has_no_mesh =
         socket.parent() == Some(Path::new(DATA_DIR)) && !socket.with_file_name("mesh").exists();
+    // Only root may look into the directory that the package makes on a laptop.
+    let has_no_mesh =
+        has_no_mesh && (error.kind() == io::ErrorKind::NotFound || !runs_daemon_for(socket));
     let socket = socket.display();
     Failed::error(match error.kind() {
-        io::ErrorKind::NotFound if has_no_mesh => {
-            "this server is in no mesh yet: baton init NAME founds one; baton join joins one. If its node has another data \
-             directory, name it with --data-dir"
+        io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied if has_no_mesh => {
+            "this machine is in no mesh yet, and knows none for this directory.\n\
+             On a laptop, name its servers: baton connect USER@SERVER. Or found one: baton init NAME --with USER@SERVER,…\n\
+             On a server, baton init NAME founds one; baton join joins one. If its node has another data directory, name it with --data-dir"
                 .to_owned()
         }
         io::ErrorKind::PermissionDenied => format!(

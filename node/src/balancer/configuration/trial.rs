@@ -55,7 +55,7 @@ impl Trial<'_> {
                     return Verdict::Harms(harm);
                 }
                 warnings =
-                    servers.iter().filter_map(|(server, now)| warning(server, now)).collect();
+                    servers.iter().filter_map(|(server, now)| self.warning(server, now)).collect();
                 // With a server-state file, a server stays up until `fall` checks have failed.
                 let is_falling = servers.iter().any(|(_, it)| it.seen.sends && it.seen.fails_check);
                 if loaded_at.get_or_insert_with(Instant::now).elapsed() > checks_take && !is_falling
@@ -122,21 +122,21 @@ impl Trial<'_> {
             None => matches!(it.condition.as_deref(), None | Some("available")),
         })
     }
-}
 
-fn warning(server: &BalancerServer, now: &CheckedServer) -> Option<String> {
-    let (name, seen) = (&server.name, &now.seen);
-    match server.agent_port {
-        Some(port) if seen.agent == AgentLink::Unreachable && server.slot == Slot::First => {
-            Some(format!(
-                "HAProxy cannot reach the agent of {name}, so it does not learn whether the service is ready, and no drain \
+    fn warning(&self, server: &BalancerServer, now: &CheckedServer) -> Option<String> {
+        let (name, seen) = (&server.name, &now.seen);
+        match server.agent_port {
+            Some(port) if seen.agent == AgentLink::Unreachable && server.slot == Slot::First => {
+                Some(format!(
+                    "HAProxy cannot reach the agent of {name}, so it does not learn whether the service is ready, and no drain \
                  succeeds. Open tcp/{port} on {name}, and see that baton runs there"
-            ))
+                ))
+            }
+            // The agent takes an empty slot down itself, so this is a service that should get requests, if the group has a release.
+            _ if seen.state.contains(FAILS_CHECK) && self.view.has_process.is_some() => {
+                Some(format!("{name} is {}, so HAProxy sends nothing to it", seen.state))
+            }
+            _ => None,
         }
-        // The agent takes an empty slot down itself, so this is a service that should get requests.
-        _ if seen.state.contains(FAILS_CHECK) => {
-            Some(format!("{name} is {}, so HAProxy sends nothing to it", seen.state))
-        }
-        _ => None,
     }
 }

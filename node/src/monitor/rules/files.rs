@@ -59,7 +59,9 @@ fn judge(directory: Access, file: Access, path: &Path) -> Option<Finding> {
 pub fn check_daemon(caller: &Caller) -> Result<Option<Finding>, Failed> {
     let Err(error) = UnixStream::connect(&caller.socket) else { return Ok(None) };
     if error.kind() == ErrorKind::PermissionDenied {
-        return Err(Failed::refused("only the user of the daemon may do this: sudo baton doctor"));
+        return Err(Failed::refused(
+            "only the user of the daemon may do this: sudo baton doctor. On a laptop, name the servers: baton connect USER@SERVER",
+        ));
     }
     let (problem, fix) = match caller.data_dir.join("mesh").exists() {
         true if is_full(&caller.data_dir) => (
@@ -70,7 +72,10 @@ pub fn check_daemon(caller: &Caller) -> Result<Option<Finding>, Failed> {
             "the daemon does not run",
             "systemctl restart baton; if it stops again: journalctl -u baton -n 20",
         ),
-        false => ("is in no mesh yet", "baton init NAME founds one; baton join joins one"),
+        false => (
+            "is in no mesh yet",
+            "baton init NAME founds one; baton join joins one. On a laptop: baton connect USER@SERVER",
+        ),
     };
     Ok(Some(Finding::of("daemon", "this server", problem, fix)))
 }

@@ -2,18 +2,17 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use baton_protocol::id::{GateName, GroupName};
+use baton_protocol::id::{GateName, GroupName, NodeName};
 use baton_protocol::node::Operation;
 
 use super::{Body, Monitored, Node, Query, Reply, look, operate, parsed};
+use crate::api::output::{OutputPage, OutputQuery};
 use crate::api::problem::Problem;
 use crate::api::request::{Accepted, ByPerson, GroupRequest, Lines};
 use crate::api::view;
 use crate::balancer::state_file;
 use crate::service::environment::ServiceEnvironment;
-
-/// Lines of output that one request may ask for.
-const LINES_MAX: u32 = 10_000;
+use crate::service::output::{LINES_MAX, USUAL_LINES};
 
 pub(crate) async fn balancer(
     State(node): Node,
@@ -93,7 +92,16 @@ pub(crate) async fn logs(
     Query(query): Query<Lines>,
 ) -> Reply<Vec<String>> {
     let group: GroupName = parsed(&group)?;
-    let lines = query.lines.unwrap_or(50).min(LINES_MAX);
+    let lines = query.lines.unwrap_or(USUAL_LINES).min(LINES_MAX);
     let read = tokio::task::spawn_blocking(move || node.tail(&group, lines)).await;
     read.map(Json).map_err(Problem::busy)
+}
+
+pub(crate) async fn output(
+    State(monitor): Monitored,
+    Path((group, server)): Path<(String, String)>,
+    Query(query): Query<OutputQuery>,
+) -> Reply<OutputPage> {
+    let (group, server): (GroupName, NodeName) = (parsed(&group)?, parsed(&server)?);
+    monitor.output_of(server, group, query).await.map(Json)
 }

@@ -9,6 +9,7 @@ mod unit;
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::artifact::path::SafePath;
@@ -21,6 +22,7 @@ use crate::api::view::ReleaseView;
 use crate::caller::Caller;
 use crate::exit::{Exit, Failed};
 use crate::store::{SERVICE_FILE, read_service_file};
+pub(crate) use unit::is_under_way;
 
 /// Files that are ready to be released.
 pub enum Built {
@@ -64,13 +66,33 @@ pub async fn run(
     let directory = caller.client.build_directory(&group).await?;
     caller.tell(|| format!("building {service} in {}", directory.display()));
     let variables = caller.client.build_variables(&group).await?;
+    let begun = Instant::now();
     let built =
         unit::run(caller, group, (&directory, &source.path), variables.as_deref(), &build).await;
     // The file is in memory, and the next build replaces one that stays.
     let _ = variables.map(std::fs::remove_file);
-    built?;
+    if let Err(failed) = built {
+        return Err(with_withheld(caller, group, failed).await);
+    }
+    caller.tell(|| format!("built in {} s", begun.elapsed().as_secs()));
     let output = output(&source.path, build.output.as_ref(), &text)?;
     Ok(Built::Directory(output))
+}
+
+/// Adds advice to a failure that names a variable which the group has, and which builds do not get.
+async fn with_withheld(caller: &Caller, group: &GroupName, mut failed: Failed) -> Failed {
+    let is_named = |name: &str| {
+        failed.message.split(|it: char| !it.is_alphanumeric() && it != '_').any(|word| word == name)
+    };
+    let variables = caller.client.variables(&group).await.unwrap_or_default();
+    if let Some(name) =
+        variables.into_iter().filter(|it| !it.build).map(|it| it.name).find(|it| is_named(it))
+    {
+        failed.message += &format!(
+            "\nBuilds do not get the variable {name}. Give it a dummy value in build.command, or the real one: baton env set {name} -g {group} --build"
+        );
+    }
+    failed
 }
 
 /// Returns the release that has this version already.

@@ -85,6 +85,21 @@ const SETTINGS: [&str; 23] = [
     "Environment=LANG=C.UTF-8",
 ];
 
+/// Returns the unit of a group's builds. No group has an @ in its name, so no service has this unit.
+fn unit_of(group: &GroupName) -> String {
+    format!("baton-build@{group}.service")
+}
+
+fn lock_of(unit: &str) -> String {
+    format!("/run/{unit}.lock")
+}
+
+/// Returns whether a build for a group runs on this server, or is being stopped.
+pub(crate) fn is_under_way(group: &GroupName) -> bool {
+    File::open(lock_of(&unit_of(group)))
+        .is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
+}
+
 /// Runs a build on the files in `checkout`, which it sees at `directory`, with the `variables` in a file. Returns once none of its processes is left.
 ///
 /// # Errors
@@ -96,8 +111,7 @@ pub async fn run(
     variables: Option<&Path>,
     build: &BuildSpec,
 ) -> Result<(), Failed> {
-    // No group has an @ in its name, so no service has this unit.
-    let unit = format!("baton-build@{group}.service");
+    let unit = unit_of(group);
     let user = user::of_builds(group.as_str());
     let guard = Guard::start(&unit, checkout)?;
     user::ensure(&user).map_err(|error| Failed::error(format!("the user {user}: {error}")))?;
@@ -252,7 +266,7 @@ struct Guard(Child);
 
 impl Guard {
     fn start(unit: &str, checkout: &Path) -> Result<Self, Failed> {
-        let path = format!("/run/{unit}.lock");
+        let path = lock_of(unit);
         let lock = File::create(&path);
         let lock = lock.map_err(|error| Failed::error(format!("{path}: {error}")))?;
         lock.try_lock().map_err(|error| match error {

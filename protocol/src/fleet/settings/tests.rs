@@ -12,6 +12,7 @@ use crate::fleet::command::{CloseProof, Command, Decision, Order, Verdict};
 use crate::fleet::event::Refusal;
 use crate::fleet::group::Ports;
 use crate::fleet::permit::PermitKind;
+use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::signed_command::{Author, SignedCommand};
 use crate::fleet::tests::{Mesh, key, new_token, node};
 use crate::id::{GroupName, Incarnation, RevisionId};
@@ -237,6 +238,17 @@ fn only_servers_that_were_named_for_the_group_can_read_its_values() {
     mesh.order_as(Rights::all(), later).unwrap();
     assert_eq!([4, 5, 6].map(|it| mesh.newest(&key(it)).is_some()), [false, false, true]);
     assert!(!codec::encode(&mesh.fleet).windows(6).any(|it| it == b"hunter"));
+}
+
+#[test]
+fn a_new_group_does_not_inherit_the_admissions_of_a_removed_one() {
+    let mut mesh = Mesh::defined();
+    let group = mesh.group.clone();
+    let is_admitted = |mesh: &Mesh| mesh.fleet.members()[&node(2)].is_admitted_to(&group);
+    assert!(is_admitted(&mesh));
+    let removal = GroupRemoval::Order { group: group.clone(), person: String::new() };
+    mesh.fleet.apply_removal(node(1), &removal).unwrap();
+    assert!(!is_admitted(&mesh));
 }
 
 /// The holder of the recovery key passes keys on by itself, and must not be led to give those of production to staging.

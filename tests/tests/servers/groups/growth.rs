@@ -14,16 +14,36 @@ const NEW: [&str; 8] = ["web3", "web4", "web5", "web6", "web7", "web8", "web9", 
 /// Value with all that a shell, systemd or a dotenv file would change.
 const ODD: &str = " s3cr3t 'a' \"b\" \\n \\ $HOME `c` %n # ä\r\n\tend\\\n";
 
-/// Prints all that a server shows of its mesh, and the arguments of its processes.
-const SHOWN: &str = r#"
-for words in status audit doctor events 'rollout list -g web' 'group show web' 'env list -g web'; do baton $words; baton $words -o json; done
-for path in overview export health groups/web/variables environments/web; do curl -s --unix-socket /var/lib/baton/baton.sock baton/v1/$path; done
+/// Prints a web page as a person who has signed in sees it.
+const PAGE: &str = r#"
 code=$(baton web | sed -n 's/.*sign-in=//p')
 token=$(curl -s -H 'Content-Type: application/json' -d "{\"code\": \"$code\"}" localhost:7403/session | cut -d'"' -f4)
-for page in / /groups/web /audit /history; do curl -s -m 1 -H "Authorization: Bearer $token" "localhost:7403/live?page=$page"; done
-baton export /tmp/mesh.tar && cat /tmp/mesh.tar /var/lib/baton/state.redb /proc/[0-9]*/cmdline
-journalctl -u baton; systemctl show baton-web; cat /etc/systemd/system/baton-web.service
+curl -fsN -m 2 -H "Authorization: Bearer $token" "localhost:7403/live?page=$1"
 "#;
+
+/// All that a server shows of its mesh, each with a word that only a real answer has.
+const SHOWN: [(&str, &str); 17] = [
+    ("baton status; baton status -o json", "web10"),
+    ("baton audit; baton audit -o json", "STRIPE_KEY"),
+    ("baton doctor; baton doctor -o json", "findings"),
+    ("baton events; baton events -o json", "STRIPE_KEY"),
+    ("baton rollout list -g web; baton rollout list -g web -o json", "STRIPE_KEY"),
+    ("baton group show web; baton group show web -o json", "web10"),
+    ("baton env list -g web; baton env list -g web -o json", "STRIPE_KEY"),
+    ("api overview", "web10"),
+    ("api export", "web10"),
+    ("api health", "web10"),
+    ("api groups/web/variables", "STRIPE_KEY"),
+    ("sh page /; sh page /history", "groups/web"),
+    ("sh page /groups/web", "web10"),
+    ("sh page /audit", "STRIPE_KEY"),
+    ("baton export /tmp/mesh.tar && cat /tmp/mesh.tar /var/lib/baton/state.redb", "STRIPE_KEY"),
+    ("cat /proc/[0-9]*/cmdline", "journal[d]"),
+    (
+        "journalctl -u baton; api environments/web; systemctl show baton-web; cat /etc/systemd/system/baton-web.service",
+        "Started",
+    ),
+];
 
 #[test]
 fn two_servers_become_ten_and_get_a_new_secret_without_a_failed_request() {
@@ -82,13 +102,19 @@ fn two_servers_become_ten_and_get_a_new_secret_without_a_failed_request() {
     users.finish();
     webs().for_each(|it| assert_eq!(value(it, "STRIPE_KEY"), ODD));
 
-    let found = |server: &str, line: &str| {
-        lab[server].output(&format!("({line}) 2>&1 | grep -aoE 'STRIPE_KEY|s3cr[3]t' | sort -u"))
-    };
+    let api = "api() { curl -s --unix-socket /var/lib/baton/baton.sock baton/v1/$1; }";
+    let mut wrong = Vec::new();
     for server in ["web1", "lb1", "db1"] {
-        lab[server].put_file("/root/shown", SHOWN);
-        assert_eq!(found(server, "sh shown").trim(), "STRIPE_KEY", "{server}");
+        lab[server].put_file("/root/page", PAGE);
+        for (line, word) in SHOWN {
+            let found = lab[server]
+                .output(&format!("{api}; ({line}) 2>&1 | grep -aoE '{word}|s3cr[3]t' | sort -u"));
+            if found.trim() != word.replace(['[', ']'], "") {
+                wrong.push(format!("{server}: {line}: {found:?}"));
+            }
+        }
     }
+    assert!(wrong.is_empty(), "{wrong:#?}");
     for server in ["lb1", "db1"] {
         lab[server].shell("grep -rlsa 's3cr[3]t' /etc /var/lib/baton /var/log /run /tmp /root /srv -D skip | grep .").code(1);
     }

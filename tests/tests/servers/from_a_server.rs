@@ -1,4 +1,4 @@
-//! The setup in README.md, word for word, on three new servers. The guide to canaries continues from there.
+//! The setup from a server, word for word, on three new servers. The guide to canaries continues from there.
 
 use std::time::Instant;
 
@@ -7,7 +7,7 @@ use baton_tests::guide::{Step, first_steps, steps};
 use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
 
-const README: &str = include_str!("../../../README.md");
+const SETUP: &str = include_str!("../../../docs/guide/setup.md");
 const CANARY_GUIDE: &str = include_str!("../../../docs/guide/canary.md");
 
 /// Most commands that the setup may take.
@@ -24,7 +24,7 @@ def application(environ, start_response):
 
 #[test]
 fn the_setup_leads_three_new_servers_to_a_rollback_without_a_failed_request() {
-    let steps = steps(README, "Set it up");
+    let steps = steps(SETUP, "Setup from a server");
     let commands = steps.iter().filter(|step| matches!(step, Step::Run { .. })).count();
     assert!((1..=COMMANDS_MAX).contains(&commands), "{steps:#?}");
     let Some(package) = debian_package() else { return };
@@ -35,7 +35,7 @@ fn the_setup_leads_three_new_servers_to_a_rollback_without_a_failed_request() {
     lab["lb1"].shell("systemctl enable --now haproxy").code(0);
 
     let begun = Instant::now();
-    let mut reader = Reader { lab: &lab, token: String::new(), client: None, served: Vec::new() };
+    let mut reader = Reader { lab: &lab, client: None, served: Vec::new() };
     for step in &steps {
         eprintln!("{:.1} s: {step:?}", begun.elapsed().as_secs_f32());
         reader.follow(step);
@@ -71,11 +71,9 @@ fn try_a_canary(lab: &Lab) {
     assert!(matches!(counts[..], [1..=25, 200]), "{counts:?}");
 }
 
-/// Somebody who does what the README says, and nothing else.
+/// Somebody who does what the guide says, and nothing else.
 struct Reader<'a> {
     lab: &'a Lab,
-    /// Token that was printed last.
-    token: String,
     /// Visitors of the website, from the moment that HAProxy knows the first deployment.
     client: Option<Client>,
     /// Version that was served after each command, from then on.
@@ -85,12 +83,12 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn follow(&mut self, step: &Step<'_>) {
         match step {
-            Step::Run { server, command } => self.run(server, command),
+            Step::Run { server, command } => self.run(step, server, command),
             Step::Write { .. } => step.follow(self.lab, 0),
         }
     }
 
-    fn run(&mut self, server: &str, command: &str) {
+    fn run(&mut self, step: &Step<'_>, server: &str, command: &str) {
         let at = &self.lab[server];
         if let Some(version) =
             command.strip_prefix("baton deploy").and_then(|it| it.split(' ').next_back())
@@ -98,13 +96,8 @@ impl Reader<'_> {
             at.put_file("/root/build/shop.py", SHOP);
             at.put_file("/root/build/VERSION", version);
         }
-        let ended = at.shell(&command.replace("btn1.…", &self.token));
-        eprintln!("{}{}", ended.stdout, ended.stderr);
-        let ended = ended.code(0);
+        let ended = step.run(self.lab).code(0);
         assert!(!ended.stdout.contains("which watches the balancer"), "a false alarm: {ended:?}");
-        if command.starts_with("baton token") {
-            ended.stdout.trim().clone_into(&mut self.token);
-        }
         // HAProxy sends nothing to the service before it knows the servers.
         if command.starts_with("baton lb") || self.client.is_some() {
             self.look(command);

@@ -1,0 +1,196 @@
+//! `baton logs`: shows the lines of a service.
+
+mod reader;
+mod since;
+
+use std::process::Stdio;
+
+use baton_node::api::output::OutputQuery;
+use baton_node::api::request::Lines;
+use baton_node::api::view::NodeView;
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::service::logs::read_only_hint;
+use baton_node::service::output::{self, LINES_MAX, USUAL_LINES};
+use baton_node::source::definition;
+use baton_protocol::id::GroupName;
+use reader::{Form, Reader};
+
+use crate::context::Shared;
+use crate::group_option::GroupOption;
+use crate::laptop::Laptop;
+use crate::laptop::relay::{self, Relay};
+use crate::output::{Format, show, tell_line};
+use crate::ssh::{Input, Remote, destination, quoted};
+
+/// Show or follow the lines that a service writes.
+///
+/// Shows all servers of the group, with both slots and the workers. On a server, without -f, --since and --grep, shows only that server.
+/// Other servers answer if this one has a key that may give orders about the group.
+///
+///   baton logs -f
+///
+///   baton logs --since 10m --grep 'error|timeout' --server web2
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    group: GroupOption,
+    /// Go on with new lines, until Ctrl-C.
+    #[arg(short, long)]
+    follow: bool,
+    /// Number of lines to show from each server [default: 50, or 10000 with --since].
+    #[arg(short = 'n', long)]
+    lines: Option<u32>,
+    /// Show no line before this time: 10m, 2h, 14:30, or '2026-03-01 14:30'.
+    #[arg(long, value_name = "TIME", value_parser = since::parse)]
+    since: Option<u64>,
+    /// Show only lines that contain this regular expression. Without a capital letter, it ignores case.
+    #[arg(long, value_name = "PATTERN")]
+    grep: Option<String>,
+    /// Show only this server. A name that the mesh does not have, or one with a user, is reached over ssh with your own keys.
+    #[arg(long = "server", aliases = ["on", "node"], value_name = "[USER@]SERVER", value_parser = destination)]
+    on: Option<String>,
+    /// Show only the server on which the command runs.
+    #[arg(long, hide = true, conflicts_with = "on")]
+    here: bool,
+}
+
+impl Arguments {
+    /// Returns whether the command names a server, which it can reach over ssh.
+    pub fn names_server(&self) -> bool {
+        self.on.is_some()
+    }
+
+    /// Returns whether only the last lines are asked for. They have no time and no name before them.
+    fn is_plain(&self) -> bool {
+        !self.follow && self.since.is_none() && self.grep.is_none()
+    }
+
+    fn query(&self) -> OutputQuery {
+        let lines =
+            self.lines.unwrap_or(if self.since.is_some() { LINES_MAX } else { USUAL_LINES });
+        OutputQuery {
+            lines: Some(lines.min(LINES_MAX)),
+            since: self.since,
+            grep: self.grep.clone(),
+            ..Default::default()
+        }
+    }
+
+    /// Returns the script that shows a server's own lines. For plain ones, every released baton knows its options.
+    fn script(&self, format: Format) -> String {
+        let options = [
+            self.group.group.as_ref().map(|it| format!("--group={it}")),
+            self.lines.map(|it| format!("--lines={it}")),
+            self.follow.then(|| "--follow".to_owned()),
+            self.since.map(|it| format!("--since=@{it}")),
+            self.grep.as_ref().map(|it| format!("--grep={it}")),
+            (!self.is_plain()).then(|| "--here".to_owned()),
+        ];
+        let words = ["logs", format.option()]
+            .map(str::to_owned)
+            .into_iter()
+            .chain(options.into_iter().flatten());
+        match self.is_plain() {
+            true => format!("exec baton {}", Vec::from_iter(words.map(|it| quoted(&it))).join(" ")),
+            false => format!("exec {}", Relay::new(words).line()),
+        }
+    }
+}
+
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    output::check(&arguments.query()).map_err(Failed::refused)?;
+    if let Some(laptop) = &shared.laptop {
+        return from_laptop(shared, laptop, &arguments).await;
+    }
+    let client = shared.client();
+    let server = match &arguments.on {
+        Some(host) if !relay::is_relayed() && !answers_in_mesh(shared, host, &arguments).await => {
+            return Err(
+                Remote::connect(host.as_str())?.hand_over(&arguments.script(shared.output), false)
+            );
+        }
+        None if arguments.here => client.status().await?.node,
+        named => named.clone(),
+    };
+    let group = arguments.group.clone().resolve(&client).await?;
+    if arguments.is_plain() && server.is_none() && !relay::is_relayed() {
+        let lines = client.logs(&group, &Lines { lines: arguments.query().lines }).await?;
+        return Ok(show_plain(shared, &group, &lines, "this server"));
+    }
+    let mut reader = Reader::new(client, group.clone(), server.clone(), arguments.query());
+    let lines = reader.last_lines().await?;
+    if arguments.is_plain() {
+        let form = if server.is_some() { Form::Bare } else { Form::Named };
+        let lines = Vec::from_iter(lines.iter().flat_map(|it| reader.texts(it, form)));
+        return Ok(show_plain(shared, &group, &lines, server.as_deref().unwrap_or("its servers")));
+    }
+    if lines.is_empty() && !arguments.follow {
+        tell_line(&format!("the service of {group} has written no such line"));
+    }
+    if reader.print(shared.output, &lines) && arguments.follow {
+        reader.follow(shared.output).await;
+    }
+    Ok(Exit::Done)
+}
+
+async fn from_laptop(shared: &Shared, laptop: &Laptop, arguments: &Arguments) -> Outcome {
+    let Some(host) = &arguments.on else { return Relay::typed()?.run(&laptop.enter()?).await };
+    if !host.contains('@') {
+        let entry = laptop.enter()?;
+        if entry
+            .ask::<Vec<NodeView>>("nodes", Input::Nothing)?
+            .iter()
+            .any(|it| it.name == *host && it.connected)
+        {
+            return Relay::typed()?.run(&entry).await;
+        }
+    }
+    let server = Remote::open(laptop.login_of(host))?;
+    let running = server.start(
+        &arguments.script(shared.output),
+        Input::Nothing,
+        (Stdio::inherit(), Stdio::inherit()),
+    )?;
+    relay::wait(&server, running).await.map(Exit::of)
+}
+
+/// Returns whether a server sends its lines through the mesh. If it is a member and does not, says why.
+async fn answers_in_mesh(shared: &Shared, host: &str, arguments: &Arguments) -> bool {
+    let client = shared.client();
+    if !client.nodes().await.is_ok_and(|all| all.iter().any(|it| it.name == host)) {
+        return false;
+    }
+    let Ok(group) = arguments.group.clone().resolve(&client).await else { return true };
+    let asked =
+        client.output(&group, &host, &OutputQuery { lines: Some(0), ..Default::default() }).await;
+    asked
+        .inspect_err(|failed| tell_line(&format!("trying ssh, because {}", failed.message)))
+        .is_ok()
+}
+
+fn show_plain(shared: &Shared, group: &GroupName, lines: &[String], place: &str) -> Exit {
+    show(shared.output, &lines, |lines| match lines.is_empty() {
+        true => format!("the service of {group} has written nothing on {place}"),
+        false => lines.join("\n"),
+    });
+    if shared.output == Format::Text {
+        advice(shared, group, &lines.join("\n")).into_iter().for_each(tell_line);
+    }
+    Exit::Done
+}
+
+/// Says where else to look, or what to do about an error in the `output`.
+fn advice(shared: &Shared, group: &GroupName, output: &str) -> Option<&'static str> {
+    match definition::spec_in_service(&shared.data_dir, group) {
+        Some(spec) if spec.is_files && !spec.workers.is_empty() => read_only_hint(output).or(Some(
+            "The release has [files], so only its workers write here. The errors of its pages are in the log of the program that reads the \
+             files, such as /var/log/nginx/error.log or /var/log/apache2/error.log",
+        )),
+        Some(spec) if spec.is_files => Some(
+            "The release has [files], so no process writes here. Its errors are in the log of the program that reads the files, such as \
+             /var/log/nginx/error.log or /var/log/apache2/error.log",
+        ),
+        Some(spec) if spec.container.is_some() => None,
+        _ => read_only_hint(output),
+    }
+}

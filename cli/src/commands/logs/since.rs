@@ -1,0 +1,69 @@
+//! Times as people write them after `--since`.
+
+use jiff::civil::{DateTime, Time};
+use jiff::{Span, Timestamp, Zoned};
+
+use crate::value::parse_duration;
+
+/// Returns the Unix time of a text.
+pub fn parse(text: &str) -> Result<u64, String> {
+    let time = seen_from(&Zoned::now(), text.trim()).ok_or(
+        "write a duration or a time, such as 10m, 2h, today, 14:30, or '2026-03-01 14:30'",
+    )?;
+    Ok(u64::try_from(time.as_second()).unwrap_or_default())
+}
+
+fn seen_from(now: &Zoned, text: &str) -> Option<Timestamp> {
+    let (lower, zone) = (text.to_lowercase(), now.time_zone().clone());
+    let ago = lower.trim_end_matches("ago").trim();
+    let local = match ago {
+        "today" => now.start_of_day().ok()?,
+        "yesterday" => now.yesterday().ok()?.start_of_day().ok()?,
+        _ if ago.starts_with('@') => {
+            return Timestamp::from_second(ago.trim_start_matches('@').parse().ok()?).ok();
+        }
+        _ if ago.contains([':', '-']) => {
+            match (text.parse::<Timestamp>(), text.parse::<DateTime>()) {
+                (Ok(exact), _) => return Some(exact),
+                (_, Ok(local)) => local.to_zoned(zone).ok()?,
+                _ => {
+                    let today = now
+                        .with()
+                        .time(format!("{text:0>5}").parse::<Time>().ok()?)
+                        .build()
+                        .ok()?;
+                    if today > *now { today.yesterday().ok()? } else { today }
+                }
+            }
+        }
+        _ => match parse_duration(ago) {
+            Ok(duration) => now.checked_sub(duration).ok()?,
+            Err(_) => now.checked_sub(ago.parse::<Span>().ok()?).ok()?,
+        },
+    };
+    Some(local.timestamp())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ordinary_spellings_give_the_same_time() {
+        let now: Zoned = "2026-03-02T10:00+01:00[+01:00]".parse().unwrap();
+        let time = |text| seen_from(&now, text).map(|it| it.to_string());
+        for text in [
+            "30m",
+            "30 minutes ago",
+            "9:30",
+            "09:30:00",
+            "2026-03-02 09:30",
+            "2026-03-02T08:30:00Z",
+            "@1772440200",
+        ] {
+            assert_eq!(time(text).as_deref(), Some("2026-03-02T08:30:00Z"), "{text}");
+        }
+        assert_eq!([time("Yesterday"), time("23:00")], [time("2026-03-01"), time("11h")]);
+        assert_eq!([time("soon"), time("25:00"), time("")], [None, None, None]);
+    }
+}

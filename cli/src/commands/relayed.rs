@@ -1,0 +1,53 @@
+//! Hidden commands that a laptop runs on a server.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::os::fd::AsFd as _;
+use std::time::Duration;
+
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::host::file::read_secret;
+use baton_node::source::upload::cache::Cache;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use crate::context::Shared;
+use crate::output::print_line;
+use crate::ssh::mesh::Step;
+
+/// Silence after which an upload counts as lost. `sshd` may take hours to notice that.
+const SILENT_AT_MOST: Duration = Duration::from_secs(300);
+
+/// Input that fails after a long silence.
+struct Impatient(File);
+
+impl Read for Impatient {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match poll(
+            &mut [PollFd::new(&self.0, PollFlags::IN)],
+            Timespec::try_from(SILENT_AT_MOST).ok().as_ref(),
+        )? {
+            0 => Err(io::ErrorKind::TimedOut.into()),
+            _ => self.0.read(buffer),
+        }
+    }
+}
+
+/// `baton receive`: takes an upload from standard input.
+pub fn receive() -> Outcome {
+    let (cache, input) =
+        (Cache::here()?, io::stdin().as_fd().try_clone_to_owned().map_err(Failed::error)?);
+    let received = tokio::task::block_in_place(|| {
+        cache.receive(BufReader::new(Impatient(input.into())), io::stdout())
+    });
+    received
+        .map(|()| Exit::Done)
+        .map_err(|error| Failed::error(format!("the upload has failed: {error}")))
+}
+
+/// `baton setup-step`: takes the step in standard input, and prints its result.
+pub async fn setup_step(shared: &Shared) -> Outcome {
+    let step: Step = serde_json::from_str(&read_secret(io::stdin()).map_err(Failed::error)?)
+        .map_err(Failed::refused)?;
+    print_line(&step.take(shared).await?.to_string());
+    Ok(Exit::Done)
+}

@@ -1,0 +1,107 @@
+//! Commands on a machine outside the mesh. They run on a server, over one ssh connection.
+//!
+//! * [`projects`]: the servers that this machine remembers; [`place`]: where each command runs
+//! * [`relay`]: a command on the server, from both sides; [`transfer`]: files to the server and back
+
+pub mod place;
+pub mod projects;
+pub mod relay;
+pub mod transfer;
+
+use std::path::PathBuf;
+
+use baton_node::exit::Failed;
+use projects::Project;
+
+use crate::context::Shared;
+use crate::output::tell_line;
+use crate::ssh::Remote;
+use crate::ssh::login::Login;
+
+/// Servers through which a command reaches its mesh.
+#[derive(Clone, Debug)]
+pub struct Laptop {
+    project: Project,
+    /// Directory of the project whose servers these are; `None` for those of `--ssh` that no project has.
+    pub directory: Option<PathBuf>,
+    /// Whether `--ssh` has named them.
+    is_named: bool,
+}
+
+impl Laptop {
+    /// Returns the servers of the options, or else those of the present directory. Returns `None` if this machine is meant.
+    pub fn find(shared: &Shared) -> Result<Option<Self>, Failed> {
+        let named = Vec::from_iter(shared.named_servers());
+        if named.is_empty() {
+            let found = if shared.names_node() { None } else { projects::find()? };
+            return Ok(found.map(|(directory, project)| Self {
+                project,
+                directory: Some(directory),
+                is_named: false,
+            }));
+        }
+        let found = projects::find()?
+            .filter(|(_, project)| named.iter().all(|it| project.known_login(it).is_some()));
+        let (directory, mut project) =
+            found.map_or_else(Default::default, |(directory, project)| (Some(directory), project));
+        project.entries = named
+            .iter()
+            .map(|it| project.known_login(it).unwrap_or_else(|| it.as_str().into()))
+            .collect();
+        Ok(Some(Self { project, directory, is_named: true }))
+    }
+
+    /// Logs in to the first server that answers and whose daemon runs. If none runs, the first one with a login can say why.
+    pub fn enter(&self) -> Result<Remote, Failed> {
+        let (mut stopped, mut failures) = (None, Vec::new());
+        for login in &self.project.entries {
+            match Remote::open(login.clone()) {
+                Ok(server) if server.is_stopped => {
+                    failures
+                        .push(Failed::error(format!("{}: baton does not run there", server.host)));
+                    stopped.get_or_insert(server);
+                }
+                Ok(server) => {
+                    failures.iter().for_each(|it| {
+                        tell_line(&format!("warning: {}. Using {}", it.message, server.host))
+                    });
+                    return Ok(server);
+                }
+                Err(failed) => failures.push(failed),
+            }
+        }
+        let lines = Vec::from_iter(failures.iter().map(|it| it.message.as_str()));
+        let exit = failures.first().map_or(baton_node::exit::Exit::Error, |it| it.exit);
+        stopped.ok_or_else(|| Failed { message: lines.join("\n"), exit })
+    }
+
+    /// Logs in to the server of a command that is about one machine. It must not move on to the next one.
+    pub fn enter_named(&self) -> Result<Remote, Failed> {
+        match self.project.entries.as_slice() {
+            [only] if self.is_named => Remote::open(only.clone()),
+            all => Err(Failed::refused(format!(
+                "this command is about one server. Name it, such as: baton --ssh {} …",
+                all.first().map_or("SERVER", |it| &it.host)
+            ))),
+        }
+    }
+
+    /// Returns the login for a server that a person or the mesh has named. A new name gets the user of the first server.
+    pub fn login_of(&self, server: &str) -> Login {
+        let user = self
+            .project
+            .entries
+            .first()
+            .and_then(|it| it.destination.rsplit_once('@'))
+            .filter(|_| !server.contains('@'));
+        let like_first = || {
+            user.map_or_else(
+                || server.into(),
+                |(user, _)| {
+                    format!("{}@{server}", user.trim_start_matches("ssh://")).as_str().into()
+                },
+            )
+        };
+        self.project.known_login(server).unwrap_or_else(like_first)
+    }
+}

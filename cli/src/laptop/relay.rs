@@ -1,0 +1,153 @@
+//! Command of a laptop on a server: the same program runs there with the same words, and a variable tells it so.
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{Child, ExitStatus, Stdio};
+
+use baton_node::deploy::Typed;
+use baton_node::exit::{Exit, Failed, Outcome};
+use baton_protocol::id::ChunkHash;
+use rustix::process::{Signal, getpid, kill_process};
+
+use crate::signals::{Signals, unheard};
+use crate::ssh::{Input, Remote, quoted};
+
+/// Variable that is set for a relayed command. Its value is the id of an upload, which stands for the files that the command names.
+const RELAYED: &str = "BATON_RELAYED";
+
+/// Command to run on a server.
+pub struct Relay {
+    words: Vec<String>,
+    upload: Option<ChunkHash>,
+    input: Feed,
+}
+
+/// Standard input of a relayed command.
+pub enum Feed {
+    /// Nothing but a terminal.
+    Nothing,
+    /// Input of this process.
+    Own,
+    /// Input of this process, for a secret. A person is asked for it, and the terminal does not show it.
+    Secret,
+    File(File),
+}
+
+impl Relay {
+    pub fn new(words: impl IntoIterator<Item: Into<String>>) -> Self {
+        Self {
+            words: words.into_iter().map(Into::into).collect(),
+            upload: None,
+            input: Feed::Nothing,
+        }
+    }
+
+    /// Returns the command that a person has typed.
+    pub fn typed() -> Result<Self, Failed> {
+        let words: Result<Vec<_>, _> =
+            std::env::args_os().skip(1).map(|it| it.into_string()).collect();
+        Ok(Self::new(without_ssh(
+            words.map_err(|word| Failed::refused(format!("{word:?} is not text in UTF-8")))?,
+        )))
+    }
+
+    pub fn with_upload(self, upload: ChunkHash) -> Self {
+        Self { upload: Some(upload), ..self }
+    }
+
+    pub fn with_input(self, input: Feed) -> Self {
+        Self { input, ..self }
+    }
+
+    /// Returns the shell's words for the command.
+    pub fn line(&self) -> String {
+        let words = String::from_iter(self.words.iter().map(|it| format!(" {}", quoted(it))));
+        format!(
+            "env {RELAYED}={} baton{words}",
+            self.upload.map(|it| it.to_string()).unwrap_or_default()
+        )
+    }
+
+    /// Runs the command with the output of this process, and returns how it has ended.
+    pub async fn status(self, server: &Remote) -> Result<ExitStatus, Failed> {
+        let (script, is_typed) = (format!("exec {}", self.line()), io::stdin().is_terminal());
+        let at_terminal = is_typed && io::stdout().is_terminal() && io::stderr().is_terminal();
+        let input = match self.input {
+            Feed::Nothing if at_terminal && !server.would_ask_again() => None,
+            Feed::Own if at_terminal => None,
+            Feed::Secret if is_typed => None,
+            Feed::Own | Feed::Secret => Some(Input::File(
+                io::stdin().as_fd().try_clone_to_owned().map_err(Failed::error)?.into(),
+            )),
+            Feed::Nothing => Some(Input::Nothing),
+            Feed::File(file) => Some(Input::File(file)),
+        };
+        let running = match input {
+            Some(input) => server.start(&script, input, (Stdio::inherit(), Stdio::inherit()))?,
+            None => server.start_at_terminal(&script)?,
+        };
+        wait(server, running).await
+    }
+
+    /// Like [`Self::status`], for a command whose exit codes are those of baton.
+    pub async fn run(self, server: &Remote) -> Outcome {
+        self.status(server).await.map(Exit::of)
+    }
+}
+
+/// Waits for a command on a server. A signal ends the wait, and the end of the connection then ends the command.
+pub async fn wait(server: &Remote, mut running: Child) -> Result<ExitStatus, Failed> {
+    let mut signals = Signals::catch()?;
+    let status = tokio::select! {
+        biased;
+        signal = signals.next() => return Ok(ExitStatus::from_raw(signal.as_raw())),
+        ended = tokio::task::spawn_blocking(move || running.wait()) => ended.map_err(Failed::error)?.map_err(Failed::error)?,
+    };
+    server.check_connection(status).map(|()| status)
+}
+
+/// Removes the option that names the server. An older baton there would not know it.
+fn without_ssh(words: Vec<String>) -> Vec<String> {
+    let (mut words, mut kept) = (words.into_iter(), Vec::new());
+    while let Some(word) = words.next() {
+        match word.as_str() {
+            "--ssh" => drop(words.next()),
+            "--" => kept.extend([word].into_iter().chain(&mut words)),
+            _ if word.starts_with("--ssh=") => {}
+            _ => kept.push(word),
+        }
+    }
+    kept
+}
+
+/// Returns the machine on which this command was typed.
+pub fn typed() -> Typed {
+    std::env::var(RELAYED).map_or(Typed::Here, |upload| Typed::OnLaptop(upload.parse().ok()))
+}
+
+/// Returns whether this command runs for a laptop.
+pub fn is_relayed() -> bool {
+    typed() != Typed::Here
+}
+
+/// Ends a relayed command with its connection. Only for one at a terminal does the system do that.
+pub async fn hang_up_with_connection() {
+    if is_relayed() && !io::stdout().is_terminal() {
+        unheard().await;
+        let _ = kill_process(getpid(), Signal::HUP);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_batons_own_option_is_removed() {
+        let words =
+            "--ssh a run --ssh=b -g web -- git --ssh c".split(' ').map(str::to_owned).collect();
+        assert_eq!(without_ssh(words).join(" "), "run -g web -- git --ssh c");
+    }
+}

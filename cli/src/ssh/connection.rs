@@ -1,0 +1,141 @@
+//! Connection that several calls of `ssh` share, so that a person logs in once.
+
+use std::ffi::OsString;
+use std::fs::{self, File, Permissions};
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _};
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Child, Stdio};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use baton_node::exit::Failed;
+use tempfile::TempDir;
+
+use super::login::Login;
+use super::sudo::{Found, PROBE};
+use super::{NO_CONNECTION, OPTIONS, caller, quoted, ssh};
+
+/// Bytes that the start files of a login may print.
+const NOISE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Time in which the process of a lost connection ends, after that of a command has.
+const ENDS_WITHIN: Duration = Duration::from_secs(1);
+
+/// Process of `ssh` that holds a connection. It ends with this process, whose pipe is its input.
+#[derive(Debug)]
+pub struct Connection {
+    master: Mutex<Child>,
+    /// Private directory of its socket.
+    directory: TempDir,
+}
+
+/// Returns whether a person sees questions.
+pub fn may_ask() -> bool {
+    io::stderr().is_terminal()
+}
+
+impl Connection {
+    /// Logs in. The user's own configuration decides about unknown host keys. Blocks.
+    pub fn open(login: &Login) -> Result<(Self, Found), Failed> {
+        let failed =
+            |error: io::Error| Failed::error(format!("{}: ssh cannot be run: {error}", login.host));
+        let mut connection = Self::start(login).map_err(failed)?;
+        let master = connection.master.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let mut output = master
+            .stdout
+            .as_mut()
+            .into_iter()
+            .flat_map(|it| BufReader::new(it.take(NOISE_BYTES_MAX)).split(b'\n'));
+        if let Some(found) =
+            output.find_map(|line| Found::in_line(&String::from_utf8_lossy(&line.ok()?)))
+        {
+            drop(output);
+            return Ok((connection, found));
+        }
+        drop(output);
+        drop(master.stdout.take());
+        let code = master.wait().map_err(failed)?.code();
+        let errors =
+            fs::read_to_string(connection.directory.path().join("errors")).unwrap_or_default();
+        match code {
+            Some(NO_CONNECTION) => Err(Failed::error(login.explain(&errors))),
+            _ => Ok((connection, Found::nothing(&errors))),
+        }
+    }
+
+    fn start(login: &Login) -> io::Result<Self> {
+        // Not in TMPDIR: the path of a socket has about 100 bytes at most.
+        let directory = tempfile::Builder::new()
+            .prefix("baton-ssh-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in("/tmp")?;
+        let owner = caller().and_then(|_| std::env::var("SUDO_UID").ok()?.parse().ok());
+        std::os::unix::fs::chown(&directory, owner, None)?;
+        let mut ssh = ssh();
+        ssh.args(["-oControlMaster=yes", "-oControlPersist=no", "-oClearAllForwardings=yes", "-S"])
+            .arg(directory.path().join("socket"));
+        ssh.args((!may_ask()).then_some("-oBatchMode=yes")).args(OPTIONS).args(login.options());
+        ssh.args([
+            "-T",
+            "--",
+            &login.destination,
+            &format!("sh -c {}", quoted(&format!("{PROBE}exec cat"))),
+        ]);
+        ssh.stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(File::create(directory.path().join("errors"))?);
+        Ok(Self { master: Mutex::new(ssh.spawn()?), directory })
+    }
+
+    /// Returns the options with which `ssh` uses this connection, and no other.
+    pub fn options(&self) -> Vec<OsString> {
+        let options = [
+            "-oControlMaster=no",
+            "-oClearAllForwardings=yes",
+            "-oLogLevel=QUIET",
+            "-oProxyCommand=false",
+            "-S",
+        ];
+        options
+            .map(OsString::from)
+            .into_iter()
+            .chain([self.directory.path().join("socket").into()])
+            .collect()
+    }
+
+    /// Lets a port of this machine lead to an address on the server. Returns whether the port was free.
+    pub fn forward(&self, here: SocketAddr, there: SocketAddr) -> bool {
+        let mut ssh = ssh();
+        ssh.args(["-F", "/dev/null", "-O", "forward", "-L", &format!("{here}:{there}"), "-S"])
+            .arg(self.directory.path().join("socket"));
+        ssh.arg("server").output().is_ok_and(|it| it.status.success())
+    }
+
+    /// Returns whether the connection has ended, or ends in a moment.
+    pub fn is_lost(&self) -> bool {
+        let (mut master, begun) =
+            (self.master.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        while matches!(master.try_wait(), Ok(None)) {
+            if begun.elapsed() >= ENDS_WITHIN {
+                return false;
+            }
+            std::thread::sleep(ENDS_WITHIN / 50);
+        }
+        true
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let master = self.master.get_mut().unwrap_or_else(PoisonError::into_inner);
+        // By this signal, `ssh` also ends a proxy, and `runuser` passes it on. These calls fail if it has ended already.
+        if matches!(master.try_wait(), Ok(None)) {
+            let _ = rustix::process::kill_process(
+                rustix::process::Pid::from_child(master),
+                rustix::process::Signal::TERM,
+            );
+            let _ = master.wait();
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Mesh of a command that sets up or upgrades servers: it asks the daemon of its own machine, or from a laptop that of a server.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use baton_node::admission::{credential, token};
+use baton_node::api::view::{NodeView, Status};
+use baton_node::exit::Failed;
+use baton_node::monitor::rules::{Finding, Observations, connections};
+use baton_node::succession::import;
+use baton_protocol::id::KeyName;
+use baton_protocol::trust::certificate::{MemberRole, ServerRights};
+use baton_protocol::trust::credential::Rights;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{Input, Remote};
+use crate::context::Shared;
+
+/// Time limit for the new servers to connect to each other and to become voters.
+const COMPLETE_WITHIN: Duration = Duration::from_secs(20);
+
+/// Pause between two looks at the mesh.
+pub const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// Way to a daemon of the mesh. Cheap to clone.
+#[derive(Clone)]
+pub enum Mesh {
+    Here(Shared),
+    There(Arc<Remote>),
+}
+
+impl Mesh {
+    /// Returns the mesh of this machine, or that of the laptop's project.
+    pub fn of(shared: &Shared) -> Result<Self, Failed> {
+        Ok(match &shared.laptop {
+            Some(laptop) => Self::There(Arc::new(laptop.enter()?)),
+            None => Self::Here(shared.clone()),
+        })
+    }
+
+    /// Returns the status. Every released baton answers this and [`Self::nodes`], so an upgrade needs nothing else.
+    pub async fn status(&self) -> Result<Status, Failed> {
+        match self {
+            Self::Here(shared) => shared.client().status().await,
+            Self::There(server) => server.ask("status", Input::Nothing),
+        }
+    }
+
+    pub async fn nodes(&self) -> Result<Vec<NodeView>, Failed> {
+        match self {
+            Self::Here(shared) => shared.client().nodes().await,
+            Self::There(server) => server.ask("nodes", Input::Nothing),
+        }
+    }
+
+    /// Takes a step of the setup, and returns its result.
+    pub async fn take<T: DeserializeOwned>(&self, step: Step) -> Result<T, Failed> {
+        match self {
+            Self::Here(shared) => {
+                serde_json::from_value(step.take(shared).await?).map_err(Failed::error)
+            }
+            Self::There(server) => server.ask("setup-step", Input::Text(&json!(step).to_string())),
+        }
+    }
+}
+
+/// Step of a setup on the server that has founded the mesh.
+#[derive(Serialize, Deserialize)]
+pub enum Step {
+    /// Says whether this server can let others in.
+    CanAdmit,
+    /// Gives the id of the mesh from which this one was imported, if any.
+    Predecessor,
+    /// Makes a token for one server.
+    Token(MemberRole),
+    /// Makes a signing key.
+    Key(KeyName, Rights),
+    /// Waits until all servers reach each other, and until enough of them vote. Gives the status.
+    Complete,
+}
+
+impl Step {
+    /// Takes the step on this server.
+    pub async fn take(self, shared: &Shared) -> Result<Value, Failed> {
+        let caller = shared.caller();
+        Ok(match self {
+            Self::CanAdmit => json!(token::can_issue(&caller)),
+            Self::Predecessor => {
+                json!(import::predecessor(&shared.data_dir).map(|it| it.to_string()))
+            }
+            Self::Token(role) => json!(
+                token::issue(&caller, token::NewToken::for_one(role, &ServerRights::all()))
+                    .await?
+                    .to_string()
+            ),
+            Self::Key(name, rights) => {
+                json!(credential::issue(&caller, name, rights, None).await?.to_secret_text())
+            }
+            Self::Complete => json!(complete(shared).await?),
+        })
+    }
+}
+
+async fn complete(shared: &Shared) -> Result<Status, Failed> {
+    let until = Instant::now() + COMPLETE_WITHIN;
+    loop {
+        let seen = Observations::collect(&shared.client()).await?;
+        let findings = connections::check(&seen);
+        let enough_vote = seen.status.voters_to_spare > 0 || seen.status.members < 3;
+        if findings.is_empty() && (enough_vote || Instant::now() >= until) {
+            return Ok(seen.status);
+        }
+        if Instant::now() >= until {
+            let findings: Vec<_> = findings.iter().map(Finding::to_text).collect();
+            return Err(Failed::error(format!(
+                "{}\nThen check again: baton doctor",
+                findings.join("\n")
+            )));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}

@@ -1,0 +1,90 @@
+//! Setup from a laptop, which stays outside the mesh: one of the servers founds it.
+
+use std::sync::Arc;
+
+use baton_node::exit::Failed;
+use baton_protocol::id::MeshName;
+use baton_protocol::trust::certificate::MemberRole;
+
+use super::{Connected, Joined, configure, install, logins, server, tell};
+use crate::context::Shared;
+use crate::founding::Founded;
+use crate::laptop::projects::{self, ENTRIES_MAX, Project};
+use crate::ssh::mesh::{Mesh, Step};
+use crate::ssh::{Input, last_line};
+
+impl Connected {
+    /// Founds the mesh on the first member, unless one has founded it already.
+    pub async fn found_there(&mut self, shared: &Shared, name: &MeshName) -> Result<Mesh, Failed> {
+        let (host, remote) = self.servers.remove(self.find_founder()?);
+        let installed = install(shared, &self.package, &host, &remote).await?;
+        let present = server::status(&remote)?.and_then(|it| it.mesh);
+        if let Some(other) = present.as_ref().filter(|it| *it != name.as_str()) {
+            return Err(Failed::refused(format!(
+                "{}: the server is in mesh {other} already, and not in {name}",
+                remote.host
+            )));
+        }
+        let configured = configure(shared, &host, Some(&remote))?;
+        if present.is_none() {
+            let ended = remote.run(&format!("exec baton init {name} -o json"), Input::Nothing)?;
+            // The key is never shown again, also if the daemon then fails to start.
+            serde_json::from_str(last_line(&ended.stdout))
+                .iter()
+                .for_each(|it: &Founded| it.show(shared.output, &remote.host));
+            if !ended.succeeded {
+                return Err(ended.failure(&remote.host));
+            }
+        }
+        let mesh = Mesh::There(Arc::clone(&remote));
+        if !mesh.take::<bool>(Step::CanAdmit).await? {
+            return Err(Failed::refused(format!(
+                "{}: the server has joined {name}. To set up others, also name the server that founded it. To only use the mesh: baton connect {0}",
+                remote.host
+            )));
+        }
+        tell(
+            shared,
+            &host,
+            if present.is_none() { "has founded the mesh" } else { "was in the mesh already" },
+        );
+        // From now on, `baton doctor` can say why another server does not get in.
+        projects::change(&projects::present_directory()?, |project| {
+            if present.is_none() || !project.entries.contains(&host.login) {
+                *project = Project { entries: vec![host.login.clone()], ..Project::default() };
+            }
+        })?;
+        self.founder =
+            Some(Joined { host, remote, is_changed: installed || configured || present.is_none() });
+        Ok(mesh)
+    }
+
+    fn find_founder(&self) -> Result<usize, Failed> {
+        let mut first = None;
+        for (index, (_, remote)) in
+            self.servers.iter().enumerate().filter(|(_, (host, _))| host.role == MemberRole::Member)
+        {
+            if remote.run("test -e /var/lib/baton/root.key", Input::Nothing)?.succeeded {
+                return Ok(index);
+            }
+            first.get_or_insert(index);
+        }
+        first.ok_or_else(|| {
+            Failed::refused("a witness cannot found the mesh: name a server with --with")
+        })
+    }
+}
+
+/// Lets later commands in the present directory use these servers.
+pub(super) fn remember(shared: &Shared, servers: &[Joined]) -> Result<(), Failed> {
+    let members = servers.iter().filter(|it| it.host.role == MemberRole::Member);
+    let (entries, logins) =
+        (members.take(ENTRIES_MAX).map(|it| it.host.login.clone()).collect(), logins(servers)?);
+    let directory = projects::present_directory()?;
+    let project = projects::change(&directory, |project| {
+        project.entries = entries;
+        project.logins.extend(logins);
+    })?;
+    shared.tell(|| project.describe(&directory));
+    Ok(())
+}

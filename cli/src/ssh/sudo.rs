@@ -1,0 +1,122 @@
+//! Way in which a login becomes root.
+
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use baton_node::exit::Failed;
+
+use super::login::Login;
+use super::{last_line, without_user};
+
+/// Prints one line with the state of baton's daemon, and with `root`, `sudo`, or the reason why `sudo` refuses.
+pub const PROBE: &str = r#"if [ "$(id -u)" = 0 ]; then way=root; else way=$(LC_ALL=C sudo -n true 2>&1) && way=sudo; fi
+printf '\nbaton login: %s: %s\n' "$(systemctl is-active baton 2>/dev/null)" "$(printf %s "$way" | tail -n 1)"
+"#;
+
+/// Times that a person is asked for one server's password.
+const ATTEMPTS_MAX: usize = 3;
+
+/// Last password that a server has accepted. The other servers of the command are tried with it first.
+static ACCEPTED: Mutex<Option<String>> = Mutex::new(None);
+
+/// Result of [`PROBE`].
+pub struct Found {
+    pub is_stopped: bool,
+    way: String,
+}
+
+impl Found {
+    /// Reads the result from a line of the output. The start files of a login may print others.
+    pub fn in_line(line: &str) -> Option<Self> {
+        let (daemon, way) = line.strip_prefix("baton login: ")?.split_once(": ")?;
+        Some(Self {
+            is_stopped: matches!(daemon, "inactive" | "failed"),
+            way: way.trim().to_owned(),
+        })
+    }
+
+    /// Returns the result of a probe that has not run, and has printed these errors.
+    pub fn nothing(errors: &str) -> Self {
+        Self { is_stopped: false, way: last_line(errors).to_owned() }
+    }
+
+    /// Returns the way to root. A password is one only if a person can be asked.
+    pub fn root(&self, login: &Login, may_ask: bool) -> Result<Root, Failed> {
+        match self.way.as_str() {
+            "root" => Ok(Root::Is),
+            "sudo" => Ok(Root::Sudo),
+            why if may_ask
+                && (why.contains("password is required")
+                    || why.contains("authentication is required")) =>
+            {
+                Ok(Root::Password(OnceLock::new()))
+            }
+            why => Err(Failed::refused(format!(
+                "{}: this login cannot become root: {why}. Name root@{}, or allow sudo without a password there",
+                login.host,
+                without_user(&login.destination)
+            ))),
+        }
+    }
+}
+
+/// Way in which a login becomes root.
+pub enum Root {
+    /// The login is root.
+    Is,
+    /// `sudo` asks nothing.
+    Sudo,
+    /// `sudo` needs a password, which is asked for when it is needed first.
+    Password(OnceLock<String>),
+}
+
+impl std::fmt::Debug for Root {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.prefix(false))
+    }
+}
+
+impl Root {
+    /// Returns the words before a command. At a terminal, `sudo` itself asks. Otherwise it reads the first line of the input, and
+    /// `-k` makes it do so even if it remembers the password.
+    pub fn prefix(&self, has_terminal: bool) -> &'static str {
+        match self {
+            Self::Is => "",
+            Self::Sudo => "sudo -n ",
+            Self::Password(_) if has_terminal => "sudo ",
+            Self::Password(_) => "sudo -k -S -p '' ",
+        }
+    }
+
+    pub fn has_password(&self) -> bool {
+        matches!(self, Self::Password(known) if known.get().is_some())
+    }
+
+    /// Returns the password, if one is needed. Asks until the server `accepts` one.
+    pub fn password(
+        &self,
+        host: &str,
+        accepts: impl Fn(&str) -> Result<bool, Failed>,
+    ) -> Result<Option<&str>, Failed> {
+        let Self::Password(known) = self else { return Ok(None) };
+        let mut accepted = ACCEPTED.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(password) = known.get() {
+            return Ok(Some(password));
+        }
+        let terminal = console::Term::stderr();
+        let ask = |_| {
+            terminal
+                .write_str(&format!("Password for sudo on {host}: "))
+                .and_then(|()| terminal.read_secure_line())
+        };
+        for password in accepted.take().map(Ok).into_iter().chain((0..ATTEMPTS_MAX).map(ask)) {
+            let password = password.map_err(Failed::error)?;
+            if accepts(&password)? {
+                *accepted = Some(password.clone());
+                return Ok(Some(known.get_or_init(|| password)));
+            }
+        }
+        Err(Failed::refused(format!(
+            "{host}: sudo refuses the password, or this login may not use sudo"
+        )))
+    }
+}

@@ -1,0 +1,109 @@
+//! Question for the output of a service, from one server to another.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use baton_protocol::fleet::output_pass::OutputPass;
+use baton_protocol::id::{GroupName, NodeId, NodeName};
+use baton_protocol::node::Node;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+
+use super::Monitor;
+use crate::api::output::{OutputPage, OutputQuery};
+use crate::api::problem::{Problem, ProblemKind};
+use crate::clock;
+use crate::config::Config;
+use crate::driver::QueryReply;
+use crate::service::output;
+
+/// Pages that a server reads at once.
+pub(super) const READS_MAX: usize = 8;
+
+/// Time limit for a page, beyond that of the reading.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(8);
+
+/// Question for a page.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Question {
+    output_of: GroupName,
+    query: OutputQuery,
+    pass: Option<OutputPass>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Answer {
+    Page(OutputPage),
+    Forbidden(String),
+    Failed(String),
+    Busy,
+}
+
+impl Question {
+    /// Answers the server `from`. Whoever can use a server's own socket may read its own services.
+    pub(super) fn answer(
+        self,
+        from: NodeId,
+        this: &Node,
+        config: Arc<Config>,
+        reads: &Arc<Semaphore>,
+    ) -> QueryReply {
+        let Self { output_of: group, query, pass } = self;
+        let encoded = |answer: Answer| serde_json::to_vec(&answer).unwrap_or_default();
+        if from != this.id()
+            && let Err(refusal) =
+                this.fleet().check_output_pass(clock::wall(), from, &group, pass.as_ref())
+        {
+            return QueryReply::Now(encoded(Answer::Forbidden(refusal.to_string())));
+        }
+        let Ok(place) = Arc::clone(reads).try_acquire_owned() else {
+            return QueryReply::Now(encoded(Answer::Busy));
+        };
+        let read = tokio::task::spawn_blocking(move || {
+            let _place = place;
+            encoded(output::read(&config, &group, &query).map_or_else(Answer::Failed, Answer::Page))
+        });
+        QueryReply::Later(Box::pin(async move { read.await.unwrap_or_default() }))
+    }
+}
+
+impl Monitor {
+    /// Asks a server, which may be this one, for a page.
+    pub(crate) async fn output_of(
+        &self,
+        server: NodeName,
+        group: GroupName,
+        query: OutputQuery,
+    ) -> Result<OutputPage, Problem> {
+        output::check(&query).map_err(Problem::refused)?;
+        let name = server.clone();
+        let asked = self.look(move |this, _| {
+            let (node, _) = this.fleet().members().iter().find(|(_, it)| it.name == name)?;
+            let pass =
+                this.config().operator.as_ref().map(|key| OutputPass::sign(key, this.id(), &group));
+            Some((*node, Question { output_of: group, query, pass }))
+        });
+        let (node, question) =
+            asked.await?.ok_or_else(|| Problem::unknown(format!("there is no server {server}")))?;
+        let question = serde_json::to_vec(&question).map_err(Problem::busy)?;
+        let answer = self.node.ask(node, question, ANSWERS_WITHIN).await;
+        let answer = answer.ok_or_else(|| Problem::busy(format!("{server} does not answer")))?;
+        match serde_json::from_slice(&answer) {
+            Ok(Answer::Page(page)) => Ok(page),
+            Ok(Answer::Forbidden(why)) => Err(Problem::new(
+                ProblemKind::Forbidden,
+                format!(
+                    "{server} shows its lines only to a key that may give orders about the group: {why}"
+                ),
+            )),
+            Ok(Answer::Failed(why)) => Err(Problem::refused(format!("{server}: {why}"))),
+            Ok(Answer::Busy) => {
+                Err(Problem::busy(format!("{server} has {READS_MAX} readers at the moment")))
+            }
+            Err(_) => Err(Problem::refused(format!(
+                "{server} runs an older baton, which sends no lines through the mesh"
+            ))),
+        }
+    }
+}

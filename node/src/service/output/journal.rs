@@ -1,0 +1,186 @@
+//! Pages from the journal. A place is a cursor of `journalctl`, and the empty one lies before the first entry.
+
+use std::io::{self, BufRead, BufReader, Read as _};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::Page;
+use crate::api::output::OutputPage;
+
+/// Time after which a search ends its page.
+const SEARCHED_FOR: Duration = Duration::from_secs(2);
+
+/// Time limit of `journalctl`, as `timeout` takes it.
+const ENDS_WITHIN: &str = "6s";
+
+/// Size of an entry as JSON. A larger one is skipped.
+const ENTRY_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// Exit code of `timeout` if the time is over.
+const TIMED_OUT: i32 = 124;
+
+pub(super) fn read(units: &[String], page: Page<'_>) -> io::Result<OutputPage> {
+    let mut command = Command::new("timeout");
+    command.args([
+        ENDS_WITHIN,
+        "journalctl",
+        "--quiet",
+        "--all",
+        "--output=json",
+        "--output-fields=MESSAGE,UNIT,_SYSTEMD_UNIT",
+    ]);
+    command.args(units.iter().map(|it| format!("--unit={it}")));
+    command.args(page.query.after.is_none().then_some("--reverse"));
+    // Not --after-cursor: some versions skip another entry if that of the cursor is gone.
+    command.args(start(&page).map(|it| format!("--cursor={it}")));
+    let mut running =
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+    // `journalctl` ends when its output is closed.
+    let read = fill(BufReader::new(running.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?), page);
+    match running.wait()?.code() {
+        Some(TIMED_OUT) => Err(io::ErrorKind::TimedOut.into()),
+        Some(126 | 127) => Err(io::ErrorKind::NotFound.into()),
+        _ => read,
+    }
+}
+
+fn start<'a>(page: &Page<'a>) -> Option<&'a str> {
+    page.query.after.as_deref().or(page.query.before.as_deref()).filter(|it| !it.is_empty())
+}
+
+/// Fills a page from entries in the order of the reading: from new to old, unless the query has `after`.
+fn fill(mut entries: impl BufRead, mut page: Page<'_>) -> io::Result<OutputPage> {
+    let (start, is_forward, begun) = (start(&page), page.query.after.is_some(), Instant::now());
+    let since = page.query.since.unwrap_or_default().saturating_mul(1_000_000);
+    let (mut near, mut far, mut partial) = (None, start.unwrap_or_default().to_owned(), false);
+    let mut line = Vec::new();
+    while !partial && (&mut entries).take(ENTRY_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
+        let entry: Value = serde_json::from_slice(&std::mem::take(&mut line)).unwrap_or_default();
+        let Some(cursor) = entry["__CURSOR"].as_str().filter(|it| Some(*it) != start) else {
+            continue;
+        };
+        near.get_or_insert_with(|| cursor.to_owned());
+        let time = entry["__REALTIME_TIMESTAMP"].as_str().and_then(|it| it.parse().ok());
+        let is_too_old = time.is_some_and(|it: u64| it < since);
+        if page.has_all() || (is_too_old && !is_forward) {
+            partial = is_forward;
+            break;
+        }
+        if !is_too_old {
+            page.offer(time, source(&entry), &message(&entry["MESSAGE"]));
+        }
+        cursor.clone_into(&mut far);
+        partial = page.is_full() || begun.elapsed() >= SEARCHED_FOR;
+    }
+    let (mut lines, near) = (page.lines, near.unwrap_or_else(|| far.clone()));
+    if !is_forward {
+        lines.reverse();
+    }
+    let (first, last) = if is_forward { (near, far) } else { (far, near) };
+    Ok(OutputPage { lines, first, last, partial })
+}
+
+/// Returns the short name of the unit that an entry is from, or that a message of systemd is about.
+fn source(entry: &Value) -> &str {
+    let own = entry["_SYSTEMD_UNIT"].as_str();
+    let unit =
+        own.filter(|it| *it != "init.scope").or(entry["UNIT"].as_str()).or(own).unwrap_or_default();
+    let unit = unit.strip_suffix(".service").unwrap_or(unit);
+    unit.strip_prefix("baton-").unwrap_or(unit)
+}
+
+/// Returns the bytes of a message. One with control characters is an array of numbers.
+fn message(field: &Value) -> Vec<u8> {
+    match field {
+        Value::Array(bytes) => {
+            bytes.iter().filter_map(|it| u8::try_from(it.as_u64()?).ok()).collect()
+        }
+        text => text.as_str().unwrap_or_default().into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::api::output::OutputQuery;
+
+    /// Reads a journal whose entry `n` is from second `n`.
+    fn page(messages: &[Value], query: &OutputQuery) -> OutputPage {
+        let page = Page::new(query).unwrap();
+        let from = start(&page).map(|it| it.parse::<usize>().unwrap());
+        let numbers = match query.after {
+            Some(_) => Vec::from_iter(from.unwrap_or(0)..messages.len()),
+            None => Vec::from_iter((0..from.map_or(messages.len(), |it| it + 1)).rev()),
+        };
+        let entry = |n: usize| json!({"__CURSOR": n.to_string(), "__REALTIME_TIMESTAMP": format!("{n}000000"), "_SYSTEMD_UNIT": "baton-web.service", "MESSAGE": messages[n]});
+        fill(
+            String::from_iter(numbers.into_iter().map(|n| format!("{}\n", entry(n)))).as_bytes(),
+            page,
+        )
+        .unwrap()
+    }
+
+    fn texts(page: &OutputPage) -> Vec<&str> {
+        page.lines.iter().map(|it| it.text.as_str()).collect()
+    }
+
+    #[test]
+    fn pages_in_both_directions_have_each_line_once() {
+        let all = Vec::from_iter((0..3000).map(|n| format!("{n:0100}")));
+        let journal = Vec::from_iter(all.iter().map(|it| json!(it)));
+        for is_forward in [false, true] {
+            let mut query = OutputQuery {
+                lines: Some(5000),
+                after: is_forward.then(String::new),
+                ..Default::default()
+            };
+            let mut pages = vec![page(&journal, &query)];
+            while let Some(page_before) = pages.last().filter(|it| it.partial) {
+                match is_forward {
+                    true => query.after = Some(page_before.last.clone()),
+                    false => query.before = Some(page_before.first.clone()),
+                }
+                pages.push(page(&journal, &query));
+            }
+            if !is_forward {
+                pages.reverse();
+            }
+            assert!(pages.len() > 2 && Vec::from_iter(pages.iter().flat_map(texts)) == all);
+        }
+    }
+
+    #[test]
+    fn the_last_matching_lines_are_found_and_followed_from_the_end_of_the_journal() {
+        let mut journal = vec![
+            json!("Error 0"),
+            json!(b"\x1b[31mERROR\x1b[0m 1"),
+            json!("error 2"),
+            json!("fine"),
+        ];
+        let errors = OutputQuery { grep: Some("error".to_owned()), ..Default::default() };
+        assert_eq!(
+            texts(&page(&journal, &OutputQuery { since: Some(1), ..errors.clone() })),
+            ["ERROR 1", "error 2"]
+        );
+        assert_eq!(
+            texts(&page(
+                &journal,
+                &OutputQuery { grep: Some("Error".to_owned()), ..errors.clone() }
+            )),
+            ["Error 0"]
+        );
+        let end = page(&journal, &OutputQuery { lines: Some(0), ..errors.clone() });
+        journal.push(json!("error 4"));
+        assert_eq!(
+            (
+                texts(&end),
+                texts(&page(&journal, &OutputQuery { after: Some(end.last.clone()), ..errors }))
+            ),
+            (vec![], vec!["error 4"])
+        );
+    }
+}

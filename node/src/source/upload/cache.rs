@@ -1,0 +1,205 @@
+//! The server's side of an upload: chunks and lists, each in a file that has the name of its hash. All are checked when they
+//! are read, so none is synced, and anybody may delete the directory.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use baton_protocol::artifact::header::ChunkRef;
+use baton_protocol::artifact::manifest::EntryKind;
+use baton_protocol::codec;
+use baton_protocol::id::ChunkHash;
+use baton_protocol::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX};
+
+use super::{GREETING, Kind, List, MISSING, RECEIVED};
+use crate::api::view::bytes;
+use crate::exit::Failed;
+use crate::source::{Source, temporary_directory};
+
+/// Place of the cache, beside those of the builds. No group has a + in its name.
+const DIRECTORY: &str = "/var/cache/baton/+uploads";
+
+/// Size above which the chunks that were used last longest ago are deleted.
+const KEPT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+
+/// Time after which an unused chunk is deleted in any case.
+const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// Time for which a chunk stays after its use, whatever the size is: its command may not have assembled the files yet.
+const NEEDED_FOR: Duration = Duration::from_secs(3600);
+
+/// Room that the smallest file takes.
+const BLOCK_BYTES: u64 = 4096;
+
+/// Cache of a server. Only its owner can read it.
+pub struct Cache {
+    /// Directory of the chunks, and of notes about the deployments of uploads.
+    pub(crate) directory: PathBuf,
+}
+
+impl Cache {
+    /// Opens the cache of this server.
+    pub fn here() -> Result<Self, Failed> {
+        Self::open(Path::new(DIRECTORY))
+            .map_err(|error| Failed::error(format!("{DIRECTORY}: {error}")))
+    }
+
+    pub(super) fn open(directory: &Path) -> io::Result<Self> {
+        directory.parent().map_or(Ok(()), fs::create_dir_all)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(directory.join("chunks"))?;
+        Ok(Self { directory: directory.to_owned() })
+    }
+
+    fn path(&self, hash: ChunkHash) -> PathBuf {
+        self.directory.join("chunks").join(hash.to_string())
+    }
+
+    /// Returns a chunk if it is here and whole, and records its use.
+    fn get(&self, hash: ChunkHash) -> Option<Vec<u8>> {
+        let (mut file, mut bytes) = (File::open(self.path(hash)).ok()?, Vec::new());
+        file.set_modified(SystemTime::now()).and_then(|()| file.read_to_end(&mut bytes)).ok()?;
+        (ChunkRef::of(&bytes).hash == hash).then_some(bytes)
+    }
+
+    fn put(&self, bytes: &[u8]) -> io::Result<()> {
+        let mut file = tempfile::NamedTempFile::new_in(self.directory.join("chunks"))?;
+        file.write_all(bytes)?;
+        file.persist(self.path(ChunkRef::of(bytes).hash)).map(drop).map_err(Into::into)
+    }
+
+    /// Takes one upload. Blocks.
+    ///
+    /// # Errors
+    /// The input ends early or is no upload, or the disk has no room.
+    pub fn receive(&self, mut input: impl Read, mut answers: impl Write) -> io::Result<()> {
+        let mut read = |len: u64, most: usize| {
+            let mut bytes = vec![
+                0;
+                usize::try_from(len)
+                    .ok()
+                    .filter(|it| *it <= most)
+                    .ok_or(io::ErrorKind::FileTooLarge)?
+            ];
+            input.read_exact(&mut bytes).map(|()| bytes)
+        };
+        if read(GREETING.len() as u64, GREETING.len())? != GREETING {
+            return Err(io::Error::other(
+                "this baton does not know its form. Install the same version on both machines",
+            ));
+        }
+        let len = read(8, 8)?.into_iter().fold(0, |len, byte| len << 8 | u64::from(byte));
+        let encoded = read(len, MANIFEST_BYTES_MAX)?;
+        let list: List = codec::decode_large(&encoded).map_err(io::Error::other)?;
+        let chunks =
+            Vec::from_iter(list.chunks().into_iter().map(|it| (it, self.get(it.hash).is_none())));
+        self.trim(SystemTime::now(), KEPT_BYTES_MAX)?;
+        let missing = chunks.iter().filter(|(_, is_missing)| *is_missing).map(|(it, _)| it);
+        self.check_room(
+            missing.clone().map(|it| u64::from(it.len).max(BLOCK_BYTES)).sum::<u64>()
+                + list.bytes(),
+        )?;
+        writeln!(
+            answers,
+            "\n{MISSING}{}",
+            String::from_iter(chunks.iter().map(|(_, it)| if *it { '1' } else { '0' }))
+        )?;
+        answers.flush()?;
+        for chunk in missing {
+            let bytes = read(chunk.len.into(), CHUNK_BYTES_MAX)?;
+            if !chunk.matches(&bytes) {
+                return Err(io::Error::other("a chunk has arrived damaged"));
+            }
+            self.put(&bytes)?;
+        }
+        self.put(&encoded)?;
+        writeln!(answers, "{RECEIVED}")
+    }
+
+    /// Refuses an upload that would fill the disk, which the services need, too.
+    fn check_room(&self, needed: u64) -> io::Result<()> {
+        let disk = rustix::fs::statvfs(&self.directory)?;
+        match disk.f_bavail.saturating_mul(disk.f_frsize) {
+            free if free < needed => Err(io::Error::other(format!(
+                "it needs {}, and {} has {} free",
+                bytes(needed),
+                self.directory.display(),
+                bytes(free)
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Deletes old chunks, down to `most` bytes.
+    pub(super) fn trim(&self, now: SystemTime, most: u64) -> io::Result<()> {
+        let files = fs::read_dir(self.directory.join("chunks"))?.flatten().filter_map(|entry| {
+            let file = entry.metadata().ok()?;
+            Some((
+                now.duration_since(file.modified().ok()?).unwrap_or_default(),
+                file.len().max(BLOCK_BYTES),
+                entry.path(),
+            ))
+        });
+        let (mut files, mut sum) = (Vec::from_iter(files), 0);
+        files.sort();
+        for (age, size, path) in files {
+            sum += size;
+            if age > NEEDED_FOR && (sum > most || age > KEPT_FOR) {
+                // Another upload may have been faster.
+                let _ = fs::remove_file(path);
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the files of an upload. Blocks.
+    pub fn assemble(&self, upload: ChunkHash) -> Result<Source, Failed> {
+        let checkout = temporary_directory()?;
+        // A build gets these files. The directory above stays closed to everybody but root.
+        let root = checkout.path().join("files");
+        let List { entries, kind, origin, version } = self
+            .write(upload, &root)
+            .map_err(|error| Failed::error(format!("the upload cannot be unpacked: {error}")))?;
+        let path = entries
+            .first()
+            .filter(|_| kind == Kind::File)
+            .map_or(root.clone(), |it| root.join(it.path.as_str()));
+        Ok(Source {
+            path,
+            origin,
+            version,
+            is_commit: kind == Kind::Sources,
+            _checkout: Some(checkout),
+        })
+    }
+
+    fn write(&self, upload: ChunkHash, root: &Path) -> io::Result<List> {
+        let get = |hash| {
+            self.get(hash)
+                .ok_or_else(|| io::Error::other("a part of it is gone; repeat this command"))
+        };
+        let mut list: List = codec::decode_large(&get(upload)?).map_err(io::Error::other)?;
+        // Links come last, and the deeper ones first, so that nothing is written through one.
+        let is_link = |kind: &EntryKind| matches!(kind, EntryKind::Symlink { .. });
+        list.entries.sort_by_key(|it| {
+            is_link(&it.kind).then(|| std::cmp::Reverse(it.path.components().count()))
+        });
+        fs::create_dir(root)?;
+        for entry in &list.entries {
+            let path = root.join(entry.path.as_str());
+            match &entry.kind {
+                EntryKind::Dir { mode } => fs::create_dir(&path).and_then(|()| {
+                    fs::set_permissions(&path, Permissions::from_mode(mode & 0o777))
+                })?,
+                EntryKind::Symlink { target } => symlink(target, path)?,
+                EntryKind::File { mode, chunks, .. } => {
+                    let mut file = File::create_new(path)?;
+                    chunks.iter().try_for_each(|chunk| file.write_all(&get(chunk.hash)?))?;
+                    file.set_permissions(Permissions::from_mode(mode & 0o777))?;
+                }
+            }
+        }
+        Ok(list)
+    }
+}

@@ -1,0 +1,65 @@
+//! Sources that a laptop sends to a server, which then deploys them as its own.
+//!
+//! The laptop sends the list of the files. The server answers with the chunks that its [`cache`] lacks, and gets those. The
+//! hash of the list names the upload. Nothing else changes on the server, so an upload can be cut off at any point.
+
+pub mod cache;
+mod sender;
+
+use std::collections::BTreeSet;
+
+use baton_protocol::artifact::header::ChunkRef;
+use baton_protocol::artifact::manifest::ManifestEntry;
+use baton_protocol::artifact::origin::Origin;
+use baton_protocol::id::Version;
+use serde::{Deserialize, Serialize};
+
+pub use sender::{Sent, Upload};
+
+/// First bytes from the laptop. The length of the list follows.
+const GREETING: &[u8; 15] = b"baton upload 1\n";
+
+/// Beginning of the server's line that has `1` for each missing chunk, and `0` for the others.
+const MISSING: &str = "baton lacks ";
+
+/// Line of the server once it has all chunks.
+const RECEIVED: &str = "baton has all";
+
+/// Files of an upload.
+#[derive(Serialize, Deserialize)]
+struct List {
+    entries: Vec<ManifestEntry>,
+    kind: Kind,
+    origin: Option<Origin>,
+    version: Option<Version>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum Kind {
+    /// Directory that is released as it is.
+    Directory,
+    /// Files of a commit, or a copy like them, whose `[build]` runs first.
+    Sources,
+    /// The only entry is meant.
+    File,
+}
+
+impl List {
+    /// Returns each chunk once, in the order in which they are sent.
+    fn chunks(&self) -> Vec<ChunkRef> {
+        let mut seen = BTreeSet::new();
+        self.entries
+            .iter()
+            .flat_map(|it| it.kind.chunks())
+            .copied()
+            .filter(|it| seen.insert(*it))
+            .collect()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.entries.iter().flat_map(|it| it.kind.chunks()).map(|it| u64::from(it.len)).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests;

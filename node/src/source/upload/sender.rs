@@ -1,0 +1,152 @@
+//! The laptop's side of an upload.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufRead, Read as _, Write};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use baton_protocol::artifact::chunker::Params;
+use baton_protocol::artifact::header::ChunkRef;
+use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
+use baton_protocol::codec;
+use baton_protocol::id::ChunkHash;
+
+use super::{GREETING, Kind, List, MISSING, RECEIVED};
+use crate::exit::Failed;
+use crate::source::{Source, definition};
+use crate::store::{self, Exclusions, SERVICE_FILE};
+
+/// Bytes that the start files of a login may print before the server's answer.
+const NOISE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Source that is cut into chunks.
+pub struct Upload {
+    list: List,
+    encoded: Vec<u8>,
+    /// File and offset of each chunk.
+    places: BTreeMap<ChunkRef, (PathBuf, u64)>,
+}
+
+/// Bytes of an upload.
+#[derive(Clone, Copy, Debug)]
+pub struct Sent {
+    /// Bytes that the server lacked.
+    pub new: u64,
+    /// Bytes of all files.
+    pub all: u64,
+}
+
+impl Upload {
+    /// Reads the files of a source. Blocks.
+    pub fn of(source: &Source) -> Result<Self, Failed> {
+        let (root, file) =
+            (&source.path, || EntryKind::File { mode: 0o644, size: 0, chunks: Vec::new() });
+        let single = |name: &str, path: PathBuf| {
+            Ok::<_, Failed>((
+                ManifestEntry { path: name.parse().map_err(Failed::error)?, kind: file() },
+                path,
+            ))
+        };
+        let listed = |exclusions: &Exclusions| {
+            let entries = store::list(root, &[], exclusions).map_err(Failed::refused)?.entries;
+            Ok::<_, Failed>(Vec::from_iter(
+                entries.into_iter().map(|it| (it.clone(), root.join(it.path.as_str()))),
+            ))
+        };
+        let (kind, mut files) = match (root.is_dir(), source.is_commit) {
+            (false, _) => (Kind::File, vec![single("upload", root.clone())?]),
+            // `exclude` applies to the result of the build.
+            (true, true) => (Kind::Sources, listed(&Exclusions::default())?),
+            (true, false) => {
+                (Kind::Directory, listed(&Exclusions::of(root).map_err(Failed::refused)?)?)
+            }
+        };
+        if let Some(path) =
+            definition::lacking_from_project(root).filter(|_| kind == Kind::Directory)
+        {
+            files.push(single(SERVICE_FILE, path)?);
+        }
+        let (mut entries, mut places) = (Vec::new(), BTreeMap::new());
+        for (mut entry, path) in files {
+            if let EntryKind::File { size, chunks, .. } = &mut entry.kind {
+                *chunks = cut(&path)
+                    .map_err(|error| Failed::refused(format!("{}: {error}", path.display())))?;
+                *size = chunks.iter().fold(0, |offset, chunk| {
+                    places.entry(*chunk).or_insert_with(|| (path.clone(), offset));
+                    offset + u64::from(chunk.len)
+                });
+            }
+            entries.push(entry);
+        }
+        let list =
+            List { entries, kind, origin: source.origin.clone(), version: source.version.clone() };
+        Ok(Self { encoded: codec::encode(&list), list, places })
+    }
+
+    /// Returns the name under which the server knows the upload.
+    pub fn id(&self) -> ChunkHash {
+        ChunkRef::of(&self.encoded).hash
+    }
+
+    /// Sends what the server lacks, and tells `progress` the bytes that are done, and all that are to be sent. Blocks.
+    ///
+    /// # Errors
+    /// The server has ended, or a file has changed: then the error is of the kind `InvalidData`.
+    pub fn send(
+        &self,
+        mut server: impl Write,
+        answers: impl BufRead,
+        progress: impl Fn(u64, u64),
+    ) -> io::Result<Sent> {
+        server.write_all(
+            &[&GREETING[..], &(self.encoded.len() as u64).to_be_bytes(), &self.encoded].concat(),
+        )?;
+        server.flush()?;
+        let chunks = self.list.chunks();
+        let mut answers =
+            answers.take(NOISE_BYTES_MAX + chunks.len() as u64).split(b'\n').map_while(Result::ok);
+        let mut next = |start: &str| {
+            let rest =
+                answers.find_map(|line| line.strip_prefix(start.as_bytes()).map(<[u8]>::to_vec));
+            rest.ok_or(io::ErrorKind::UnexpectedEof)
+        };
+        let missing = Vec::from_iter(
+            chunks.iter().zip(next(MISSING)?).filter(|(_, it)| *it == b'1').map(|(it, _)| it),
+        );
+        let (new, mut done) = (missing.iter().map(|it| u64::from(it.len)).sum(), 0);
+        for chunk in missing {
+            server.write_all(&self.read(chunk)?)?;
+            done += u64::from(chunk.len);
+            progress(done, new);
+        }
+        server.flush()?;
+        next(RECEIVED)?;
+        Ok(Sent { new, all: self.list.bytes() })
+    }
+
+    fn read(&self, chunk: &ChunkRef) -> io::Result<Vec<u8>> {
+        let (path, offset) = self.places.get(chunk).ok_or(io::ErrorKind::NotFound)?;
+        let mut bytes = vec![0; chunk.len as usize];
+        match File::open(path).and_then(|file| file.read_exact_at(&mut bytes, *offset)) {
+            Ok(()) if chunk.matches(&bytes) => Ok(bytes),
+            _ => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("{} has changed during the upload", path.display()),
+            )),
+        }
+    }
+}
+
+fn cut(path: &Path) -> io::Result<Vec<ChunkRef>> {
+    let (file, params) = (File::open(path)?, Params::SMALL);
+    let (mut chunks, mut window) = (Vec::new(), Vec::new());
+    loop {
+        (&file).take((params.max() - window.len()) as u64).read_to_end(&mut window)?;
+        if window.is_empty() {
+            return Ok(chunks);
+        }
+        let len = params.next_len(&window);
+        chunks.push(ChunkRef::of(window.drain(..len).as_slice()));
+    }
+}

@@ -1,0 +1,105 @@
+//! The README, word for word, with a project of Django.
+
+use std::process::Command;
+
+use baton_tests::client::Client;
+use baton_tests::guide::{Step, exact_steps, steps};
+use baton_tests::lab::Lab;
+use baton_tests::lab::laptop::LAPTOP;
+use baton_tests::package::debian_package;
+use baton_tests::programs::run;
+
+use super::{assert_has, say};
+
+const README: &str = include_str!("../../../../README.md");
+
+const REQUIREMENTS: &str = "django==4.2.16\ngunicorn==23.0.0\nwhitenoise==6.7.0\n";
+
+const SETTINGS: &str = r#"
+import os
+SECRET_KEY = os.environ["SECRET_KEY"]
+MIDDLEWARE.insert(1, "whitenoise.middleware.WhiteNoiseMiddleware")
+STATIC_ROOT = BASE_DIR / "staticfiles"
+"#;
+
+/// Makes the project as its tutorial does, with a database that needs no server.
+const PROJECT: &str = r#"set -e
+django-admin startproject shop .
+sed -i "s/^DEBUG = .*/DEBUG = False/; s/^ALLOWED_HOSTS = .*/ALLOWED_HOSTS = ['*']/; s/BASE_DIR . .db.sqlite3./':memory:'/" shop/settings.py
+cat /tmp/settings >>shop/settings.py
+printf 'SECRET_KEY=not-for-real\nGREETING="hello there"\n' | tee .env >.env.production
+echo .env >.gitignore
+git init -q && git config user.name ann && git config user.email ann@shop.example && git add manage.py shop .gitignore && git commit -qm first"#;
+
+fn urls(answer: &str) -> String {
+    format!(
+        "import os\nfrom django.contrib import admin\nfrom django.http import HttpResponse\nfrom django.urls import path\nfrom django.views.decorators.csrf import csrf_exempt\n\
+         urlpatterns = [\n    path('admin/', admin.site.urls),\n    path('', csrf_exempt(lambda request: HttpResponse({answer}))),\n]\n"
+    )
+}
+
+#[test]
+fn five_commands_deploy_a_django_project_and_a_bad_release_goes_back() {
+    let Some(package) = debian_package() else { return };
+    let Some(lab) = Lab::start(["web1", "web2", "web3", "lb1", LAPTOP]) else { return };
+    let (laptop, lb1) = (lab.set_up_laptop(&package), &lab["lb1"]);
+    // The servers of a lab reach no index of packages.
+    let wheels = tempfile::tempdir().unwrap();
+    let download = format!(
+        "python3 -m venv venv && venv/bin/pip download -q -d wheels {} && tar -cf all.tar wheels",
+        REQUIREMENTS.replace('\n', " ")
+    );
+    run(Command::new("sh").args(["-c", &download]).current_dir(&wheels)).code(0);
+    lab["web1"].copy_file(&wheels.path().join("all.tar"), "/srv/all.tar");
+    lab["web1"].output(r"tar -C /srv -xf /srv/all.tar && chmod -R a+rX /srv/wheels && printf '[global]\nno-index = true\nfind-links = /srv/wheels\n' >/etc/pip.conf");
+    lb1.output("systemctl enable --now nginx");
+    laptop.put_file("/tmp/settings", SETTINGS);
+    say(laptop, PROJECT, 0);
+    laptop.put_in_project("requirements.txt", REQUIREMENTS);
+    laptop.put_in_project("shop/urls.py", &urls("os.environ['GREETING']"));
+
+    let setup = steps(README, "Set it up");
+    assert_eq!(setup.iter().filter(|it| matches!(it, Step::Run { server: LAPTOP, .. })).count(), 5);
+    let mut said = String::new();
+    for step in &setup {
+        match step {
+            Step::Run { .. } => said += &step.run(&lab).code(0).stdout,
+            Step::Write { .. } => step.follow(&lab, 0),
+        }
+    }
+    assert_has(
+        &said,
+        &[
+            "Recovery key",
+            "found Django",
+            "include /etc/nginx/baton/web.conf;",
+            "not uploaded: .env, .env.production",
+            "migrate",
+            "done: 2 of 2",
+        ],
+    );
+    assert!(!said.contains("node.toml") && !said.contains("warning"), "{said}");
+    lb1.wait_for("curl -sf lb1 | grep -x 'hello there' && curl -sf lb1/static/admin/css/base.css");
+    laptop.output("! test -e /var/lib/baton/mesh");
+    assert_has(&say(laptop, "baton audit", 0), &["dev"]);
+
+    let [deploy, roll_back, add, logs] = exact_steps(README, "Every day");
+    let users = Client::browse((lb1.address, 80).into(), 30);
+    laptop.put_in_project("shop/urls.py", &urls("os.environ['STRIPE_KEY']"));
+    assert_has(&deploy.run(&lab).code(3).stdout, &["requests", "rolled back"]);
+    users.finish();
+    laptop.put_in_project("shop/urls.py", &urls("'second'"));
+    say(laptop, "baton group set web --min-healthy 1s", 0);
+    deploy.follow(&lab, 0);
+    assert_eq!(lb1.output("curl -sf lb1 lb1"), "secondsecond");
+    roll_back.follow(&lab, 0);
+    assert_has(&add.run(&lab).code(0).stdout, &["web3 runs", "lb1 sends to it"]);
+    lb1.output("for i in 1 2 3 4 5 6; do curl -sf lb1 | grep -x 'hello there' || exit; done");
+    logs.run_within(&lab, "grep -m 1 ' web3 web: .*Listening at' <(timeout 60 {} 2>&1) && kill $!")
+        .code(0);
+    for server in &lab.servers()[..3] {
+        server.output(
+            "! grep '^[^#]' /etc/baton/node.toml && ! grep -rs not-for-real /var/cache/baton",
+        );
+    }
+}
