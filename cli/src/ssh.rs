@@ -36,6 +36,14 @@ pub const NO_CONNECTION: i32 = 255;
 /// Search path of root. A login over ssh may lack the directories that `dpkg` needs.
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/// Line before the output of a [`marked`] script. The start files of the login may print others.
+pub const BEGINNING: &str = "baton sends";
+
+/// Returns a script that says where its own output begins.
+pub fn marked(script: &str) -> String {
+    format!("printf '\\n%s\\n' '{BEGINNING}'\n{script}")
+}
+
 /// Checks that `ssh` cannot take the text for an option.
 pub fn destination(text: &str) -> Result<String, String> {
     match text.is_empty() || text.starts_with('-') {
@@ -141,7 +149,13 @@ impl Remote {
 
     /// Runs a shell script as root.
     pub fn run(&self, script: &str, input: Input<'_>) -> Result<Ended, Failed> {
-        self.finish(self.as_root(script, false), self.unlock()?, input)
+        let mut ended = self.finish(self.as_root(&marked(script), false), self.unlock()?, input)?;
+        ended.stdout = ended
+            .stdout
+            .split_once(&format!("{BEGINNING}\n"))
+            .map(|(_, own)| own.to_owned())
+            .unwrap_or_default();
+        Ok(ended)
     }
 
     /// Runs baton with these words as root, and reads its JSON.
@@ -150,7 +164,7 @@ impl Remote {
         if !ended.succeeded {
             return Err(ended.failure(&self.host));
         }
-        let answer = serde_json::from_str(last_line(&ended.stdout));
+        let answer = serde_json::from_str(&ended.stdout);
         answer.map_err(|error| {
             Failed::error(format!("{}: the answer of its baton cannot be read: {error}", self.host))
         })

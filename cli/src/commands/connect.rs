@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::context::Shared;
 use crate::laptop::projects::{self, Project};
 use crate::output::done;
-use crate::ssh::{Input, Remote, destination, last_line};
+use crate::ssh::{Input, Remote, destination};
 
 /// Let the commands in this directory, and below it, work on the mesh of these servers.
 ///
@@ -76,7 +76,7 @@ fn check(project: &Project) -> Result<(), Failed> {
                 project.hosts().join(",")
             )));
         }
-        let id = last_line(&mesh.stdout).to_owned();
+        let id = mesh.stdout;
         let (other, known) = first.get_or_insert_with(|| (host, id.clone()));
         if *known != id {
             return Err(Failed::refused(format!("{other} and {host} are in different meshes")));

@@ -19,7 +19,7 @@ use super::relay::{self, Relay};
 use crate::context::Shared;
 use crate::output::tell_line;
 use crate::source_options::Files;
-use crate::ssh::{Ended, Input, Remote, last_line};
+use crate::ssh::{BEGINNING, Ended, Input, Remote, last_line, marked};
 
 /// Runs the typed command on a server, after the upload of its files if it names any.
 pub async fn relay_with(shared: &Shared, laptop: &Laptop, files: Files) -> Outcome {
@@ -90,12 +90,8 @@ pub fn named_file(path: &Path) -> Result<Source, Failed> {
 
 /// Runs a script whose output goes into a file. Returns the JSON in the last line of its errors, and prints the lines before that.
 pub fn download(server: &Remote, script: &str, file: File) -> Result<Value, Failed> {
-    // The start files of the login must not write into the file.
-    let mut running = server.start(
-        &format!("printf '\\n%s\\n' '{BEGINNING}'; {script}"),
-        Input::Nothing,
-        (Stdio::piped(), Stdio::piped()),
-    )?;
+    let mut running =
+        server.start(&marked(script), Input::Nothing, (Stdio::piped(), Stdio::piped()))?;
     let content = running.stdout.take().ok_or_else(|| Failed::error("ssh has no output"))?;
     let copying = std::thread::spawn(move || copy_content(BufReader::new(content), file));
     let output =
@@ -112,9 +108,6 @@ pub fn download(server: &Remote, script: &str, file: File) -> Result<Value, Fail
     lines.iter().take(lines.len() - usize::from(result.is_some())).for_each(|line| tell_line(line));
     Ok(result.unwrap_or_default())
 }
-
-/// Line before the content of a download.
-const BEGINNING: &str = "baton sends";
 
 fn copy_content(mut content: impl BufRead, mut file: File) -> io::Result<u64> {
     let _ =

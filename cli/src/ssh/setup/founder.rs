@@ -10,8 +10,8 @@ use super::{Connected, Joined, configure, install, logins, server, tell};
 use crate::context::Shared;
 use crate::founding::Founded;
 use crate::laptop::projects::{self, ENTRIES_MAX, Project};
+use crate::ssh::Input;
 use crate::ssh::mesh::{Mesh, Step};
-use crate::ssh::{Input, last_line};
 
 impl Connected {
     /// Founds the mesh on the first member, unless one has founded it already.
@@ -29,7 +29,7 @@ impl Connected {
         if present.is_none() {
             let ended = remote.run(&format!("exec baton init {name} -o json"), Input::Nothing)?;
             // The key is never shown again, also if the daemon then fails to start.
-            serde_json::from_str(last_line(&ended.stdout))
+            serde_json::from_str(&ended.stdout)
                 .iter()
                 .for_each(|it: &Founded| it.show(shared.output, &remote.host));
             if !ended.succeeded {

@@ -27,7 +27,7 @@ exit 1"#;
 pub async fn install(server: &Remote, package: &Package) -> Result<bool, Failed> {
     let installed = server.run(INSTALLED, Input::Nothing)?.stdout;
     // A program from before the levels has the same version.
-    if last_line(&installed) == format!("installed {}", package.version)
+    if installed.trim() == format!("installed {}", package.version)
         && server.run("baton level highest", Input::Nothing)?.succeeded
     {
         return Ok(false);
@@ -76,7 +76,7 @@ pub fn status(server: &Remote) -> Result<Option<Status>, Failed> {
     if !ended.succeeded {
         return Err(Failed::error(format!("{}: {}", server.host, last_line(&ended.stderr))));
     }
-    Ok(serde_json::from_str(last_line(&ended.stdout)).ok())
+    Ok(serde_json::from_str(&ended.stdout).ok())
 }
 
 /// Returns the name that a server has in its mesh.

@@ -31,6 +31,7 @@ sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 
 fn deployed(options: &str) -> Option<Lab> {
     let lab = start(&[])?;
+    lab["lb1"].output("systemctl enable --now haproxy");
     say(
         &lab[LAPTOP],
         &format!(
@@ -66,7 +67,7 @@ fn commands_take_and_give_the_files_of_the_laptop_and_sudo_may_ask() {
     guard.follow(&lab, 0);
     say(
         laptop,
-        "tar -tf acme.tar | grep built && mv acme.tar ~ && baton export ~/second.tar -o json | grep '\"releases\":..shop@'",
+        "tar -xOf acme.tar | grep -ac 'asked for' && mv acme.tar ~ && baton export ~/second.tar -o json | grep '\"releases\":..shop@'",
         0,
     );
     assert_has(
@@ -129,7 +130,7 @@ fn commands_take_and_give_the_files_of_the_laptop_and_sudo_may_ask() {
 
 #[test]
 fn logs_follow_all_servers_with_both_slots_and_workers_for_a_key_with_the_right() {
-    let Some(lab) = deployed("--second-port 8001") else { return };
+    let Some(lab) = deployed("--second-port 8001 --balancer lb1") else { return };
     let (laptop, web1, lb1) = (&lab[LAPTOP], &lab["web1"], &lab["lb1"]);
     let [follow, search] = exact_steps(GUIDE, "Read the logs");
     let heard = |pattern: &str| laptop.wait_for(&format!("grep -E '{pattern}' /tmp/heard"));

@@ -84,7 +84,7 @@ fn a_connection_is_cut_in_the_upload_the_build_and_the_rollout_without_a_failed_
                 ),
                 1,
             ),
-            &[word, "was lost"],
+            &[word.trim_matches(['^', '$']), "was lost"],
         );
     };
     let serves = |version: &str, count: &str| {
@@ -118,7 +118,7 @@ fn a_connection_is_cut_in_the_upload_the_build_and_the_rollout_without_a_failed_
     serves("v3", "3");
 
     say(laptop, "baton group set web --min-healthy 10s", 0);
-    cut("v4", "drain", "now");
+    cut("v4", "has a permit", "now");
     assert_has(&deploy(0).1, &["is under way already", "done: 2 of 2"]);
     serves("v4", "4");
     assert_none_failed(users);
