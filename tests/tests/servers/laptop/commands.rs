@@ -107,7 +107,7 @@ fn commands_take_and_give_the_files_of_the_laptop_and_sudo_may_ask() {
     );
 
     web1.output("sed -i 1d /home/dev/.bashrc && echo 'dev:open sesame' | chpasswd && sed -i 's/NOPASSWD: //' /etc/sudoers.d/dev");
-    assert_has(&say(laptop, "baton status", 2), &["cannot become root", "password"]);
+    assert_has(&say(laptop, "baton --ssh dev@web1 status", 2), &["cannot become root", "password"]);
     laptop.put_file("/tmp/terminal.py", TERMINAL);
     let at_terminal = |answers: &str, line: &str| {
         say(laptop, &format!("printf '{answers}' | python3 /tmp/terminal.py {line}"), 0)
