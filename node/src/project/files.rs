@@ -40,6 +40,11 @@ impl Project {
             .collect()
     }
 
+    /// Returns whether git tracks a file.
+    pub(super) fn tracks(&self, path: &str) -> bool {
+        crate::source::git::is_tracked(&self.0, Path::new(path))
+    }
+
     /// Returns the sorted names in a directory that match a pattern.
     fn names(&self, directory: &Path, pattern: &str) -> Vec<String> {
         let directory = self.0.join(directory);

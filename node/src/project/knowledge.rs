@@ -110,6 +110,8 @@ pub(super) struct Search {
     pub file: String,
     /// Regular expression for the file's text without its comments. `^` is the start of a line.
     pub has: Option<String>,
+    /// Whether git must track the file.
+    pub tracked: bool,
     /// Whether the search must fail.
     pub not: bool,
     /// Facts that get the path of the first file, and those of all.

@@ -108,7 +108,7 @@ impl<'a> Recognition<'a> {
             self.project.find(&fill(facts, &search.file)?),
             search.has.as_deref().map(pattern).transpose()?,
         );
-        for path in &paths {
+        for path in paths.iter().filter(|it| !search.tracked || self.project.tracks(it)) {
             if let Some(wanted) = &wanted {
                 let text = self.project.read(path)?;
                 let Some(found) = wanted.captures(&text) else { continue };

@@ -90,6 +90,27 @@ fn django_whose_settings_come_from_the_environment_is_not_taken_for_its_manual()
 }
 
 #[test]
+fn static_files_that_git_has_are_not_collected_again() {
+    let project = tempfile::tempdir().unwrap();
+    let collects_after = |script: &str| {
+        assert!(
+            std::process::Command::new("sh")
+                .args(["-ec", script])
+                .current_dir(&project)
+                .status()
+                .unwrap()
+                .success()
+        );
+        propose(project.path(), None).unwrap().text().contains("collectstatic")
+    };
+    std::fs::write(project.path().join(MANAGE.0), MANAGE.1).unwrap();
+    assert!(collects_after(
+        "git init -q; mkdir mysite static; echo \"STATIC_ROOT = BASE_DIR / 'static'\" >mysite/settings.py; touch static/staticfiles.json"
+    ));
+    assert!(!collects_after("git add static"));
+}
+
+#[test]
 fn django_is_judged_by_its_settings_for_production_alone() {
     let (proposal, _) = proposed(&[
         ("manage.py", "setdefault('DJANGO_SETTINGS_MODULE', 'mysite.settings.dev')"),
