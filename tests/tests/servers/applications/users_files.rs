@@ -17,10 +17,11 @@ http = "http://127.0.0.1:8000/VERSION"
 const SCHEMA: &str = include_str!("../../../../docs/reference/node-toml.schema.json");
 
 /// Settings of a group that has run with none but its port. Together they have each key.
-const CHANGES: [&str; 17] = [
+const CHANGES: [&str; 18] = [
     "directory = '/srv/shop'",
     "directory = '/srv/shop'\npersist = ['uploads', 'db.sqlite3']",
     "user = 'www-data'",
+    "group_env = false",
     "env_file = '/etc/hostname'",
     "env_command = ['true']",
     "credentials = { key = '/etc/hostname' }",

@@ -22,7 +22,7 @@ curl -fsN -m 2 -H "Authorization: Bearer $token" "localhost:7403/live?page=$1"
 "#;
 
 /// All that a server shows of its mesh, each with a word that only a real answer has.
-const SHOWN: [(&str, &str); 17] = [
+const SHOWN: [(&str, &str); 18] = [
     ("baton status; baton status -o json", "web10"),
     ("baton audit; baton audit -o json", "STRIPE_KEY"),
     ("baton doctor; baton doctor -o json", "findings"),
@@ -37,7 +37,8 @@ const SHOWN: [(&str, &str); 17] = [
     ("sh page /; sh page /history", "groups/web"),
     ("sh page /groups/web", "web10"),
     ("sh page /audit", "STRIPE_KEY"),
-    ("baton export /tmp/mesh.tar && cat /tmp/mesh.tar /var/lib/baton/state.redb", "STRIPE_KEY"),
+    ("baton export /tmp/mesh.tar && cat /tmp/mesh.tar", "STRIPE_KEY"),
+    ("cat /var/lib/baton/state.redb", "STRIPE_KEY"),
     ("cat /proc/[0-9]*/cmdline", "journal[d]"),
     (
         "journalctl -u baton; api environments/web; systemctl show baton-web; cat /etc/systemd/system/baton-web.service",
@@ -106,7 +107,9 @@ fn two_servers_become_ten_and_get_a_new_secret_without_a_failed_request() {
     let mut wrong = Vec::new();
     for server in ["web1", "lb1", "db1"] {
         lab[server].put_file("/root/page", PAGE);
-        for (line, word) in SHOWN {
+        // A witness gets no releases, and so writes no export.
+        for (line, word) in SHOWN.iter().filter(|it| server != "lb1" || !it.0.contains("mesh.tar"))
+        {
             let found = lab[server]
                 .output(&format!("{api}; ({line}) 2>&1 | grep -aoE '{word}|s3cr[3]t' | sort -u"));
             if found.trim() != word.replace(['[', ']'], "") {
