@@ -446,7 +446,11 @@ impl<S: Supervisor> Service<S> {
             }
             ProcessState::Ended(reason) => self.ended(reason.unwrap_or_default()).await,
             // A release that dies before it was ever ready has failed, however often the supervisor starts it.
-            ProcessState::Restarting(reason) if !self.has_arrived => self.ended(reason).await,
+            ProcessState::Restarting(reason) | ProcessState::Crashed(reason)
+                if !self.has_arrived =>
+            {
+                self.ended(reason).await
+            }
             ProcessState::Restarting(reason) => {
                 self.crash = Some(reason.clone());
                 self.tell(ServiceEvent::Ending { reason }).await;
