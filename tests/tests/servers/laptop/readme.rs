@@ -2,7 +2,6 @@
 
 use std::process::Command;
 
-use baton_tests::client::Client;
 use baton_tests::guide::{Step, exact_steps, steps};
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
@@ -84,10 +83,11 @@ fn five_commands_deploy_a_django_project_and_a_bad_release_goes_back() {
     assert_has(&say(laptop, "baton audit", 0), &["dev"]);
 
     let [deploy, roll_back, add, logs] = exact_steps(README, "Every day");
-    let users = Client::browse((lb1.address, 80).into(), 30);
+    // Visitors, whose requests only baton counts.
+    lb1.output("systemd-run --unit=visitors -p RuntimeMaxSec=300 -p StandardOutput=null curl -s --rate 30/s 'lb1/?[1-9000]'");
     laptop.put_in_project("shop/urls.py", &urls("os.environ['STRIPE_KEY']"));
     assert_has(&deploy.run(&lab).code(3).stdout, &["requests", "rolled back"]);
-    users.finish();
+    lb1.output("systemctl stop visitors");
     laptop.put_in_project("shop/urls.py", &urls("'second'"));
     say(laptop, "baton group set web --min-healthy 1s", 0);
     deploy.follow(&lab, 0);
