@@ -57,6 +57,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         }
         Mutant::WarmUpIgnored => return scenario!("shared-socket.toml"),
         Mutant::RefusalFinal | Mutant::AfterIgnored => return scenario!("follower-waits.toml"),
+        Mutant::OvertakenPushDeployed => return scenario!("slow-follower.toml"),
         Mutant::JobTwice
         | Mutant::JobForgotten
         | Mutant::JobBesideItself
@@ -100,7 +101,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 87] = [
+pub const MUTANTS: [Mutant; 88] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -158,6 +159,7 @@ pub const MUTANTS: [Mutant; 87] = [
     Mutant::WarmUpIgnored,
     Mutant::RefusalFinal,
     Mutant::AfterIgnored,
+    Mutant::OvertakenPushDeployed,
     Mutant::JobTwice,
     Mutant::JobForgotten,
     Mutant::JobBesideItself,

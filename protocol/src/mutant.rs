@@ -132,6 +132,8 @@ pub enum Mutant {
     RefusalFinal,
     /// A follower deploys a push that the group of `--after` does not run yet.
     AfterIgnored,
+    /// A follower deploys its push although another one has been deployed during its build.
+    OvertakenPushDeployed,
     /// A rollout goes on whatever becomes of the requests to its release.
     ErrorsIgnored,
     /// The error guard blames a release although the other servers fail alike.

@@ -2,8 +2,10 @@
 
 use std::net::{IpAddr, TcpListener};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::response::IntoResponse as _;
 use axum::{Json, Router};
 use serde_json::Value;
 
@@ -24,6 +26,24 @@ pub struct Received {
 struct State {
     received: Vec<Received>,
     is_down: bool,
+    refusals: Vec<Refusal>,
+    /// Path, body and time of each request.
+    attempts: Vec<(String, String, Instant)>,
+}
+
+/// Answer to the requests for a path whose body contains a text.
+#[derive(Clone, Copy)]
+pub struct Refusal {
+    /// Path of these requests.
+    pub path: &'static str,
+    /// Text in their bodies.
+    pub text: &'static str,
+    /// Status of the answer.
+    pub status: u16,
+    /// Body of the answer.
+    pub reason: &'static str,
+    /// Seconds that the answer names in `Retry-After`. Such a refusal happens once.
+    pub retry_after: Option<u64>,
 }
 
 /// HTTP server that ends when this value is dropped.
@@ -45,10 +65,23 @@ impl Receiver {
         let take = async move |uri: Uri, headers: HeaderMap, Json(body): Json<Value>| {
             let mut state = shared.lock().unwrap();
             if state.is_down {
-                return StatusCode::BAD_GATEWAY;
+                return StatusCode::BAD_GATEWAY.into_response();
+            }
+            let (path, text) = (uri.path(), body.to_string());
+            state.attempts.push((path.to_owned(), text.clone(), Instant::now()));
+            if let Some(at) =
+                state.refusals.iter().position(|it| it.path == path && text.contains(it.text))
+            {
+                let Refusal { status, reason, retry_after, .. } = state.refusals[at];
+                let mut answer = (StatusCode::from_u16(status).unwrap(), reason).into_response();
+                if let Some(seconds) = retry_after {
+                    answer.headers_mut().insert("retry-after", seconds.into());
+                    state.refusals.remove(at);
+                }
+                return answer;
             }
             state.received.push(Received { path: uri.path().to_owned(), headers, body });
-            StatusCode::OK
+            StatusCode::OK.into_response()
         };
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -68,6 +101,20 @@ impl Receiver {
     /// Makes the receiver refuse all requests, or accept them again.
     pub fn set_down(&self, is_down: bool) {
         self.state.lock().unwrap().is_down = is_down;
+    }
+
+    /// Answers some requests with a failure from now on.
+    pub fn refuse(&self, refusal: Refusal) {
+        self.state.lock().unwrap().refusals.push(refusal);
+    }
+
+    /// Returns the times of the requests for `path` whose body contains `text`, also of the refused ones.
+    pub fn attempts(&self, path: &str, text: &str) -> Vec<Instant> {
+        let all = &self.state.lock().unwrap().attempts;
+        all.iter()
+            .filter(|(to, body, _)| to == path && body.contains(text))
+            .map(|it| it.2)
+            .collect()
     }
 
     /// Returns the requests for `path` whose body contains `text`.

@@ -132,6 +132,7 @@ impl Arguments {
             typed: relay::typed(),
             no_error_guard: self.no_error_guard,
             queue: self.queue.then_some(self.timeout),
+            after: None,
         };
         Ok((request, caller, outside))
     }

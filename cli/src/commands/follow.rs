@@ -20,7 +20,7 @@ use crate::value::parse_duration;
 /// Deploy each push to a branch, or each release on GitHub.
 ///
 /// This server looks for new commits, and deploys the latest one. A commit is deployed once: after it has failed, or after you have
-/// gone back to an older release, the next push is the next deployment. For safety, several servers can follow the same branch: the
+/// gone back to an older release, the next push is the next deployment. A force push to an earlier commit returns to its release. For safety, several servers can follow the same branch: the
 /// mesh lets one of them deploy. The same holds for releases.
 ///
 /// Examples:
@@ -57,7 +57,7 @@ pub struct Arguments {
     #[arg(long, value_name = "IP:PORT")]
     webhook: Option<SocketAddr>,
     /// File with a GitHub token, to read a private repository and to report the result of each deployment. The token needs the rights
-    /// "Contents: read", "Commit statuses: write" and "Deployments: write".
+    /// "Contents: read", "Commit statuses: write" and "Deployments: write". The file is read for each request, so a new token needs no restart.
     #[arg(long = "github-token-file", alias = "token-file", value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// Address of GitHub's API. For GitHub Enterprise: https://HOST/api/v3

@@ -27,7 +27,7 @@ macro_rules! held {
     };
 }
 
-const HELD: [(&str, &str, u32, &str); 10] = [
+const HELD: [(&str, &str, u32, &str); 11] = [
     held!(UNITS, "packaging/", "baton.service", 0o644),
     held!(UNITS, "packaging/", "baton-boot.service", 0o644),
     held!(UNITS, "packaging/", "baton-reboot.service", 0o644),
@@ -35,6 +35,7 @@ const HELD: [(&str, &str, u32, &str); 10] = [
     held!(SHARED, "packaging/", "await-log", 0o755),
     held!(SHARED, "packaging/", "before-removal", 0o755),
     held!(SHARED, "packaging/", "node.toml", 0o644),
+    held!("/etc/needrestart/conf.d", "packaging/needrestart/", "baton.conf", 0o644),
     held!(SHARED, "integrations/prometheus/", "alerts.yml", 0o644),
     held!(SHARED, "integrations/grafana/", "dashboard.json", 0o644),
     held!(DOCUMENTS, "", "LICENSE", 0o644),

@@ -170,6 +170,7 @@ impl World {
                     group,
                     release,
                     direction: Direction::Forward,
+                    after: None,
                     person,
                     skips_guard: false,
                 })

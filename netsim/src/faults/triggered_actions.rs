@@ -277,6 +277,7 @@ impl World {
             group: group(),
             release,
             direction: Direction::Back,
+            after: None,
             person: "ann".to_owned(),
             skips_guard: false,
         };

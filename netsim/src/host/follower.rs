@@ -7,9 +7,10 @@ use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::fleet::rollout::{Rollout, RolloutPhase};
 use baton_protocol::follow::{
-    Attempt, Facts, Follower, Outcome, PAUSE, PastRollout, Phase, Report, Step, Target,
+    Attempt, Facts, Follower, KnownRelease, Outcome, PAUSE, PastRollout, Phase, Report, Step,
+    Supply,
 };
-use baton_protocol::id::ReleaseId;
+use baton_protocol::id::{ReleaseId, Sequence};
 use baton_protocol::node::{Answer, Failure, Node, Operation};
 use baton_protocol::time::Instant;
 
@@ -27,6 +28,9 @@ const CHECK_WITHIN: Duration = Duration::from_secs(4);
 /// Longest time of a build. Two followers often build the same push at the same time.
 const BUILD_WITHIN: Duration = Duration::from_secs(6);
 
+/// Longest time in which a release is packed.
+const PACKED_WITHIN: Duration = Duration::from_secs(1);
+
 pub(crate) struct FollowerProcess {
     /// Number of this start. Events of earlier ones are ignored.
     run: u64,
@@ -39,14 +43,15 @@ struct Deployment {
     attempt: Attempt,
     /// Start, by the clock of the host.
     began: Instant,
-    /// Whether the mesh had a release of the target at the start.
-    was_known: bool,
+    /// Release that was chosen at the start.
+    supply: Supply,
     stage: Stage,
 }
 
 #[derive(Clone, Copy)]
 enum Stage {
     Building,
+    Packing(Sequence),
     Registering(ReleaseId),
     Ordering,
 }
@@ -83,8 +88,11 @@ impl World {
         let Some(deployment) = process.deployment.take() else { return self.check_source(host) };
         match (deployment.stage, answer) {
             (_, Err(failure)) => self.deployment_failed(host, deployment, failure),
-            (Stage::Building, Ok(_)) => self.register_build(host, deployment),
-            (Stage::Registering(release), Ok(_)) => self.order_rollout(host, deployment, release),
+            (Stage::Building, Ok(_)) => self.pack_build(host, deployment),
+            (Stage::Packing(sequence), Ok(_)) => self.register_build(host, deployment, sequence),
+            (Stage::Registering(release), Ok(_)) => {
+                self.order_rollout(host, deployment, release, Direction::Once)
+            }
             (Stage::Ordering, Ok(_)) => {
                 self.end_attempt(host, deployment.attempt, Outcome::UnderWay)
             }
@@ -116,7 +124,7 @@ impl World {
                 }
                 Step::Wait { .. } => return self.check_again(host),
                 Step::Deploy(target) => {
-                    let attempt = process.follower.begin_attempt(target);
+                    let attempt = process.follower.begin_attempt(target, &facts);
                     return self.begin_deployment(host, attempt, local);
                 }
             }
@@ -130,20 +138,35 @@ impl World {
 
     fn begin_deployment(&mut self, host: Host, attempt: Attempt, began: Instant) {
         self.note(&format!("host {host} follower: new {}", attempt.target()));
-        let known = self.fleet_at(host).and_then(|fleet| release_of(fleet, attempt.target()));
-        let deployment =
-            Deployment { attempt, began, was_known: known.is_some(), stage: Stage::Building };
-        if let Some(release) = known {
-            return self.order_rollout(host, deployment, release);
+        let supply = attempt.supply(&self.fleet_at(host).map(releases).unwrap_or_default());
+        let least = self.source.push_of(attempt.target().commit()).map(|it| it.builds_for);
+        let deployment = Deployment { attempt, began, supply, stage: Stage::Building };
+        if let Supply::Known(release, direction) = deployment.supply {
+            return self.order_rollout(host, deployment, release, direction);
         }
+        let time = least.unwrap_or_default() + self.within(BUILD_WITHIN);
+        self.work_for(time, host, deployment);
+    }
+
+    fn work_for(&mut self, time: Duration, host: Host, deployment: Deployment) {
         if let Some(process) = self.followers.get_mut(&host) {
             process.deployment = Some(deployment);
         }
-        let build = self.within(BUILD_WITHIN);
-        self.wake_follower_after(build, host);
+        self.wake_follower_after(time, host);
     }
 
-    fn register_build(&mut self, host: Host, deployment: Deployment) {
+    /// Numbers the release as a daemon does: before it packs, and by the releases that it knows.
+    fn pack_build(&mut self, host: Host, deployment: Deployment) {
+        let Some(fleet) = self.fleet_at(host) else { return self.check_again(host) };
+        let highest = fleet.releases().values().map(|it| it.header.sequence).max();
+        let least =
+            self.source.push_of(deployment.attempt.target().commit()).map(|it| it.packs_for);
+        let time = least.unwrap_or_default() + self.within(PACKED_WITHIN);
+        let stage = Stage::Packing(highest.unwrap_or_default().next());
+        self.work_for(time, host, Deployment { stage, ..deployment });
+    }
+
+    fn register_build(&mut self, host: Host, deployment: Deployment, sequence: Sequence) {
         let commit = deployment.attempt.target().commit();
         let Some(behavior) = self.source.build(self.now, commit) else {
             let failure = Failure::Refused("the build has failed".to_owned());
@@ -153,19 +176,34 @@ impl World {
             return self.check_again(host);
         }
         // Each build is a release of its own, so only its version tells the log that two builds are of one push.
-        let sequence = self.catalog.len() as u64 + 1;
-        let made = self.mesh.build(sequence, commit, behavior, &mut self.rng.fork());
+        let version = match &deployment.supply {
+            Supply::New(Some(version)) => {
+                self.tally.happened("push built again");
+                version.clone()
+            }
+            _ => name(commit),
+        };
+        let number = self.catalog.len() as u64 + 1;
+        let made =
+            self.mesh.build(number, commit, (version, sequence), behavior, &mut self.rng.fork());
         let (stage, header) = (Stage::Registering(made.signed.id()), made.signed.clone());
         self.seed(host, made);
         self.ask_daemon(host, Deployment { stage, ..deployment }, Operation::Register { header });
     }
 
-    fn order_rollout(&mut self, host: Host, deployment: Deployment, release: ReleaseId) {
+    fn order_rollout(
+        &mut self,
+        host: Host,
+        deployment: Deployment,
+        release: ReleaseId,
+        direction: Direction,
+    ) {
         let (group, person) = (group(), FOLLOWER.to_owned());
         let operation = Operation::Deploy {
             group,
             release,
-            direction: Direction::Once,
+            direction,
+            after: Some(deployment.attempt.after()),
             person,
             skips_guard: false,
         };
@@ -183,12 +221,11 @@ impl World {
     }
 
     fn deployment_failed(&mut self, host: Host, deployment: Deployment, failure: Failure) {
-        let Deployment { attempt, began, was_known, .. } = deployment;
+        let Deployment { attempt, began, supply, .. } = deployment;
         let Some(fleet) = self.fleet_at(host) else { return self.check_again(host) };
-        let target = attempt.target();
-        let has_rollout =
-            past_rollouts(fleet).is_some_and(|past| past.iter().any(|it| it.is_of(target)));
-        let is_overtaken = has_rollout || (!was_known && release_of(fleet, target).is_some());
+        let last = fleet.groups().get(&group()).and_then(|it| it.last_rollout());
+        let is_overtaken = last.unwrap_or_default() != attempt.after()
+            || attempt.supply(&releases(fleet)) != supply;
         let outcome = match failure {
             _ if is_overtaken => {
                 self.tally.happened("follower overtaken");
@@ -237,15 +274,18 @@ fn past_rollouts(fleet: &Fleet) -> Option<Vec<PastRollout>> {
             fleet.releases().get(&rollout.release).and_then(|it| it.header.origin.as_ref());
         let (version, commit) =
             (fleet.version_of(rollout.release), origin.map(|it| it.commit.clone()));
-        PastRollout { version, commit, phase, reason: reason.cloned() }
+        PastRollout { id: rollout.id, version, commit, phase, reason: reason.cloned() }
     };
     Some(fleet.groups().get(&group())?.rollouts.iter().rev().map(past).collect())
 }
 
-/// Returns the registered release of a target.
-fn release_of(fleet: &Fleet, target: &Target) -> Option<ReleaseId> {
-    fleet.releases().iter().find_map(|(id, release)| {
-        let commit = release.header.origin.as_ref().map(|origin| origin.commit.as_str());
-        target.is(release.header.version.as_str(), commit).then_some(*id)
-    })
+/// Returns the registered releases.
+fn releases(fleet: &Fleet) -> Vec<KnownRelease> {
+    let all = fleet.releases().iter().map(|(id, release)| KnownRelease {
+        id: *id,
+        version: release.header.version.to_string(),
+        commit: release.header.origin.as_ref().map(|origin| origin.commit.clone()),
+        sequence: release.header.sequence,
+    });
+    all.collect()
 }

@@ -196,6 +196,10 @@ fn is_unknown(replica: &Fleet, operation: &Operation) -> bool {
         | Operation::ExtendRights { node, .. } => {
             !replica.members().values().any(|member| member.name == *node)
         }
+        Operation::Deploy { group, after: Some(after), .. } => replica
+            .groups()
+            .get(group)
+            .is_none_or(|it| it.last_rollout().unwrap_or_default() != *after),
         Operation::Deploy { group, .. } | Operation::Restart { group, .. } => {
             !replica.groups().contains_key(group)
         }

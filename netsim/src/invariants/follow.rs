@@ -1,7 +1,5 @@
-//! Rule Follow: followers roll a push out once, and not before the group that goes first runs it. `run::source` checks that the
-//! latest push gets its rollout.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! Rule Follow: followers roll a push out once, never over a later one, and not before the group that goes first runs it.
+//! `run::source` checks that the latest push gets its rollout.
 
 use baton_protocol::fleet::Fleet;
 use baton_protocol::time::Instant;
@@ -9,23 +7,23 @@ use baton_protocol::time::Instant;
 use crate::host::follower::FOLLOWER;
 use crate::run::mesh::group;
 
-/// Pushes, by their commits.
+/// Pushes of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Pushes {
-    /// Time from which each push may be deployed.
-    due: BTreeMap<String, Instant>,
-    /// Pushes that have had a rollout. The log itself forgets old rollouts.
-    rolled_out: BTreeSet<String>,
+    /// Commit of each push, and the time from which it may be deployed, oldest first. A force push repeats a commit.
+    due: Vec<(String, Instant)>,
+    /// Pushes that have had a rollout, in the order of those. The log itself forgets old rollouts.
+    rolled_out: Vec<usize>,
 }
 
 impl Pushes {
-    /// Records a push that may be deployed from `due` on.
+    /// Records the next push, which may be deployed from `due` on.
     pub(crate) fn expect(&mut self, commit: String, due: Instant) {
-        self.due.insert(commit, due);
+        self.due.push((commit, due));
     }
 
-    pub(crate) fn has_had_rollout(&self, commit: &str) -> bool {
-        self.rolled_out.contains(commit)
+    pub(crate) fn has_latest_had_rollout(&self) -> bool {
+        self.rolled_out.last().is_some_and(|last| last + 1 == self.due.len())
     }
 
     /// Checks the rollouts that have begun between two states of the log.
@@ -37,18 +35,23 @@ impl Pushes {
     ) -> Result<(), String> {
         let Some(group) = after.groups().get(&group()) else { return Ok(()) };
         let is_new = |id| id > before.applied();
-        for rollout in group.rollouts.iter().filter(|it| is_new(it.id.0) && !it.restart) {
+        for rollout in group.rollouts.iter().filter(|it| is_new(it.id.0) && it.person == FOLLOWER) {
             let release = after.releases().get(&rollout.release);
             let Some(origin) = release.and_then(|it| it.header.origin.as_ref()) else { continue };
             let commit = &origin.commit;
-            if !self.rolled_out.insert(commit.clone()) && rollout.person == FOLLOWER {
-                return Err(format!("rule Follow: {commit} is rolled out a second time"));
-            }
-            if self.due.get(commit).is_some_and(|due| now < *due) {
+            let of_commit = self.due.iter().enumerate().filter(|(_, (id, _))| id == commit);
+            let Some((push, _)) = of_commit.rev().find(|(_, (_, due))| *due <= now) else {
                 return Err(format!(
                     "rule Follow: {commit} is rolled out before the first group runs it"
                 ));
+            };
+            if self.rolled_out.contains(&push) {
+                return Err(format!("rule Follow: {commit} is rolled out a second time"));
             }
+            if self.rolled_out.last().is_some_and(|last| push < *last) {
+                return Err(format!("rule Follow: {commit} is rolled out over a later push"));
+            }
+            self.rolled_out.push(push);
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use baton_protocol::artifact::service::{Drain, OnTimeout, Probe, Readiness, Run,
 use baton_protocol::artifact::task::TaskTitle;
 use baton_protocol::fleet::group::Ports;
 use baton_protocol::id::{
-    BootId, ChunkHash, GateName, GroupName, LogIndex, MeshId, MeshName, NodeId, Sequence,
+    BootId, ChunkHash, GateName, GroupName, LogIndex, MeshId, MeshName, NodeId, Sequence, Version,
 };
 use baton_protocol::membership::Address;
 use baton_protocol::node::NodeConfig;
@@ -197,23 +197,24 @@ impl Mesh {
         self.release_from(sequence, None, behavior, tasks, rng)
     }
 
-    /// Creates a signed release of a commit, whose id is also its version.
+    /// Creates a signed release of a commit. `number` tells its chunks from those of other builds, which may have the same `sequence`.
     pub(crate) fn build(
         &self,
-        sequence: u64,
+        number: u64,
         commit: &str,
+        (version, sequence): (Version, Sequence),
         behavior: ReleaseBehavior,
         rng: &mut Rng,
     ) -> Made {
         let (commit, author) = (commit.to_owned(), "ann".to_owned());
         let origin = Origin { repository: None, commit, author, is_modified: false };
-        self.release_from(sequence, Some(origin), behavior, Vec::new(), rng)
+        self.release_from(number, Some((origin, version, sequence)), behavior, Vec::new(), rng)
     }
 
     fn release_from(
         &self,
         sequence: u64,
-        origin: Option<Origin>,
+        origin: Option<OfCommit>,
         behavior: ReleaseBehavior,
         tasks: Vec<TaskTitle>,
         rng: &mut Rng,
@@ -273,16 +274,18 @@ impl Mesh {
         sequence: u64,
         behavior: ReleaseBehavior,
         chunks: Vec<ChunkRef>,
-        (expires, tasks, origin): (Option<UnixTime>, Vec<TaskTitle>, Option<Origin>),
+        (expires, tasks, origin): (Option<UnixTime>, Vec<TaskTitle>, Option<OfCommit>),
         balancer_delay: Duration,
     ) -> Made {
         let manifest = vec![chunk(format!("manifest {sequence}"), 4096)];
-        let version =
-            origin.as_ref().map_or_else(|| format!("v{sequence}"), |it| it.commit.clone());
+        let (origin, version, sequence) = match origin {
+            Some((origin, version, sequence)) => (Some(origin), version, sequence),
+            None => (None, name(&format!("v{sequence}")), Sequence(sequence)),
+        };
         let header = Header {
             service: name("web"),
-            version: name(&version),
-            sequence: Sequence(sequence),
+            version,
+            sequence,
             expires,
             manifest: manifest.clone(),
             size_bytes: chunks.iter().map(|chunk| u64::from(chunk.len)).sum(),
@@ -302,6 +305,9 @@ impl Mesh {
         Made { signed, manifest: manifest.into(), contents, behavior }
     }
 }
+
+/// Origin of a release that a follower has built, with the version and the number that it has chosen.
+type OfCommit = (Origin, Version, Sequence);
 
 fn job(timeout: Duration) -> JobTitle {
     JobTitle { name: name("mail"), schedule: name("* * * * *"), timeout }

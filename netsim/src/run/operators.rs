@@ -190,6 +190,7 @@ impl Director {
                 group: group(),
                 release,
                 direction: Direction::Back,
+                after: None,
                 person,
                 skips_guard: false,
             },
@@ -319,6 +320,7 @@ pub(crate) fn deploy_of(release: ReleaseId) -> Operation {
         group: name("web"),
         release,
         direction: Direction::Forward,
+        after: None,
         person: "ann".to_owned(),
         skips_guard: false,
     }

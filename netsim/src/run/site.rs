@@ -79,6 +79,7 @@ impl Director {
                     group,
                     release,
                     direction: Direction::Forward,
+                    after: None,
                     person,
                     skips_guard: false,
                 }

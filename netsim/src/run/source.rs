@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use baton_protocol::follow::{PastRollout, Phase, Target};
+use baton_protocol::id::RolloutId;
 use baton_protocol::time::Instant;
 use serde::Deserialize;
 
@@ -23,10 +24,25 @@ pub(crate) struct Push {
     #[serde(with = "seconds")]
     at: Duration,
     /// Behavior of the releases that are built from the push.
-    release: ReleaseBehavior,
+    release: Option<ReleaseBehavior>,
+    /// Number of the earlier push to which this one sets the branch back, counted from 1.
+    back_to: Option<usize>,
+    /// Least time of a build.
+    #[serde(default, with = "seconds")]
+    pub(crate) builds_for: Duration,
+    /// Least time from the choice of the release's number to its registration.
+    #[serde(default, with = "seconds")]
+    pub(crate) packs_for: Duration,
     /// Time after the push in which its builds fail, as with a full disk.
     #[serde(default, with = "seconds")]
     refused_for: Duration,
+}
+
+impl Push {
+    /// Returns whether the push is either a new commit or an earlier one.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.release.is_some() != self.back_to.is_some()
+    }
 }
 
 /// Source of a run. Only scenarios have pushes.
@@ -64,6 +80,7 @@ impl Source {
     /// Returns the last rollout of the group that goes first.
     pub(crate) fn past_of_first(&self, now: Instant) -> Vec<PastRollout> {
         let done = |commit: &String| PastRollout {
+            id: RolloutId::default(),
             version: commit.clone(),
             commit: Some(commit.clone()),
             phase: Phase::Done,
@@ -72,10 +89,15 @@ impl Source {
         self.head(now, self.after).map(done).into_iter().collect()
     }
 
+    /// Returns the push that has brought `commit`.
+    pub(crate) fn push_of(&self, commit: &str) -> Option<&Push> {
+        self.pushes.iter().find(|(id, _)| id == commit).map(|(_, push)| push)
+    }
+
     /// Returns how the release behaves that is built from `commit`; `None` if the build fails.
     pub(crate) fn build(&self, now: Instant, commit: &str) -> Option<ReleaseBehavior> {
-        let (_, push) = self.pushes.iter().find(|(id, _)| id == commit)?;
-        (self.began.after(push.at + push.refused_for) <= now).then_some(push.release)
+        let push = self.push_of(commit)?;
+        push.release.filter(|_| self.began.after(push.at + push.refused_for) <= now)
     }
 }
 
@@ -85,12 +107,15 @@ impl Director {
         let (began, after) = (world.now, story.after);
         let mut pushes = story.pushes.clone();
         pushes.sort_by_key(|push| push.at);
-        let pushes: Vec<_> = (1..).map(|number| format!("push{number}")).zip(pushes).collect();
+        let named = |(number, push): (usize, Push)| {
+            (format!("push{}", push.back_to.unwrap_or(number)), push)
+        };
+        let pushes: Vec<_> = (1..).zip(pushes).map(named).collect();
         for (commit, push) in &pushes {
             world.judge.pushes.expect(commit.clone(), began.after(push.at + after));
             // A follower's pause doubles, so the last one is about as long as all refusals before it.
-            self.plan.last =
-                self.plan.last.max(began.after(push.at + after + push.refused_for * 2));
+            let made_within = push.refused_for * 2 + push.builds_for + push.packs_for;
+            self.plan.last = self.plan.last.max(began.after(push.at + after + made_within));
         }
         world.source = Source { began, pushes, after, hindered_at: began };
         for host in &story.followers {
@@ -103,7 +128,7 @@ impl World {
     /// Returns whether the latest push still lacks its rollout. Liveness: without faults and other rollouts, that does not last.
     pub(crate) fn awaits_push(&mut self) -> bool {
         let Some((commit, _)) = self.source.pushes.last() else { return false };
-        if self.judge.pushes.has_had_rollout(commit) {
+        if self.judge.pushes.has_latest_had_rollout() {
             return false;
         }
         if self.now.since(self.source.hindered_at) > FOLLOW_WITHIN {

@@ -161,7 +161,7 @@ pub enum StoryError {
     Cap,
     /// The scenario rolls nothing out.
     NoReleases,
-    /// The scenario has pushes without followers, or beside releases.
+    /// The scenario has pushes without followers, beside releases, or of no kind.
     Pushes,
     /// A fault or a setting names a host that does not exist: which of them, the host, and number of hosts.
     NoHost(&'static str, Host, usize),
@@ -175,7 +175,7 @@ impl fmt::Display for StoryError {
             Self::Cap => f.write_str("cap = 0: nothing could ever be rolled out"),
             Self::NoReleases => f.write_str("releases = []: nothing would be rolled out"),
             Self::Pushes => {
-                f.write_str("[[push]]: pushes need followers, and take the place of releases")
+                f.write_str("[[push]]: pushes need followers, take the place of releases, and have either release or back_to")
             }
             Self::NoHost(kind, host, hosts) => {
                 write!(f, "{kind}: no host {host}; they are 0 to {}", hosts - 1)
@@ -227,7 +227,8 @@ impl Story {
         if self.releases.is_empty() && self.pushes.is_empty() {
             return Err(StoryError::NoReleases);
         }
-        if !self.pushes.is_empty() && (self.followers.is_empty() || !self.releases.is_empty()) {
+        let is_misplaced = self.followers.is_empty() || !self.releases.is_empty();
+        if self.pushes.iter().any(|push| is_misplaced || !push.is_complete()) {
             return Err(StoryError::Pushes);
         }
         let followers = self.followers.iter().map(|host| ("followers", Some(*host)));

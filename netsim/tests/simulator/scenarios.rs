@@ -42,6 +42,7 @@ fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
         (Mutant::WarmUpIgnored, "rule Warm-up"),
         (Mutant::RefusalFinal, "gets no rollout"),
         (Mutant::AfterIgnored, "before the first group runs it"),
+        (Mutant::OvertakenPushDeployed, "over a later push"),
         (Mutant::ConnectionsNotKept, "its release asks to keep"),
         (Mutant::ForeignPortBelieved, "rule Port"),
         (Mutant::WatchSkipped, "rule Watch"),
@@ -81,6 +82,12 @@ fn two_followers_race_for_a_push() {
             .contains_key("follower overtaken")
     };
     assert!((1..=SEEDS).any(is_race), "the scenario does not show what it is for");
+}
+
+#[test]
+fn a_push_whose_release_has_too_low_a_number_is_built_again() {
+    let steps = play(&scenarios().join("slow-follower.toml"), 1).tally.steps;
+    assert!(steps.contains_key("push built again"), "the scenario does not show what it is for");
 }
 
 /// The holder asks again after a moment, instead of waiting until the answer is overdue, which would lose a second.

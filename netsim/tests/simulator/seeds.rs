@@ -133,6 +133,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::WarmUpIgnored
         | Mutant::RefusalFinal
         | Mutant::AfterIgnored
+        | Mutant::OvertakenPushDeployed
         | Mutant::OldIncarnation => 2,
         Mutant::SilenceIsConsent
         | Mutant::CapOverLiveOnly

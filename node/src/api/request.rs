@@ -50,6 +50,9 @@ pub struct DeployRequest {
     /// Condition under which the group takes the release: `forward`, `once` or `back`.
     #[serde(default, alias = "back", deserialize_with = "first_forms::direction")]
     pub direction: Direction,
+    /// Id of a rollout, such as `r7`. The request is refused unless that is the group's last rollout. `r0` stands for none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after: Option<String>,
     /// Whether the error guard leaves this rollout alone.
     #[serde(default)]
     pub no_error_guard: bool,

@@ -117,6 +117,7 @@ fn a_node_without_the_release_knows_the_path_of_its_health_check() {
         group,
         release,
         direction: Direction::Forward,
+        after: None,
         person,
         skips_guard: false,
     };

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use baton_protocol::fleet::command::Direction;
-use baton_protocol::id::{ChunkHash, GroupName, NodeName, ServiceName, Version};
+use baton_protocol::id::{ChunkHash, GroupName, NodeName, RolloutId, ServiceName, Version};
 
 use crate::api::request::{Accepted, DeployRequest, RestartRequest};
 use crate::caller::{Caller, person};
@@ -80,6 +80,8 @@ pub struct Request {
     pub no_error_guard: bool,
     /// Longest wait for other rollouts of the group; `None` refuses the deployment if one is under way.
     pub queue: Option<Duration>,
+    /// Rollout that must still be the group's last one when the order is given.
+    pub after: Option<RolloutId>,
     /// Machine that has the files.
     pub typed: Typed,
 }
@@ -98,6 +100,7 @@ impl Request {
             builds: false,
             no_error_guard: false,
             queue: None,
+            after: None,
             typed: Typed::Here,
         }
     }
@@ -195,6 +198,7 @@ async fn order(
             group: group.clone(),
             release,
             direction,
+            after: request.after.map(|id| id.to_string()),
             no_error_guard,
             person: person(),
         })
@@ -257,8 +261,14 @@ pub async fn start(
     release: String,
     direction: Direction,
 ) -> Result<Accepted, Failed> {
-    let request =
-        DeployRequest { group, release, direction, no_error_guard: false, person: person() };
+    let request = DeployRequest {
+        group,
+        release,
+        direction,
+        after: None,
+        no_error_guard: false,
+        person: person(),
+    };
     caller.client.deploy(&request).await
 }
 

@@ -23,7 +23,7 @@ use crate::caller::{Caller, person};
 use crate::deploy::signed::{self, NewRelease, SignedRelease};
 use crate::deploy::{Request, omissions, plan, queue};
 use crate::exit::{Exit, Failed};
-use crate::source::{Source, build, definition};
+use crate::source::{Source, build, ci, definition};
 use crate::store::{ReleaseFile, check_runnable};
 use crate::wall_clock::since_1970;
 
@@ -208,7 +208,11 @@ async fn upload(
         directory: source.path.clone(),
         service: request.service.clone(),
         version,
-        origin: source.origin.clone(),
+        // Without a version, the commit would become one, and two directories of one job would count as one release.
+        origin: source
+            .origin
+            .clone()
+            .or_else(|| request.version.as_ref().and_then(|_| ci::origin())),
     };
     let release = SignedRelease::make(signer, new, &std::env::temp_dir())?;
     let named = format!("{} {}", release.header().service, release.header().version);

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::follow::{
-    self, Facts, Outcome, PAUSE, PastRollout, Phase, Step, Target, Verdict,
+    self, Attempt, Facts, KnownRelease, Outcome, PAUSE, PastRollout, Phase, Step, Supply, Target,
+    Verdict,
 };
-use baton_protocol::id::GroupName;
+use baton_protocol::id::{GroupName, Sequence};
 use tokio::sync::Notify;
 
-use super::report::{Report, Reporter, State};
+use super::report::{Reporter, State};
 use super::source::{Latest, Source};
 use super::{Settings, state};
 use crate::admission::credential::signer_here;
@@ -24,7 +25,7 @@ use crate::driver::SeedError;
 use crate::exit::{Exit, Failed};
 use crate::source::asset::AssetChoice;
 use crate::source::git::Repository;
-use crate::source::github::{Github, read_token};
+use crate::source::github::Github;
 use crate::{clock, deploy};
 
 /// Checks that this server may make releases and deploy them. Otherwise it would report each push as a failure, although another
@@ -48,8 +49,6 @@ pub(super) struct Follower<'a> {
     after: Option<&'a GroupName>,
     reporter: Option<Reporter>,
     decisions: follow::Follower,
-    /// Report to GitHub about the deployment that this server has begun.
-    begun: Option<Report>,
     /// Reason to wait that the last check has found.
     waits_for: Option<String>,
 }
@@ -64,8 +63,7 @@ impl<'a> Follower<'a> {
             );
             Failed::refused(text)
         })?;
-        let token = settings.token_file.as_deref().map(read_token).transpose()?;
-        let repository = repository.with_token(token);
+        let repository = repository.with_token(settings.token_file.as_deref())?;
         let reporter = match repository.token() {
             Some(_) => Some(Reporter::new(
                 Github::of(&repository, api)?,
@@ -89,7 +87,6 @@ impl<'a> Follower<'a> {
             after: settings.after.as_ref(),
             reporter,
             decisions: follow::Follower::new(group.clone(), settings.after.clone()),
-            begun: None,
             waits_for: None,
         })
     }
@@ -160,9 +157,8 @@ impl<'a> Follower<'a> {
                 }
                 Step::Conclude(result) => {
                     self.record(None); // the next steps can take minutes, and the old reason to wait is gone
-                    let begun = self.begun.take();
                     if let Some(result) = result {
-                        self.tell(&result, begun);
+                        self.tell(&result);
                     }
                 }
                 Step::ReadSource => match self.latest().await? {
@@ -170,12 +166,12 @@ impl<'a> Follower<'a> {
                     Latest::Incomplete(why) => return Err(Failed::error(why)),
                 },
                 Step::ReadFirst(first) => facts.past_of_first = Some(self.past_of(&first).await?),
-                Step::Report(result) => self.tell(&result, None),
+                Step::Report(result) => self.tell(&result),
                 Step::Wait { reason } => {
                     self.waits_for = reason;
                     return Ok(false);
                 }
-                Step::Deploy(target) => return self.deploy(&target).await,
+                Step::Deploy(target) => return self.deploy(&target, &facts).await,
             }
         }
     }
@@ -202,23 +198,31 @@ impl<'a> Follower<'a> {
     }
 
     async fn past_of(&self, group: &GroupName) -> Result<Vec<PastRollout>, Failed> {
-        Ok(self.caller.client.past_rollouts(group).await?.into_iter().map(fact_of).collect())
+        self.caller.client.past_rollouts(group).await?.into_iter().map(fact_of).collect()
     }
 
     /// Starts the rollout of a target. Returns whether it is under way.
-    async fn deploy(&mut self, target: &Target) -> Result<bool, Failed> {
+    async fn deploy(&mut self, target: &Target, facts: &Facts) -> Result<bool, Failed> {
         // The first check after a freeze window deploys whatever is the latest by then.
         plan::check_freeze(&plan::planned(&self.caller.client, self.group, None).await?)?;
-        let attempt = self.decisions.begin_attempt(target.clone());
+        let attempt = self.decisions.begin_attempt(target.clone(), facts);
         self.caller.console.print(&format!("new {target}"));
-        let known = self.release_of(target).await?;
+        let supply = attempt.supply(&self.releases().await?);
+        if let Supply::New(_) = supply {
+            self.waits_for = Some(format!("{target} is being fetched and built"));
+        }
+        self.record(None);
         let started = Instant::now();
-        let outcome = match self.begin(target, known.clone()).await {
+        let begun = self.begin(&attempt, supply.clone()).await;
+        self.waits_for = None;
+        let outcome = match begun {
             Ok(_) => {
-                self.begun = self.reporter.as_ref().map(|reporter| reporter.begin(target.commit()));
+                if let Some(reporter) = &self.reporter {
+                    reporter.report(target.commit(), State::Pending, "the rollout is under way");
+                }
                 Outcome::UnderWay
             }
-            Err(_) if self.is_overtaken(target, known.is_some()).await? => Outcome::UnderWay,
+            Err(_) if self.is_overtaken(&attempt, &supply).await? => Outcome::UnderWay,
             Err(Failed { message, exit: Exit::Refused }) => {
                 Outcome::Refused { reason: message, took: started.elapsed() }
             }
@@ -226,54 +230,57 @@ impl<'a> Follower<'a> {
         };
         let is_under_way = outcome == Outcome::UnderWay;
         if let Some(result) = self.decisions.end_attempt(clock::now(), attempt, outcome) {
-            self.tell(&result, None);
+            self.tell(&result);
         }
         Ok(is_under_way)
     }
 
-    /// Returns whether another server that follows the source was faster, with the rollout or with the release.
-    async fn is_overtaken(&self, target: &Target, was_known: bool) -> Result<bool, Failed> {
-        Ok(self.past().await?.iter().any(|rollout| rollout.is_of(target))
-            || (!was_known && self.release_of(target).await?.is_some()))
+    /// Returns whether another server that follows the source was faster, with a rollout or with the release.
+    async fn is_overtaken(&self, attempt: &Attempt, supply: &Supply) -> Result<bool, Failed> {
+        Ok(Facts::new(self.past().await?).last_rollout() != attempt.after()
+            || attempt.supply(&self.releases().await?) != *supply)
     }
 
-    /// Starts the rollout of the release `known`, or else of a new one.
-    async fn begin(&self, target: &Target, known: Option<String>) -> Result<Accepted, Failed> {
-        let (caller, group) = (self.caller, self.group.clone());
-        if let Some(release) = known {
-            let request = Request::of(release, group);
-            return deploy::begin(caller, &request, None, Direction::Once).await;
+    /// Makes the release if necessary, and starts its rollout.
+    async fn begin(&self, attempt: &Attempt, supply: Supply) -> Result<Accepted, Failed> {
+        let after = Some(attempt.after());
+        let request = |what| Request { after, ..Request::of(what, self.group.clone()) };
+        match supply {
+            Supply::Known(id, direction) => {
+                deploy::begin(self.caller, &request(id.to_string()), None, direction).await
+            }
+            Supply::New(version) => {
+                let repository = self.source.repository().at(attempt.target().reference());
+                let asset = self.source.asset();
+                let request = Request { asset, version, ..request(repository.to_string()) };
+                deploy::begin(self.caller, &request, Some(&repository), Direction::Once).await
+            }
         }
-        let repository = self.source.repository().at(target.reference());
-        let request = Request::of(format!("{repository}"), group);
-        let request = Request { asset: self.source.asset(), ..request };
-        deploy::begin(caller, &request, Some(&repository), Direction::Once).await
     }
 
-    /// Returns the id of the group's release of a target, if the mesh has one.
-    async fn release_of(&self, target: &Target) -> Result<Option<String>, Failed> {
+    /// Returns the registered releases of the group's service.
+    async fn releases(&self) -> Result<Vec<KnownRelease>, Failed> {
         let status = self.caller.client.status().await?;
         let service_of = |name: &GroupName| status.group(name)?.service.clone();
         // Before its first deployment, a group has no service. Without an asset of its own, it gets that of the first group.
         let first = self.after.filter(|_| self.source.asset().asset.is_none());
         let Some(service) = service_of(self.group).or_else(|| service_of(first?)) else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
-        let releases = self.caller.client.releases().await?;
-        let is_meant = |it: &ReleaseView| {
-            let origin = it.origin.as_ref().filter(|origin| !origin.is_modified);
-            let commit = origin.map(|origin| origin.commit.as_str());
-            it.registered && it.service == service && target.is(&it.version, commit)
+        let known = |it: ReleaseView| {
+            Ok(KnownRelease {
+                id: it.id.parse().map_err(Failed::error)?,
+                version: it.version,
+                commit: it.origin.filter(|origin| !origin.is_modified).map(|origin| origin.commit),
+                sequence: Sequence(it.sequence),
+            })
         };
-        Ok(releases.into_iter().find(is_meant).map(|release| release.id))
+        let releases = self.caller.client.releases().await?.into_iter();
+        releases.filter(|it| it.registered && it.service == service).map(known).collect()
     }
 
     /// Reports the result of a target here and on GitHub. The next deployment does not wait for GitHub.
-    fn tell(
-        &self,
-        follow::Report { target, verdict, why }: &follow::Report,
-        begun: Option<Report>,
-    ) {
+    fn tell(&self, follow::Report { target, verdict, why }: &follow::Report) {
         let state = match verdict {
             Verdict::Success => State::Success,
             Verdict::Failure => State::Failure,
@@ -281,12 +288,12 @@ impl<'a> Follower<'a> {
         };
         self.caller.console.print(&format!("{target}: {state}: {why}"));
         if let Some(reporter) = &self.reporter {
-            reporter.end(target.commit(), begun, state, why);
+            reporter.report(target.commit(), state, why);
         }
     }
 }
 
-fn fact_of(view: view::PastRollout) -> PastRollout {
+fn fact_of(view: view::PastRollout) -> Result<PastRollout, Failed> {
     let phase = match (view.over, view.phase) {
         _ if view.awaits_correction => Phase::Failed,
         (false, Some(RolloutState::Paused)) => Phase::Paused { back: view.back },
@@ -295,5 +302,6 @@ fn fact_of(view: view::PastRollout) -> PastRollout {
         (true, Some(RolloutState::RolledBack)) => Phase::RolledBack,
         (true, _) => Phase::Aborted,
     };
-    PastRollout { version: view.version, commit: view.commit, phase, reason: view.reason }
+    let id = view.id.parse().map_err(Failed::error)?;
+    Ok(PastRollout { id, version: view.version, commit: view.commit, phase, reason: view.reason })
 }

@@ -51,10 +51,13 @@ pub struct Settings {
 /// Installs and starts a systemd unit that follows the source. Returns the name of the unit.
 pub async fn install(caller: &Caller, settings: &Settings) -> Result<String, Failed> {
     let follower = Follower::new(caller, settings)?;
-    if let Some(why) = follower.try_out().await? {
-        caller.tell(|| why);
+    let incomplete = follower.try_out().await?;
+    incomplete.iter().for_each(|why| caller.tell(|| why.clone()));
+    let unit = unit::install(caller, settings, follower.source.repository()).await?;
+    if incomplete.is_none() {
+        unit::check_without_shell(caller, &settings.group).await;
     }
-    unit::install(caller, settings, follower.source.repository()).await
+    Ok(unit)
 }
 
 /// Follows the source in this process, until `end` completes.

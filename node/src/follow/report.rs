@@ -2,18 +2,25 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use baton_protocol::id::GroupName;
 use baton_protocol::text;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::task::JoinHandle;
+use tokio::sync::mpsc;
 
 use crate::caller::Console;
 use crate::source::github::{Github, GithubError};
 
 /// Maximum length of a description, in characters. Counted in bytes here, of which there are no fewer.
 const DESCRIPTION_MAX: usize = 140;
+
+/// Time for which a report is repeated while GitHub refuses it for a while. A rate limit lasts up to an hour.
+const REPEATED_FOR: Duration = Duration::from_secs(2 * 3600);
+
+/// Shortest pause between two rounds of attempts.
+const REPEAT_EVERY: Duration = Duration::from_secs(60);
 
 /// Result of a deployment, as GitHub names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -35,16 +42,29 @@ impl fmt::Display for State {
     }
 }
 
-/// Reports about the deployments to a group.
-#[derive(Clone)]
+/// Reports that wait for their turn. Further ones are dropped.
+const WAITING_MAX: usize = 256;
+
+/// Reports about the deployments to a group. They are sent in order, so that one that is repeated never replaces a later one. No
+/// deployment waits for them.
 pub struct Reporter {
+    waiting: mpsc::Sender<Report>,
+    console: Arc<dyn Console>,
+}
+
+/// State of a commit.
+struct Report {
+    commit: String,
+    state: State,
+    why: String,
+}
+
+/// Task that sends the reports.
+struct Sender {
     github: Github,
     group: GroupName,
     console: Arc<dyn Console>,
 }
-
-/// Report about a deployment under way. It yields the id that GitHub has given to the deployment.
-pub type Report = JoinHandle<Option<u64>>;
 
 #[derive(Deserialize)]
 struct Created {
@@ -53,39 +73,47 @@ struct Created {
 
 impl Reporter {
     pub fn new(github: Github, group: &GroupName, console: Arc<dyn Console>) -> Self {
-        Self { github, group: group.clone(), console }
+        let (waiting, reports) = mpsc::channel(WAITING_MAX);
+        let sender = Sender { github, group: group.clone(), console: Arc::clone(&console) };
+        tokio::spawn(sender.run(reports));
+        Self { waiting, console }
     }
 
-    /// Reports that a deployment has begun. The rollout does not wait for this.
-    pub fn begin(&self, commit: &str) -> Report {
-        let (reporter, commit) = (self.clone(), commit.to_owned());
-        tokio::spawn(async move {
-            reporter.set_status(&commit, State::Pending, "the rollout is under way").await;
-            let body = json!({
-                "ref": commit,
-                "environment": reporter.group,
-                "auto_merge": false,
-                "required_contexts": [],
-            });
-            let created = reporter.send("deployments", body).await?;
-            serde_json::from_str::<Created>(&created).ok().map(|created| created.id)
-        })
+    /// Reports that a deployment has begun, or its result.
+    pub fn report(&self, commit: &str, state: State, why: &str) {
+        let report = Report { commit: commit.to_owned(), state, why: why.to_owned() };
+        if self.waiting.try_send(report).is_err() {
+            self.console.print(&format!(
+                "GitHub was not told about {commit}: {WAITING_MAX} earlier reports still wait"
+            ));
+        }
     }
+}
 
-    /// Reports the result of a deployment, after the report that it has begun.
-    pub fn end(&self, commit: &str, begun: Option<Report>, state: State, why: &str) {
-        let (reporter, commit, why) = (self.clone(), commit.to_owned(), why.to_owned());
-        tokio::spawn(async move {
-            let deployment = match begun {
-                Some(report) => report.await.ok().flatten(),
-                None => None,
-            };
-            reporter.set_status(&commit, state, &why).await;
-            if let Some(id) = deployment {
+impl Sender {
+    async fn run(self, mut reports: mpsc::Receiver<Report>) {
+        // Commit of the deployment under way, and the id that GitHub has given to it.
+        let mut open = None;
+        while let Some(Report { commit, state, why }) = reports.recv().await {
+            self.set_status(&commit, state, &why).await;
+            if state == State::Pending {
+                open = self.create_deployment(&commit).await.map(|id| (commit, id));
+            } else if let Some((_, id)) = open.take_if(|(begun, _)| *begun == commit) {
                 let body = json!({ "state": state, "description": shortened(&why) });
-                reporter.send(&format!("deployments/{id}/statuses"), body).await;
+                self.send(&format!("deployments/{id}/statuses"), body).await;
             }
+        }
+    }
+
+    async fn create_deployment(&self, commit: &str) -> Option<u64> {
+        let body = json!({
+            "ref": commit,
+            "environment": self.group,
+            "auto_merge": false,
+            "required_contexts": [],
         });
+        let created = self.send("deployments", body).await?;
+        serde_json::from_str::<Created>(&created).ok().map(|created| created.id)
     }
 
     async fn set_status(&self, commit: &str, state: State, why: &str) {
@@ -96,17 +124,30 @@ impl Reporter {
 
     /// Sends a request, and returns the answer. A failure is printed, and does not stop the deployment.
     async fn send(&self, path: &str, body: Value) -> Option<String> {
-        let (github, to) = (self.github.clone(), path.to_owned());
-        let sent = tokio::task::spawn_blocking(move || github.post(&to, &body)).await;
-        let answer = sent.unwrap_or_else(|error| Err(GithubError::Failed(error.to_string())));
-        answer
-            .inspect_err(|why| self.console.print(&format!("GitHub was not told: {path}: {why}")))
-            .ok()
+        let begun = Instant::now();
+        loop {
+            let (github, to, body) = (self.github.clone(), path.to_owned(), body.clone());
+            let sent = tokio::task::spawn_blocking(move || github.post(&to, &body)).await;
+            let why = match sent.unwrap_or_else(|error| Err(GithubError::Failed(error.to_string())))
+            {
+                Ok(answer) => return Some(answer),
+                Err(why) => why,
+            };
+            self.console.print(&format!("GitHub was not told: {path}: {why}"));
+            // A token that has expired during the rollout would leave its commit pending.
+            let may_pass = matches!(why, GithubError::WrongToken(_)).then_some(Duration::ZERO);
+            let wait = why.passes_after().or(may_pass)?.max(REPEAT_EVERY);
+            if wait > REPEATED_FOR.saturating_sub(begun.elapsed()) {
+                return None;
+            }
+            tokio::time::sleep(wait).await;
+        }
     }
 }
 
 /// Shortens a text to the length that GitHub takes. The last lines stay, because there a failed program says why.
 fn shortened(text: &str) -> String {
     let text = text::shorten(text, DESCRIPTION_MAX);
-    text.chars().map(|it| if it.is_control() { ' ' } else { it }).collect()
+    // GitHub refuses a description with a character of four bytes, such as an emoji.
+    text.replace(char::is_control, " ").replace(|it: char| it.len_utf8() > 3, "\u{fffd}")
 }

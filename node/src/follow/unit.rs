@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use baton_protocol::id::GroupName;
 
-use super::Settings;
+use super::{Settings, state};
 use crate::caller::Caller;
 use crate::caller::daemon::{BY_HAND, is_installed};
 use crate::exit::Failed;
@@ -15,6 +15,22 @@ use crate::source::git::Repository;
 
 /// Time after which a unit that cannot start has failed.
 const STARTED_WITHIN: Duration = Duration::from_secs(1);
+
+/// Time that the unit gets for its first look at the source, which git may take all of.
+const CHECKED_WITHIN: Duration = Duration::from_secs(40);
+
+/// Variables of a person's shell with which a source may be readable that the unit cannot read.
+const OF_THE_SHELL: [&str; 9] = [
+    "SSH_AUTH_SOCK",
+    "GIT_SSH_COMMAND",
+    "GIT_ASKPASS",
+    "SUDO_UID",
+    "http_proxy",
+    "https_proxy",
+    "HTTPS_PROXY",
+    "all_proxy",
+    "ALL_PROXY",
+];
 
 /// Name of the unit for a group. No group has an @ in its name, so no service has this unit.
 fn name(group: &GroupName) -> String {
@@ -48,6 +64,7 @@ pub async fn install(
         .and_then(|it| std::fs::write(&file, &*it));
     written.map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
     let unit = name(group);
+    let _ = state::remove(&caller.data_dir, group); // that of an earlier unit, if any
     let started = systemctl(&["daemon-reload"])
         .and_then(|()| systemctl(&["enable", &unit]))
         .and_then(|()| systemctl(&["restart", &unit]));
@@ -64,6 +81,28 @@ pub async fn install(
         });
     }
     Ok(unit)
+}
+
+/// Warns if the unit cannot read the source that this command could read, with the variables of its shell.
+pub async fn check_without_shell(caller: &Caller, group: &GroupName) {
+    let lost = Vec::from_iter(OF_THE_SHELL.into_iter().filter(|it| std::env::var_os(it).is_some()));
+    if lost.is_empty() {
+        return;
+    }
+    let first_check = async {
+        loop {
+            match state::load(&caller.data_dir, std::slice::from_ref(group)).pop() {
+                Some(state) => break state.obstacle,
+                None => tokio::time::sleep(Duration::from_millis(100)).await,
+            }
+        }
+    };
+    if let Ok(Some(why)) = tokio::time::timeout(CHECKED_WITHIN, first_check).await {
+        let (unit, lost) = (name(group), lost.join(", "));
+        caller.console.warn(&format!(
+            "warning: {unit} cannot deploy yet: {why}\nIt runs as root, without {lost} of your shell. Give root a key of its own, or set variables: systemctl edit {unit}"
+        ));
+    }
 }
 
 /// Returns another group that gets the same source from this server, if neither waits for the other.

@@ -12,6 +12,9 @@ use tokio::time::timeout;
 /// Directories in which packages install an engine.
 const DIRECTORIES: [&str; 3] = ["/usr/local/bin", "/usr/bin", "/snap/bin"];
 
+/// Program to which the commands of all snaps are links.
+const SNAP: &str = "snap";
+
 /// Time limit for an answer. An engine that has just started stops its old containers first.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
 
@@ -43,10 +46,20 @@ impl Engine {
     pub fn program(self) -> Result<PathBuf, String> {
         let search_path = std::env::var_os("PATH").unwrap_or_default();
         let directories = std::env::split_paths(&search_path).chain(DIRECTORIES.map(PathBuf::from));
-        let mut paths = directories.map(|directory| directory.join(self.to_string()));
-        paths
-            .find(|path| path.is_absolute() && path.is_file())
-            .ok_or_else(|| format!("{self} is not installed"))
+        let paths = directories.map(|directory| directory.join(self.to_string()));
+        // Ubuntu's installer offers Docker as a snap, which stays when a package is added.
+        let found = paths.filter(|path| path.is_absolute() && path.is_file());
+        found.min_by_key(|path| is_snap(path)).ok_or_else(|| format!("{self} is not installed"))
+    }
+
+    /// Returns why the engine cannot run a release, although it is installed.
+    pub(crate) fn obstacle(self) -> Option<String> {
+        self.program().is_ok_and(|path| is_snap(&path)).then(|| {
+            format!(
+                "{self} is installed as a snap, which cannot read the files with a release's variables. Install it from a package \
+                 instead, such as docker.io"
+            )
+        })
     }
 
     /// Runs a short command, and returns its output.
@@ -54,7 +67,7 @@ impl Engine {
     /// # Errors
     /// The command has failed, for the reason that the engine gives.
     pub async fn ask(self, arguments: &[&str]) -> Result<String, String> {
-        self.run(arguments, Stdio::null(), ANSWERS_WITHIN).await
+        self.run(arguments, (Stdio::null(), Stdio::piped()), ANSWERS_WITHIN).await
     }
 
     /// Writes an image to an archive.
@@ -62,12 +75,20 @@ impl Engine {
     /// # Errors
     /// As [`Engine::ask`].
     pub async fn save(self, image: &str, archive: &Path) -> Result<(), String> {
-        let output = format!("--output={}", archive.display());
-        self.run(&["save", &output, "--", image], Stdio::null(), COPIES_WITHIN).await.map(drop)
+        // Through a pipe, because a snap has a /var/tmp of its own.
+        let unwritten = |error: std::io::Error| format!("{}: {error}", archive.display());
+        let mut file = std::fs::File::create(archive).map_err(unwritten)?;
+        let (mut bytes, pipe) = std::io::pipe().map_err(unwritten)?;
+        let copied = tokio::task::spawn_blocking(move || std::io::copy(&mut bytes, &mut file));
+        let saved =
+            self.run(&["save", "--", image], (Stdio::null(), pipe.into()), COPIES_WITHIN).await;
+        // A full disk closes the pipe, and is the cause if the engine fails, too.
+        copied.await.map_err(|error| error.to_string())?.map_err(unwritten)?;
+        saved.map(drop)
     }
 
     pub(crate) async fn load(self, archive: Stdio) -> Result<(), String> {
-        self.run(&["load", "--quiet"], archive, COPIES_WITHIN).await.map(drop)
+        self.run(&["load", "--quiet"], (archive, Stdio::piped()), COPIES_WITHIN).await.map(drop)
     }
 
     /// Returns the directory in which the engine keeps its images.
@@ -83,14 +104,20 @@ impl Engine {
     async fn run(
         self,
         arguments: &[&str],
-        input: Stdio,
+        (input, output): (Stdio, Stdio),
         within: Duration,
     ) -> Result<String, String> {
         let failed =
             |why: &str| format!("{self} {}: {}", arguments.first().unwrap_or(&""), why.trim());
-        let output =
-            Command::new(self.program()?).args(arguments).stdin(input).kill_on_drop(true).output();
-        let output = timeout(within, output)
+        let child = Command::new(self.program()?)
+            .args(arguments)
+            .stdin(input)
+            .stdout(output)
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(|error| failed(&error.to_string()))?;
+        let output = timeout(within, child.wait_with_output())
             .await
             .map_err(|_| failed(&format!("no answer within {within:?}")))?;
         let output = output.map_err(|error| failed(&error.to_string()))?;
@@ -100,6 +127,10 @@ impl Engine {
             (false, false) => Err(failed(&String::from_utf8_lossy(&output.stderr))),
         }
     }
+}
+
+fn is_snap(program: &Path) -> bool {
+    program.canonicalize().is_ok_and(|path| path.ends_with(SNAP))
 }
 
 /// With the image store of containerd, the default since Docker 29, the images are in the directory of containerd. That lies below

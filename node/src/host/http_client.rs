@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use reqwest::header::{HeaderMap, RETRY_AFTER};
 use reqwest::redirect::Policy;
 use reqwest::{Client, ClientBuilder, NoProxy, Proxy, Response};
 use rustls::pki_types::CertificateDer;
@@ -95,6 +96,15 @@ pub(crate) async fn text(mut answer: Response) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
+/// Returns the pause that an answer asks for, in seconds or by a date.
+pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let until = || jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok();
+    let left = |until: jiff::Timestamp| until.duration_since(jiff::Timestamp::now());
+    let by_date = || Some(left(until()?).try_into().unwrap_or_default());
+    text.parse().ok().map(Duration::from_secs).or_else(by_date)
+}
+
 /// Says why a request has failed. Of its address, this names only the host: the rest may be a secret, and the reason is public.
 pub(crate) fn reason(error: reqwest::Error) -> String {
     let host = error.url().and_then(|url| url.host_str()).map(|host| format!("{host}: "));
@@ -124,6 +134,16 @@ pub(crate) fn cause(mut error: &dyn Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pause_is_named_in_seconds_or_by_a_date() {
+        let pause =
+            |text: &str| retry_after(&HeaderMap::from_iter([(RETRY_AFTER, text.parse().unwrap())]));
+        assert_eq!(pause("30"), Some(Duration::from_secs(30)));
+        assert_eq!(pause("Wed, 21 Oct 2015 07:28:00 GMT"), Some(Duration::ZERO));
+        assert!(pause("Fri, 01 Jan 2100 00:00:00 GMT") > Some(Duration::from_secs(86_400)));
+        assert_eq!(pause("soon"), None);
+    }
 
     #[tokio::test]
     async fn a_failure_names_the_host_and_the_cause_but_no_secret_of_the_address() {

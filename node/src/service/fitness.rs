@@ -39,6 +39,8 @@ pub(crate) struct Fitness {
     processors: Vec<String>,
     /// Whether the variables of a release pass through systemd.
     has_written_unit: bool,
+    /// Reason why the engine of the group runs no release.
+    engine_obstacle: Option<String>,
 }
 
 /// Demands of a release on its servers.
@@ -69,6 +71,7 @@ impl Fitness {
         Self {
             variables: settings.map(|it| variables(it, is_new)).unwrap_or_default(),
             processors: processors(),
+            engine_obstacle: settings.and_then(|it| it.container.as_ref()?.engine.obstacle()),
             has_written_unit: systemd::runs_this_process()
                 && !settings.is_some_and(|it| it.unit.is_adopted()),
         }
@@ -90,7 +93,8 @@ impl Fitness {
                 name.escape_debug()
             ));
         }
-        self.variables.iter().find(|it| it.gravity == Gravity::Fatal).map(|it| it.text.clone())
+        let fatal = self.variables.iter().find(|it| it.gravity == Gravity::Fatal);
+        self.engine_obstacle.clone().or_else(|| fatal.map(|it| it.text.clone()))
     }
 }
 

@@ -8,7 +8,7 @@ use super::archive::{Archive, Format};
 use super::checksum::Checksum;
 use super::git::{Checkout, Repository, version_of};
 use super::github::release::Asset;
-use super::github::{self, Github, read_token};
+use super::github::{self, Github};
 use crate::api::view::bytes;
 use crate::caller::Caller;
 use crate::exit::Failed;
@@ -30,8 +30,7 @@ pub struct AssetChoice {
 impl AssetChoice {
     /// Adds the token from the file to a repository.
     pub fn authorize(&self, repository: Repository) -> Result<Repository, Failed> {
-        let token = self.token_file.as_deref().map(read_token).transpose()?;
-        Ok(repository.with_token(token))
+        repository.with_token(self.token_file.as_deref())
     }
 
     /// Returns the client for the API of a repository.

@@ -4,6 +4,7 @@ pub mod archive;
 pub mod asset;
 pub mod build;
 pub mod checksum;
+pub(crate) mod ci;
 pub mod contents;
 pub mod definition;
 pub mod git;
@@ -223,7 +224,7 @@ impl Source {
         // A build gets these files. The directory above stays closed to everybody but root.
         let path = checkout.path().join("files");
         std::fs::create_dir(&path).map_err(Failed::error)?;
-        let Checkout { origin, version, warning } = repository.check_out(&path)?;
+        let Checkout { origin, version, warning } = repository.check_out(caller, &path)?;
         warning.inspect(|warning| caller.console.warn(&format!("warning: {warning}")));
         caller.tell(|| format!("commit {} by {}", origin.commit, origin.author));
         let (origin, version) = (Some(origin), Some(version));

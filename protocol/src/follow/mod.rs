@@ -4,18 +4,21 @@
 //! A *check* begins with the group's past rollouts. The driver then asks [`Follower::next`] for one step after the other, and
 //! adds to the [`Facts`] what a step asks for. So a source, which may limit its requests, is read only when its answer matters.
 //!
-//! A follower stores nothing. After a restart, the past rollouts tell it what was deployed.
+//! A follower stores nothing. After a restart, the past rollouts tell it what was deployed. It returns to an earlier release only if
+//! it has seen the source move there. Otherwise it would undo a person's rollback, or fight with the follower of another branch.
 
+mod attempt;
 mod target;
 #[cfg(test)]
 mod tests;
 
 use core::time::Duration;
 
-use crate::id::GroupName;
+use crate::id::{GroupName, RolloutId};
 use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 
+pub use attempt::{Attempt, KnownRelease, Outcome, Supply};
 pub use target::{PastRollout, Phase, Report, Target, Verdict};
 
 /// Shortest pause between two checks, however many webhooks arrive. Also the pause while a rollout is under way.
@@ -39,6 +42,11 @@ impl Facts {
     /// Begins a check with the last rollouts of the group, the latest first.
     pub fn new(past: Vec<PastRollout>) -> Self {
         Self { past, latest: None, past_of_first: None }
+    }
+
+    /// Returns the group's last rollout; the lowest id if it has had none.
+    pub fn last_rollout(&self) -> RolloutId {
+        self.past.first().map(|it| it.id).unwrap_or_default()
     }
 }
 
@@ -67,36 +75,6 @@ pub enum Step {
     Deploy(Target),
 }
 
-/// Attempt to deploy a target. Drop it if it fails by an obstacle that passes, such as a lack of quorum: the next check then tries
-/// again without a pause.
-#[derive(Debug)]
-pub struct Attempt {
-    target: Target,
-    /// Pause before this attempt, if the last one was refused.
-    pause: Option<Duration>,
-}
-
-impl Attempt {
-    /// Returns the target that is being deployed.
-    pub fn target(&self) -> &Target {
-        &self.target
-    }
-}
-
-/// Result of an attempt.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// The rollout has begun, or another follower was faster with the rollout or its release.
-    UnderWay,
-    /// The target is refused, for example because its `baton.toml` is wrong or the disk is full.
-    Refused {
-        /// Cause, in words.
-        reason: String,
-        /// Time that the attempt has taken.
-        took: Duration,
-    },
-}
-
 /// Last refusal of a target.
 #[derive(Debug)]
 struct Refusal {
@@ -104,6 +82,14 @@ struct Refusal {
     reason: String,
     pause: Duration,
     again_at: Instant,
+}
+
+/// Change of the source from one target to another, as by a push.
+#[derive(Debug)]
+struct Move {
+    from: Target,
+    /// Last rollout that is known to be older than the change.
+    after: RolloutId,
 }
 
 /// Follower of one source for one group.
@@ -114,8 +100,12 @@ pub struct Follower {
     after: Option<GroupName>,
     /// Target that the source has named last.
     latest: Option<Target>,
-    /// Target that is being deployed, by this server or another one.
-    under_way: Option<Target>,
+    /// Last rollout of the group when the source was read.
+    read_after: RolloutId,
+    /// Move of the source to `latest`, until that target has its result.
+    moved: Option<Move>,
+    /// Attempt whose target is being deployed, by this server or another one.
+    under_way: Option<Attempt>,
     /// Target whose result is reported, and the kind of that result.
     settled: Option<(Target, Verdict)>,
     refused: Option<Refusal>,
@@ -124,7 +114,16 @@ pub struct Follower {
 impl Follower {
     /// Creates a follower that deploys to `group`. With `after`, it deploys a target only when that group runs it.
     pub fn new(group: GroupName, after: Option<GroupName>) -> Self {
-        Self { group, after, latest: None, under_way: None, settled: None, refused: None }
+        Self {
+            group,
+            after,
+            latest: None,
+            read_after: RolloutId::default(),
+            moved: None,
+            under_way: None,
+            settled: None,
+            refused: None,
+        }
     }
 
     /// Returns the next step of a check. Each result is returned once.
@@ -133,21 +132,30 @@ impl Follower {
             return Step::AwaitRollout { reason: self.reason_to_wait_for(open) };
         }
         // The result comes before the source is read, so that it is reported even if the source cannot be reached.
-        if let Some(target) = self.under_way.take() {
-            return Step::Conclude(self.settle(&target, &facts.past));
+        if let Some(Attempt { target, after, .. }) = self.under_way.take() {
+            // A later rollout does not change how this one has ended.
+            let own = facts.past.iter().position(|it| it.id > after && it.is_of(&target));
+            let past = own.and_then(|at| facts.past.get(at..));
+            return Step::Conclude(past.and_then(|past| self.settle(&target, past)));
         }
         let Some(target) = &facts.latest else { return Step::ReadSource };
-        self.latest = Some(target.clone());
-        if self.is_settled(&facts.past) {
-            return Step::Wait { reason: None };
+        if let Some(from) = self.latest.replace(target.clone()).filter(|last| last != target) {
+            self.moved = Some(Move { from, after: self.read_after });
         }
-        // A follower that has just started does not know whether the result was reported.
-        if let Some(report) = self.settle(target, &facts.past) {
-            return Step::Report(report);
+        self.read_after = facts.last_rollout();
+        if !self.has_moved_back(target, &facts.past) {
+            if self.is_settled(&facts.past) {
+                self.moved = None;
+                return Step::Wait { reason: None };
+            }
+            // A follower that has just started does not know whether the result was reported.
+            if let Some(report) = self.settle(target, &facts.past) {
+                return Step::Report(report);
+            }
         }
         if let Some(first) = self.after.as_ref().filter(|_| !mutant::active(Mutant::AfterIgnored)) {
             let Some(past) = &facts.past_of_first else { return Step::ReadFirst(first.clone()) };
-            if !past.first().is_some_and(|it| it.phase == Phase::Done && it.is_of(target)) {
+            if !target.runs(past) {
                 return Step::Wait {
                     reason: Some(format!("{target} waits until {first} runs it")),
                 };
@@ -161,9 +169,18 @@ impl Follower {
     }
 
     /// Begins an attempt, and forgets the last refusal. In a freeze window, the driver begins none.
-    pub fn begin_attempt(&mut self, target: Target) -> Attempt {
+    pub fn begin_attempt(&mut self, target: Target, facts: &Facts) -> Attempt {
         let last = self.refused.take().filter(|it| it.target == target);
-        Attempt { target, pause: last.map(|it| it.pause) }
+        let completed = facts.past.iter().filter(|it| it.phase == Phase::Done);
+        let replaces_present = self.has_moved_back(&target, &facts.past)
+            || self.moved.as_ref().is_some_and(|it| it.from.runs(&facts.past));
+        Attempt {
+            target,
+            pause: last.map(|it| it.pause),
+            after: facts.last_rollout(),
+            completed: completed.map(|it| it.version.clone()).collect(),
+            replaces_present,
+        }
     }
 
     /// Ends an attempt. Returns a report for the first of several refusals in a row.
@@ -173,11 +190,11 @@ impl Follower {
         attempt: Attempt,
         outcome: Outcome,
     ) -> Option<Report> {
-        let Attempt { target, pause: last } = attempt;
         let Outcome::Refused { reason, took } = outcome else {
-            self.under_way = Some(target);
+            self.under_way = Some(attempt);
             return None;
         };
+        let Attempt { target, pause: last, .. } = attempt;
         let report = last.is_none().then(|| Report {
             target: target.clone(),
             verdict: Verdict::Error,
@@ -203,6 +220,14 @@ impl Follower {
         self.refused.as_ref().filter(is_open).map(|it| format!("{}: {}", it.target, it.reason))
     }
 
+    /// Returns whether the source has moved back to a target that the group has left, as by a force push, and no rollout has
+    /// followed that move yet.
+    fn has_moved_back(&self, target: &Target, past: &[PastRollout]) -> bool {
+        let is_unanswered =
+            |moved: &Move| !past.iter().any(|it| it.id > moved.after && it.is_of(target));
+        self.moved.as_ref().is_some_and(is_unanswered) && target.was_superseded(past)
+    }
+
     /// Returns whether the result of the latest target is reported. A failed rollout gets another one if it goes on after all.
     fn is_settled(&self, past: &[PastRollout]) -> bool {
         self.settled.as_ref().is_some_and(|(target, verdict)| {
@@ -215,6 +240,7 @@ impl Follower {
     fn settle(&mut self, target: &Target, past: &[PastRollout]) -> Option<Report> {
         let report = target.result(&self.group, past)?;
         self.settled = Some((target.clone(), report.verdict));
+        self.moved = None;
         Some(report)
     }
 

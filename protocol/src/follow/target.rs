@@ -2,7 +2,10 @@
 
 use core::fmt;
 
-use crate::id::{GroupName, Version};
+use crate::id::{GroupName, RolloutId, Version};
+
+/// End of the version of a release that had to be made a second time.
+pub(super) const AGAIN: &str = "-again";
 
 /// Push or release, which is deployed once.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +29,8 @@ pub enum Target {
 /// Rollout that a group has had, or still has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PastRollout {
+    /// Id of the rollout. Later ones have higher ids.
+    pub id: RolloutId,
     /// Version that was rolled out.
     pub version: String,
     /// Commit of that version, if it is known and no file had changed since.
@@ -74,7 +79,7 @@ pub enum Verdict {
     Success,
     /// The target was rolled back.
     Failure,
-    /// The target could not be deployed.
+    /// The target could not be deployed, or the group has left it.
     Error,
 }
 
@@ -99,21 +104,40 @@ impl Target {
         match self {
             Self::Push { commit: this } => commit == Some(this),
             // Two releases may have the same commit, and other assets.
-            Self::Release { version: this, .. } => version == this.as_str(),
+            Self::Release { version: this, .. } => version
+                .strip_prefix(this.as_str())
+                .is_some_and(|rest| rest.trim_start_matches(AGAIN).is_empty()),
         }
+    }
+
+    /// Returns whether all servers of a group run the target. `past` has the group's last rollouts, the latest first.
+    pub(super) fn runs(&self, past: &[PastRollout]) -> bool {
+        lasting(past).is_some_and(|it| it.phase == Phase::Done && it.is_of(self))
+    }
+
+    /// Returns whether the group has run the target, and has gone on from there. A target from which it has gone back may be bad.
+    pub(super) fn was_superseded(&self, past: &[PastRollout]) -> bool {
+        let is_done = |it: &PastRollout| it.phase == Phase::Done;
+        let own = past.iter().position(|it| is_done(it) && it.is_of(self));
+        let Some((later, earlier)) = own.and_then(|at| past.split_at_checked(at)) else {
+            return false;
+        };
+        let next = later.iter().rev().find(|it| it.phase != Phase::RolledBack && !it.is_of(self));
+        next.is_some_and(|next| !earlier.iter().any(|it| is_done(it) && it.version == next.version))
     }
 
     /// Returns the result of the target; `None` if it was not deployed yet. `past` has the last rollouts, the latest first.
     pub(super) fn result(&self, group: &GroupName, past: &[PastRollout]) -> Option<Report> {
-        let (at, rollout) = past.iter().enumerate().find(|(_, it)| it.is_of(self))?;
+        let rollout = past.iter().find(|it| it.is_of(self))?;
         let (version, reason) = (&rollout.version, rollout.reason.as_deref().unwrap_or_default());
         let (verdict, why) = match rollout.phase {
-            Phase::Done if at == 0 => (Verdict::Success, format!("{group} runs {version}")),
+            Phase::Done if self.runs(past) => (Verdict::Success, format!("{group} runs {version}")),
             Phase::Done => {
+                let other = &lasting(past)?.version;
                 let text = format!(
-                    "{version} was deployed before; to return to it: baton rollback -g {group} --to {version}"
+                    "{group} has gone on to {other}; to return: baton rollback -g {group} --to {version}"
                 );
-                (Verdict::Success, text)
+                (Verdict::Error, text)
             }
             Phase::RolledBack => (Verdict::Failure, format!("rolled back: {reason}")),
             Phase::Aborted => {
@@ -124,6 +148,11 @@ impl Target {
         };
         Some(Report { target: self.clone(), verdict, why })
     }
+}
+
+/// Returns the latest rollout that was not undone.
+fn lasting(past: &[PastRollout]) -> Option<&PastRollout> {
+    past.iter().find(|it| it.phase != Phase::RolledBack)
 }
 
 impl fmt::Display for Target {

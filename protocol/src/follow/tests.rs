@@ -1,6 +1,8 @@
 //! Tests of a follower's decisions and messages.
 
 use super::*;
+use crate::fleet::command::Direction;
+use crate::id::{LogIndex, ReleaseId, Sequence};
 
 const IDLE: Step = Step::Wait { reason: None };
 
@@ -18,11 +20,32 @@ fn push(commit: &str) -> Target {
 
 fn rollout(commit: &str, phase: Phase) -> PastRollout {
     let (version, commit) = (commit.to_owned(), Some(commit.to_owned()));
-    PastRollout { version, commit, phase, reason: None }
+    PastRollout { id: RolloutId(LogIndex(1)), version, commit, phase, reason: None }
 }
 
+/// Numbers the rollouts, of which the latest comes first.
 fn facts(latest: &str, past: &[PastRollout]) -> Facts {
-    Facts { latest: Some(push(latest)), ..Facts::new(past.to_vec()) }
+    let mut past = past.to_vec();
+    (1..).zip(past.iter_mut().rev()).for_each(|(id, it)| it.id = RolloutId(LogIndex(id)));
+    Facts { latest: Some(push(latest)), ..Facts::new(past) }
+}
+
+fn done(commits: &str) -> Vec<PastRollout> {
+    commits.split_whitespace().map(|commit| rollout(commit, Phase::Done)).collect()
+}
+
+/// Returns a follower that has reported the result of the commit at the end of its branch.
+fn settled(facts: &Facts) -> Follower {
+    let mut follower = follower();
+    assert!(matches!(follower.next(at(0), facts), Step::Report(_)));
+    assert_eq!(follower.next(at(0), facts), IDLE);
+    follower
+}
+
+fn known(commit: &str, sequence: u8) -> KnownRelease {
+    let (version, commit) = (commit.to_owned(), Some(commit.to_owned()));
+    let id: ReleaseId = format!("{sequence:02x}").repeat(32).parse().unwrap();
+    KnownRelease { id, version, commit, sequence: Sequence(sequence.into()) }
 }
 
 fn report(commit: &str, verdict: Verdict, why: &str) -> Report {
@@ -32,7 +55,7 @@ fn report(commit: &str, verdict: Verdict, why: &str) -> Report {
 /// Lets the follower deploy a commit that it must consider due.
 fn attempt(follower: &mut Follower, now: u64, commit: &str, outcome: Outcome) -> Option<Report> {
     assert_eq!(follower.next(at(now), &facts(commit, &[])), Step::Deploy(push(commit)));
-    let attempt = follower.begin_attempt(push(commit));
+    let attempt = follower.begin_attempt(push(commit), &facts(commit, &[]));
     follower.end_attempt(at(now), attempt, outcome)
 }
 
@@ -66,13 +89,13 @@ fn a_restarted_follower_reports_a_past_rollout_and_does_not_repeat_it() {
         because("after the task migrate had failed", rollout("b", Phase::Aborted)),
         rollout("a", Phase::Done),
     ];
-    let before = "a was deployed before; to return to it: baton rollback -g web --to a";
+    let before = "web has gone on to e; to return: baton rollback -g web --to a";
     for (commit, verdict, why) in [
         ("e", Verdict::Success, "web runs e"),
         ("d", Verdict::Failure, "rolled back: web1 is not ready"),
         ("c", Verdict::Error, "stopped by a person"),
         ("b", Verdict::Error, "stopped by a person after the task migrate had failed"),
-        ("a", Verdict::Success, before),
+        ("a", Verdict::Error, before),
     ] {
         let (mut follower, facts) = (follower(), facts(commit, &past));
         assert_eq!(follower.next(at(0), &facts), Step::Report(report(commit, verdict, why)));
@@ -160,7 +183,7 @@ fn a_push_is_deployed_if_the_faster_follower_never_began_its_rollout() {
 fn a_dropped_attempt_is_repeated_at_the_next_check() {
     let mut follower = follower();
     attempt(&mut follower, 0, "a", refused(0));
-    drop(follower.begin_attempt(push("a")));
+    drop(follower.begin_attempt(push("a"), &facts("a", &[])));
     assert_eq!(follower.refusal(), None);
     assert!(attempt(&mut follower, 2, "a", refused(0)).is_some());
 }
@@ -172,7 +195,96 @@ fn a_push_is_known_by_its_commit_and_a_release_by_its_version() {
     let (tag, version) = ("v1.0".to_owned(), "1.0".parse().unwrap());
     let release = Target::Release { tag, version, commit: "a".to_owned() };
     assert!(release.is("1.0", None));
-    assert!(!release.is("1.1", Some("a")));
+    assert!(release.is("1.0-again", None));
+    assert!(!release.is("1.1", Some("a")) && !release.is("1.0.1", Some("a")));
     assert_eq!((release.commit(), release.reference()), ("a", "v1.0"));
     assert_eq!(release.to_string(), "release v1.0");
+}
+
+#[test]
+fn a_force_push_to_an_earlier_commit_returns_to_its_release_once() {
+    let mut follower = settled(&facts("b", &done("b a")));
+    let moved = facts("a", &done("b a"));
+    assert_eq!(follower.next(at(1), &moved), Step::Deploy(push("a")));
+    let attempt = follower.begin_attempt(push("a"), &moved);
+    let releases = [known("a", 1), known("b", 2)];
+    assert_eq!(attempt.supply(&releases), Supply::Known(releases[0].id, Direction::Back));
+    assert_eq!(attempt.after(), moved.past[0].id);
+    follower.end_attempt(at(1), attempt, Outcome::UnderWay);
+    let success = report("a", Verdict::Success, "web runs a");
+    assert_eq!(follower.next(at(2), &facts("a", &done("a b a"))), Step::Conclude(Some(success)));
+    // A person goes to b again.
+    let left = facts("a", &done("b a b a"));
+    assert!(
+        matches!(follower.next(at(3), &left), Step::Report(it) if it.verdict == Verdict::Error)
+    );
+    assert_eq!(follower.next(at(3), &left), IDLE);
+}
+
+#[test]
+fn a_commit_to_whose_release_the_group_cannot_return_is_built_again() {
+    let (mut follower, moved) = (settled(&facts("b", &done("b a"))), facts("a", &done("b a")));
+    assert_eq!(follower.next(at(1), &moved), Step::Deploy(push("a")));
+    let attempt = follower.begin_attempt(push("a"), &moved);
+    follower.end_attempt(at(1), attempt, refused(0));
+    assert_eq!(follower.next(at(3), &moved), Step::Deploy(push("a")));
+    let supply = follower.begin_attempt(push("a"), &moved).supply(&[known("a", 1), known("b", 2)]);
+    assert_eq!(supply, Supply::New("a-again".parse().ok()));
+}
+
+#[test]
+fn a_commit_that_a_person_has_rolled_back_does_not_return_when_its_fix_is_withdrawn() {
+    for fix in [Phase::RolledBack, Phase::Done] {
+        let past = [vec![rollout("c", fix)], done("a b a")].concat();
+        let step = settled(&facts("c", &past)).next(at(1), &facts("b", &past));
+        assert!(matches!(step, Step::Report(it) if it.verdict == Verdict::Error));
+    }
+}
+
+#[test]
+fn a_push_that_has_waited_is_not_built_again_to_replace_a_hotfix() {
+    let (mut follower, due) = (settled(&facts("a", &done("a"))), facts("b", &done("hotfix a")));
+    assert_eq!(follower.next(at(1), &due), Step::Deploy(push("b")));
+    let releases = [known("b", 2), known("hotfix", 3)];
+    let supply = follower.begin_attempt(push("b"), &due).supply(&releases);
+    assert_eq!(supply, Supply::Known(releases[0].id, Direction::Once));
+}
+
+#[test]
+fn a_follower_that_sees_a_force_push_late_leaves_a_later_choice_of_a_person_alone() {
+    let mut follower = settled(&facts("b", &done("b a")));
+    assert!(matches!(follower.next(at(1), &facts("a", &done("b a b a"))), Step::Report(_)));
+}
+
+#[test]
+fn a_force_push_needs_no_rollout_after_a_rollback_and_gets_none_for_a_failed_commit() {
+    let past = [rollout("b", Phase::RolledBack), rollout("a", Phase::Done)];
+    let mut follower = settled(&facts("b", &past));
+    let success = report("a", Verdict::Success, "web runs a");
+    assert_eq!(follower.next(at(1), &facts("a", &past)), Step::Report(success));
+    let step = follower.next(at(2), &facts("b", &past));
+    assert!(matches!(step, Step::Report(it) if it.verdict == Verdict::Failure));
+}
+
+#[test]
+fn a_push_that_was_replaced_before_its_follower_looked_again_is_a_success() {
+    let mut follower = follower();
+    attempt(&mut follower, 0, "a", Outcome::UnderWay);
+    let success = report("a", Verdict::Success, "web runs a");
+    assert_eq!(follower.next(at(9), &facts("b", &done("b a"))), Step::Conclude(Some(success)));
+}
+
+#[test]
+fn only_a_new_push_is_built_again_if_the_group_has_a_release_with_a_higher_number() {
+    let (releases, facts_of_b) = ([known("b", 1), known("a", 2)], facts("b", &done("a")));
+    let supply = |mut follower: Follower, releases: &[KnownRelease]| {
+        assert_eq!(follower.next(at(1), &facts_of_b), Step::Deploy(push("b")));
+        follower.begin_attempt(push("b"), &facts_of_b).supply(releases)
+    };
+    let watching = || settled(&facts("a", &done("a")));
+    assert_eq!(supply(watching(), &releases), Supply::New("b-again".parse().ok()));
+    assert_eq!(supply(follower(), &releases), Supply::Known(releases[0].id, Direction::Once));
+    assert_eq!(supply(watching(), &releases[1..]), Supply::New(None));
+    let in_order = [known("a", 1), known("b", 2)];
+    assert_eq!(supply(watching(), &in_order), Supply::Known(in_order[1].id, Direction::Once));
 }

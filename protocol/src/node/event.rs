@@ -232,6 +232,8 @@ pub enum Operation {
         release: ReleaseId,
         /// Condition under which the group takes the release.
         direction: Direction,
+        /// Rollout that must still be the group's last one; the lowest id if the group must have had none.
+        after: Option<RolloutId>,
         /// Whether the error guard leaves this rollout alone.
         skips_guard: bool,
         /// Person who asked.

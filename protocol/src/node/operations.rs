@@ -86,8 +86,16 @@ impl Node {
                 }
                 Command::Register { header }
             }
-            Operation::Deploy { group, release, direction, skips_guard, person } => {
+            Operation::Deploy { group, release, direction, after, skips_guard, person } => {
+                // The log checks the generation, so it also refuses the order after a rollout that this node does not know yet.
                 let expected = self.generation(&group)?;
+                let last = self.fleet().groups().get(&group).and_then(Group::last_rollout);
+                if after.is_some_and(|after| after != last.unwrap_or_default())
+                    && !mutant::active(Mutant::OvertakenPushDeployed)
+                {
+                    let text = format!("{group} has had another rollout meanwhile");
+                    return Err(Failure::Conflict(text));
+                }
                 Command::CreateRollout(NewRollout {
                     group,
                     release,

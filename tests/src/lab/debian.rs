@@ -22,7 +22,7 @@ const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,git,h
                             mariadb-server,wordpress,wordpress-theme-twentytwentythree,php-laravel-framework";
 
 /// Packages of the servers that try the packages of baton itself.
-const PACKAGING: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,openssh-server,sudo,busybox-static,rpm,python3-apt";
+const PACKAGING: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,openssh-server,sudo,busybox-static,rpm,python3-apt,needrestart";
 
 /// Software on the servers of a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub enum System {
     Usual,
     /// Web servers and frameworks, for the applications of the guide.
     Applications,
-    /// `rpm` beside `dpkg`, and little else.
+    /// `rpm` beside `dpkg`, needrestart, and little else.
     Packaging,
 }
 

@@ -33,9 +33,17 @@ fn new_key(mesh: &Mesh, name: &str, service: &str, group: &str) -> String {
 
 /// Runs a command as a CI job does: with the key in a variable.
 fn job(key: &str, address: &str, arguments: &[&str]) -> Ended {
+    run(&mut job_command(key, address, arguments))
+}
+
+fn job_command(key: &str, address: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(baton());
     command.env("BATON_KEY", key).args(["--remote", address]).args(arguments);
-    run(&mut command)
+    // The tests themselves may run in a CI system.
+    for name in ["GITHUB_SHA", "CI_COMMIT_SHA", "CIRCLE_SHA1", "GIT_COMMIT"] {
+        command.env_remove(name);
+    }
+    command
 }
 
 fn commit(source: &str) {
@@ -93,6 +101,24 @@ fn a_ci_job_uploads_only_what_is_new_and_goes_back_by_running_again() {
         (ended.code != 0).then_some(ended.stderr)
     });
     assert!(refused.contains("the key github was revoked"), "{refused}");
+}
+
+#[test]
+fn a_second_build_of_a_commit_deploys_the_first_one_also_without_git() {
+    let (mesh, address) = open_mesh();
+    let (key, source) = (new_key(&mesh, "circleci", "web", "web"), mesh.release("v1", ""));
+    let build = |time: &str, variable: &str, commit: &str| {
+        std::fs::write(Path::new(&source).join("built-at"), time).unwrap();
+        let words = ["deploy", &source, "-g", "web", "--version", "v1"];
+        run(job_command(&key, &address, &words).env("PATH", "/nonexistent").env(variable, commit))
+    };
+    let (commit, other) = ("c0ffee00".repeat(5), "decade00".repeat(5));
+    build("10:00", "CIRCLE_SHA1", &commit).code(0);
+    assert_eq!(mesh.json(0, "release list").unwrap()[0]["origin"]["commit"], commit.as_str());
+    let again = build("11:00", "CI_COMMIT_SHA", &commit).code(0).stdout;
+    assert!(again.contains("from another build of this commit"), "{again}");
+    let refused = build("12:00", "CIRCLE_SHA1", &other).code(2).stderr;
+    assert!(refused.contains("other contents"), "{refused}");
 }
 
 /// Daemon that ends with the test.

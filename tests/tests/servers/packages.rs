@@ -135,3 +135,35 @@ fn the_install_script_installs_only_what_has_the_checksum_of_its_release() {
     command(GUIDE, "sh install.sh").follow(&lab, 0);
     web.output("systemctl is-enabled baton && baton init acme && ! ls -d /var/lib/baton-*");
 }
+
+#[test]
+fn needrestart_restarts_no_service_that_baton_deploys() {
+    let Some(lab) = Lab::start_with(System::Packaging, ["web1"]) else { return };
+    let web = &lab["web1"];
+    lab.install_baton();
+    web.output("baton init acme");
+    deploy(web, "web1");
+    for (name, port) in [("blog", 8001), ("other", 8002)] {
+        let unit = format!(
+            "[Service]\nWorkingDirectory=/srv/{name}\nExecStart=/bin/busybox httpd -f -p {port}\n"
+        );
+        web.put_file(&format!("/etc/systemd/system/{name}.service"), unit);
+        web.put_file(&format!("/srv/{name}/index.html"), name);
+        web.output(&format!("systemctl start {name}"));
+        web.wait_for(&format!("curl -sf localhost:{port}"));
+    }
+    web.output("baton adopt blog.service -g blog");
+    let processes = || {
+        ["baton-web", "blog", "other"]
+            .map(|unit| web.output(&format!("systemctl show --value -p MainPID {unit}")))
+    };
+    let before = processes();
+
+    // An update replaces the program of all three. Ubuntu then runs needrestart in this mode.
+    let said = web
+        .output("cp /bin/busybox /bin/new && mv /bin/new /bin/busybox && needrestart -l -r a 2>&1");
+    let after = processes();
+    assert!(after[..2] == before[..2] && after[2] != before[2], "{before:?} {after:?} {said}");
+    let deferred = said.split_once("being deferred").unwrap().1;
+    assert!(deferred.contains("baton-web.service") && deferred.contains("blog.service"), "{said}");
+}

@@ -29,7 +29,7 @@ pub struct Servers {
     /// input.
     #[arg(long, value_name = "FILE", conflicts_with = "members")]
     inventory: Option<PathBuf>,
-    /// Groups and hosts of the inventory, separated by commas; !NAME leaves one out [default: all].
+    /// Groups and hosts of the inventory, as for Ansible: web,db1 or 'web*:!web3' [default: all].
     #[arg(long, value_name = "GROUP", value_delimiter = ',', requires = "inventory")]
     limit: Vec<String>,
     /// File to install there instead of this program: a .deb, an .rpm, a .tar.gz, or a directory with them. Of several, each server gets

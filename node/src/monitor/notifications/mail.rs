@@ -1,22 +1,53 @@
 //! Delivery of an e-mail to a mail server.
 
 use lettre::address::{Address, Envelope};
-use lettre::transport::smtp::AsyncSmtpTransportBuilder;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, CertificateStore, Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
+use lettre::transport::smtp::{AsyncSmtpTransportBuilder, Error};
 use lettre::{AsyncSmtpTransport, AsyncTransport as _, Tokio1Executor};
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 
+use super::failure::{Kind, Undelivered};
 use super::message::Message;
 use crate::config::EmailConfig;
 use crate::host::http_client::{cause, trusted_certificates};
 
+/// Message with all that a mail server asks for.
+struct Mail {
+    envelope: Envelope,
+    text: String,
+    login: Option<Credentials>,
+}
+
+impl Mail {
+    async fn deliver(&self, server: AsyncSmtpTransportBuilder) -> Result<(), Error> {
+        let Some(login) = self.login.clone() else { return self.attempt(server).await };
+        match self.attempt(server.clone().credentials(login)).await {
+            // A relay that knows its clients by their address offers no login. One that needs a login refuses the message.
+            Err(error)
+                if error.is_client() && cause(&error).contains("authentication mechanism") =>
+            {
+                self.attempt(server).await
+            }
+            sent => sent,
+        }
+    }
+
+    async fn attempt(&self, server: AsyncSmtpTransportBuilder) -> Result<(), Error> {
+        server
+            .build::<Tokio1Executor>()
+            .send_raw(&self.envelope, self.text.as_bytes())
+            .await
+            .map(drop)
+    }
+}
+
 /// Delivers a message. Dropping the future stops the attempt.
-pub(super) async fn send(config: &EmailConfig, message: &Message<'_>) -> Result<(), String> {
+pub(super) async fn send(config: &EmailConfig, message: &Message<'_>) -> Result<(), Undelivered> {
     let address = |text: &String| {
         text.trim_matches(['<', '>']).parse::<Address>().map_err(|error| format!("{text}: {error}"))
     };
@@ -24,22 +55,35 @@ pub(super) async fn send(config: &EmailConfig, message: &Message<'_>) -> Result<
     let envelope =
         Envelope::new(Some(address(&config.from)?), to).map_err(|error| error.to_string())?;
     let (text, (server, login)) = (message.email(config), transport(config)?);
-    let attempt = async |server: AsyncSmtpTransportBuilder| {
-        server.build::<Tokio1Executor>().send_raw(&envelope, text.as_bytes()).await
-    };
-    let sent = match login {
-        None => attempt(server).await,
-        Some(login) => match attempt(server.clone().credentials(login)).await {
-            // A relay that knows its clients by their address offers no login. One that needs a login refuses the message.
-            Err(error)
-                if error.is_client() && cause(&error).contains("authentication mechanism") =>
-            {
-                attempt(server).await
-            }
-            sent => sent,
-        },
-    };
-    sent.map(drop).map_err(|error| format!("the mail server: {}", cause(&error)))
+    let mail = Mail { envelope, text, login };
+    let mut sent = mail.deliver(server.clone()).await;
+    if let Err(error) = &sent
+        && !needs_tls(config)
+        && !greets(server.clone()).await
+        && greets(server.clone().tls(Tls::None)).await
+    {
+        tracing::warn!(error = cause(error), "STARTTLS fails, so the mail is not encrypted");
+        sent = mail.deliver(server.tls(Tls::None)).await;
+    }
+    sent.map_err(|error| {
+        let kind = match (error.is_permanent(), error.status().map(u16::from)) {
+            // These are about the connection or the login, whatever the message is. A new password file helps.
+            (_, Some(421 | 530 | 534 | 535)) => Kind::Unreachable,
+            (true, _) => Kind::Refused,
+            (false, None) if !error.is_client() => Kind::Unreachable,
+            (false, _) => Kind::Failed,
+        };
+        Undelivered { why: format!("the mail server: {}", cause(&error)), kind }
+    })
+}
+
+/// Returns whether the configuration rules out a connection without TLS. A password file is never sent over one.
+fn needs_tls(config: &EmailConfig) -> bool {
+    config.login.is_some() || Url::parse(&config.server).is_ok_and(|url| url.scheme() == "smtps")
+}
+
+async fn greets(server: AsyncSmtpTransportBuilder) -> bool {
+    server.build::<Tokio1Executor>().test_connection().await.is_ok_and(|greets| greets)
 }
 
 fn transport(
@@ -47,11 +91,11 @@ fn transport(
 ) -> Result<(AsyncSmtpTransportBuilder, Option<Credentials>), String> {
     let url = Url::parse(&config.server).map_err(|error| format!("smtp: {error}"))?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    // A password file is never sent over a connection without TLS. The mail server on this machine often has no valid certificate.
-    let (tls, port) = match (url.scheme(), &config.login) {
-        ("smtps", _) => (Tls::Wrapper(tls(host)?), 465),
-        (_, Some(_)) => (Tls::Required(tls(host)?), 25),
-        (_, None) => (Tls::None, 25),
+    let (tls, port) = match (url.scheme(), needs_tls(config)) {
+        ("smtps", _) => (Tls::Wrapper(tls(host, true)?), 465),
+        (_, true) => (Tls::Required(tls(host, true)?), 25),
+        // As between mail servers, any certificate is better than no encryption. Many relays have only a self-signed one.
+        (_, false) => (Tls::Opportunistic(tls(host, false)?), 25),
     };
     // Mail servers refuse a client that calls itself localhost. A path in the address gives another name.
     let own = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -74,7 +118,7 @@ fn transport(
     Ok((transport, Some(Credentials::new(user, password))))
 }
 
-fn tls(host: &str) -> Result<TlsParameters, String> {
+fn tls(host: &str, is_verified: bool) -> Result<TlsParameters, String> {
     // One certificate that cannot be parsed must not cost all the others.
     let is_usable = |it: &CertificateDer<'static>| RootCertStore::empty().add(it.clone()).is_ok();
     let trusted = trusted_certificates()
@@ -84,6 +128,7 @@ fn tls(host: &str) -> Result<TlsParameters, String> {
     let builder = TlsParameters::builder(host.to_owned()).certificate_store(CertificateStore::None);
     trusted
         .fold(builder, |builder, it| builder.add_root_certificate(it))
+        .dangerous_accept_invalid_certs(!is_verified)
         .build_rustls()
         .map_err(|error| cause(&error))
 }

@@ -1,11 +1,14 @@
 //! Notifications: sends this node's events to the destinations of its configuration.
 //!
-//! Each destination gets its events in order. The leader lets one of the nodes with the same destination send each event.
+//! Each destination gets its events in order, unless it keeps failing on one of them. The leader lets one of the nodes with the same destination send each event.
 //!
-//! * `message`: an event as JSON and as an e-mail; `send`, `mail`: one attempt to deliver it
+//! * `message`: an event as JSON and as an e-mail; `send`, `mail`: one attempt to deliver it; `failure`: how that can fail
+//! * `places`: where a restart goes on
 
+mod failure;
 mod mail;
 mod message;
+mod places;
 mod send;
 
 use std::collections::BTreeMap;
@@ -16,19 +19,28 @@ use baton_protocol::backoff::Backoff;
 use baton_protocol::monitor::claims::{Claim, NotificationId, SEND_WITHIN, Turn};
 use baton_protocol::monitor::event::{Event, EventKind};
 use futures::future::join_all;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Monitor;
 use crate::api::monitoring::Trial;
 use crate::clock;
-use crate::config::{Config, NotificationConfig};
+use crate::config::{Channel, Config, NotificationConfig};
+use failure::{Kind, Undelivered};
 use message::Message;
+use places::Places;
 
 /// Pauses between the attempts to send a notification.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
 
-/// Time for which a notification is repeated. The next ones wait meanwhile.
+/// Time for which a notification is repeated.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(3_600);
+
+/// Failures of a destination on one notification after which the next ones no longer wait for it.
+const FAILURES_IN_ORDER: usize = 3;
+
+/// Notifications of a destination that are repeated beside later ones.
+const ASIDE_MAX: usize = 16;
 
 /// Seconds after which an event is no news, as after the return of a server that was off.
 const STALE_AFTER: u64 = 2 * 3_600;
@@ -95,7 +107,7 @@ impl Notifier {
         let summary = format!("{person} is testing this destination");
         let event = Event::new(EventKind::Test, &clock::wall_ms().to_string(), now, summary);
         let trial = async |destination: Destination<'_>| {
-            let error = self.attempt(monitor, destination, &event).await.err();
+            let error = self.attempt(monitor, destination, &event).await.err().map(|it| it.why);
             Trial { destination: destination.0.clone(), error }
         };
         join_all(self.destinations.iter().map(trial)).await
@@ -104,50 +116,91 @@ impl Notifier {
     async fn serve(&self, monitor: &Monitor, destination @ (name, config): Destination<'_>) {
         monitor.events.note_listener();
         let (started, mut last) = (Instant::now(), monitor.events.notified(name));
+        let places = Arc::new(Places::begin(monitor, name, last).await);
+        let mut aside = JoinSet::new();
         loop {
-            // The place is stored first, so that a restart does not skip the next event.
-            monitor.events.set_notified(name, last).await;
             let next = monitor.events.next(last).await;
-            last = next.id;
-            if !config.events.contains(&next.event.kind) {
-                continue;
-            }
+            places.open(next.id);
+            let place = std::mem::replace(&mut last, next.id);
             // The time of an event comes from the leader's clock. Only a node that catches up may have found an old one.
             let since = if started.elapsed() < CATCHES_UP_WITHIN {
                 next.event.at
             } else {
                 next.id.found_at()
             };
-            let is_stale = clock::wall().0.saturating_sub(since.0) > STALE_AFTER;
-            if is_stale
-                || timeout(GIVE_UP_AFTER, self.deliver(monitor, destination, &next.event))
-                    .await
-                    .is_err()
-            {
-                tracing::error!(
-                    destination = name,
-                    "dropped an old notification: {}",
-                    next.event.summary
-                );
+            let is_over = if !config.events.contains(&next.event.kind) {
+                true
+            } else if clock::wall().0.saturating_sub(since.0) > STALE_AFTER {
+                tell_dropped(name, &next.event, "it is too old");
+                true
+            } else {
+                self.deliver(monitor, destination, &next.event, FAILURES_IN_ORDER).await
+            };
+            if is_over {
+                places.close(place).await;
+                continue;
             }
+            if aside.len() >= ASIDE_MAX {
+                aside.join_next().await;
+            }
+            let (this, monitor, places) = (self.clone(), monitor.clone(), Arc::clone(&places));
+            let (name, config, event) = (name.clone(), config.clone(), next.event.clone());
+            aside.spawn(async move {
+                this.deliver(&monitor, (&name, &config), &event, usize::MAX).await;
+                places.close(place).await;
+            });
         }
     }
 
-    /// Returns once any node has sent the event.
-    async fn deliver(&self, monitor: &Monitor, destination: Destination<'_>, event: &Event) {
+    /// Returns `true` once any node has sent the event, or this one has given up. Returns `false` after the destination has failed on
+    /// the event `patience` times.
+    async fn deliver(
+        &self,
+        monitor: &Monitor,
+        destination: Destination<'_>,
+        event: &Event,
+        patience: usize,
+    ) -> bool {
         let id = NotificationId::new(&destination.1.channel.identity(), &event.key);
-        let mut retry = RETRY;
-        while wait_for_turn(monitor, id, event.kind).await {
-            let sent = self.attempt(monitor, destination, event).await;
-            monitor.claim(if sent.is_ok() { Claim::Sent(id) } else { Claim::Failed(id) }).await;
-            let Err(error) = sent else { return };
-            tracing::warn!(destination = destination.0, error, "cannot send a notification");
-            sleep(retry.fail()).await;
-        }
-        // Another node has got through, so the destination works again.
-        if let Some(deliveries) = self.deliveries().get_mut(destination.0) {
-            deliveries.error = None;
-        }
+        let (mut retry, mut failures) = (RETRY, 0);
+        let attempts = async {
+            while wait_for_turn(monitor, id, event.kind).await {
+                let Err(Undelivered { why, kind }) =
+                    self.attempt(monitor, destination, event).await
+                else {
+                    monitor.claim(Claim::Sent(id)).await;
+                    return true;
+                };
+                tracing::warn!(
+                    destination = destination.0,
+                    error = why,
+                    "cannot send a notification"
+                );
+                match kind {
+                    // Until the claim runs out, the other nodes keep the pause, too.
+                    Kind::Busy(pause) => sleep(pause.min(GIVE_UP_AFTER)).await,
+                    // Another node may get through, for example from an address that the destination allows.
+                    _ => _ = monitor.claim(Claim::Failed(id)).await,
+                }
+                failures += usize::from(kind == Kind::Failed);
+                if kind == Kind::Refused {
+                    tell_dropped(destination.0, event, "the destination refuses it");
+                    return true;
+                } else if failures >= patience {
+                    return false;
+                }
+                sleep(retry.fail()).await;
+            }
+            // Another node has got through, so the destination works again.
+            if let Some(deliveries) = self.deliveries().get_mut(destination.0) {
+                deliveries.error = None;
+            }
+            true
+        };
+        timeout(GIVE_UP_AFTER, attempts).await.unwrap_or_else(|_| {
+            tell_dropped(destination.0, event, "it has failed for an hour");
+            true
+        })
     }
 
     async fn attempt(
@@ -155,24 +208,33 @@ impl Notifier {
         monitor: &Monitor,
         (name, config): Destination<'_>,
         event: &Event,
-    ) -> Result<(), String> {
+    ) -> Result<(), Undelivered> {
         let message = monitor.node.look(|this, _| {
             let mesh = this.fleet().mesh().map(|(_, name)| name.to_string()).unwrap_or_default();
             (mesh, this.fleet().called(this.id()))
         });
-        let (mesh, sender) = message.await.ok_or("the node is shutting down")?;
+        let (mesh, sender) = message.await.ok_or_else(|| "the node is shutting down".to_owned())?;
         let message = Message { mesh, sender, event };
         let sent = timeout(SEND_WITHIN, send::send(&config.channel, &message)).await;
-        let sent = sent.unwrap_or_else(|_| Err(format!("no answer within {SEND_WITHIN:?}")));
+        let kind = match config.channel {
+            Channel::Command(_) => Kind::Failed,
+            _ => Kind::Unreachable,
+        };
+        let late = |_| Err(Undelivered { why: format!("no answer within {SEND_WITHIN:?}"), kind });
+        let sent = sent.unwrap_or_else(late);
         if let Some(deliveries) = self.deliveries().get_mut(name) {
             *(if sent.is_ok() { &mut deliveries.sent } else { &mut deliveries.failed }) += 1;
-            deliveries.error = sent.clone().err();
+            deliveries.error = sent.as_ref().err().map(|it| it.why.clone());
         }
         sent
     }
 }
 
 type Destination<'a> = (&'a String, &'a NotificationConfig);
+
+fn tell_dropped(destination: &str, event: &Event, why: &str) {
+    tracing::error!(destination, "dropped a notification, because {why}: {}", event.summary);
+}
 
 /// Waits until this node may send a notification. Returns `false` if another one has sent it.
 async fn wait_for_turn(monitor: &Monitor, id: NotificationId, kind: EventKind) -> bool {

@@ -86,8 +86,15 @@ pub(crate) async fn settle_task(
 }
 
 pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -> Reply<Accepted> {
-    let DeployRequest { group, release: text, direction, no_error_guard: skips_guard, person } =
-        body;
+    let DeployRequest {
+        group,
+        release: text,
+        direction,
+        no_error_guard: skips_guard,
+        after,
+        person,
+    } = body;
+    let after = after.as_deref().map(parsed).transpose()?;
     let (name, wanted) = (group.clone(), text.clone());
     let goes_back = direction == Direction::Back;
     let Json(found) = look(&node, move |this, _| {
@@ -101,7 +108,7 @@ pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -
         ))
     })?;
     let deploy =
-        Operation::Deploy { group: group.clone(), release, direction, person, skips_guard };
+        Operation::Deploy { group: group.clone(), release, direction, after, person, skips_guard };
     start_rollout(&node, &group, deploy).await
 }
 
@@ -174,6 +181,7 @@ pub(crate) async fn give_offered_order(
             group,
             release,
             direction: Direction::Back,
+            after: None,
             person,
             skips_guard: false,
         })

@@ -3,90 +3,108 @@
 use std::fmt;
 use std::time::Duration;
 
+use baton_protocol::text;
 use reqwest::header::HeaderMap;
+use serde_json::Value;
 
 use crate::api::view::local_time;
 use crate::exit::Failed;
+use crate::host::http_client::retry_after;
 use crate::wall_clock::since_1970;
+
+/// Pause that GitHub asks for after a rate limit whose end it does not name.
+const LIMITED_FOR: Duration = Duration::from_secs(60);
+
+/// Bytes of GitHub's own reason that are shown.
+const REASON_BYTES_MAX: usize = 200;
 
 /// Reason why a request to GitHub has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GithubError {
     /// GitHub does not have this, or hides it.
     NotFound,
-    /// GitHub does not know the token.
-    WrongToken,
+    /// GitHub does not know the token, or its file holds none. The text says what to do.
+    WrongToken(String),
     /// The token lacks a right.
     Forbidden,
     /// GitHub answers no more requests before this time, in seconds since 1970.
-    RateLimited(Option<u64>),
+    RateLimited(u64),
     /// The answer cannot be written to the disk.
     NotWritten(String),
-    /// GitHub answers with another status of failure.
-    Status(u16),
+    /// GitHub answers with another status of failure, and this reason.
+    Status(u16, String),
     /// Anything else, such as a lost connection.
     Failed(String),
 }
 
 impl GithubError {
     /// Returns the time after which the same request may succeed; `None` if waiting does not help.
-    pub(super) fn passes_after(&self) -> Option<Duration> {
+    pub fn passes_after(&self) -> Option<Duration> {
         match self {
-            Self::Failed(_) | Self::RateLimited(None) | Self::Status(408 | 500..) => {
-                Some(Duration::ZERO)
-            }
-            Self::RateLimited(Some(until)) => {
-                Some(Duration::from_secs(until.saturating_sub(since_1970().as_secs())))
+            Self::Failed(_) | Self::Status(408 | 500.., _) => Some(Duration::ZERO),
+            Self::RateLimited(until) => {
+                Some(Duration::from_secs(*until).saturating_sub(since_1970()))
             }
             _ => None,
         }
     }
 
-    /// Returns the reason that an answer with this status gives.
-    pub(super) fn of(status: u16, headers: &HeaderMap) -> Self {
+    /// Returns the reason that an answer gives.
+    pub(super) fn of(status: u16, headers: &HeaderMap, body: &str) -> Self {
+        let said = reason_in(body);
+        // Only the text tells a secondary rate limit from a missing right.
+        let is_limit = status == 429 || said.contains("rate limit");
         match (status, answers_again(headers)) {
             (404, _) => Self::NotFound,
-            (401, _) => Self::WrongToken,
-            (403 | 429, Some(until)) => Self::RateLimited(Some(until)),
-            (429, None) => Self::RateLimited(None),
+            (403 | 429, Some(until)) => Self::RateLimited(until),
+            (403 | 429, None) if is_limit => Self::RateLimited(after(LIMITED_FOR)),
             (403, None) => Self::Forbidden,
-            _ => Self::Status(status),
+            _ => Self::Status(status, said),
         }
     }
 }
 
-/// Returns the time from which GitHub answers again, if the limit of requests is reached.
+/// Returns the reason in the body of an answer, in one line.
+fn reason_in(body: &str) -> String {
+    let body: Value = serde_json::from_str(body).unwrap_or_default();
+    let parts = ["/message", "/errors/0/message", "/errors/0"].map(|at| body.pointer(at)?.as_str());
+    let said = Vec::from_iter(parts.into_iter().flatten()).join(": ");
+    text::shorten(&said.replace(char::is_control, " "), REASON_BYTES_MAX)
+}
+
+/// Returns the time from which GitHub answers again, if its headers name one.
 fn answers_again(headers: &HeaderMap) -> Option<u64> {
     let number =
         |wanted: &str| -> Option<u64> { headers.get(wanted)?.to_str().ok()?.trim().parse().ok() };
-    match number("x-ratelimit-remaining") {
-        Some(0) => number("x-ratelimit-reset"),
-        _ => number("retry-after").map(|seconds| since_1970().as_secs().saturating_add(seconds)),
-    }
+    let reset = number("x-ratelimit-reset").filter(|_| number("x-ratelimit-remaining") == Some(0));
+    retry_after(headers).map(after).max(reset)
+}
+
+/// Returns the first whole second after a pause that begins now.
+fn after(pause: Duration) -> u64 {
+    since_1970().saturating_add(pause).as_secs().saturating_add(1)
 }
 
 impl fmt::Display for GithubError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotFound => f.write_str("GitHub does not have this, or hides it from this token"),
-            Self::WrongToken => f.write_str(
-                "GitHub does not know the token, or it has expired; write a new one to the file of --github-token-file",
-            ),
+            Self::WrongToken(why) => f.write_str(why),
             Self::Forbidden => f.write_str(
                 "GitHub refuses this request: the token lacks a right for it. --help names the rights, next to --github-token-file",
             ),
             Self::RateLimited(until) => {
-                let until = until.map(|until| format!(" until {}", local_time(until)));
-                let until = until.unwrap_or_default();
                 write!(
                     f,
-                    "GitHub answers no more requests from here{until}; with --github-token-file, it answers more"
+                    "GitHub answers no more requests from here until {}; without --github-token-file, it answers only 60 an hour",
+                    local_time(*until)
                 )
             }
             Self::NotWritten(why) => {
                 write!(f, "the download cannot be written, as on a full disk: {why}")
             }
-            Self::Status(status) => write!(f, "GitHub answers with status {status}"),
+            Self::Status(status, why) if why.is_empty() => write!(f, "GitHub answers with status {status}"),
+            Self::Status(status, why) => write!(f, "GitHub answers with status {status}: {why}"),
             Self::Failed(why) => write!(f, "no answer from GitHub: {why}"),
         }
     }
@@ -95,12 +113,12 @@ impl fmt::Display for GithubError {
 impl From<GithubError> for Failed {
     fn from(error: GithubError) -> Self {
         match error {
-            GithubError::NotFound | GithubError::WrongToken | GithubError::Forbidden => {
+            GithubError::NotFound | GithubError::WrongToken(_) | GithubError::Forbidden => {
                 Self::refused(error)
             }
             GithubError::RateLimited(_)
             | GithubError::NotWritten(_)
-            | GithubError::Status(_)
+            | GithubError::Status(..)
             | GithubError::Failed(_) => Self::error(error),
         }
     }
@@ -119,16 +137,25 @@ mod tests {
                 fields.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())),
             )
         };
-        assert_eq!(
-            GithubError::of(403, &limit("0")),
-            GithubError::RateLimited(Some(1_700_000_000))
-        );
-        assert_eq!(GithubError::of(403, &limit("59")), GithubError::Forbidden);
-        assert_eq!(GithubError::of(404, &limit("59")), GithubError::NotFound);
-        assert_eq!(GithubError::of(502, &limit("59")).passes_after(), Some(Duration::ZERO));
-        assert_eq!(GithubError::of(422, &limit("59")).passes_after(), None);
+        assert_eq!(GithubError::of(403, &limit("0"), ""), GithubError::RateLimited(1_700_000_000));
+        assert_eq!(GithubError::of(403, &limit("59"), ""), GithubError::Forbidden);
+        assert_eq!(GithubError::of(404, &limit("59"), ""), GithubError::NotFound);
+        assert_eq!(GithubError::of(502, &limit("59"), "").passes_after(), Some(Duration::ZERO));
+        assert_eq!(GithubError::of(422, &limit("59"), "").passes_after(), None);
         let later = HeaderMap::from_iter([(reqwest::header::RETRY_AFTER, 50.into())]);
-        let pause = GithubError::of(429, &later).passes_after().unwrap();
-        assert!((40..=50).contains(&pause.as_secs()), "{pause:?}");
+        let pause = GithubError::of(429, &later, "").passes_after().unwrap();
+        assert!((40..=51).contains(&pause.as_secs()), "{pause:?}");
+    }
+
+    #[test]
+    fn the_text_of_an_answer_tells_a_secondary_rate_limit_and_the_reason_of_a_refusal() {
+        let limited = r#"{"message": "You have exceeded a secondary rate limit."}"#;
+        let pause = GithubError::of(403, &HeaderMap::new(), limited).passes_after().unwrap();
+        assert!((50..=61).contains(&pause.as_secs()), "{pause:?}");
+        let invalid = r#"{"message": "Validation Failed", "errors": [{"message": "too\nlong"}]}"#;
+        assert_eq!(
+            GithubError::of(422, &HeaderMap::new(), invalid).to_string(),
+            "GitHub answers with status 422: Validation Failed: too long"
+        );
     }
 }

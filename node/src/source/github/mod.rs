@@ -3,20 +3,21 @@
 mod error;
 pub mod release;
 mod request;
+mod token;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::git::Repository;
 use crate::exit::Failed;
-use crate::wall_clock::since_1970;
 use request::Request;
 
 pub use error::GithubError;
+pub use token::Token;
 
 /// Address of the API for github.com.
 pub const API: &str = "https://api.github.com";
@@ -33,8 +34,8 @@ pub struct Github {
     api: String,
     /// Owner and name of the repository.
     name: String,
-    token: Option<String>,
-    /// Time before which GitHub wants no questions, in seconds since 1970. All copies of this client obey it.
+    token: Option<Token>,
+    /// Time before which GitHub wants no requests, in seconds since 1970. All copies of this client obey it.
     limited_until: Arc<AtomicU64>,
 }
 
@@ -45,11 +46,11 @@ impl Github {
         let host = host_of(api);
         let name = repository.name_on(host).ok_or_else(|| {
             Failed::refused(format!(
-                "{} is not on {host}; for GitHub Enterprise, add --api https://HOST/api/v3",
+                "{} is not on {host}; for GitHub Enterprise, add --api https://HOST/api/v3, or on GHE.com --api https://api.HOST",
                 repository.address()
             ))
         })?;
-        let token = repository.token().map(str::to_owned);
+        let token = repository.token().cloned();
         let (api, name) = (api.to_owned(), name.to_owned());
         Ok(Self { api, name, token, limited_until: Arc::default() })
     }
@@ -61,15 +62,7 @@ impl Github {
 
     /// Asks for a description of something in the repository.
     fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, GithubError> {
-        let until = self.limited_until.load(Ordering::Relaxed);
-        if since_1970().as_secs() < until {
-            return Err(GithubError::RateLimited(Some(until)));
-        }
-        let answer = self.request(path, JSON).get().inspect_err(|error| {
-            if let GithubError::RateLimited(Some(until)) = error {
-                self.limited_until.store(*until, Ordering::Relaxed);
-            }
-        })?;
+        let answer = self.request(path, JSON).get()?;
         serde_json::from_str(&answer).map_err(|error| {
             GithubError::Failed(format!("{}: the answer cannot be read: {error}", self.url(path)))
         })
@@ -91,7 +84,12 @@ impl Github {
     }
 
     fn request<'a>(&'a self, path: &str, accept: &'a str) -> Request<'a> {
-        Request { url: self.url(path), token: self.token.as_deref(), accept }
+        Request {
+            url: self.url(path),
+            token: self.token.as_ref(),
+            accept,
+            limited_until: &self.limited_until,
+        }
     }
 
     fn url(&self, path: &str) -> String {
@@ -102,20 +100,9 @@ impl Github {
 /// Returns the host of the repositories to which an API belongs.
 fn host_of(api: &str) -> &str {
     let host = api.split("://").nth(1).and_then(|rest| rest.split('/').next()).unwrap_or(api);
-    // Only github.com has the API on a host of its own.
-    if host == "api.github.com" { "github.com" } else { host }
-}
-
-/// Reads a token from its file.
-pub fn read_token(path: &Path) -> Result<String, Failed> {
-    let refused = |why: &str| Failed::refused(format!("{}: {why}", path.display()));
-    let text = std::fs::File::open(path)
-        .and_then(crate::host::file::read_secret)
-        .map_err(|error| refused(&error.to_string()))?;
-    let token = text.trim();
-    // Another file, such as a private key, must not be sent to GitHub.
-    let is_token = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
-    is_token.then(|| token.to_owned()).ok_or_else(|| refused("the file must hold only a token"))
+    // Only GitHub's own services have the API on a host of its own.
+    let is_githubs = |it: &&str| *it == "github.com" || it.ends_with(".ghe.com");
+    host.strip_prefix("api.").filter(is_githubs).unwrap_or(host)
 }
 
 #[cfg(test)]
@@ -137,15 +124,21 @@ mod tests {
         );
         assert!(url("github:acme/shop", enterprise).is_err());
         assert!(url("git+https://git.example.org/acme/shop.git", API).is_err());
-    }
-
-    #[test]
-    fn an_error_shows_no_part_of_a_file_that_holds_no_token() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), "-----BEGIN KEY-----\nsecret\n").unwrap();
-        let message = read_token(file.path()).unwrap_err().message;
-        assert!(message.ends_with("must hold only a token") && !message.contains("secret"));
-        std::fs::write(file.path(), "ghp_token\n").unwrap();
-        assert_eq!(read_token(file.path()).unwrap(), "ghp_token");
+        assert!(url("git+ssh://git@git.example.org/acme/shop.git", API).is_err());
+        assert!(url("git+https://github.com.example.org/acme/shop.git", API).is_err());
+        for address in [
+            "git+ssh://git@github.com/acme/shop",
+            "git+git@github.com:acme/shop.git",
+            "git+ssh://git@ssh.github.com:443/acme/shop.git",
+        ] {
+            assert_eq!(
+                url(address, API).unwrap(),
+                "https://api.github.com/repos/acme/shop/releases"
+            );
+        }
+        assert_eq!(
+            url("git+https://acme.ghe.com/acme/shop.git", "https://api.acme.ghe.com").unwrap(),
+            "https://api.acme.ghe.com/repos/acme/shop/releases"
+        );
     }
 }

@@ -3,14 +3,16 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use reqwest::header::{ACCEPT, CONTENT_TYPE, LOCATION};
-use reqwest::{Response, Url};
+use reqwest::{Response, StatusCode, Url};
 use serde_json::Value;
 
-use super::GithubError;
+use super::{GithubError, Token};
 use crate::host::http_client::{self, reason};
+use crate::wall_clock::since_1970;
 
 /// Number of repetitions of a request for which somebody waits.
 const RETRIES: u32 = 1;
@@ -33,8 +35,10 @@ const REDIRECTS_MAX: usize = 10;
 /// Request to GitHub.
 pub(super) struct Request<'a> {
     pub(super) url: String,
-    pub(super) token: Option<&'a str>,
+    pub(super) token: Option<&'a Token>,
     pub(super) accept: &'a str,
+    /// Time before which GitHub wants no requests, in seconds since 1970. It may ban a client that goes on.
+    pub(super) limited_until: &'a AtomicU64,
 }
 
 impl Request<'_> {
@@ -77,6 +81,12 @@ impl Request<'_> {
     }
 
     async fn send(&self, body: Option<&Value>) -> Result<Response, GithubError> {
+        let until = self.limited_until.load(Ordering::Relaxed);
+        if since_1970().as_secs() < until {
+            return Err(GithubError::RateLimited(until));
+        }
+        let token = self.token.map(Token::read).transpose();
+        let token = token.map_err(|failed| GithubError::WrongToken(failed.message))?;
         let failed = |error| GithubError::Failed(reason(error));
         let client = http_client::builder().map_err(GithubError::Failed)?;
         let client = client.read_timeout(STALLED_AFTER).build().map_err(failed)?;
@@ -92,20 +102,39 @@ impl Request<'_> {
                     .body(body.to_string()),
                 None => client.get(url.clone()),
             };
-            if let Some(token) = self.token.filter(|_| url.origin() == first.origin()) {
+            if let Some(token) = token.as_ref().filter(|_| url.origin() == first.origin()) {
                 request = request.bearer_auth(token);
             }
             let answer = request.header(ACCEPT, self.accept).send().await.map_err(failed)?;
             let next =
                 answer.headers().get(LOCATION).and_then(|it| url.join(it.to_str().ok()?).ok());
-            match (answer.status(), next) {
+            // GitHub redirects each request for a repository that was renamed, and wants the same request again. A POST that became
+            // a GET would succeed, and report nothing.
+            let is_repeatable = |next: &Url| {
+                body.is_none()
+                    || (next.origin() == first.origin() && answer.status() != StatusCode::SEE_OTHER)
+            };
+            match (answer.status(), next.filter(is_repeatable)) {
                 (status, _) if status.is_success() => return Ok(answer),
-                // After a redirect, a POST may become a GET, whose success would mean nothing.
-                (status, Some(next)) if status.is_redirection() && body.is_none() => url = next,
-                (status, _) => return Err(GithubError::of(status.as_u16(), answer.headers())),
+                (status, Some(next)) if status.is_redirection() => url = next,
+                _ => return Err(self.failure(answer).await),
             }
         }
         Err(GithubError::Failed(format!("more than {REDIRECTS_MAX} redirects")))
+    }
+
+    /// Returns the reason that an answer gives, and remembers a rate limit.
+    async fn failure(&self, answer: Response) -> GithubError {
+        let (status, headers) = (answer.status(), answer.headers().clone());
+        if let Some(token) = self.token.filter(|_| status == StatusCode::UNAUTHORIZED) {
+            return GithubError::WrongToken(token.refusal());
+        }
+        let body = http_client::text(answer).await.unwrap_or_default();
+        let error = GithubError::of(status.as_u16(), &headers, &body);
+        if let GithubError::RateLimited(until) = error {
+            self.limited_until.store(until, Ordering::Relaxed);
+        }
+        error
     }
 }
 

@@ -1,18 +1,20 @@
 //! Notifications over each channel, from servers that all have the same destinations.
 
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use baton_tests::guide::command;
 use baton_tests::mesh::{Mesh, wait};
 use baton_tests::ports::free_port;
 use baton_tests::programs::{baton, run};
-use baton_tests::receiver::Receiver;
+use baton_tests::receiver::{Receiver, Refusal};
 use baton_tests::skip::skip;
 use baton_tests::tls_front::make_certificate;
 
 const NOTIFICATIONS: &str = include_str!("../../../../docs/guide/notifications.md");
 
-/// Mail server that requires TLS and a password. It writes the subject and the text of each e-mail as one line.
+/// Mail server that requires TLS and a password. As `relay`, it requires only TLS. As `broken`, it offers TLS without a certificate. It
+/// writes the subject and the text of each e-mail as one line.
 const MAIL_SERVER: &str = "
 import email, email.policy, ssl, sys, time
 from aiosmtpd.controller import Controller
@@ -22,9 +24,10 @@ class Inbox:
         print(envelope.rcpt_tos, mail['Subject'], repr(mail.get_content()), flush=True)
         return '250 OK'
 tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-tls.load_cert_chain('certificate', 'key')
-Controller(Inbox(), hostname='127.0.0.1', port=int(sys.argv[1]), ready_timeout=60, tls_context=tls, require_starttls=True,
-    auth_required=True, auth_callback=lambda _, user, password: (user, password) == (b'baton', b'sesame')).start()
+if sys.argv[2] != 'broken':
+    tls.load_cert_chain('certificate', 'key')
+Controller(Inbox(), hostname='127.0.0.1', port=int(sys.argv[1]), ready_timeout=60, tls_context=tls, require_starttls=sys.argv[2] != 'broken',
+    auth_required=sys.argv[2] == 'login', auth_callback=lambda _, user, password: (user, password) == (b'baton', b'sesame')).start()
 print('ready', flush=True)
 time.sleep(600)
 ";
@@ -38,7 +41,7 @@ impl Drop for MailServer {
     }
 }
 
-fn start_mail_server(mesh: &Mesh, port: u16) -> Option<MailServer> {
+fn start_mail_server(mesh: &Mesh, port: u16, kind: &str) -> Option<MailServer> {
     if run(&mut mesh.shell(0, "/usr/bin/python3 -c 'import aiosmtpd' && command -v openssl")).code
         != 0
     {
@@ -49,7 +52,7 @@ fn start_mail_server(mesh: &Mesh, port: u16) -> Option<MailServer> {
     std::fs::write(mesh.dir().join("password"), "sesame\n").unwrap();
     let inbox = std::fs::File::create(mesh.dir().join("inbox")).unwrap();
     let mut server = Command::new("/usr/bin/python3");
-    server.args(["-c", MAIL_SERVER, &port.to_string()]).current_dir(mesh.dir());
+    server.args(["-c", MAIL_SERVER, &port.to_string(), kind]).current_dir(mesh.dir());
     let server = MailServer(server.stdout(inbox).stderr(Stdio::null()).spawn().unwrap());
     wait("the mail server", || lines(mesh, "inbox", "ready").pop());
     Some(server)
@@ -69,7 +72,7 @@ fn restart(mesh: &mut Mesh, at: usize) {
 #[test]
 fn each_destination_hears_of_a_rollback_once_and_nothing_is_lost_while_it_is_down() {
     let (mut mesh, port) = (Mesh::start(3, "1"), free_port());
-    let Some(_mail_server) = start_mail_server(&mesh, port) else { return };
+    let Some(_mail_server) = start_mail_server(&mesh, port, "login") else { return };
     let receiver = Receiver::start([127, 0, 0, 1].into());
     let (address, dir) = (&receiver.address, mesh.dir().display().to_string());
     let destinations = format!(
@@ -137,4 +140,65 @@ fn each_destination_hears_of_a_rollback_once_and_nothing_is_lost_while_it_is_dow
     (0..3).for_each(|at| restart(&mut mesh, at));
     receiver.wait_for("/hook", "the restart of v1 has started");
     receiver.wait_for("/hook", "the restart of v1 is done");
+}
+
+#[test]
+fn a_message_that_a_destination_refuses_holds_up_no_later_one() {
+    let (mut mesh, receiver) = (Mesh::start(1, "1"), Receiver::start([127, 0, 0, 1].into()));
+    let (address, text) = (&receiver.address, "has started");
+    let refusal = |path, status, reason| Refusal { path, text, status, reason, retry_after: None };
+    receiver.refuse(refusal("/slack", 400, "invalid_payload"));
+    receiver.refuse(refusal("/failing", 500, "cannot POST /failing"));
+    receiver.refuse(Refusal { retry_after: Some(25), ..refusal("/busy", 429, "rate_limited") });
+    let table = |name| format!("[notifications.{name}]\nslack = '{address}/{name}'\n");
+    mesh.add_config(0, &["slack", "failing", "busy"].map(table).concat());
+    mesh.settle();
+    mesh.deploy("v1");
+    for path in ["/slack", "/failing", "/busy"] {
+        receiver.wait_for(path, "is done");
+    }
+    assert_eq!(receiver.attempts("/slack", text).len(), 1);
+    wait("further attempts", || (receiver.attempts("/failing", text).len() > 4).then_some(()));
+    let [refused, accepted] = receiver.attempts("/busy", text)[..] else { panic!("two attempts") };
+    assert!(accepted - refused >= Duration::from_secs(25));
+    assert!(accepted < receiver.attempts("/busy", "is done")[0]);
+
+    receiver.refuse(Refusal { text: "", ..refusal("/slack", 410, "channel_is_archived") });
+    receiver.refuse(Refusal { text: "", ..refusal("/failing", 500, "cannot POST /failing") });
+    let trials = mesh.cli(0, &["notify"]);
+    let said = trials.stdout + &trials.stderr;
+    assert!(said.contains("status 410 (channel_is_archived)") && !said.contains("POST"), "{said}");
+}
+
+#[test]
+fn mail_without_a_login_uses_starttls_wherever_that_works() {
+    let (mut mesh, port) = (Mesh::start(1, "1"), free_port());
+    let mail = "[notifications.mail]\nemail = ['ann@example.org']\nfrom = 'baton@example.org'";
+    mesh.add_config(0, &format!("{mail}\nsmtp = 'smtp://localhost:{port}'\n"));
+    mesh.settle();
+    for (kind, warnings) in [("relay", 0), ("broken", 1)] {
+        let Some(_server) = start_mail_server(&mesh, port, kind) else { return };
+        mesh.cli(0, &["notify"]).code(0);
+        wait("the e-mail", || lines(&mesh, "inbox", "is testing").pop());
+        assert_eq!(lines(&mesh, "n1/log", "the mail is not encrypted").len(), warnings, "{kind}");
+    }
+}
+
+#[test]
+fn webhooks_go_through_the_proxy_of_the_environment_unless_no_proxy_names_their_host() {
+    let mut mesh = Mesh::start(1, "1");
+    let [proxy, far, near] = [1, 2, 3].map(|last| Receiver::start([127, 0, 0, last].into()));
+    let table = |name, to: &Receiver| {
+        format!("[notifications.{name}]\nwebhook = '{}/{name}'\n", to.address)
+    };
+    mesh.add_config(0, &(table("far", &far) + &table("near", &near)));
+    mesh.kill(0);
+    let variables = [("http_proxy", proxy.address.as_str()), ("no_proxy", "localhost,127.0.0.3")];
+    mesh.launch(0, Command::new(baton()).envs(variables));
+    mesh.settle();
+    mesh.cli(0, &["notify"]).code(0);
+    let host = proxy.wait_for("/far", "is testing").headers["host"].clone();
+    assert_eq!(format!("http://{}", host.to_str().unwrap()), far.address);
+    near.wait_for("/near", "is testing");
+    assert!(far.received("/far", "").is_empty() && proxy.received("/near", "").is_empty());
 }

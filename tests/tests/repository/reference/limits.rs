@@ -87,6 +87,9 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("node/src/server/remote/listener.rs", "CALLERS_MAX", Count, "connections of keys from outside the mesh"),
         ("node/src/server/remote/turns.rs", "TURNS_MAX", Count, "keys from outside the mesh that upload at once"),
         ("node/src/follow/webhook.rs", "CONNECTIONS_MAX", Count, "webhooks that `baton follow` answers at once"),
+        ("node/src/follow/report.rs", "WAITING_MAX", Count, "reports of `baton follow` that wait for GitHub"),
+        ("node/src/source/git/command.rs", "ANSWERS_WITHIN", Seconds, "wait of git for the latest commit of a branch"),
+        ("node/src/source/git/command.rs", "FETCHES_WITHIN", Seconds, "each step in which git fetches files"),
     ]),
 ];
 

@@ -202,3 +202,23 @@ fn an_image_is_not_fetched_until_the_engine_has_room() {
     web.output("baton rollout show -g web --wait --timeout 3m");
     assert_version(&lab, "v1");
 }
+
+/// Client that, like one in a snap, writes to no file that it is given. snapd itself does not run in a lab.
+const SNAP: &str =
+    "#!/bin/sh\ncase \"$*\" in *--output*) exit 1;; esac\nexec /usr/bin/docker.real \"$@\"\n";
+
+#[test]
+fn docker_as_a_snap_makes_a_release_and_is_named_before_it_would_run_one() {
+    let Some(lab) = start(&["web1"], &config("docker")) else { return };
+    let web = &lab["web1"];
+    web.start_engine("docker", false);
+    web.put_file("/root/baton.toml", RELEASE);
+    web.build_image("docker", "v1");
+    web.put_file("/usr/bin/snap", SNAP);
+    web.output("chmod +x /usr/bin/snap && mv /usr/bin/docker /usr/bin/docker.real && mkdir -p /snap/bin && ln -s /usr/bin/snap /snap/bin/docker");
+    web.output("baton release seed --image shop:v1 --version v1");
+    let refused = web.shell("baton deploy v1 -g web").code(2).stderr;
+    assert!(refused.contains("docker is installed as a snap"), "{refused}");
+    web.output("cp /usr/bin/docker.real /usr/bin/docker && baton deploy v1 -g web");
+    assert_version(&lab, "v1");
+}

@@ -4,9 +4,11 @@ mod source;
 mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv6Addr;
 
 use baton_node::exit::Failed;
 use baton_protocol::trust::certificate::MemberRole;
+use globset::Glob;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -35,12 +37,29 @@ struct Meta {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Group {
+    #[serde(deserialize_with = "names")]
     hosts: Vec<String>,
+    #[serde(deserialize_with = "names")]
     children: Vec<String>,
 }
 
+/// Reads names, which an inventory plugin may have marked as no templates.
+fn names<'de, D: serde::Deserializer<'de>>(list: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Name {
+        Plain(String),
+        Marked {
+            #[serde(rename = "__ansible_unsafe")]
+            name: String,
+        },
+    }
+    let names = Vec::<Name>::deserialize(list)?.into_iter();
+    Ok(names.map(|(Name::Plain(name) | Name::Marked { name })| name).collect())
+}
+
 impl Inventory {
-    /// Returns the servers to set up. `limit` names groups and hosts, or leaves them out after a `!`. The witnesses may be
+    /// Returns the servers to set up. `limit` has patterns, as for `--limit` of Ansible. The witnesses may be
     /// hosts of the inventory or other servers.
     pub fn hosts(&self, limit: &[String], witnesses: &[String]) -> Result<Vec<Host>, Failed> {
         let mut members = self.choose(limit)?;
@@ -76,20 +95,42 @@ impl Inventory {
     }
 
     fn choose(&self, limit: &[String]) -> Result<BTreeSet<&str>, Failed> {
-        let words = limit.iter().map(|word| word.trim());
-        let (excluded, included): (Vec<_>, Vec<_>) = words.partition(|word| word.starts_with('!'));
+        // Colons separate patterns, except in an IPv6 address.
+        let is_separator = |word: &str, sign| {
+            sign == ':' && word.trim_start_matches(['!', '&']).parse::<Ipv6Addr>().is_err()
+        };
+        let words = limit
+            .iter()
+            .map(|word| word.trim())
+            .flat_map(|word| word.split(move |sign| is_separator(word, sign)));
+        let words = words.map(str::trim).filter(|word| !word.is_empty());
+        let (narrowing, included): (Vec<_>, Vec<_>) =
+            words.partition(|word| word.starts_with(['!', '&']));
         let mut chosen = if included.is_empty() { self.all() } else { BTreeSet::new() };
-        for name in included {
-            chosen.append(&mut self.members(name)?);
+        for pattern in included {
+            chosen.append(&mut self.matching(pattern)?);
         }
-        for name in excluded {
-            let members = self.members(name.trim_start_matches('!'))?;
-            chosen.retain(|host| !members.contains(host));
+        for pattern in narrowing {
+            let members = self.matching(pattern.trim_start_matches(['!', '&']))?;
+            chosen.retain(|host| members.contains(host) == pattern.starts_with('&'));
         }
         match chosen.is_empty() {
             true => Err(Failed::refused("the inventory has no hosts, or --limit leaves none")),
             false => Ok(chosen),
         }
+    }
+
+    /// Returns the hosts of the groups and the hosts whose names fit a pattern, in which `*` and `?` stand for any characters.
+    fn matching(&self, pattern: &str) -> Result<BTreeSet<&str>, Failed> {
+        if !pattern.contains(['*', '?']) {
+            return self.members(pattern);
+        }
+        let glob = Glob::new(pattern).map_err(Failed::refused)?.compile_matcher();
+        let mut hosts = BTreeSet::from_iter(self.all().into_iter().filter(|it| glob.is_match(it)));
+        for group in self.groups.keys().filter(|it| glob.is_match(it)) {
+            hosts.append(&mut self.members(group)?);
+        }
+        if hosts.is_empty() { Err(self.unknown(pattern)) } else { Ok(hosts) }
     }
 
     /// Returns the hosts of a group and of the groups in it, or the host with this name.
@@ -182,6 +223,20 @@ mod tests {
         let unknown = hosts(&["wbe"], &[]).unwrap_err().message;
         assert!(unknown.starts_with("the inventory has no group or host wbe."), "{unknown}");
         assert!(hosts(&["db", "!all"], &[]).is_err());
+        for pattern in
+            ["production:!db", "all:&web", "web0?.example.org", "prod*:!db-*", "&production:&web"]
+        {
+            assert_eq!(hosts(&[pattern], &[]).unwrap(), web, "{pattern}");
+        }
+        assert!(hosts(&["wbe*"], &[]).is_err());
+    }
+
+    #[test]
+    fn a_plugin_may_mark_the_names_of_its_hosts() {
+        let listing = r#"{"_meta": {"hostvars": {}}, "aws_ec2": {"hosts": [{"__ansible_unsafe": "fd00::1"}]}}"#;
+        let inventory: Inventory = serde_json::from_str(listing).unwrap();
+        let hosts = inventory.hosts(&["fd00::1".to_owned()], &[]).unwrap();
+        assert_eq!(hosts[0].login.destination, "fd00::1");
     }
 
     #[test]

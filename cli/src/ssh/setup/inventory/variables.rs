@@ -8,8 +8,17 @@ use crate::ssh::login::Login;
 use crate::ssh::setup::config;
 use crate::ssh::setup::host::Host;
 
-/// Parts of values that only Ansible can replace: templates and encrypted texts.
-const UNRESOLVED: [&str; 3] = ["{{", "{%", "__ansible_vault"];
+/// Parts of templates, which only Ansible can replace.
+const TEMPLATES: [&str; 2] = ["{{", "{%"];
+
+/// Key of an encrypted text.
+const ENCRYPTED: &str = "__ansible_vault";
+
+/// Key of a text that is no template. ansible-core 2.19 marks all texts of inventory plugins with it.
+const LITERAL: &str = "__ansible_unsafe";
+
+/// Connections of Ansible that use ssh.
+const OVER_SSH: [&str; 5] = ["ssh", "smart", "paramiko", "paramiko_ssh", "mitogen_ssh"];
 
 /// Variables of a host, with those of its groups.
 pub(super) struct Variables<'a> {
@@ -28,8 +37,16 @@ impl Variables<'_> {
     /// Returns the login. Each variable has an older name, which Ansible prefers.
     fn login(&self) -> Result<Login, Failed> {
         let host = self.host.to_owned();
-        if self.text(&["ansible_connection"])?.is_some_and(|connection| connection == "local") {
-            return Ok(Login { host, ..Login::from("localhost") });
+        let connection = self.text(&["ansible_connection"])?;
+        match connection.as_deref().map(|it| it.trim_start_matches("ansible.builtin.")) {
+            Some("local") => return Ok(Login { host, ..Login::from("localhost") }),
+            // baton would reach another machine of that name, or none.
+            Some(other) if !OVER_SSH.contains(&other) && !other.ends_with(".libssh") => {
+                return Err(Failed::refused(format!(
+                    "{host}: ansible_connection is {other}, and baton logs in with ssh. To leave this host out: --limit '!{host}'"
+                )));
+            }
+            _ => {}
         }
         let address = self.text(&["ansible_ssh_host", "ansible_host"])?;
         let address = address.unwrap_or_else(|| host.clone());
@@ -49,31 +66,42 @@ impl Variables<'_> {
     fn config(&self) -> Result<Option<String>, Failed> {
         let Some(variable) = self.value(&["baton_config"])? else { return Ok(None) };
         let failed = |why| Failed::refused(format!("{}: baton_config: {why}", self.host));
-        let text = config::to_toml(variable).map_err(failed)?;
+        let text = config::to_toml(&variable).map_err(failed)?;
         Ok(Some(text).filter(|text| !text.is_empty()))
     }
 
     /// Returns the first of these variables that is set.
-    fn value(&self, names: &[&str]) -> Result<Option<&Value>, Failed> {
+    fn value(&self, names: &[&str]) -> Result<Option<Value>, Failed> {
         let set = names.iter().find_map(|name| Some((name, self.values?.get(*name)?)));
         let Some((name, value)) = set.filter(|(_, value)| !value.is_null()) else {
             return Ok(None);
         };
-        let text = value.to_string();
-        if UNRESOLVED.iter().any(|mark| text.contains(mark)) {
-            return Err(Failed::refused(format!(
+        resolved(value).map(Some).ok_or_else(|| {
+            Failed::refused(format!(
                 "{}: {name} is encrypted or a template, which only a playbook can read. Give this host a plain value, or use the \
                  Ansible role baton.mesh.server",
                 self.host
-            )));
-        }
-        Ok(Some(value))
+            ))
+        })
     }
 
     /// Returns a value as text. In the INI format, numbers and switches are often texts.
     fn text(&self, names: &[&str]) -> Result<Option<String>, Failed> {
-        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         Ok(self.value(names)?.map(text).filter(|text| !text.is_empty()))
+    }
+}
+
+/// Returns a value without Ansible's marks; `None` if it has a template or an encrypted text.
+fn resolved(value: &Value) -> Option<Value> {
+    match value {
+        Value::String(text) if TEMPLATES.iter().any(|mark| text.contains(mark)) => None,
+        Value::Array(items) => items.iter().map(resolved).collect(),
+        Value::Object(entries) if entries.contains_key(ENCRYPTED) => None,
+        Value::Object(entries) => entries.get(LITERAL).cloned().or_else(|| {
+            entries.iter().map(|(key, value)| Some((key.clone(), resolved(value)?))).collect()
+        }),
+        other => Some(other.clone()),
     }
 }
 
@@ -122,6 +150,22 @@ mod tests {
         let config = |value| host(json!({"baton_config": value})).unwrap().config;
         assert_eq!(config(json!({"zone": "rack-1"})).as_deref(), Some("zone = \"rack-1\"\n"));
         assert_eq!(config(json!({})), None);
+    }
+
+    #[test]
+    fn the_texts_of_an_inventory_plugin_lose_their_marks() {
+        let literal = |text| json!({"__ansible_unsafe": text});
+        let found = host(json!({
+            "ansible_host": literal("10.0.0.12"),
+            "ansible_connection": literal("ansible.builtin.ssh"),
+            "ansible_ssh_private_key_file": literal("{{key}}"),
+            "baton_config": {"zone": literal("rack-1")},
+        }))
+        .unwrap();
+        assert_eq!(found.login.destination, "10.0.0.12");
+        assert_eq!(found.login.key_file.as_deref(), Some("{{key}}"));
+        assert_eq!(found.config.as_deref(), Some("zone = \"rack-1\"\n"));
+        assert!(host(json!({"ansible_connection": "community.docker.docker"})).is_err());
     }
 
     #[test]

@@ -1,11 +1,18 @@
-//! Stand-in for GitHub and GitHub Enterprise: its API, and the host from which it lets files be downloaded.
+//! Stand-in for GitHub and GitHub Enterprise: its API, its repositories, and the host from which it lets files be downloaded.
+//!
+//! It refuses what GitHub refuses. The sources are `best-practices-for-using-the-rest-api.md`, `rate-limits-for-the-rest-api.md` and
+//! `token-expiration-and-revocation.md` of github/docs, and answers of GitHub that its users have quoted.
+
+mod git;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
+use data_encoding::BASE64;
 use serde_json::{Value, json};
 
 use crate::lab::Server;
@@ -15,11 +22,20 @@ use crate::tls_front::TlsFront;
 
 const HOST: &str = "api.github.com";
 
-/// Token that the API asks for.
+/// Name of the stand-in as a GitHub Enterprise with private repositories.
+pub const ENTERPRISE: &str = "github.example.org";
+
+/// Time after which a stalled request is answered after all.
+const STALLS_FOR: Duration = Duration::from_secs(300);
+
+/// Token that the API asks for, until it expires.
 pub const TOKEN: &str = "secret-token";
 
 /// Path of the repository `acme/shop` in the API.
 const REPOSITORY: &str = "/api/v3/repos/acme/shop/";
+
+/// Path of the same repository after it was renamed.
+const RENAMED: &str = "/api/v3/repositories/1296269/";
 
 /// Path of the same repository in the API of github.com. There it is public, and needs no token.
 const PUBLIC_REPOSITORY: &str = "/repos/acme/shop/";
@@ -44,6 +60,25 @@ struct State {
     downloads: String,
     /// Headers of all requests to the second host.
     downloaded: Vec<String>,
+    /// Token that has replaced the first one.
+    token: Option<String>,
+    is_renamed: bool,
+    /// End of a secondary rate limit, and the requests that have met it.
+    limit: Option<Instant>,
+    limited: usize,
+    /// Directory with the bare repositories.
+    repositories: PathBuf,
+    stall: Stall,
+}
+
+/// State of the one request that gets no answer.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Stall {
+    #[default]
+    None,
+    /// The next request with this text in its body stalls.
+    Planned(&'static str),
+    Holding,
 }
 
 struct Release {
@@ -100,6 +135,57 @@ impl Github {
         )
     }
 
+    /// Serves the bare repositories in a directory as private ones of [`ENTERPRISE`]. Returns the variables with which git and baton
+    /// reach that host.
+    pub fn host(&mut self, repositories: &Path) -> [(&'static str, String); 5] {
+        self.state.lock().unwrap().repositories = repositories.to_owned();
+        let front = TlsFront::start(ENTERPRISE, ([127, 0, 0, 1], 0).into(), &self.address);
+        let (port, certificate) = (front.port, front.certificate().display().to_string());
+        self.front = Some(front);
+        [
+            ("https_proxy", format!("http://127.0.0.1:{port}")),
+            ("no_proxy", "127.0.0.0/8".to_owned()),
+            ("CURL_CA_BUNDLE", certificate.clone()),
+            ("GIT_SSL_CAINFO", certificate),
+            ("GIT_CONFIG_GLOBAL", "/dev/null".to_owned()),
+        ]
+    }
+
+    /// Lets the token expire, and takes this one from now on.
+    pub fn renew_token(&self, token: &str) {
+        self.state.lock().unwrap().token = Some(token.to_owned());
+    }
+
+    /// Renames the repository. The API redirects all requests for its old name.
+    pub fn rename(&self) {
+        self.state.lock().unwrap().is_renamed = true;
+    }
+
+    /// Begins a secondary rate limit, whose answers do not name its end.
+    pub fn limit_for(&self, time: Duration) {
+        self.state.lock().unwrap().limit = Some(Instant::now() + time);
+    }
+
+    /// Returns the number of requests that have met the rate limit.
+    pub fn limited(&self) -> usize {
+        self.state.lock().unwrap().limited
+    }
+
+    /// Leaves the next request with this text in its body without an answer, until [`Github::resume`].
+    pub fn stall(&self, text: &'static str) {
+        self.state.lock().unwrap().stall = Stall::Planned(text);
+    }
+
+    /// Returns whether a request is stalled.
+    pub fn is_stalling(&self) -> bool {
+        self.state.lock().unwrap().stall == Stall::Holding
+    }
+
+    /// Answers the stalled request.
+    pub fn resume(&self) {
+        self.state.lock().unwrap().stall = Stall::None;
+    }
+
     /// Waits until the last state of a commit is reported, and returns it with its description.
     pub fn state(&self, commit: &str) -> (String, String) {
         let path = format!("{REPOSITORY}statuses/{commit}");
@@ -120,6 +206,12 @@ impl Github {
     pub fn deployments(&self) -> usize {
         let reported = &self.state.lock().unwrap().reported;
         reported.iter().filter(|(path, _)| path.ends_with("/deployments")).count()
+    }
+
+    /// Returns the number of deployments whose result was reported.
+    pub fn ended_deployments(&self) -> usize {
+        let reported = &self.state.lock().unwrap().reported;
+        reported.iter().filter(|(path, _)| path.contains("/deployments/")).count()
     }
 
     /// Publishes a release without assets.
@@ -166,12 +258,35 @@ fn serve(
     let state = Arc::clone(state);
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let Some(request) = Request::read(&stream) else { continue };
-            let (head, body) = answer(&mut state.lock().unwrap(), &request);
-            let _ = send(&stream, &head, &body);
+            let state = Arc::clone(&state);
+            std::thread::spawn(move || {
+                let Some(request) = Request::read(&stream) else { return };
+                stall_if_planned(&state, &request);
+                let (head, body) = answer(&mut state.lock().unwrap(), &request);
+                let _ = send(&stream, &head, &body);
+            });
         }
     });
     address
+}
+
+fn stall_if_planned(state: &Mutex<State>, request: &Request) {
+    {
+        let (stall, body) =
+            (&mut state.lock().unwrap().stall, String::from_utf8_lossy(&request.body));
+        if !matches!(stall, Stall::Planned(text) if body.contains(*text)) {
+            return;
+        }
+        *stall = Stall::Holding;
+    }
+    let begun = Instant::now();
+    while state.lock().unwrap().stall == Stall::Holding && begun.elapsed() < STALLS_FOR {
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+fn refusal(status: &str, body: &Value) -> Answer {
+    (status.to_owned(), body.to_string().into_bytes())
 }
 
 fn send(mut stream: &TcpStream, head: &str, body: &[u8]) -> std::io::Result<()> {
@@ -195,19 +310,60 @@ impl Request {
         let path = head.split(' ').nth(1)?.to_owned();
         Some(Self { head, path, body })
     }
+
+    fn method(&self) -> &str {
+        self.head.split(' ').next().unwrap_or_default()
+    }
+
+    fn header(&self, wanted: &str) -> Option<&str> {
+        let mut fields = self.head.lines().filter_map(|line| line.split_once(": "));
+        fields.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
+    }
 }
 
 impl State {
     /// Answers a request to the API.
     fn answer(&mut self, request: &Request) -> Answer {
+        let (token, login) =
+            (self.token.as_deref().unwrap_or(TOKEN), request.header("authorization"));
+        if request.path.contains(".git/") {
+            let user = BASE64.encode(format!("x-access-token:{token}").as_bytes());
+            return match login == Some(&format!("Basic {user}")) {
+                true => git::answer(&self.repositories, request),
+                false => (
+                    "401 Unauthorized\r\nwww-authenticate: Basic realm=\"GitHub\"".to_owned(),
+                    Vec::new(),
+                ),
+            };
+        }
         let public = request.path.strip_prefix(PUBLIC_REPOSITORY);
-        let has_token = request.head.contains(&format!("Bearer {TOKEN}"));
-        assert!(has_token || public.is_some(), "{}", request.head);
-        if request.head.starts_with("POST ") {
-            return self.receive(request);
+        match login {
+            Some(login) if login != format!("Bearer {token}") => {
+                return refusal("401 Unauthorized", &json!({ "message": "Bad credentials" }));
+            }
+            None if public.is_none() => {
+                return refusal("404 Not Found", &json!({ "message": "Not Found" }));
+            }
+            _ => {}
+        }
+        if self.limit.is_some_and(|end| Instant::now() < end) {
+            self.limited += 1;
+            let message = "You have exceeded a secondary rate limit. Please wait a few minutes before you try again.";
+            return refusal(
+                "403 Forbidden\r\nx-ratelimit-remaining: 4321",
+                &json!({ "message": message }),
+            );
+        }
+        let (old, is_post) = (request.path.strip_prefix(REPOSITORY), request.method() == "POST");
+        if let Some(path) = old.filter(|_| self.is_renamed) {
+            let status = if is_post { "307 Temporary Redirect" } else { "301 Moved Permanently" };
+            return (format!("{status}\r\nlocation: {RENAMED}{path}"), Vec::new());
+        }
+        let path = public.or(old).or(request.path.strip_prefix(RENAMED)).unwrap_or_default();
+        if is_post {
+            return self.receive(path, request);
         }
         self.looks += 1;
-        let path = public.or(request.path.strip_prefix(REPOSITORY)).unwrap_or_default();
         if let Some(id) = path.strip_prefix("releases/assets/") {
             assert!(request.head.contains("application/octet-stream"), "{}", request.head);
             let downloads = &self.downloads;
@@ -236,13 +392,28 @@ impl State {
         of_tag(tag).map(|it| json!({ "sha": it.commit, "commit": { "author": author } }))
     }
 
-    fn receive(&mut self, request: &Request) -> Answer {
+    fn receive(&mut self, path: &str, request: &Request) -> Answer {
         self.reports += 1;
         if self.reports % 2 == 1 {
             return ("502 Bad Gateway".to_owned(), b"{}".to_vec());
         }
-        let body = serde_json::from_slice(&request.body).unwrap();
-        self.reported.push((request.path.clone(), body));
+        let body: Value = serde_json::from_slice(&request.body).unwrap();
+        let description = body["description"].as_str().unwrap_or_default();
+        let faults = [
+            (
+                description.chars().any(|it| it > '\u{ffff}'),
+                "description doesn't accept 4-byte Unicode",
+            ),
+            (
+                description.chars().count() > 140,
+                "description is too long (maximum is 140 characters)",
+            ),
+        ];
+        if let Some((_, why)) = faults.iter().find(|(is_found, _)| *is_found) {
+            let body = json!({ "message": "Validation Failed", "errors": [{ "message": why }] });
+            return refusal("422 Unprocessable Entity", &body);
+        }
+        self.reported.push((format!("{REPOSITORY}{path}"), body));
         ("201 Created".to_owned(), json!({ "id": 7 }).to_string().into_bytes())
     }
 

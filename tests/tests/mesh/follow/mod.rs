@@ -1,5 +1,7 @@
 //! Each push to a branch and each release on GitHub is deployed.
 
+mod mishaps;
+
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -14,7 +16,7 @@ use baton_tests::prober::probe;
 use baton_tests::programs::{Ended, baton, run, run_with_input};
 use serde_json::json;
 
-const GUIDE: &str = include_str!("../../../docs/guide/releases.md");
+const GUIDE: &str = include_str!("../../../../docs/guide/releases.md");
 
 /// Sources of a service, and the bare repository to which they are pushed.
 struct Sources {
@@ -62,7 +64,6 @@ impl Follower {
 
     /// Follows the repository or one of its branches. git finds the repository in the directory of the mesh.
     fn of(branch: &str, mesh: &Mesh, at: usize, api: &Github, options: &[&str]) -> Self {
-        let token = token_file(mesh);
         let config = mesh.dir().join("gitconfig");
         let url = format!(
             "[url \"file://{}/\"]\n\tinsteadOf = https://{}/\n",
@@ -71,11 +72,14 @@ impl Follower {
         );
         let trace = format!("[trace2]\n\tnormalTarget = {}/git-trace\n", mesh.dir().display());
         std::fs::write(&config, url + &trace).unwrap();
-        let log = std::fs::File::create(mesh.dir().join(format!("follower-{at}"))).unwrap();
         let (source, address) = (address(api, branch), format!("http://{}/api/v3", api.address));
-        let words = ["follow", &source, "-g", "web", "--foreground", "--api", &address];
-        let mut command = mesh.command(at, &words);
-        command.arg("--token-file").arg(token).args(options).env("GIT_CONFIG_GLOBAL", config);
+        let mut command = mesh.command(at, &["follow", &source, "--api", &address]);
+        Self::spawn(mesh, at, command.args(options).env("GIT_CONFIG_GLOBAL", config))
+    }
+
+    fn spawn(mesh: &Mesh, at: usize, command: &mut Command) -> Self {
+        let log = std::fs::File::create(mesh.dir().join(format!("follower-{at}"))).unwrap();
+        command.args(["-g", "web", "--foreground", "--token-file"]).arg(token_file(mesh));
         let child =
             command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn();
         Self(child.unwrap())
@@ -98,8 +102,19 @@ impl Drop for Follower {
 
 fn token_file(mesh: &Mesh) -> PathBuf {
     let path = mesh.dir().join("github-token");
-    std::fs::write(&path, format!("{TOKEN}\n")).unwrap();
+    if !path.exists() {
+        std::fs::write(&path, format!("{TOKEN}\n")).unwrap();
+    }
     path
+}
+
+fn let_second_server_release(mesh: &mut Mesh) {
+    let create = ["credential", "new", "n2", "--all-services", "--all-groups"];
+    let key = mesh.cli(0, &create).code(0).stdout;
+    run_with_input(&mut mesh.command(1, &["credential", "use"]), &key).code(0);
+    mesh.kill(1);
+    mesh.up(1);
+    mesh.settle();
 }
 
 /// Returns the address of the repository on the stand-in.
@@ -122,7 +137,7 @@ fn runs(mesh: &Mesh, version: &str) {
 
 #[test]
 fn the_port_for_webhooks_in_the_guide_is_not_one_of_the_daemon() {
-    let guide = include_str!("../../../docs/guide/releases.md");
+    let guide = include_str!("../../../../docs/guide/releases.md");
     let port = guide.split_once("--webhook 0.0.0.0:").unwrap().1.split('`').next().unwrap();
     let mut example = Command::new(baton());
     let config = run(example.args(["node", "--example-config"])).code(0).stdout;
@@ -170,12 +185,7 @@ fn a_thousand_webhooks_during_ten_pushes_end_at_the_last_one_and_deploy_none_twi
     let mut mesh = Mesh::start(2, "1");
     let refused = mesh.cli(1, &["follow", "github:acme/shop#main", "-g", "web", "--foreground"]);
     assert!(refused.code(2).stderr.contains("no key to sign releases"));
-    let create = ["credential", "new", "n2", "--all-services", "--all-groups"];
-    let key = mesh.cli(0, &create).code(0).stdout;
-    run_with_input(&mut mesh.command(1, &["credential", "use"]), &key).code(0);
-    mesh.kill(1);
-    mesh.up(1);
-    mesh.settle();
+    let_second_server_release(&mut mesh);
     let (sources, api) = (Sources::new(&mesh), Github::start());
     sources.push("0", "");
     let ports = [free_port(), free_port()];

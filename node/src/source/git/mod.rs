@@ -1,16 +1,26 @@
 //! Git repositories as the source of releases.
+//!
+//! * `command`: runs git; `local`: what git knows about a directory of this machine
 
-use std::ffi::OsStr;
+mod command;
+mod local;
+
 use std::fmt;
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::Version;
 
 use super::contents::{self, Contents};
-use crate::exit::Failed;
+use super::github::Token;
+use crate::caller::Caller;
+use crate::exit::{Exit, Failed};
+use command::{ask, git, run, set_secretly, succeeds};
+use local::has_lfs;
+
+pub use local::{commit_named, is_tracked, origin_of, split_by_lfs};
+pub(crate) use local::{files, has_untracked, is_refused};
 
 /// Prefix of a repository on GitHub: `github:OWNER/REPOSITORY@REFERENCE`.
 const GITHUB: &str = "github:";
@@ -24,7 +34,7 @@ pub struct Repository {
     url: String,
     reference: String,
     /// Token for a private repository on GitHub.
-    token: Option<String>,
+    token: Option<Token>,
 }
 
 /// Reference to the latest commit of the default branch.
@@ -37,8 +47,8 @@ const GITHUB_URL: &str = "https://github.com/";
 const LFS_FILTER: [&str; 4] =
     ["-c", "filter.lfs.process=git-lfs filter-process", "-c", "filter.lfs.required=true"];
 
-/// Pointers about which git is asked, one by one. Any further ones count as files that are missing.
-const POINTERS_ASKED_MAX: usize = 100;
+/// Parts of git's messages about a host that wants other credentials.
+const REFUSED_LOGIN: [&str; 2] = ["could not read Username", "Authentication failed"];
 
 /// Files of a commit.
 #[derive(Debug)]
@@ -68,10 +78,9 @@ impl Repository {
         Some(Self { url, reference: reference.to_owned(), token: None })
     }
 
-    /// Adds a token for a private repository on GitHub.
-    #[must_use]
-    pub fn with_token(self, token: Option<String>) -> Self {
-        Self { token, ..self }
+    /// Adds the token in a file, for a private repository on GitHub.
+    pub fn with_token(self, file: Option<&Path>) -> Result<Self, Failed> {
+        Ok(Self { token: file.map(Token::in_file).transpose()?, ..self })
     }
 
     /// Returns this repository with another branch, tag or commit.
@@ -81,8 +90,8 @@ impl Repository {
     }
 
     /// Returns the token for a private repository on GitHub.
-    pub fn token(&self) -> Option<&str> {
-        self.token.as_deref()
+    pub fn token(&self) -> Option<&Token> {
+        self.token.as_ref()
     }
 
     /// Returns the branch, tag or commit, if one was named.
@@ -106,10 +115,25 @@ impl Repository {
         host.rsplit_once('@').map(|(user, _)| user)
     }
 
+    /// Returns the host, as https reaches it, and the path of the repository there.
+    fn place(&self) -> Option<(&str, &str)> {
+        if let Some(rest) = self.url.strip_prefix("https://") {
+            return rest.split_once('/');
+        }
+        let (login, path) = match self.url.split_once("://") {
+            Some(("ssh", rest)) => rest.split_once('/')?,
+            Some(_) => return None,
+            None => self.url.split_once(':')?,
+        };
+        let host = login.rsplit('@').next()?.split(':').next()?;
+        // GitHub has a second name for ssh on port 443.
+        Some((if host == "ssh.github.com" { "github.com" } else { host }, path))
+    }
+
     /// Returns the owner and the name of a repository on this host, such as `github.com`.
     pub fn name_on(&self, host: &str) -> Option<&str> {
-        let name = self.url.strip_prefix("https://")?.strip_prefix(host)?.strip_prefix('/')?;
-        Some(name.trim_end_matches('/').trim_end_matches(".git"))
+        let (_, path) = self.place().filter(|(own, _)| own.eq_ignore_ascii_case(host))?;
+        Some(path.trim_matches('/').trim_end_matches(".git"))
     }
 
     /// Returns the latest commit of the branch.
@@ -118,54 +142,73 @@ impl Repository {
             HEAD => HEAD.to_owned(),
             name => format!("refs/heads/{name}"),
         };
-        let mut git = self.git(Path::new("/"));
-        let listed = git.args(["ls-remote", "--exit-code", &self.url, &branch]).output();
-        let listed = listed.map_err(|error| not_started(&error))?;
-        let (text, why) = (
-            String::from_utf8_lossy(&listed.stdout),
-            String::from_utf8_lossy(&listed.stderr).trim().to_owned(),
-        );
+        let unreadable = |why: &str| Failed::error(format!("git cannot read {self}: {why}"));
+        let question = ["ls-remote", "--exit-code", &self.url, &branch];
+        let listed =
+            ask(self.git(Path::new("/"))?, &question).map_err(|failed| match failed.exit {
+                Exit::Error => unreadable(failed.message.trim_start_matches("git: ")),
+                _ => failed,
+            })?;
+        let text = String::from_utf8_lossy(&listed.stdout);
         let commit = text.split_whitespace().next().filter(|_| listed.status.success());
-        commit.map(str::to_owned).ok_or_else(|| {
-            let why = if why.is_empty() { "there is no such branch" } else { &why };
-            // git repeats the address, and `baton doctor` shows this error on every server.
-            let why = self
-                .user()
-                .map_or_else(|| why.to_owned(), |user| why.replace(&format!("{user}@"), ""));
-            Failed::error(format!("git cannot read {self}: {why}"))
-        })
+        let why = || unreadable(&self.explain(String::from_utf8_lossy(&listed.stderr).trim()));
+        commit.map(str::to_owned).ok_or_else(why)
     }
 
-    fn git(&self, directory: &Path) -> Command {
-        let mut git = git(directory);
-        if let Some(token) = &self.token {
-            // In the environment, so that no other user of this server can read it.
-            let user = format!("x-access-token:{token}");
-            let value = data_encoding::BASE64.encode(user.as_bytes());
-            git.env("GIT_CONFIG_COUNT", "1")
-                .env("GIT_CONFIG_KEY_0", format!("http.{}.extraheader", self.url))
-                .env("GIT_CONFIG_VALUE_0", format!("Authorization: Basic {value}"));
+    /// Returns the cause of a failure, for which git has printed `said`.
+    fn explain(&self, said: &str) -> String {
+        let is_login_refused = REFUSED_LOGIN.iter().any(|words| said.contains(words));
+        match (&self.token, self.user()) {
+            _ if said.is_empty() => "there is no such branch".to_owned(),
+            (Some(token), _) if is_login_refused => token.refusal(),
+            (None, None) if is_login_refused && self.url.starts_with(GITHUB_URL) => {
+                "it is private, or does not exist. For a private repository, add --github-token-file".to_owned()
+            }
+            // git repeats the address, and `baton doctor` shows this error on every server.
+            (_, Some(user)) => said.replace(&format!("{user}@"), ""),
+            (_, None) => said.to_owned(),
         }
-        git
+    }
+
+    /// Returns git, which sends the token to this repository.
+    fn git(&self, directory: &Path) -> Result<Command, Failed> {
+        self.git_with_token_for(&self.url, directory)
+    }
+
+    /// Returns git, which sends the token to all repositories of this host: submodules may be private, too.
+    fn git_for_submodules(&self, directory: &Path) -> Result<Command, Failed> {
+        let host = self.place().map(|(host, _)| format!("https://{host}/"));
+        self.git_with_token_for(host.as_ref().unwrap_or(&self.url), directory)
+    }
+
+    fn git_with_token_for(&self, prefix: &str, directory: &Path) -> Result<Command, Failed> {
+        let mut git = git(directory);
+        if let Some(token) = self.token.as_ref().filter(|_| prefix.starts_with("https://")) {
+            let user = format!("x-access-token:{}", token.read()?);
+            let header =
+                format!("Authorization: Basic {}", data_encoding::BASE64.encode(user.as_bytes()));
+            set_secretly(&mut git, &format!("http.{prefix}.extraheader"), &header);
+        }
+        Ok(git)
     }
 
     /// Writes the files of the commit, without its history, into an empty directory. git finds the credentials for a private
     /// repository as usual, for example an ssh key of this user.
-    pub fn check_out(&self, directory: &Path) -> Result<Checkout, Failed> {
+    pub fn check_out(&self, caller: &Caller, directory: &Path) -> Result<Checkout, Failed> {
         let Self { url, reference, .. } = self;
-        let run = |directory, arguments: &[&str]| run(self.git(directory), arguments);
+        let run = |directory, arguments: &[&str]| run(self.git(directory)?, arguments);
         let address = without_credentials(url);
         // The address may contain a password, so it is not written to the disk. Submodules may have relative addresses.
         let remote = format!("remote.origin.url={url}");
         run(directory, &["init", "--quiet"])?;
         // A tag may look like an option.
         let fetch = ["-c", &remote, "fetch", "--depth=1", "--", "origin", reference];
-        run(directory, &fetch).map_err(|_| {
-            Failed::refused(format!(
+        if !succeeds(self.git(directory)?, &fetch)? {
+            return Err(Failed::refused(format!(
                 "git cannot fetch {reference} from {address}, for the reason above. Name a branch, a tag or the whole id of \
                  a commit. For a private repository: git+ssh://git@HOST/OWNER/REPOSITORY#TAG"
-            ))
-        })?;
+            )));
+        }
         // Git LFS fetches its files during the checkout, from the remote.
         let lfs = if has_lfs() { &LFS_FILTER[..] } else { &[] };
         let check_out = ["-c", &remote, "checkout", "--quiet", "--detach", "FETCH_HEAD"];
@@ -174,7 +217,15 @@ impl Repository {
             // Submodules inherit `-c`, and Git LFS would ask this remote for their files. So only the first step gets it.
             run(directory, &["-c", &remote, "submodule", "--quiet", "init"])?;
             let update = ["submodule", "update", "--init", "--recursive", "--depth=1"];
-            run(directory, &[lfs, &update].concat())?;
+            let update = [lfs, &update].concat();
+            match command::run(self.git_for_submodules(directory)?, &update) {
+                // The token hides the other credentials of this user, such as those in `.netrc`.
+                Err(failed) if self.token.is_some() && failed.exit == Exit::Refused => {
+                    caller.tell(|| "fetching the submodules again, without the token".to_owned());
+                    command::run(git(directory), &update)?;
+                }
+                result => result?,
+            }
         }
         let pointers = Contents::of(directory).pointers;
         let missing =
@@ -205,126 +256,14 @@ pub fn version_of(tag: Option<&str>, origin: &Origin) -> Result<Version, Failed>
     tag.map_or_else(|| origin.short_commit().parse(), Ok).map_err(Failed::error)
 }
 
-/// Returns the commit that is checked out where `directory` is; `None` if it is in no repository.
-pub fn origin_of(directory: &Path) -> Option<Origin> {
-    let show =
-        git(directory).args(["log", "-1", "--format=%H%n%an"]).stderr(Stdio::null()).output();
-    let shown = String::from_utf8(show.ok().filter(|it| it.status.success())?.stdout).ok()?;
-    let (commit, author) = shown.trim_end().split_once('\n')?;
-    let address =
-        git(directory).args(["remote", "get-url", "origin"]).stderr(Stdio::null()).output();
-    let address = address.ok().filter(|it| it.status.success());
-    let address = address.and_then(|it| String::from_utf8(it.stdout).ok());
-    let repository = address.map(|it| without_credentials(it.trim()));
-    let changed = git(directory)
-        .args(["status", "--porcelain", "--untracked-files=no"])
-        .stderr(Stdio::null())
-        .output();
-    let is_modified = changed.is_ok_and(|it| !it.stdout.is_empty());
-    Some(Origin { repository, commit: commit.to_owned(), author: author.to_owned(), is_modified })
-}
-
-fn has_lfs() -> bool {
-    answer(Path::new("/"), &["lfs", "version"], None).is_some()
-}
-
-/// Splits pointers of Git LFS into those that stand for a missing file, and those that their repository keeps as plain text, such as
-/// the data of a test. Outside of a repository, all are of the first kind.
-pub fn split_by_lfs(directory: &Path, pointers: Vec<PathBuf>) -> (Vec<PathBuf>, Vec<PathBuf>) {
-    let mut asked = 0;
-    pointers.into_iter().partition(|path| {
-        asked += 1;
-        let filter = || answer(directory, &["check-attr", "filter"], Some(path));
-        asked > POINTERS_ASKED_MAX || filter().is_none_or(|it| it.trim_end().ends_with(": lfs"))
-    })
-}
-
-/// Returns whether git tracks a file below `directory`.
-pub fn is_tracked(directory: &Path, path: &Path) -> bool {
-    answer(directory, &["ls-files", "--error-unmatch"], Some(path)).is_some()
-}
-
-/// Returns the files below `directory` that git tracks or would add, also those in submodules; `None` outside of a repository.
-pub(super) fn files(directory: &Path) -> Option<Vec<PathBuf>> {
-    let mut git = git(directory);
-    git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
-        .stderr(Stdio::null());
-    let listed = git.output().ok().filter(|it| it.status.success())?.stdout;
-    let paths = listed
-        .split(|byte| *byte == 0)
-        .filter(|it| !it.is_empty())
-        .map(|it| Path::new(OsStr::from_bytes(it)));
-    let with_inner = |path: &Path| {
-        let inner = directory.join(path);
-        let is_repository =
-            inner.symlink_metadata().is_ok_and(|it| it.is_dir()) && inner.join(".git").exists();
-        let inner = is_repository.then(|| files(&inner)).flatten().unwrap_or_default();
-        Vec::from_iter(inner.iter().map(|it| path.join(it)).chain([path.to_owned()]))
-    };
-    Some(paths.flat_map(with_inner).collect())
-}
-
-/// Returns whether `directory` has a file that git neither tracks nor ignores.
-pub(super) fn has_untracked(directory: &Path) -> bool {
-    answer(directory, &["ls-files", "--others", "--exclude-standard"], None)
-        .is_some_and(|it| !it.is_empty())
-}
-
-/// Returns whether `directory` is in a repository about which git does not answer, such as that of another user.
-pub(super) fn is_refused(directory: &Path) -> bool {
-    directory.ancestors().any(|it| it.join(".git").exists())
-        && answer(directory, &["rev-parse"], None).is_none()
-}
-
-/// Returns the commit whose id begins with `text`, in the repository where `directory` is.
-pub fn commit_named(directory: &Path, text: &str) -> Option<String> {
-    text.chars().all(|sign| sign.is_ascii_hexdigit()).then_some(())?;
-    let question = ["rev-parse", "--verify", &format!("{text}^{{commit}}")];
-    Some(answer(directory, &question, None)?.trim().to_owned()).filter(|id| id.starts_with(text))
-}
-
-/// Returns what git prints; `None` if it fails. A question about a file is asked beside that file, which may be in a submodule.
-fn answer(directory: &Path, question: &[&str], file: Option<&Path>) -> Option<String> {
-    let mut git = git(&directory.join(file.and_then(Path::parent).unwrap_or(Path::new(""))));
-    git.args(question).stderr(Stdio::null());
-    if let Some(name) = file.and_then(Path::file_name) {
-        git.arg("--").arg(name);
-    }
-    let output = git.output().ok().filter(|output| output.status.success())?;
-    Some(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
 impl fmt::Display for Repository {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {}", self.reference, without_credentials(&self.url))
     }
 }
 
-fn git(directory: &Path) -> Command {
-    let mut git = Command::new("git");
-    git.arg("-C").arg(directory).stdin(Stdio::null());
-    // git sets these for its hooks, and they would name another repository.
-    git.env_remove("GIT_DIR").env_remove("GIT_WORK_TREE").env_remove("GIT_INDEX_FILE");
-    git.env("GIT_TERMINAL_PROMPT", "0");
-    git
-}
-
-/// Runs git. It reports its progress and its errors itself.
-fn run(mut git: Command, arguments: &[&str]) -> Result<(), Failed> {
-    let status = git.args(arguments).stdout(Stdio::null()).status();
-    let status = status.map_err(|error| not_started(&error))?;
-    status.success().then_some(()).ok_or_else(|| Failed::refused("git has failed, see above"))
-}
-
-fn not_started(error: &std::io::Error) -> Failed {
-    match error.kind() {
-        std::io::ErrorKind::NotFound => Failed::refused("git is not installed: apt install git"),
-        _ => Failed::error(format!("git: {error}")),
-    }
-}
-
 /// Removes the user and the password from an address.
-fn without_credentials(url: &str) -> String {
+pub(super) fn without_credentials(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     let host = host.rsplit('@').next().unwrap_or(host);

@@ -1,0 +1,32 @@
+//! Commit of a CI job, as its variables name it. Many jobs that deploy have no git, no checkout, or that of another user.
+
+use baton_protocol::artifact::origin::Origin;
+
+use super::git::without_credentials;
+use crate::caller::person;
+
+/// Variables with the commit in GitHub Actions, GitLab, CircleCI and Jenkins.
+const COMMIT: [&str; 4] = ["GITHUB_SHA", "CI_COMMIT_SHA", "CIRCLE_SHA1", "GIT_COMMIT"];
+
+/// Variables with the address of the repository.
+const REPOSITORY: [&str; 3] = ["CI_PROJECT_URL", "CIRCLE_REPOSITORY_URL", "GIT_URL"];
+
+/// Returns the commit that this job builds; `None` outside of a CI system.
+pub(crate) fn origin() -> Option<Origin> {
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let is_id =
+        |it: &String| matches!(it.len(), 40 | 64) && it.bytes().all(|it| it.is_ascii_hexdigit());
+    let commit = COMMIT.into_iter().filter_map(variable).find(is_id)?.to_lowercase();
+    let on_github =
+        || Some(format!("{}/{}", variable("GITHUB_SERVER_URL")?, variable("GITHUB_REPOSITORY")?));
+    let repository = REPOSITORY.into_iter().find_map(variable).or_else(on_github);
+    // Only GitLab names the author, as `Name <address>`. The others name the person who has started the job.
+    let author =
+        variable("CI_COMMIT_AUTHOR").and_then(|it| Some(it.split_once(" <")?.0.to_owned()));
+    Some(Origin {
+        repository: repository.as_deref().map(without_credentials),
+        commit,
+        author: author.unwrap_or_else(person),
+        is_modified: false,
+    })
+}

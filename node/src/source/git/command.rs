@@ -1,0 +1,96 @@
+//! Runs git. Commands that reach other hosts have a time limit: by itself, git waits for a silent server for ever.
+
+use std::io::{self, Read as _, Seek as _};
+use std::path::Path;
+use std::process::{Command, ExitStatus, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::exit::Failed;
+use crate::host::processes;
+
+/// Time limit for a question to another host.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+
+/// Time limit for each step that fetches files.
+const FETCHES_WITHIN: Duration = Duration::from_secs(60 * 60);
+
+/// Time after which a transfer over HTTP that stands still is given up.
+const STALLED_AFTER: Duration = Duration::from_secs(120);
+
+/// Bytes of git's output that are read.
+const OUTPUT_BYTES_MAX: u64 = 64 * 1024;
+
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+pub(super) fn git(directory: &Path) -> Command {
+    let mut git = Command::new("git");
+    git.arg("-C").arg(directory).stdin(Stdio::null());
+    // git sets these for its hooks, and they would name another repository.
+    git.env_remove("GIT_DIR").env_remove("GIT_WORK_TREE").env_remove("GIT_INDEX_FILE");
+    git.env("GIT_TERMINAL_PROMPT", "0");
+    git
+}
+
+/// Gives git a setting that no other user of this server can read. git before 2.31 knows no `GIT_CONFIG_COUNT`.
+pub(super) fn set_secretly(git: &mut Command, key: &str, value: &str) {
+    let setting = format!("{key}={value}").replace('\'', r"'\''");
+    git.env("GIT_CONFIG_PARAMETERS", format!("'{setting}'"));
+}
+
+/// Runs git, which reports its progress and its errors itself. Returns whether it has succeeded.
+pub(super) fn succeeds(mut git: Command, arguments: &[&str]) -> Result<bool, Failed> {
+    let stalled = format!("http.lowSpeedTime={}", STALLED_AFTER.as_secs());
+    git.args(["-c", "http.lowSpeedLimit=1", "-c", &stalled]).args(arguments).stdout(Stdio::null());
+    Ok(status_within(FETCHES_WITHIN, &mut git).map_err(failed)?.success())
+}
+
+/// Like [`succeeds`], for a step that must succeed.
+pub(super) fn run(git: Command, arguments: &[&str]) -> Result<(), Failed> {
+    let refusal = || Failed::refused("git has failed, see above");
+    succeeds(git, arguments)?.then_some(()).ok_or_else(refusal)
+}
+
+/// Asks another host, and returns what git has printed.
+pub(super) fn ask(mut git: Command, arguments: &[&str]) -> Result<Output, Failed> {
+    // Not pipes: an ssh that keeps its connection for later would hold them open.
+    let mut ask = || {
+        let files = [tempfile::tempfile()?, tempfile::tempfile()?];
+        git.args(arguments).stdout(files[0].try_clone()?).stderr(files[1].try_clone()?);
+        let status = status_within(ANSWERS_WITHIN, &mut git)?;
+        let [stdout, stderr] = files.map(|mut file| {
+            let mut bytes = Vec::new();
+            file.rewind()?;
+            file.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).map(|_| bytes)
+        });
+        Ok(Output { status, stdout: stdout?, stderr: stderr? })
+    };
+    ask().map_err(failed)
+}
+
+fn status_within(limit: Duration, git: &mut Command) -> io::Result<ExitStatus> {
+    let (mut child, begun) = (git.spawn()?, Instant::now());
+    while begun.elapsed() < limit {
+        if let Some(status) = child.try_wait()? {
+            return Ok(status);
+        }
+        std::thread::sleep(LOOK_EVERY);
+    }
+    // The helper that holds the connection would outlive git. A process group of its own would keep ssh from the terminal.
+    let mut helpers = processes::all();
+    helpers.retain(|process| processes::ancestors(*process).any(|it| it == child.id()));
+    for helper in helpers.into_iter().filter_map(|it| Pid::from_raw(it.try_into().ok()?)) {
+        let _ = kill_process(helper, Signal::KILL); // it may have ended
+    }
+    child.kill()?;
+    child.wait()?;
+    Err(io::Error::other(format!("no answer within {} s", limit.as_secs())))
+}
+
+fn failed(error: io::Error) -> Failed {
+    match error.kind() {
+        io::ErrorKind::NotFound => Failed::refused("git is not installed: apt install git"),
+        _ => Failed::error(format!("git: {error}")),
+    }
+}

@@ -1,0 +1,103 @@
+//! Questions to git about a directory of this machine.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use baton_protocol::artifact::origin::Origin;
+
+use super::command::git;
+use super::without_credentials;
+
+/// Pointers about which git is asked, one by one. Any further ones count as files that are missing.
+const POINTERS_ASKED_MAX: usize = 100;
+
+/// Returns the commit that is checked out where `directory` is; `None` if it is in no repository.
+pub fn origin_of(directory: &Path) -> Option<Origin> {
+    let show =
+        git(directory).args(["log", "-1", "--format=%H%n%an"]).stderr(Stdio::null()).output();
+    let shown = String::from_utf8(show.ok().filter(|it| it.status.success())?.stdout).ok()?;
+    let (commit, author) = shown.trim_end().split_once('\n')?;
+    let address =
+        git(directory).args(["remote", "get-url", "origin"]).stderr(Stdio::null()).output();
+    let address = address.ok().filter(|it| it.status.success());
+    let address = address.and_then(|it| String::from_utf8(it.stdout).ok());
+    let repository = address.map(|it| without_credentials(it.trim()));
+    let changed = git(directory)
+        .args(["status", "--porcelain", "--untracked-files=no"])
+        .stderr(Stdio::null())
+        .output();
+    let is_modified = changed.is_ok_and(|it| !it.stdout.is_empty());
+    Some(Origin { repository, commit: commit.to_owned(), author: author.to_owned(), is_modified })
+}
+
+pub(super) fn has_lfs() -> bool {
+    answer(Path::new("/"), &["lfs", "version"], None).is_some()
+}
+
+/// Splits pointers of Git LFS into those that stand for a missing file, and those that their repository keeps as plain text, such as
+/// the data of a test. Outside of a repository, all are of the first kind.
+pub fn split_by_lfs(directory: &Path, pointers: Vec<PathBuf>) -> (Vec<PathBuf>, Vec<PathBuf>) {
+    let mut asked = 0;
+    pointers.into_iter().partition(|path| {
+        asked += 1;
+        let filter = || answer(directory, &["check-attr", "filter"], Some(path));
+        asked > POINTERS_ASKED_MAX || filter().is_none_or(|it| it.trim_end().ends_with(": lfs"))
+    })
+}
+
+/// Returns whether git tracks a file below `directory`.
+pub fn is_tracked(directory: &Path, path: &Path) -> bool {
+    answer(directory, &["ls-files", "--error-unmatch"], Some(path)).is_some()
+}
+
+/// Returns the files below `directory` that git tracks or would add, also those in submodules; `None` outside of a repository.
+pub(crate) fn files(directory: &Path) -> Option<Vec<PathBuf>> {
+    let mut git = git(directory);
+    git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
+        .stderr(Stdio::null());
+    let listed = git.output().ok().filter(|it| it.status.success())?.stdout;
+    let paths = listed
+        .split(|byte| *byte == 0)
+        .filter(|it| !it.is_empty())
+        .map(|it| Path::new(OsStr::from_bytes(it)));
+    let with_inner = |path: &Path| {
+        let inner = directory.join(path);
+        let is_repository =
+            inner.symlink_metadata().is_ok_and(|it| it.is_dir()) && inner.join(".git").exists();
+        let inner = is_repository.then(|| files(&inner)).flatten().unwrap_or_default();
+        Vec::from_iter(inner.iter().map(|it| path.join(it)).chain([path.to_owned()]))
+    };
+    Some(paths.flat_map(with_inner).collect())
+}
+
+/// Returns whether `directory` has a file that git neither tracks nor ignores.
+pub(crate) fn has_untracked(directory: &Path) -> bool {
+    answer(directory, &["ls-files", "--others", "--exclude-standard"], None)
+        .is_some_and(|it| !it.is_empty())
+}
+
+/// Returns whether `directory` is in a repository about which git does not answer, such as that of another user.
+pub(crate) fn is_refused(directory: &Path) -> bool {
+    directory.ancestors().any(|it| it.join(".git").exists())
+        && answer(directory, &["rev-parse"], None).is_none()
+}
+
+/// Returns the commit whose id begins with `text`, in the repository where `directory` is.
+pub fn commit_named(directory: &Path, text: &str) -> Option<String> {
+    text.chars().all(|sign| sign.is_ascii_hexdigit()).then_some(())?;
+    let question = ["rev-parse", "--verify", &format!("{text}^{{commit}}")];
+    Some(answer(directory, &question, None)?.trim().to_owned()).filter(|id| id.starts_with(text))
+}
+
+/// Returns what git prints; `None` if it fails. A question about a file is asked beside that file, which may be in a submodule.
+fn answer(directory: &Path, question: &[&str], file: Option<&Path>) -> Option<String> {
+    let mut git = git(&directory.join(file.and_then(Path::parent).unwrap_or(Path::new(""))));
+    git.args(question).stderr(Stdio::null());
+    if let Some(name) = file.and_then(Path::file_name) {
+        git.arg("--").arg(name);
+    }
+    let output = git.output().ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8_lossy(&output.stdout).into_owned())
+}

@@ -1,0 +1,52 @@
+//! Token for GitHub. It is read from its file for each request, so that a renewed one needs no restart.
+
+use std::path::{Path, PathBuf};
+
+use crate::exit::Failed;
+
+/// File with a token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Token(PathBuf);
+
+impl Token {
+    /// Checks that a file holds a token.
+    pub fn in_file(path: &Path) -> Result<Self, Failed> {
+        let token = Self(path.to_owned());
+        token.read().map(|_| token)
+    }
+
+    /// Returns the token that the file holds now.
+    pub fn read(&self) -> Result<String, Failed> {
+        let refused = |why: &str| Failed::refused(format!("{}: {why}", self.0.display()));
+        let text = std::fs::File::open(&self.0)
+            .and_then(crate::host::file::read_secret)
+            .map_err(|error| refused(&error.to_string()))?;
+        let token = text.trim();
+        // Another file, such as a private key, must not be sent to GitHub.
+        let is_token = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+        is_token.then(|| token.to_owned()).ok_or_else(|| refused("the file must hold only a token"))
+    }
+
+    /// Says that GitHub refuses the token, and what to do.
+    pub fn refusal(&self) -> String {
+        format!(
+            "GitHub does not know the token, or it has expired; write a new one to {}",
+            self.0.display()
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_shows_no_part_of_a_file_that_holds_no_token() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "-----BEGIN KEY-----\nsecret\n").unwrap();
+        let message = Token::in_file(file.path()).unwrap_err().message;
+        assert!(message.ends_with("must hold only a token") && !message.contains("secret"));
+        std::fs::write(file.path(), "ghp_token\n").unwrap();
+        assert_eq!(Token::in_file(file.path()).unwrap().read().unwrap(), "ghp_token");
+    }
+}
