@@ -6,6 +6,7 @@ authors:
   - The baton project
 description: Deploys to your own servers without downtime and without a cluster manager, with baton.
 license_file: LICENSE
+repository: https://git.example.org/your-organization/baton
 tags:
   - application
   - deployment

@@ -28,6 +28,9 @@ action :join do
       mode '0644'
     end
 
+    # dpkg fetches nothing, and a minimal image lacks the system bus.
+    package 'dbus' if is_debian && !::File.exist?('/lib/systemd/system/dbus.socket')
+
     declare_resource(is_debian ? :dpkg_package : :rpm_package, 'baton') do
       source package_file
       options '--force-confold' if is_debian

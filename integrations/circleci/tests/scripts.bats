@@ -23,7 +23,7 @@ step() {
 
 @test "a marker has the group and the commit, which the rollback button passes back" {
   step announce
-  [ "$(cat circleci)" = "[run][release][plan][baton-web][--environment-name=production][--component-name=web][--target-version=c0ffee]" ]
+  [ "$(cat circleci)" = "[run][release][plan][baton-production-web][--environment-name=production][--component-name=web][--target-version=c0ffee]" ]
 }
 
 @test "a rollback is marked as one" {
@@ -55,7 +55,7 @@ step() {
 @test "a finished rollout is a success" {
   BATON_WAIT=1 step deploy
   step report
-  [ "$(cat circleci)" = "[run][release][update][baton-web][--status=SUCCESS]" ]
+  [ "$(cat circleci)" = "[run][release][update][baton-production-web][--status=SUCCESS]" ]
 }
 
 @test "a rollout that has only started is running" {

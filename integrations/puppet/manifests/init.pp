@@ -21,6 +21,14 @@ class baton (
     if $facts['os']['family'] == 'Debian' {
       [$provider, $file] = ['dpkg', '/var/cache/baton/baton.deb']
       $released = "baton_${version}-1_${regsubst($processor, 'aarch64', 'arm64')}.deb"
+      # dpkg fetches nothing, and a minimal image lacks the system bus. A package here could clash with one of another module.
+      exec { 'install dbus for baton':
+        command     => 'apt-get update && apt-get install --yes dbus',
+        path        => ['/usr/sbin', '/usr/bin', '/sbin', '/bin'],
+        environment => ['DEBIAN_FRONTEND=noninteractive'],
+        creates     => '/lib/systemd/system/dbus.socket',
+        before      => Package['baton'],
+      }
     } else {
       [$provider, $file] = ['rpm', '/var/cache/baton/baton.rpm']
       $released = "baton-${version}-1.${processor}.rpm"

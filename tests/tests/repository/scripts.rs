@@ -42,6 +42,14 @@ fn ci_systems_drive_a_mesh() {
 }
 
 #[test]
+fn ci_workflows_of_github_deploy_and_go_back_under_act() {
+    passes(
+        &["curl", "make", "python3"],
+        r#"integrations/conformance/with-mesh "$0" integrations/github/test"#,
+    );
+}
+
+#[test]
 fn the_ansible_collection_passes_the_checks_of_ansible() {
     passes(&["python3"], "integrations/ansible/test");
 }

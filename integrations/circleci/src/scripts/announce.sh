@@ -9,4 +9,5 @@ set -- --environment-name="$BATON_ENVIRONMENT" --component-name="$BATON_GROUP" -
 case $BATON_ROLLBACK in
   true | 1) set -- "$@" --rollback ;;
 esac
-circleci run release plan "baton-$BATON_GROUP" "$@" || echo "CircleCI does not list this deployment. The deployment continues."
+# The name of a marker must be unique in its workflow, which may deploy a group of this name to several environments.
+circleci run release plan "baton-$BATON_ENVIRONMENT-$BATON_GROUP" "$@" || echo "CircleCI does not list this deployment. The deployment continues."

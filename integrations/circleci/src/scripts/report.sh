@@ -16,4 +16,4 @@ case $(value BATON_RESULT) in
   *) set -- --status=FAILED --failure-reason="$(value BATON_MESSAGE)" ;;
 esac
 [ -z "$BATON_ENVIRONMENT" ] ||
-  circleci run release update "baton-$BATON_GROUP" "$@" || echo "CircleCI did not take the result."
+  circleci run release update "baton-$BATON_ENVIRONMENT-$BATON_GROUP" "$@" || echo "CircleCI did not take the result."

@@ -16,6 +16,7 @@ describe 'baton' do
 
     it { is_expected.to compile.with_all_deps }
     it { is_expected.to contain_package('baton').with_provider('dpkg').that_requires('File[/var/cache/baton/baton.deb]') }
+    it { is_expected.to contain_exec('install dbus for baton').that_comes_before('Package[baton]') }
     it { is_expected.to contain_file('/etc/baton/node.toml').with_mode('0600').that_notifies('Service[baton]') }
     it { is_expected.to contain_baton_member('baton').that_requires('Service[baton]') }
 
