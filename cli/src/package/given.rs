@@ -204,7 +204,7 @@ impl Offer {
         self.0.iter().find(|it| it.misfit(system).is_none()).ok_or_else(|| {
             let Some(last) = self.0.last() else { return Failed::refused("no package is named") };
             Failed::refused(format!(
-                "{host}: {}. Download {NAME}-{}-linux-{}.tar.gz, and name it as a further package",
+                "{host}: {}. Download {NAME}-{}-linux-{}.tar.gz, and name it together with the files for the other servers",
                 last.misfit(system).unwrap_or_default(),
                 without_revision(&last.version),
                 system.processor
