@@ -131,7 +131,7 @@ fn a_server_joins_only_the_groups_of_its_token_and_with_a_withdrawn_one_not_at_a
         let status = mesh.cli(new, &["status"]).stdout;
         status.contains("baton server allow").then_some(status)
     });
-    let command = status.split("baton ").find(|text| text.starts_with("nodes allow")).unwrap();
+    let command = status.split("baton ").find(|text| text.starts_with("server allow")).unwrap();
     let words: Vec<_> = command.split_whitespace().take(5).collect();
     mesh.cli(0, &words).code(0);
     wait("it is in the group", || {

@@ -140,8 +140,8 @@ fn the_install_script_installs_only_what_has_the_checksum_of_its_release() {
 fn needrestart_restarts_no_service_that_baton_deploys() {
     let Some(lab) = Lab::start_with(System::Packaging, ["web1"]) else { return };
     let web = &lab["web1"];
-    lab.install_baton();
-    web.output("baton init acme");
+    web.copy_file(baton(), "/opt/baton");
+    web.output("/opt/baton init acme");
     deploy(web, "web1");
     for (name, port) in [("blog", 8001), ("other", 8002)] {
         let unit = format!(
