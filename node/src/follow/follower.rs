@@ -205,13 +205,15 @@ impl<'a> Follower<'a> {
     async fn deploy(&mut self, target: &Target, facts: &Facts) -> Result<bool, Failed> {
         // The first check after a freeze window deploys whatever is the latest by then.
         plan::check_freeze(&plan::planned(&self.caller.client, self.group, None).await?)?;
+        // A build that has failed stays a problem while it is tried again.
+        let refusal = self.decisions.refusal().map(Failed::refused);
         let attempt = self.decisions.begin_attempt(target.clone(), facts);
         self.caller.console.print(&format!("new {target}"));
         let supply = attempt.supply(&self.releases().await?);
         if let Supply::New(_) = supply {
             self.waits_for = Some(format!("{target} is being fetched and built"));
         }
-        self.record(None);
+        self.record(refusal.as_ref());
         let started = Instant::now();
         let begun = self.begin(&attempt, supply.clone()).await;
         self.waits_for = None;
@@ -235,10 +237,9 @@ impl<'a> Follower<'a> {
         Ok(is_under_way)
     }
 
-    /// Returns whether another server that follows the source was faster, with a rollout or with the release.
     async fn is_overtaken(&self, attempt: &Attempt, supply: &Supply) -> Result<bool, Failed> {
-        Ok(Facts::new(self.past().await?).last_rollout() != attempt.after()
-            || attempt.supply(&self.releases().await?) != *supply)
+        let last_rollout = Facts::new(self.past().await?).last_rollout();
+        Ok(attempt.is_overtaken(supply, last_rollout, &self.releases().await?))
     }
 
     /// Makes the release if necessary, and starts its rollout.

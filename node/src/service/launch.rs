@@ -236,7 +236,6 @@ impl Launcher {
                 self.group
             )
         })?;
-        config.engine.obstacle().map_or(Ok(()), Err)?;
         let inside = spec.port.map(|port| port.to_string());
         let config = self
             .port(Audience::Users)

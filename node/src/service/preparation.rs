@@ -94,6 +94,7 @@ impl Launcher {
     /// directory as it is if that has files, also if it shares it with another group.
     pub(crate) fn admit(&self, launch: &Launch) -> Result<(), String> {
         self.check_kind(launch)?;
+        launch.container.as_ref().and_then(|it| it.config.engine.obstacle()).map_or(Ok(()), Err)?;
         self.check_writable(launch)?;
         let (directory, is_new) = (self.directory(), !self.has_run(&self.group));
         if is_new && self.kind.start() != Start::DropIn {

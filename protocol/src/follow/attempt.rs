@@ -69,6 +69,17 @@ impl Attempt {
         self.after
     }
 
+    /// Returns whether another follower was faster since `supply` was chosen, with a rollout or with the release. A failure of this
+    /// attempt is then no refusal of the target.
+    pub fn is_overtaken(
+        &self,
+        supply: &Supply,
+        last_rollout: RolloutId,
+        releases: &[KnownRelease],
+    ) -> bool {
+        last_rollout != self.after || self.supply(releases) != *supply
+    }
+
     /// Chooses the release to deploy.
     pub fn supply(&self, releases: &[KnownRelease]) -> Supply {
         let is_completed = |it: &&KnownRelease| self.completed.contains(&it.version);

@@ -96,7 +96,7 @@ impl fmt::Display for GithubError {
             Self::RateLimited(until) => {
                 write!(
                     f,
-                    "GitHub answers no more requests from here until {}; without --github-token-file, it answers only 60 an hour",
+                    "GitHub answers no more requests from here until {}; it answers 60 an hour without a token, and 5,000 with one from --github-token-file",
                     local_time(*until)
                 )
             }

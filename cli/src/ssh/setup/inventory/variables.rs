@@ -17,8 +17,24 @@ const ENCRYPTED: &str = "__ansible_vault";
 /// Key of a text that is no template. ansible-core 2.19 marks all texts of inventory plugins with it.
 const LITERAL: &str = "__ansible_unsafe";
 
-/// Connections of Ansible that use ssh.
-const OVER_SSH: [&str; 5] = ["ssh", "smart", "paramiko", "paramiko_ssh", "mitogen_ssh"];
+/// Connections of Ansible to containers, jails and Windows, without the names of their collections. A host with any other one may
+/// well take ssh, too.
+const WITHOUT_SSH: [&str; 14] = [
+    "buildah",
+    "chroot",
+    "docker",
+    "docker_api",
+    "incus",
+    "iocage",
+    "jail",
+    "kubectl",
+    "lxc",
+    "lxd",
+    "oc",
+    "podman",
+    "psrp",
+    "winrm",
+];
 
 /// Variables of a host, with those of its groups.
 pub(super) struct Variables<'a> {
@@ -38,10 +54,10 @@ impl Variables<'_> {
     fn login(&self) -> Result<Login, Failed> {
         let host = self.host.to_owned();
         let connection = self.text(&["ansible_connection"])?;
-        match connection.as_deref().map(|it| it.trim_start_matches("ansible.builtin.")) {
+        match connection.as_deref().and_then(|it| it.rsplit('.').next()) {
             Some("local") => return Ok(Login { host, ..Login::from("localhost") }),
             // baton would reach another machine of that name, or none.
-            Some(other) if !OVER_SSH.contains(&other) && !other.ends_with(".libssh") => {
+            Some(other) if WITHOUT_SSH.contains(&other) => {
                 return Err(Failed::refused(format!(
                     "{host}: ansible_connection is {other}, and baton logs in with ssh. To leave this host out: --limit '!{host}'"
                 )));
@@ -166,6 +182,7 @@ mod tests {
         assert_eq!(found.login.key_file.as_deref(), Some("{{key}}"));
         assert_eq!(found.config.as_deref(), Some("zone = \"rack-1\"\n"));
         assert!(host(json!({"ansible_connection": "community.docker.docker"})).is_err());
+        assert!(host(json!({"ansible_connection": "acme.cloud.tunnel"})).is_ok());
     }
 
     #[test]
