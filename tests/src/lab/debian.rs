@@ -24,6 +24,10 @@ const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,git,h
 /// Packages of the servers that try the packages of baton itself.
 const PACKAGING: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,openssh-server,sudo,busybox-static,rpm,python3-apt,needrestart";
 
+/// Packages of the servers on which benchmarks compare baton with other tools.
+const BENCHMARKS: &str =
+    "systemd,systemd-sysv,dbus,iproute2,procps,curl,haproxy,openssh-server,rsync,ansible";
+
 /// Software on the servers of a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum System {
@@ -33,6 +37,8 @@ pub enum System {
     Applications,
     /// `rpm` beside `dpkg`, needrestart, and little else.
     Packaging,
+    /// HAProxy, rsync, and Ansible with its collections.
+    Benchmarks,
 }
 
 /// Releases that `BATON_LAB_DEBIAN` can name: the number, the code name, and packages that only this one needs.
@@ -57,6 +63,7 @@ pub(super) fn root(system: System) -> Result<PathBuf, String> {
     let (packages, disabled) = match system {
         System::Usual => (format!("{PACKAGES}{}", own.unwrap_or_default()), DISABLED),
         System::Packaging => (PACKAGING.to_owned(), "ssh"),
+        System::Benchmarks => (BENCHMARKS.to_owned(), "haproxy ssh"),
         System::Applications => {
             (APPLICATIONS.to_owned(), "haproxy ssh redis-server nginx tomcat10 apache2 mariadb")
         }

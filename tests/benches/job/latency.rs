@@ -1,0 +1,59 @@
+//! Latency of a service while its server receives a release of 256 MiB, over a link without a limit.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::servers::{self, PORT, SERVICE, get, seconds};
+use crate::{median, quantile};
+
+/// Number and size of the files. All of them are new in each release.
+const FILES: (u32, u32) = (4096, 64 << 10);
+
+/// Pause between an answer and the next request.
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// Time for which the idle server is measured.
+const IDLE: Duration = Duration::from_secs(3);
+
+pub fn measure(runs: u32) {
+    let lab = servers::start(&["web1", "web2"]);
+    let (seed, receiver) = (&lab["web1"], &lab["web2"]);
+    seed.put_file("/root/build/baton.toml", SERVICE);
+    servers::form_mesh(
+        &lab,
+        &[receiver],
+        &format!("vars = {{ port = '{PORT}' }}"),
+        "--min-healthy 1s",
+    );
+    seed.output("baton deploy ./build -g web --version first");
+    let service = (receiver.address, PORT).into();
+    let pairs = Vec::from_iter((1..=runs).map(|number| {
+        servers::build(&lab, number, FILES, FILES.0);
+        let idle = p99_during(service, || std::thread::sleep(IDLE));
+        let has_it = format!("grep -qx v{number} /var/lib/baton/releases/shop/*/tree/VERSION");
+        let busy = p99_during(service, || {
+            seed.output(&format!("baton release seed ./build --version v{number}"));
+            receiver.output(&format!("timeout 300 sh -c 'until {has_it}; do sleep 0.1; done'"));
+        });
+        (idle, busy)
+    }));
+    println!("| p99 in ms, idle | while a release arrives | added |\n| --- | --- | --- |");
+    println!(
+        "| {:.1} | {:.1} | {:.1} |",
+        median(pairs.iter().map(|(idle, _)| *idle)),
+        median(pairs.iter().map(|(_, busy)| *busy)),
+        median(pairs.iter().map(|(idle, busy)| busy - idle)),
+    );
+}
+
+/// Returns the milliseconds within which 99 % of the requests are answered during some work.
+fn p99_during(service: SocketAddr, work: impl FnOnce() + Send) -> f64 {
+    std::thread::scope(|scope| {
+        let (work, mut times) = (scope.spawn(work), Vec::new());
+        while !work.is_finished() {
+            times.push(1000.0 * seconds(|| drop(get(service, "/").unwrap())));
+            std::thread::sleep(PAUSE);
+        }
+        quantile(times, 0.99)
+    })
+}

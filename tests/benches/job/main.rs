@@ -1,0 +1,58 @@
+//! Measures what a person waits for after `baton deploy`, on booted servers and beside other tools:
+//! `cargo bench -p baton-tests --bench job -- WORK`, as root. The results are only printed.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod files;
+mod latency;
+mod rolling;
+mod servers;
+mod steps;
+
+use clap::{Parser, Subcommand};
+
+/// Time deployments on booted servers.
+#[derive(Parser)]
+struct Arguments {
+    #[command(subcommand)]
+    work: Work,
+    /// Number of runs. The median of each figure is printed.
+    #[arg(long, global = true, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..100))]
+    runs: u32,
+    /// Leave the other tool out.
+    #[arg(long, global = true)]
+    alone: bool,
+    /// Flag that `cargo bench` adds.
+    #[arg(long, global = true, hide = true)]
+    bench: bool,
+}
+
+#[derive(Subcommand)]
+enum Work {
+    /// A rolling deployment behind HAProxy and under load, beside Ansible.
+    Rolling(rolling::Options),
+    /// An update of many small files until they are in service, beside rsync.
+    Files(files::Options),
+    /// The latency of a service while its server receives a release.
+    Latency,
+}
+
+fn main() {
+    let Arguments { work, runs, alone, .. } = Arguments::parse();
+    match work {
+        Work::Rolling(options) => rolling::compare(&options, runs, alone),
+        Work::Files(options) => files::compare(&options, runs, alone),
+        Work::Latency => latency::measure(runs),
+    }
+}
+
+/// Returns the figure below which this share of them lies.
+fn quantile(figures: impl IntoIterator<Item = f64>, share: f64) -> f64 {
+    let mut figures = Vec::from_iter(figures);
+    figures.sort_by(f64::total_cmp);
+    figures[(figures.len() as f64 * share) as usize]
+}
+
+fn median(figures: impl IntoIterator<Item = f64>) -> f64 {
+    quantile(figures, 0.5)
+}

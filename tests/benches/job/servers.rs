@@ -1,0 +1,85 @@
+//! Servers of a benchmark, and the files that `web1` deploys to them.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+use baton_tests::lab::{Lab, Server, System};
+use baton_tests::mesh::wait;
+use baton_tests::programs::service;
+use serde_json::Value;
+
+/// Port of the service.
+pub const PORT: u16 = 8000;
+
+/// Definition of the service. All its times are the defaults.
+pub const SERVICE: &str = r#"
+service = "shop"
+[run]
+command = ["/usr/local/bin/testd", "${port}", "--in-lab"]
+[ready]
+http = "http://127.0.0.1:${port}/ready"
+"#;
+
+/// Writes random bytes into every `step`th of `count` files, in directories of a thousand.
+const WRITE_FILES: &str = r#"
+import os, sys
+count, size, step = map(int, sys.argv[1:])
+for number in range(0, count, step):
+    os.makedirs(f"/root/build/{number // 1000}", exist_ok=True)
+    with open(f"/root/build/{number // 1000}/{number}", "wb") as file:
+        file.write(os.urandom(size))
+"#;
+
+/// Time limit for each step of a request.
+const WITHIN: Duration = Duration::from_secs(5);
+
+/// Starts servers that have the program of the service.
+pub fn start(names: &[&str]) -> Lab {
+    let lab = Lab::try_start(System::Benchmarks, names.iter().copied()).unwrap();
+    lab.servers().iter().for_each(|it| it.copy_file(service(), "/usr/local/bin/testd"));
+    lab["web1"].put_file("/root/write-files", WRITE_FILES);
+    lab
+}
+
+/// Forms a mesh in which `members` are the group `web`, with these settings in their `node.toml`.
+pub fn form_mesh(lab: &Lab, members: &[&Server], settings: &str, policy: &str) {
+    lab.install_baton();
+    for server in members {
+        server.put_file("/etc/baton/node.toml", format!("[groups.web]\n{settings}\n"));
+    }
+    lab.form_mesh();
+    wait("all are in the group", || {
+        let status = lab["web1"].shell("baton status -o json").stdout;
+        let status: Value = serde_json::from_str(&status).ok()?;
+        (status["groups"][0]["members"] == members.len()).then_some(())
+    });
+    lab["web1"].output(&format!("baton group set web {policy}"));
+}
+
+/// Prepares a version in `/root/build`. The first one has `count` new files of `bytes` each, and later ones `changed` of them.
+pub fn build(lab: &Lab, version: u32, (count, bytes): (u32, u32), changed: u32) {
+    let step = if version == 0 { 1 } else { count / changed };
+    lab["web1"].output(&format!("python3 write-files {count} {bytes} {step}"));
+    lab["web1"].put_file("/root/build/VERSION", format!("v{version}\n"));
+}
+
+/// Returns the body of an answer with status 200.
+pub fn get(to: SocketAddr, path: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&to, WITHIN)?;
+    stream.set_read_timeout(Some(WITHIN))?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    match answer.split_once("\r\n\r\n") {
+        Some((head, body)) if head.split(' ').nth(1) == Some("200") => Ok(body.to_owned()),
+        _ => Err(io::Error::other(answer)),
+    }
+}
+
+/// Returns the seconds that some work takes.
+pub fn seconds(work: impl FnOnce()) -> f64 {
+    let begun = Instant::now();
+    work();
+    begun.elapsed().as_secs_f64()
+}
