@@ -17,13 +17,14 @@ pub mod program;
 pub mod state_file;
 mod stats;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use baton_protocol::agent::balancer::BalancerStatus;
 use baton_protocol::agent::listing::List;
 use baton_protocol::id::GroupName;
-use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep_until};
 
 use configuration::relist::Relisting;
 pub(crate) use haproxy::{HaProxy, first_of};
@@ -31,6 +32,13 @@ pub use stats::FAILS_CHECK;
 
 /// Pause between two readings.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// Pause between two readings while a drain begins, and the time for which that holds. HAProxy asks an agent every second or two.
+const HURRIED_LOOK_EVERY: Duration = Duration::from_millis(50);
+const HURRIED_FOR: Duration = Duration::from_secs(3);
+
+/// Least pause in multiples of a reading's own time, so that a balancer with thousands of servers is not kept busy.
+const HURRIED_PAUSE_FACTOR: u32 = 10;
 
 /// Load balancer on this machine.
 pub(crate) trait Balancer {
@@ -46,21 +54,34 @@ pub(crate) trait Balancer {
 }
 
 /// Looks at a balancer again and again, until the receiver is dropped. That takes a thread, because a look can wait for the
-/// balancer's program.
+/// balancer's program. After a signal of `hurry`, the looks follow each other closely for a while.
 pub(crate) fn watch(
     mut balancer: impl Balancer + Send + 'static,
     tell: mpsc::Sender<(GroupName, BalancerStatus)>,
+    hurry: Arc<Notify>,
 ) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut run = async move || {
-        let mut looks = interval(LOOK_EVERY);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut hurried_until = Instant::now();
         loop {
-            looks.tick().await;
+            // The node dates a reading by the arrival of the one before it.
+            if tell.reserve_many(tell.max_capacity()).await.is_err() {
+                return;
+            }
+            let began = Instant::now();
             for reading in balancer.look().await {
                 if tell.send(reading).await.is_err() {
                     return;
                 }
+            }
+            let soon =
+                (began.elapsed() * HURRIED_PAUSE_FACTOR).clamp(HURRIED_LOOK_EVERY, LOOK_EVERY);
+            let pause = if began < hurried_until { soon } else { LOOK_EVERY };
+            sleep_until(began + soon).await;
+            tokio::select! {
+                biased;
+                () = hurry.notified() => hurried_until = Instant::now() + HURRIED_FOR,
+                () = sleep_until(began + pause) => {}
             }
         }
     };

@@ -43,7 +43,8 @@ use baton_protocol::agent::gates::{GateResult, Measurement};
 use baton_protocol::agent::releases::{StoreCommand, StoreEvent};
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::disk::{Batch, Token};
-use baton_protocol::id::GroupName;
+use baton_protocol::fleet::permit::Permit;
+use baton_protocol::id::{GroupName, LogIndex};
 use baton_protocol::machine::Machine as _;
 use baton_protocol::membership::{Address, ConnectionCommand, Roster};
 use baton_protocol::node::{Input, Node, Output};
@@ -51,7 +52,7 @@ use baton_protocol::slot::{InstanceName, Slot};
 use baton_protocol::swarm::{TransferCommand, TransferEvent};
 use baton_protocol::time::Instant;
 use baton_protocol::trust::credential::Signer;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::balancer::agent_check::AgentCheck;
@@ -161,8 +162,9 @@ pub async fn start(
     let (tell_result, results) = mpsc::channel(RESULTS_MAX);
     let (tell_gate, gates) = mpsc::channel(GATES_MAX);
     let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone());
-    let readings =
-        read_balancer(&config.balancer, &config.data_dir, init).map_err(NodeError::Balancer)?;
+    let hurry = Arc::new(Notify::new());
+    let readings = read_balancer(&config.balancer, &config.data_dir, init, Arc::clone(&hurry))
+        .map_err(NodeError::Balancer)?;
     let (addresses, own) = watch::channel(node.config().addresses.clone());
     let original = home.watch(own, net.listen_addresses().to_vec());
     let driver = Driver {
@@ -170,6 +172,8 @@ pub async fn start(
         awaits_boot: init == Init::Systemd && boot::is_waiting(),
         must_restart: false,
         reloads: false,
+        hurry,
+        hurried_at: LogIndex::default(),
         disk_warn_at: clock::now(),
         config,
         node,
@@ -220,6 +224,7 @@ fn read_balancer(
     config: &BalancerConfig,
     data_dir: &std::path::Path,
     init: Init,
+    hurry: Arc<Notify>,
 ) -> std::io::Result<mpsc::Receiver<(GroupName, BalancerStatus)>> {
     let (tell, readings) = mpsc::channel(READINGS_MAX);
     let haproxy = HaProxy { socket: config.haproxy.clone(), backends: config.backends.clone() };
@@ -230,10 +235,11 @@ fn read_balancer(
         }
     }
     if !haproxy.backends.is_empty() {
-        balancer::watch(haproxy::Reader::new(haproxy), tell.clone())?;
+        balancer::watch(haproxy::Reader::new(haproxy), tell.clone(), hurry)?;
     }
     if !config.nginx.is_empty() {
-        balancer::watch(Steering::new(data_dir, &config.nginx), tell)?;
+        // Each look at nginx is also a health check of its servers, so these keep their pace.
+        balancer::watch(Steering::new(data_dir, &config.nginx), tell, Arc::default())?;
     }
     Ok(readings)
 }
@@ -293,6 +299,9 @@ struct Driver {
     must_restart: bool,
     /// Whether the daemon starts again for a new configuration, as soon as nobody waits for it.
     reloads: bool,
+    /// Signal for the reader of HAProxy, and the last entry of the log for which it was considered.
+    hurry: Arc<Notify>,
+    hurried_at: LogIndex,
 }
 
 impl Drop for Driver {
@@ -319,6 +328,7 @@ impl Driver {
         }
         while !self.must_restart {
             self.follow_boot();
+            self.follow_permits();
             let wake = self.sleep();
             tokio::select! {
                 biased;
@@ -326,8 +336,7 @@ impl Driver {
                     Some(token) => self.feed(Input::Persisted(token)),
                     None => return Err(unwritable()),
                 },
-                Some(event) = from.events.recv() => self.take_net_event(event),
-                Some(stored) = from.stored.recv() => self.take_stored(stored),
+                // The sources of reports come first. They have few events, and a transfer has thousands a second.
                 Some((instance, event)) = from.services.recv() => {
                     self.feed(Input::Service(instance, event));
                 }
@@ -338,8 +347,8 @@ impl Driver {
                 Some((group, status)) = from.readings.recv() => {
                     self.feed(Input::Balancer(group, status));
                 }
+                Some(event) = from.events.recv() => self.take_net_event(event),
                 Some(ticket) = from.failed_uploads.recv() => self.upload_failed(ticket),
-                Some(outcome) = self.seeded.next() => self.take_seeded(outcome),
                 Some(request) = from.requested.recv() => self.take_request(request),
                 _ = wall.tick() => {
                     if self.reloads && self.operations.is_idle() && self.seeded.is_idle() {
@@ -351,10 +360,22 @@ impl Driver {
                     self.reserve_places();
                 }
                 _ = addresses.tick() => self.follow_addresses(),
+                Some(stored) = from.stored.recv() => self.take_stored(stored),
+                Some(outcome) = self.seeded.next() => self.take_seeded(outcome),
                 () = wake => self.feed(Input::Timeout),
             }
         }
         Err(NodeError::StartsAgain)
+    }
+
+    /// Has HAProxy read more often when the log grows while a permit has begun, because a drain may wait for the readings.
+    fn follow_permits(&mut self) {
+        let fleet = self.node.fleet();
+        if std::mem::replace(&mut self.hurried_at, fleet.applied()) != fleet.applied()
+            && fleet.permits().values().any(Permit::has_begun)
+        {
+            self.hurry.notify_one();
+        }
     }
 
     /// Lets the services start after a boot, once the node knows which of them are stale.

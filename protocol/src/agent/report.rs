@@ -249,6 +249,9 @@ pub enum Condition {
 /// Step of a service whose process is not ready yet, and still has time for that.
 pub(super) const STARTING: &str = "starting";
 
+/// The same for a release of files, whose copy takes a while if it has many.
+pub(super) const SWITCHING: &str = "switching its files";
+
 /// Words in the step of a drain that has waited for open connections for a while.
 pub const WAITS_FOR_CONNECTIONS: &str = "open connections get up to";
 
@@ -285,7 +288,7 @@ impl Condition {
     /// Whether nothing is wrong with the service, and only time keeps it from being available.
     pub fn is_starting(&self) -> bool {
         match self {
-            Self::Moving { step } => step.starts_with(STARTING),
+            Self::Moving { step } => step.starts_with(STARTING) || step.starts_with(SWITCHING),
             other => matches!(other, Self::Settling | Self::Unseen),
         }
     }

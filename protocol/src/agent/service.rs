@@ -19,6 +19,16 @@ const RESTARTS_MAX: u32 = 5;
 /// Result of a probe that finds nothing at the service's port.
 pub const REFUSED: &str = "connection refused";
 
+/// Shortest pause between two probes of a service that has just started, and the share of its time so far that the pause takes.
+const FIRST_PROBES_EVERY: Duration = Duration::from_millis(50);
+const FIRST_PROBES_SHARE: u32 = 8;
+
+/// Returns the pause between two probes of a service that has not been ready since its start, `age` ago. It grows to the
+/// `interval` of the release, so that a start is noticed soon after its end, and a slow one gets few further probes.
+pub fn pause_until_ready(age: Duration, interval: Duration) -> Duration {
+    (age / FIRST_PROBES_SHARE).max(FIRST_PROBES_EVERY).min(interval)
+}
+
 /// Events of a service, reported by the runtime.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServiceEvent {
@@ -306,5 +316,21 @@ impl RestartPolicy {
     /// Forgets earlier ends, because the service got ready, or an operator or a permit changed what runs.
     pub fn reset(&mut self) {
         *self = Self::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_is_noticed_within_an_eighth_of_its_time_by_few_further_probes() {
+        let (interval, mut age, mut probes) = (Duration::from_secs(1), Duration::ZERO, 0);
+        while age < Duration::from_secs(60) {
+            let pause = pause_until_ready(age, interval);
+            assert!(pause <= (age / 8).max(Duration::from_millis(50)) && pause <= interval);
+            (age, probes) = (age + pause, probes + 1);
+        }
+        assert!((60..=90).contains(&probes), "{probes}");
     }
 }

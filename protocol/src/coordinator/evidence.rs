@@ -17,7 +17,7 @@ use crate::text;
 use crate::time::Instant;
 
 /// Number of rounds whose time is remembered: more than there can be while evidence is fresh.
-const ROUNDS_MAX: usize = 32;
+const ROUNDS_MAX: usize = 64;
 
 /// How long a node counts as duplicated after its older incarnation was last heard.
 const DOUBLE_FOR: Duration = Duration::from_secs(60);

@@ -53,6 +53,11 @@ const ASK_EVERY: Duration = Duration::from_millis(1000);
 /// [`EVIDENCE_AGE_MAX`]: crate::limits::EVIDENCE_AGE_MAX
 const ASK_IDLE_EVERY: Duration = Duration::from_millis(2000);
 
+/// Pause before a further question when a holder has taken a step, and the same for each member, if that is longer. A holder believes
+/// only readings of the balancers from a later round than its step, so it would otherwise wait for the next regular one.
+const ASK_SOON: Duration = Duration::from_millis(100);
+const ASK_SOON_PER_MEMBER: Duration = Duration::from_millis(5);
+
 /// How long a decision may take to reach the log before it is considered lost.
 const DECISION_LOST_AFTER: Duration = Duration::from_secs(3);
 
@@ -123,6 +128,8 @@ pub struct Coordinator {
     jobs: Scheduler,
     asked_at: Option<Instant>,
     ask_at: Instant,
+    /// Whether a holder behind a balancer has taken a step since the last question.
+    is_round_awaited: bool,
     voters_at: Instant,
     look_at: Option<Instant>,
     /// Whether new evidence came since the last judgment.
@@ -151,6 +158,7 @@ impl Coordinator {
             jobs: Scheduler::default(),
             asked_at: None,
             ask_at: now,
+            is_round_awaited: false,
             voters_at: now,
             look_at: None,
             news: false,
@@ -175,8 +183,10 @@ impl Coordinator {
             }
             Input::Report(node, report) => {
                 traffic = !report.balancers.is_empty();
+                let is_step = self.tells_of_step(fleet, node, &report);
                 self.left_open.take(fleet, node, &report);
                 news = self.evidence.take(now, node, report);
+                self.is_round_awaited |= is_step && news;
                 if traffic {
                     self.evidence.count_requests(now, fleet, node);
                 }
@@ -297,17 +307,30 @@ impl Coordinator {
         Some((evaluation, self.progress.get(name)?))
     }
 
+    /// Returns whether a report shows a new condition of a service that is under a permit, and whose balancers are read.
+    fn tells_of_step(&self, fleet: &Fleet, node: NodeId, report: &Report) -> bool {
+        let held = fleet.permits().values().filter(|it| it.node == node && it.has_begun());
+        held.flat_map(|permit| groups_of(fleet, permit)).any(|name| {
+            let last = self.evidence.last_report(node).and_then(|it| it.services.get(name));
+            let [last, new] = [last, report.services.get(name)].map(|it| Some(&it?.condition));
+            last != new && fleet.groups().get(name).is_some_and(|it| !it.watchers.is_empty())
+        })
+    }
+
     fn ask(&mut self, now: Instant, fleet: &Fleet) {
         let decides = fleet.groups().values().any(|group| group.active().is_some());
         let decides = decides || !fleet.permits().is_empty() || !fleet.waiting().is_empty();
         let pause = if decides { ASK_EVERY } else { ASK_IDLE_EVERY };
-        let due = |asked: Option<Instant>| asked.map_or(now, |asked| asked.after(pause));
-        if now >= due(self.asked_at) {
-            self.asked_at = Some(now);
+        let members = u32::try_from(fleet.members().len()).unwrap_or(u32::MAX);
+        let soon = ASK_SOON_PER_MEMBER.saturating_mul(members).clamp(ASK_SOON, pause);
+        let wait = if self.is_round_awaited { soon } else { pause };
+        self.ask_at = self.asked_at.map_or(now, |asked| asked.after(wait));
+        if now >= self.ask_at {
+            (self.asked_at, self.ask_at, self.is_round_awaited) =
+                (Some(now), now.after(pause), false);
             let round = self.evidence.ask(now);
             self.outputs.push_back(Output::Ask(round));
         }
-        self.ask_at = due(self.asked_at);
     }
 
     /// Sends each holder, and each node with two instances, its traffic update when that has changed or answers a newer

@@ -97,7 +97,7 @@ impl Haproxy {
         let mut haproxy = Self::prepare(mesh.dir().join("haproxy"));
         haproxy.configure(mesh, |text| {
             let often = "inter 500ms fall 2 rise 1 agent-inter 200ms";
-            let changed = text.replace("inter 1s fall 3 rise 2 agent-inter 1s", often);
+            let changed = text.replace("inter 1s fall 3 rise 2 agent-inter 500ms", often);
             assert!(changed.contains(often), "{text}");
             changed
         });

@@ -32,7 +32,7 @@ fn wait_for_the_end(mesh: &Mesh) {
 #[test]
 fn a_permit_closes_only_when_the_balancer_is_seen_to_send_again() {
     // HAProxy learns of the service's return long after the service has been ready for `min_healthy`.
-    let slow = |text: String| text.replace("agent-inter 1s", "agent-inter 5s");
+    let slow = |text: String| text.replace("agent-inter 500ms", "agent-inter 5s");
     let Some((mesh, balancer)) = mesh_behind(2, "1", slow) else { return };
     roll_out(&mesh, "v2");
     let mut waited = Duration::ZERO;
@@ -108,7 +108,7 @@ fn a_server_that_the_balancer_lacks_gets_no_permit_until_the_named_command_has_a
 #[test]
 fn without_the_node_beside_the_balancer_no_permit_closes() {
     // HAProxy hears late of the drain and of the return, so that the permit stays open until the kill.
-    let slow = |text: String| text.replace("agent-inter 1s", "agent-inter 5s");
+    let slow = |text: String| text.replace("agent-inter 500ms", "agent-inter 5s");
     let Some((mesh, mut balancer)) = mesh_behind(3, "1", slow) else { return };
     roll_out(&mesh, "v2");
     let holder = wait("a permit that has begun", || {

@@ -12,13 +12,19 @@ pub const DEFAULTS: [&str; 2] = ["balance roundrobin", "option redispatch 1"];
 pub const UNWATCHED: [&str; 2] =
     ["# no node of the mesh reads this HAProxy", "option http-server-close"];
 
+/// Pause between two questions to an agent. Each drain waits half of it on average. It is also the time limit for two round trips.
+pub const AGENT_INTERVAL: [&str; 2] = ["agent-inter", "500ms"];
+
+/// The same in a backend from before version 0.4.0. It stays, because its servers may be far from their balancer.
+const EARLIER_AGENT_INTERVAL: [&str; 2] = ["agent-inter", "1s"];
+
 /// Options of baton's `default-server`. A person's come after them, and so count.
 const SERVER_DEFAULTS: [[&str; 2]; 6] = [
     ["weight", "100"],
     ["inter", "1s"],
     ["fall", "3"],
     ["rise", "2"],
-    ["agent-inter", "1s"],
+    AGENT_INTERVAL,
     ["init-addr", "last,libc,none"],
 ];
 
@@ -91,7 +97,11 @@ impl<'a> Additions<'a> {
     pub fn default_servers(&self, is_http2: bool) -> impl Iterator<Item = String> {
         let (code, comment) = split_comment(self.default_servers.first().unwrap_or(&""));
         let mut added = Vec::from_iter(code.split_whitespace().skip(1));
-        for pair in SERVER_DEFAULTS {
+        let has = |pair: [&str; 2]| added.windows(2).any(|it| it == pair);
+        let is_earlier = has(EARLIER_AGENT_INTERVAL) && !has(AGENT_INTERVAL);
+        let defaults = SERVER_DEFAULTS
+            .map(|it| if is_earlier && it == AGENT_INTERVAL { EARLIER_AGENT_INTERVAL } else { it });
+        for pair in defaults {
             if let Some(at) = added.windows(2).position(|it| it == pair) {
                 added.drain(at..at + 2);
             }
@@ -102,11 +112,8 @@ impl<'a> Additions<'a> {
         if is_http2 && !is_chosen {
             added.extend(["proto", "h2"]);
         }
-        let line = joined(
-            format!("    default-server {}", SERVER_DEFAULTS.concat().join(" ")),
-            &added,
-            comment,
-        );
+        let line =
+            joined(format!("    default-server {}", defaults.concat().join(" ")), &added, comment);
         [line].into_iter().chain(self.default_servers.iter().skip(1).map(ToString::to_string))
     }
 

@@ -105,6 +105,15 @@ mod tests {
     }
 
     #[test]
+    fn a_backend_that_asks_its_agents_each_second_goes_on_so() {
+        let view = view(Some(8080), Some(7401));
+        let new = rewritten("", &view);
+        let earlier = new.replace("agent-inter 500ms", "agent-inter 1s");
+        assert_ne!(earlier, new);
+        assert_eq!(rewritten(&earlier, &view), earlier);
+    }
+
+    #[test]
     fn lines_of_baton_go_when_they_are_no_longer_needed() {
         let watched = view(Some(8080), None);
         let mut unread = BalancerView { watched: false, ..watched.clone() };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use baton_protocol::slot::Slot;
 
+use super::additions::AGENT_INTERVAL;
 use super::servers::{Backend, Kind, Reading, Server};
 use super::settings::defaults;
 use super::syntax::{with_word_at, with_words, words, written_words};
@@ -239,7 +240,7 @@ fn completed<'a>(
     let wanted = [
         (has_agent, "agent-check".to_owned()),
         (is_at_port, format!("agent-port {port}")),
-        (has_agent || options.value("agent-inter").is_some(), "agent-inter 1s".to_owned()),
+        (has_agent || options.value("agent-inter").is_some(), AGENT_INTERVAL.join(" ")),
         (is_asked, format!("agent-send \"{instance}\\n\"")),
     ];
     // HAProxy would ask the agent at the address of the check.

@@ -4,7 +4,7 @@ use super::files::Files;
 use super::*;
 use crate::api::view::BalancerServer;
 
-const AGENT: &str = r#"agent-check agent-port 7401 agent-inter 1s agent-send "web\n""#;
+const AGENT: &str = r#"agent-check agent-port 7401 agent-inter 500ms agent-send "web\n""#;
 
 fn view(count: u8) -> BalancerView {
     let server = |number| BalancerServer {

@@ -14,7 +14,7 @@ use baton_protocol::agent::controller::{Balance, ServiceAction};
 use baton_protocol::agent::port::PortCheck;
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::agent::warm_up::WarmUp;
-use baton_protocol::artifact::service::Run;
+use baton_protocol::artifact::service::{Probe, Run};
 use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::{GroupName, ReleaseId, RevisionId};
@@ -83,6 +83,8 @@ struct Service<S> {
     /// Whether the service has passed a probe since the daemon started, or since it was last out of use.
     was_ready: bool,
     probe_at: Instant,
+    /// Time of a start by the daemon, while the service is probed more often than its release says.
+    awaited_since: Option<Instant>,
     /// Last instruction for the balancer.
     balance: Option<Balance>,
     weight: Weight,
@@ -139,6 +141,7 @@ async fn run<S: Supervisor>(
         probing: false,
         was_ready: false,
         probe_at: Instant::now(),
+        awaited_since: None,
         balance: None,
         weight: Weight::FULL,
         probed,
@@ -387,10 +390,16 @@ impl<S: Supervisor> Service<S> {
         if self.setup.launcher.config.second.is_none() && launch.kind.has_process() {
             self.show(&launch, true).await?;
         }
+        // Without a question, an early probe would take a process for ready that is about to fail.
+        let can_tell = !launch.kind.has_process() || launch.spec.ready.probe != Probe::Nothing(());
         (self.running, self.crash, self.has_arrived) = (Some(launch), None, false);
         self.record_settings().await;
         self.become_current().await;
         failpoint::reach(Failpoint::Started);
+        // On a shared socket, the time to the first answer becomes that of the warm-up, which is safer if it is too long.
+        if self.setup.launcher.socket().is_none() && can_tell {
+            (self.probe_at, self.awaited_since) = (Instant::now(), Some(Instant::now()));
+        }
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::agent::service::{ServiceEvent, pause_until_ready};
 use baton_protocol::artifact::service::Probe;
 use baton_protocol::id::ReleaseId;
 
@@ -30,7 +30,8 @@ impl<S: Supervisor> Service<S> {
                 let _ = answers.send((release, answer)).await;
             });
         }
-        ready.interval
+        self.awaited_since
+            .map_or(ready.interval, |it| pause_until_ready(it.elapsed(), ready.interval))
     }
 
     pub(super) async fn take_answer(&mut self, release: ReleaseId, answer: Result<(), String>) {
@@ -55,7 +56,7 @@ impl<S: Supervisor> Service<S> {
     }
 
     fn passed_probe(&mut self) {
-        (self.has_arrived, self.crash) = (true, None);
+        (self.has_arrived, self.crash, self.awaited_since) = (true, None, None);
         self.warm_up.passed_probe(self.awake_time());
         if !std::mem::replace(&mut self.was_ready, true) {
             self.tell_balancer();

@@ -1,6 +1,6 @@
 //! Status of the service, as the node reports it to the leader.
 
-use crate::agent::report::{Condition, STARTING, ServiceReport};
+use crate::agent::report::{Condition, STARTING, SWITCHING, ServiceReport};
 use crate::agent::service::Process;
 use crate::fleet::group::Standing;
 use crate::time::Instant;
@@ -61,7 +61,7 @@ impl ServiceController {
             ServiceState::Recording(_) | ServiceState::Starting
                 if self.files.switches_to.is_some() =>
             {
-                moving("switching its files")
+                moving(SWITCHING)
             }
             ServiceState::Recording(_) => moving("recording"),
             ServiceState::Preparing { .. } => self.steady_condition(now),
