@@ -224,7 +224,8 @@ impl World {
         let Deployment { attempt, began, supply, .. } = deployment;
         let Some(fleet) = self.fleet_at(host) else { return self.check_again(host) };
         let last = fleet.groups().get(&group()).and_then(|it| it.last_rollout());
-        let is_overtaken = attempt.is_overtaken(&supply, last.unwrap_or_default(), &releases(fleet));
+        let is_overtaken =
+            attempt.is_overtaken(&supply, last.unwrap_or_default(), &releases(fleet));
         let outcome = match failure {
             _ if is_overtaken => {
                 self.tally.happened("follower overtaken");

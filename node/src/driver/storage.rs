@@ -15,6 +15,9 @@ use crate::store::{Begun, Store, StoreError};
 /// Results that may wait for the node's loop. Beyond that the store waits, and with it the network.
 const STORED_MAX: usize = 256;
 
+/// Bytes up to which waiting chunks are written before the loop is woken with their results.
+const GATHERED_BYTES: usize = 128 * 1024;
+
 /// Result of the store's work.
 #[derive(Debug)]
 pub(super) enum Stored {
@@ -45,25 +48,28 @@ pub(super) fn start(
     let checks = start_checker(Arc::clone(&store), tell.clone())?;
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     std::thread::Builder::new().name("store".to_owned()).spawn(move || {
-        let mut next = async || {
-            tokio::select! {
-                // Commands and chunks can be taken in any order, because `Seal` is only sent after the last
-                // chunk was written.
-                command = commanded.recv() => command.map(Job::Command),
-                chunk = chunks.recv() => chunk.map(Job::Chunk),
-            }
-        };
-        while let Some(job) = runtime.block_on(next()) {
-            let result = match job {
-                Job::Command(command) => apply(&store, &engines, &checks, command),
-                Job::Chunk(chunk) => write(&store, chunk),
+        while let Some(job) = runtime.block_on(next_job(&mut commanded, &mut chunks)) {
+            let results = match job {
+                Job::Command(command) => Vec::from_iter(apply(&store, &engines, &checks, command)),
+                Job::Chunk(chunk) => write_waiting(&store, chunk, &mut chunks),
             };
-            if result.is_some_and(|result| tell.blocking_send(result).is_err()) {
+            if results.into_iter().any(|result| tell.blocking_send(result).is_err()) {
                 return;
             }
         }
     })?;
     Ok((commands, stored))
+}
+
+/// Waits for the next task. Commands and chunks can be taken in any order, because `Seal` is only sent after the last chunk was written.
+async fn next_job(
+    commands: &mut mpsc::UnboundedReceiver<StoreCommand>,
+    chunks: &mut mpsc::Receiver<BulkEvent>,
+) -> Option<Job> {
+    tokio::select! {
+        command = commands.recv() => command.map(Job::Command),
+        chunk = chunks.recv() => chunk.map(Job::Chunk),
+    }
 }
 
 /// Starts the thread that checks releases. It only reads, so chunks need not wait for it.
@@ -163,6 +169,23 @@ fn prepare(store: &Store, engines: &Engines, release: ReleaseId) -> Result<Store
     engines.check_space(store, &prepared)?;
     let have = prepared.present;
     Ok(StoreEvent::Prepared { release, contents: contents(store, release)?, have })
+}
+
+/// Writes a chunk, and some that wait behind it if it is small.
+fn write_waiting(
+    store: &Store,
+    first: BulkEvent,
+    chunks: &mut mpsc::Receiver<BulkEvent>,
+) -> Vec<Stored> {
+    let (mut next, mut bytes, mut results) = (Some(first), 0, Vec::new());
+    while let Some(chunk) = next.take() {
+        bytes += chunk.frame.bytes.len();
+        results.extend(write(store, chunk));
+        if bytes < GATHERED_BYTES && results.len() < STORED_MAX {
+            next = chunks.try_recv().ok();
+        }
+    }
+    results
 }
 
 fn write(store: &Store, chunk: BulkEvent) -> Option<Stored> {

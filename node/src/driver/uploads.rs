@@ -1,7 +1,7 @@
 //! Chunks that are being sent to other nodes.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use baton_protocol::id::NodeId;
 use baton_protocol::mutant::{self, Mutant};
@@ -13,6 +13,10 @@ use super::storage;
 use crate::net::{BulkFrame, NetHandle};
 use crate::store::Store;
 
+/// Waiting reads for which one more thread starts. Waking a thread costs more than reading a small chunk from the cache, but a slow
+/// disk needs several requests at once.
+const READS_PER_THREAD: usize = 6;
+
 /// Chunk on its way to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Upload {
@@ -23,21 +27,73 @@ pub(super) struct Upload {
 
 /// Uploads that have not ended, by the ticket under which the network reports on them.
 pub(super) struct Uploads {
+    sender: Arc<Sender>,
+    under_way: BTreeMap<u64, Upload>,
+    last_ticket: u64,
+}
+
+/// Way of chunks from the disk to the network, which the loop and the reading threads share.
+struct Sender {
     store: Arc<Store>,
     net: NetHandle,
     recent: RecentChunks,
-    under_way: BTreeMap<u64, Upload>,
-    last_ticket: u64,
+    reads: Mutex<Reads>,
     failed: mpsc::UnboundedSender<u64>,
+}
+
+/// Uploads that wait for their bytes, and the number of threads that read them.
+#[derive(Default)]
+struct Reads {
+    waiting: VecDeque<(u64, Upload)>,
+    threads: usize,
+}
+
+impl Sender {
+    fn reads(&self) -> MutexGuard<'_, Reads> {
+        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends waiting uploads until none is left. Blocks.
+    fn read_all(&self) {
+        let next = || {
+            let mut reads = self.reads();
+            let next = reads.waiting.pop_front();
+            reads.threads -= usize::from(next.is_none());
+            next
+        };
+        while let Some((ticket, upload)) = next() {
+            self.send(ticket, upload, self.read(upload));
+        }
+    }
+
+    fn read(&self, Upload { object, index, .. }: Upload) -> Option<Vec<u8>> {
+        self.recent.get(object, index).or_else(|| match storage::read(&self.store, object, index) {
+            Ok(bytes) => {
+                self.recent.add(object, index, &bytes);
+                Some(bytes)
+            }
+            Err(error) => {
+                tracing::warn!(%error, "a chunk cannot be served; to repair it: baton release scrub");
+                None
+            }
+        })
+    }
+
+    fn send(&self, ticket: u64, upload: Upload, bytes: Option<Vec<u8>>) {
+        if !bytes.is_some_and(|bytes| self.net.send_bulk(upload.to, ticket, frame(upload, bytes))) {
+            let _ = self.failed.send(ticket);
+        }
+    }
 }
 
 impl Uploads {
     /// Also returns the tickets of chunks that could not be read or queued. The swarm limits the number of uploads
-    /// to some dozens, and with it this queue.
+    /// to some dozens, and with it this queue and that of the reads.
     pub(super) fn new(store: Arc<Store>, net: NetHandle) -> (Self, mpsc::UnboundedReceiver<u64>) {
         let (failed, failures) = mpsc::unbounded_channel();
-        let (recent, under_way) = Default::default();
-        (Self { store, net, recent, under_way, last_ticket: 0, failed }, failures)
+        let (recent, reads, under_way) = Default::default();
+        let sender = Arc::new(Sender { store, net, recent, reads, failed });
+        (Self { sender, under_way, last_ticket: 0 }, failures)
     }
 
     /// Sends a chunk, from memory or from the disk.
@@ -45,28 +101,17 @@ impl Uploads {
         self.last_ticket += 1;
         let ticket = self.last_ticket;
         self.under_way.insert(ticket, upload);
-        let (net, failed) = (self.net.clone(), self.failed.clone());
-        let send = move |bytes: Option<Vec<u8>>| {
-            if !bytes.is_some_and(|bytes| net.send_bulk(upload.to, ticket, frame(upload, bytes))) {
-                let _ = failed.send(ticket);
-            }
-        };
-        if let Some(bytes) = self.recent.get(upload.object, upload.index) {
-            return send(Some(bytes));
+        if let Some(bytes) = self.sender.recent.get(upload.object, upload.index) {
+            return self.sender.send(ticket, upload, Some(bytes));
         }
-        let (store, recent) = (Arc::clone(&self.store), self.recent.clone());
-        tokio::task::spawn_blocking(move || {
-            match storage::read(&store, upload.object, upload.index) {
-                Ok(bytes) => {
-                    recent.add(upload.object, upload.index, &bytes);
-                    send(Some(bytes));
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "a chunk cannot be served; to repair it: baton release scrub");
-                    send(None);
-                }
-            }
-        });
+        let mut reads = self.sender.reads();
+        reads.waiting.push_back((ticket, upload));
+        if reads.waiting.len() > reads.threads * READS_PER_THREAD {
+            reads.threads += 1;
+            drop(reads);
+            let sender = Arc::clone(&self.sender);
+            tokio::task::spawn_blocking(move || sender.read_all());
+        }
     }
 
     /// Stops an upload, unless it has ended.
@@ -75,7 +120,11 @@ impl Uploads {
             self.under_way.iter().find(|(_, it)| **it == upload).map(|(ticket, _)| *ticket);
         if let Some(ticket) = ticket {
             self.under_way.remove(&ticket);
-            self.net.cancel_bulk(upload.to, ticket);
+            let mut reads = self.sender.reads();
+            match reads.waiting.iter().position(|(it, _)| *it == ticket) {
+                Some(at) => _ = reads.waiting.remove(at),
+                None => self.sender.net.cancel_bulk(upload.to, ticket),
+            }
         }
     }
 
@@ -87,6 +136,7 @@ impl Uploads {
     /// Drops the uploads to a node that is gone.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.under_way.retain(|_, upload| upload.to != node);
+        self.sender.reads().waiting.retain(|(_, upload)| upload.to != node);
     }
 }
 

@@ -7,6 +7,8 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
+use rustix::fs::{AtFlags, StatxFlags, statx};
+
 /// Line of a `mountinfo` file.
 pub(crate) struct Mount {
     /// Directory that is mounted, as a path on its own file system.
@@ -27,6 +29,11 @@ pub(crate) fn points() -> io::Result<Vec<PathBuf>> {
 
 /// Returns the number of the mount on which an open file lies.
 pub(crate) fn id_of(file: &File) -> io::Result<u64> {
+    let known = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID).ok();
+    if let Some(known) = known.filter(|it| it.stx_mask & StatxFlags::MNT_ID.bits() != 0) {
+        return Ok(known.stx_mnt_id);
+    }
+    // Before Linux 5.8, only this slower way tells it.
     let facts = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
     let id = facts.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
     id.ok_or_else(|| io::Error::other("the kernel does not name the mount of a file"))

@@ -36,6 +36,9 @@ const UNPROVEN_FRAME_BYTES_MAX: usize = 64 * 1024;
 /// Bytes of a chunk that are written together with its header. With it, they fill two records of TLS.
 const FIRST_WRITE_BYTES: usize = 2 * 16 * 1024 - 4 - BULK_HEADER_BYTES;
 
+/// Bytes up to which small chunks that are waiting go into one write.
+const GATHERED_BYTES: usize = 64 * 1024;
+
 /// Control frame in a queue, with its share of the queue's bytes.
 struct Queued {
     frame: Vec<u8>,
@@ -264,18 +267,31 @@ async fn write_bulk(
     canceled: Arc<Mutex<BTreeSet<u64>>>,
     events: mpsc::Sender<NetEvent>,
 ) -> io::Result<()> {
-    while let Some((ticket, frame)) = queue.recv().await {
-        let dropped = canceled.lock().unwrap_or_else(PoisonError::into_inner).remove(&ticket);
-        if dropped {
-            let _ = events.send(NetEvent::BulkDropped { to, ticket }).await;
-            continue;
+    while let Some(first) = queue.recv().await {
+        let (mut next, mut buffer, mut tickets) = (Some(first), Vec::new(), Vec::new());
+        while let Some((ticket, frame)) = next.take() {
+            let dropped = canceled.lock().unwrap_or_else(PoisonError::into_inner).remove(&ticket);
+            if dropped {
+                let _ = events.send(NetEvent::BulkDropped { to, ticket }).await;
+                break;
+            }
+            // Alone, the header would take a packet of its own, and wake the receiver for nothing.
+            let (start, rest) = frame.bytes.split_at(frame.bytes.len().min(FIRST_WRITE_BYTES));
+            buffer.extend_from_slice(&frame.header());
+            buffer.extend_from_slice(start);
+            tickets.push(ticket);
+            if !rest.is_empty() {
+                stream.write_all(&std::mem::take(&mut buffer)).await?;
+                stream.write_all(rest).await?;
+            } else if buffer.len() < GATHERED_BYTES {
+                next = queue.try_recv().ok();
+            }
         }
-        // Alone, the header would take a packet of its own, and wake the receiver for nothing.
-        let (start, rest) = frame.bytes.split_at(frame.bytes.len().min(FIRST_WRITE_BYTES));
-        stream.write_all(&[&frame.header(), start].concat()).await?;
-        stream.write_all(rest).await?;
+        stream.write_all(&buffer).await?;
         stream.flush().await?;
-        let _ = events.send(NetEvent::BulkSent { to, ticket }).await;
+        for ticket in tickets {
+            let _ = events.send(NetEvent::BulkSent { to, ticket }).await;
+        }
     }
     Ok(())
 }

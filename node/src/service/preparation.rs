@@ -63,6 +63,12 @@ impl Launcher {
             .with_notes(&self.notes)
     }
 
+    /// Returns the directory, ready to show a release.
+    pub(crate) fn directory_for(&self, launch: &Launch) -> Directory {
+        let manifest = self.store.manifest(launch.release).ok();
+        self.directory().with_assets(&launch.spec.assets).with_manifest(manifest)
+    }
+
     /// Returns the user of the units that baton writes; `None` if it writes none.
     pub(crate) fn user(&self) -> Option<String> {
         (self.kind.start() == Start::WrittenUnit).then(|| match &self.config.unit.origin {
@@ -241,11 +247,8 @@ impl Launcher {
         launch: &Launch,
         anew: bool,
     ) -> Option<impl FnOnce() -> Result<(), String> + Send + use<>> {
-        let (directory, release, tree) = (
-            self.directory().with_assets(&launch.spec.assets),
-            launch.release,
-            launch.tree.clone(),
-        );
+        let (directory, release, tree) =
+            (self.directory_for(launch), launch.release, launch.tree.clone());
         let linking = linking(launch);
         self.shows_releases(launch).then_some(move || {
             let shown = match anew || !directory.shows(release) {

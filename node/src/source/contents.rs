@@ -30,8 +30,6 @@ const PACKAGES: [&str; 3] = ["node_modules", "vendor", "site-packages"];
 /// Paths below a directory, by what they mean for its release.
 #[derive(Debug, Default)]
 pub struct Contents {
-    /// Pointers of Git LFS.
-    pub pointers: Vec<PathBuf>,
     settings: Vec<PathBuf>,
     histories: Vec<PathBuf>,
     pub(super) excluded: Vec<PathBuf>,
@@ -66,13 +64,17 @@ impl Contents {
                 } else if kind.is_dir() {
                     open.push(path);
                 } else if kind.is_file() {
-                    found.pointers.extend(is_pointer(&entry).then(|| path.clone()));
                     found.settings.extend(holds_settings(&path).then(|| path.clone()));
                     found.files.push(path);
                 }
             }
         }
         found
+    }
+
+    /// Returns the pointers of Git LFS among the files of the `directory`. This looks at each file.
+    pub fn pointers(&self, directory: &Path) -> Vec<PathBuf> {
+        self.files.iter().filter(|it| is_pointer(&directory.join(it))).cloned().collect()
     }
 
     /// Names the paths that `exclude` leaves out, if there are any. Those at the top come first.
@@ -89,10 +91,10 @@ pub(super) fn excluded_secrets(project: &Path, copy: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn is_pointer(entry: &fs::DirEntry) -> bool {
+fn is_pointer(file: &Path) -> bool {
     let mut start = [0; POINTER.len()];
-    entry.metadata().is_ok_and(|file| POINTER_BYTES.contains(&file.len()))
-        && fs::File::open(entry.path()).and_then(|mut file| file.read_exact(&mut start)).is_ok()
+    file.symlink_metadata().is_ok_and(|file| POINTER_BYTES.contains(&file.len()))
+        && fs::File::open(file).and_then(|mut file| file.read_exact(&mut start)).is_ok()
         && start == POINTER
 }
 
@@ -113,7 +115,9 @@ fn is_in_package(path: &Path) -> bool {
 /// # Errors
 /// The directory has pointers of Git LFS in place of files.
 pub fn check(directory: &Path) -> Result<Vec<String>, Failed> {
-    let Contents { pointers, mut settings, histories, .. } = Contents::of(directory);
+    let contents = Contents::of(directory);
+    let pointers = contents.pointers(directory);
+    let Contents { mut settings, histories, .. } = contents;
     let (foreign, own): (Vec<_>, _) = pointers.into_iter().partition(|path| is_in_package(path));
     let (missing, plain) = git::split_by_lfs(directory, own);
     if !missing.is_empty() {

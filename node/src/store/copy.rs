@@ -37,5 +37,5 @@ pub fn copy_release(
         let bytes = read_any(&from, &files, index as u32)?;
         to.chunk(index as u32)?.1.iter().try_for_each(|place| to.write(&files, *place, &bytes))
     })?;
-    finish(&to.dir, &manifest)
+    finish(&to.dir, &manifest, &[])
 }

@@ -43,7 +43,21 @@ pub(super) fn copy_and_cut(
     let (original, copy) = (File::open(from).at("read", from)?, disk::open_to_fill(to)?);
     let state = || original.metadata().map(|it| (it.len(), it.modified().ok())).at("look at", from);
     let before = state()?;
-    let is_shared = size >= params.min() as u64 && disk::share_blocks(&original, &copy, to);
+    let check_unchanged = || match before.0 == size && state()? == before {
+        true => Ok(()),
+        false => Err(StoreError::source(from, SourceError::Changed)),
+    };
+    // Most files of a release are a single chunk.
+    if (1..params.min() as u64).contains(&size) {
+        let bytes = read(&original, from, 0, size as usize)?;
+        if disk::is_zero(&bytes) {
+            disk::set_len(&copy, to, size)?; // a hole would not give the file its length
+        }
+        disk::write_at(&copy, to, 0, &bytes)?;
+        progress(size);
+        return check_unchanged().map(|()| vec![ChunkRef::of(&bytes)]);
+    }
+    let is_shared = size > 0 && disk::share_blocks(&original, &copy, to);
     disk::set_len(&copy, to, size)?;
     let original = (!is_shared).then_some((&original, from));
     let file = Copying { original, copy: &copy, path: to, size, params };
@@ -51,9 +65,7 @@ pub(super) fn copy_and_cut(
     let segment = |at: usize| at as u64 * step..size.min((at as u64 + 1) * step);
     let count = usize::try_from(size.div_ceil(step)).unwrap_or(usize::MAX);
     let segments = parallel::map(count, |at| file.cut_segment(segment(at), progress))?;
-    if before.0 != size || state()? != before {
-        return Err(StoreError::source(from, SourceError::Changed));
-    }
+    check_unchanged()?;
     file.join(segments)
 }
 

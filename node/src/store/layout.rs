@@ -4,6 +4,7 @@
 //! store.lock                              held by the one process that has the store open
 //! releases/<service>/<release>/header     the signed header
 //! releases/<service>/<release>/manifest   the manifest's frame
+//! releases/<service>/<release>/stamps     stamps of the source's files, if the release was packed here
 //! releases/<service>/<release>/tree/      the files; what is here is whole and synced
 //! releases/<service>/<release>/damaged/   files that a repair has replaced
 //! releases/<service>/<release>/for-<group>-<n>/   links to the files, with the places of a group's `persist`
@@ -24,6 +25,7 @@ pub(super) const DAMAGED: &str = "damaged";
 pub(super) const HEADER: &str = "header";
 pub(super) const MANIFEST: &str = "manifest";
 pub(super) const MANIFEST_PART: &str = "manifest.part";
+pub(super) const STAMPS: &str = "stamps";
 pub(super) const TREE: &str = "tree";
 
 /// Returns the link to the files that a group runs. It exists from the group's first release on.

@@ -36,6 +36,7 @@ mod remove;
 mod runnable;
 mod seal;
 mod serve;
+mod stamps;
 mod tree;
 mod walk;
 mod writeback;
@@ -215,10 +216,10 @@ impl Store {
 
     /// Returns the manifest of a staged release and the places of its chunks, from memory or from the disk.
     fn staged_tree(&self, release: ReleaseId) -> Result<Arc<Tree>, StoreError> {
-        let dir = self.release_dir(release)?;
         if let Some(tree) = self.state().use_loaded(release) {
             return Ok(tree);
         }
+        let dir = self.release_dir(release)?;
         let manifest = Arc::new(read_manifest(&dir, release)?);
         let tree = Arc::new(Tree::new(release, dir.join(TREE), manifest));
         self.state().load(release, Arc::clone(&tree));
@@ -250,6 +251,7 @@ impl State {
 
     fn use_loaded(&mut self, release: ReleaseId) -> Option<Arc<Tree>> {
         let at = self.loaded.iter().position(|(id, _)| *id == release)?;
+        self.staged.get(&release)?; // it may have been removed while its manifest was read
         let used = self.loaded.remove(at);
         let tree = Arc::clone(&used.1);
         self.loaded.push(used);

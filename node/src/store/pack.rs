@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::SystemTime;
 
 use baton_protocol::artifact::chunker::Params;
 use baton_protocol::artifact::header::{Header, ReleaseSignature, SignedHeader};
@@ -22,7 +23,7 @@ use super::layout::{HEADER, MANIFEST, TREE};
 use super::prepare::make_dirs;
 use super::runnable::service_file;
 use super::walk::{Found, walk};
-use super::{SourceError, Store, StoreError, disk, parallel};
+use super::{SourceError, Store, StoreError, disk, parallel, stamps};
 
 /// Release to be made.
 #[derive(Clone, Debug)]
@@ -97,11 +98,12 @@ impl Store {
         if self.layout.root.starts_with(&source) {
             return Err(StoreError::source(source, SourceError::HoldsStore));
         }
+        let began = SystemTime::now();
         let found = walk(&source, &request.except)?;
         let dir = self.layout.staging().join(format!("pack-{}", self.next_number()));
         disk::ensure_private_dir(&dir)?;
         let free = self.free_bytes()?;
-        let packed = self.pack_into(&dir, &source, request, &found, progress);
+        let packed = self.pack_into(&dir, &source, request, (&found, began), progress);
         let packed = packed.map_err(|error| match error.missing_bytes() {
             // Only this function knows how much room would have been enough.
             Some(_) => StoreError::NoSpace {
@@ -139,7 +141,7 @@ impl Store {
         dir: &Path,
         source: &Path,
         request: &PackRequest,
-        found: &Found,
+        (found, began): (&Found, SystemTime),
         progress: &(dyn Fn(PackProgress) + Sync),
     ) -> Result<Packed, StoreError> {
         let tree = dir.join(TREE);
@@ -149,9 +151,21 @@ impl Store {
         let service = service.ok_or_else(|| StoreError::source(source, SourceError::NoService))?;
         let params = self.params(&service, found.size_bytes);
         let counter = Counter { files: 0.into(), bytes: 0.into(), of: found, tell: progress };
-        let entries = parallel::map_items(&found.entries, |entry| {
-            copy_entry(source, &tree, entry, params, &counter)
+        // Packing a version again may have to repair its release, so all files are read then.
+        let is_new =
+            !self.list().iter().any(|it| it.service == service && it.version == request.version);
+        let predecessor = is_new.then(|| self.predecessor(&service, params)).flatten();
+        let stamped = Vec::from_iter(found.entries.iter().zip(&found.stamps));
+        let entries = parallel::map_items(&stamped, |(entry, stamp)| {
+            match predecessor.as_ref().and_then(|it| it.link(entry, **stamp, &tree)) {
+                Some(linked) => {
+                    counter.add(1, linked.kind.chunks().iter().map(|it| u64::from(it.len)).sum());
+                    Ok((linked, true))
+                }
+                None => copy_entry(source, &tree, entry, params, &counter).map(|it| (it, false)),
+            }
         })?;
+        let (entries, linked): (_, Vec<_>) = entries.into_iter().unzip();
         let refused = |error| StoreError::source(source, error);
         let manifest = Manifest::new(params, file.spec, entries).map_err(refused)?;
         let (frame, pieces) = manifest.to_frame().map_err(refused)?;
@@ -190,9 +204,10 @@ impl Store {
             return Ok(packed);
         }
         self.state().unheard.insert(packed.id);
+        stamps::write(dir, (source, found), began)?;
         disk::write_atomically(&dir.join(MANIFEST), &frame)?;
         disk::write_atomically(&dir.join(HEADER), &codec::encode(&packed.signed))?;
-        self.stage(dir, packed.id, &packed.header, &packed.manifest)?;
+        self.stage(dir, packed.id, &packed.header, &packed.manifest, &linked)?;
         Ok(packed)
     }
 

@@ -61,6 +61,8 @@ pub(super) struct Partial {
 pub(super) struct Filled {
     pub tree: Tree,
     pub present: Mutex<Bitmap>,
+    /// For each entry, whether it is a link to a file of an earlier release.
+    pub linked: Vec<bool>,
     pub resumed_bytes: u64,
     pub reused_bytes: u64,
 }

@@ -4,11 +4,11 @@
 //! There is no record of what was written. After a power cut it could only be trusted with a sync per chunk.
 //! The files themselves are hashed instead, at gigabytes per second.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use baton_protocol::artifact::dedup::{self, ChunkPlace};
 use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
@@ -17,10 +17,14 @@ use baton_protocol::swarm::Bitmap;
 
 use super::check::{good_offsets, is_intact};
 use super::error::{At, in_tree};
+use super::layout::{MANIFEST, TREE};
 use super::owner::is_restricted;
 use super::partial::Filled;
 use super::tree::Tree;
-use super::{Store, StoreError, disk, parallel};
+use super::{Store, StoreError, disk, parallel, read_manifest};
+
+/// Size from which a manifest is not read for the chunks of its release if fewer bytes than that are missing.
+const LARGE_MANIFEST_BYTES: u64 = 1024 * 1024;
 
 /// Content of a file before any chunk is copied into it.
 #[derive(Default)]
@@ -29,6 +33,8 @@ struct Found {
     good: Vec<u64>,
     /// Whether an interrupted attempt has left these chunks. Otherwise they are shared with the previous release.
     is_resumed: bool,
+    /// Whether the file is that of the previous release.
+    is_linked: bool,
     /// Bytes that the file will still take on the disk.
     needed: u64,
 }
@@ -60,7 +66,8 @@ impl Store {
         self.copy_from_others(&tree, service, &mut present)?;
         let lens = present.iter().filter_map(|index| tree.chunk(index).ok()).map(|it| it.0.len);
         let reused_bytes = lens.map(u64::from).sum::<u64>() - resumed_bytes;
-        Ok(Filled { tree, present: Mutex::new(present), resumed_bytes, reused_bytes })
+        let linked = found.iter().map(|file| file.is_linked).collect();
+        Ok(Filled { tree, linked, present: Mutex::new(present), resumed_bytes, reused_bytes })
     }
 
     /// Copies each chunk that has a `good` place to its other places. Returns these chunks, each with that place.
@@ -83,21 +90,37 @@ impl Store {
         Ok(copied.into_iter().flatten().collect())
     }
 
-    /// Copies the missing chunks that any staged release has. What is unreadable or damaged there comes from the mesh.
+    /// Copies the missing chunks that other staged releases have. What is unreadable or damaged there comes from the mesh.
     fn copy_from_others(
         &self,
         tree: &Tree,
         service: &ServiceName,
         present: &mut Bitmap,
     ) -> Result<(), StoreError> {
-        let indexes = tree.manifest.chunk_indexes();
+        let chunks = (0..).zip(tree.manifest.unique_chunks());
+        let missing = Vec::from_iter(chunks.filter(|(index, _)| !present.contains(*index)));
+        let indexes = BTreeMap::from_iter(missing.iter().map(|(index, it)| (it.hash, *index)));
+        let missing_bytes: u64 = missing.iter().map(|(_, it)| u64::from(it.len)).sum();
+        // A repair may have no other source.
+        let is_repair = self.is_staged(tree.release);
         let mut others = self.list();
         others.sort_by_key(|other| other.service == *service);
         for other in others.iter().rev() {
             if present.is_full() {
                 break;
             }
-            let Ok(other) = self.staged_tree(other.id) else { continue };
+            let Ok(dir) = self.release_dir(other.id) else { continue };
+            let length = dir.join(MANIFEST).metadata().map_or(0, |it| it.len());
+            let loaded = self.state().use_loaded(other.id);
+            // The manifest stays out of the memory, where it would take the place of one that a service needs.
+            let other = match loaded {
+                Some(tree) => tree,
+                None if length > missing_bytes.max(LARGE_MANIFEST_BYTES) && !is_repair => continue,
+                None => {
+                    let Ok(manifest) = read_manifest(&dir, other.id) else { continue };
+                    Arc::new(Tree::new(other.id, dir.join(TREE), Arc::new(manifest)))
+                }
+            };
             let mut shared = dedup::shared(&indexes, &other.manifest);
             shared.retain(|(index, _)| !present.contains(*index));
             let copied = parallel::map_items(&shared, |&(index, source)| {
@@ -153,7 +176,8 @@ fn resume(tree: &Tree, entry: &ManifestEntry) -> Result<Option<Found>, StoreErro
     let file = disk::open_to_fill(&path)?;
     disk::set_len(&file, &path, *size)?;
     let needed = size.saturating_sub(left.blocks() * 512);
-    Ok(Some(Found { good: good_offsets(&file, &path, chunks)?, is_resumed: true, needed }))
+    let good = good_offsets(&file, &path, chunks)?;
+    Ok(Some(Found { good, is_resumed: true, is_linked: false, needed }))
 }
 
 /// Begins a file with what it can share with the file of the same path in the previous release. Any other file is created with
@@ -174,6 +198,7 @@ fn begin(tree: &Tree, entry: &ManifestEntry, previous: Option<&Tree>) -> Result<
     if is_same && disk::hard_link(&old_path, &path) {
         return Ok(Found {
             good: dedup::offsets(chunks).map(|it| it.0).collect(),
+            is_linked: true,
             ..Found::default()
         });
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
+use std::sync::Arc;
 
 use baton_protocol::artifact::header::Header;
 use baton_protocol::artifact::manifest::{EntryKind, Manifest};
@@ -12,6 +13,7 @@ use baton_protocol::id::ReleaseId;
 use super::disk::RELEASE_MODE_BITS;
 use super::error::{At, in_tree};
 use super::layout::TREE;
+use super::tree::Tree;
 use super::{Staged, Store, StoreError, disk, parallel};
 
 /// Number of files from which on the whole file system is synced at once. A sync of each file would wait for
@@ -37,7 +39,7 @@ impl Store {
             return Err(StoreError::NotWhole { release, missing });
         }
         filled.tree.writeback.close();
-        self.stage(&partial.dir, release, &partial.header, &filled.tree.manifest)
+        self.stage(&partial.dir, release, &partial.header, &filled.tree.manifest, &filled.linked)
     }
 
     /// Finishes the tree in `dir` and moves it to the staged releases.
@@ -46,9 +48,10 @@ impl Store {
         dir: &Path,
         release: ReleaseId,
         header: &Header,
-        manifest: &Manifest,
+        manifest: &Arc<Manifest>,
+        linked: &[bool],
     ) -> Result<(), StoreError> {
-        finish(&dir.join(TREE), manifest)?;
+        finish(&dir.join(TREE), manifest, linked)?;
         disk::set_mode(dir, TOP_MODE)?;
         disk::sync_dir(dir)?;
         let to = self.layout.release(&header.service, release);
@@ -73,6 +76,8 @@ impl Store {
         state.partial.remove(&release);
         state.damaged.remove(&release);
         state.staged.insert(release, Staged::of(release, header.clone()));
+        // The node's loop asks for the manifest next, and reading a large one again would hold up its reports.
+        state.load(release, Arc::new(Tree::new(release, to.join(TREE), Arc::clone(manifest))));
         drop(state);
         // Other threads may have opened a file again while the directory moved.
         self.files.close(release);
@@ -80,11 +85,17 @@ impl Store {
     }
 }
 
-/// Gives a tree that has all its bytes its links and modes, and syncs it.
-pub(super) fn finish(tree: &Path, manifest: &Manifest) -> Result<(), StoreError> {
+/// Gives a tree that has all its bytes its links and modes, and syncs it. `linked` marks the entries that are files of an earlier
+/// release, which have their modes already.
+pub(super) fn finish(tree: &Path, manifest: &Manifest, linked: &[bool]) -> Result<(), StoreError> {
+    // The tree is on one file system, so one sync covers it all.
+    let sync_all = manifest.files() >= SYNC_ALL_FROM_FILES;
     let mut files = Vec::new();
     let mut dirs = BTreeMap::from([(tree.to_owned(), TOP_MODE)]);
-    for entry in manifest.entries() {
+    for (at, entry) in manifest.entries().iter().enumerate() {
+        if sync_all && linked.get(at) == Some(&true) {
+            continue;
+        }
         let path = in_tree(tree, &entry.path);
         match &entry.kind {
             EntryKind::Symlink { target } => disk::make_link(&path, Path::new(target))?,
@@ -97,8 +108,6 @@ pub(super) fn finish(tree: &Path, manifest: &Manifest) -> Result<(), StoreError>
             }
         }
     }
-    // The tree is on one file system, so one sync covers it all.
-    let sync_all = manifest.files() >= SYNC_ALL_FROM_FILES;
     parallel::map_items(&files, |(path, mode)| finish_entry(path, *mode, !sync_all))?;
     // Content comes before its directory, whose mode may then forbid access.
     for (path, mode) in dirs.iter().rev() {

@@ -483,7 +483,7 @@ fn only_the_owner_can_write_to_a_release() {
     let manifest = Manifest::new(Params::SMALL, None, entries).unwrap();
     let (received, dir) = (ReleaseId([7; 32]), data.path().join("staging/received"));
     write(&dir, "tree/web", b"", 0o600);
-    store.stage(&dir, received, &packed.header, &manifest).unwrap();
+    store.stage(&dir, received, &packed.header, &Arc::new(manifest), &[]).unwrap();
     assert_eq!(mode(received, "web"), 0o755);
 }
 

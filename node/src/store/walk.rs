@@ -1,6 +1,6 @@
 //! Listing of a directory that is to be released.
 
-use std::fs::{self, FileType, Metadata};
+use std::fs::{self, DirEntry, FileType, Metadata};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,8 @@ use baton_protocol::artifact::path::SafePath;
 
 use super::disk::RELEASE_MODE_BITS;
 use super::error::At;
-use super::{Exclusions, SourceError, StoreError, entries};
+use super::stamps::Stamp;
+use super::{Exclusions, SourceError, StoreError};
 
 /// Largest number of entries in one release. A directory that has more is most likely a mistake.
 const ENTRIES_MAX: usize = 1_000_000;
@@ -19,6 +20,8 @@ const ENTRIES_MAX: usize = 1_000_000;
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     pub entries: Vec<ManifestEntry>,
+    /// Stamp of each entry.
+    pub(super) stamps: Vec<Stamp>,
     /// Entries with mode bits that a release does not carry.
     pub dropped_bits: Vec<SafePath>,
     pub files: u64,
@@ -49,17 +52,22 @@ pub(crate) fn list(
     let mut found = Found::default();
     let mut dirs = vec![source.to_owned()];
     while let Some(dir) = dirs.pop() {
-        for path in entries(&dir)? {
+        let listed = fs::read_dir(&dir).and_then(Iterator::collect);
+        let mut listed: Vec<DirEntry> = listed.at("list", &dir)?;
+        listed.sort_by_cached_key(DirEntry::file_name);
+        for entry in listed {
+            let path = entry.path();
             let is_left_out = |inside: &Path| {
                 inside.ends_with(HISTORY)
                     || except.iter().any(|it| it == inside)
-                    || exclusions
-                        .covers(inside, path.symlink_metadata().is_ok_and(|it| it.is_dir()))
+                    || exclusions.covers(inside, entry.file_type().is_ok_and(|it| it.is_dir()))
             };
             if path.strip_prefix(source).is_ok_and(is_left_out) {
                 continue;
             }
-            if found.add(source, &path)? {
+            let metadata = entry.metadata().at("look at", &path)?;
+            found.add(source, &path, &metadata)?;
+            if metadata.is_dir() {
                 dirs.push(path);
             }
             if found.entries.len() > ENTRIES_MAX {
@@ -70,16 +78,16 @@ pub(crate) fn list(
     if found.files == 0 {
         return Err(StoreError::source(source, SourceError::Empty));
     }
-    found.entries.sort_by(|a, b| a.path.cmp(&b.path));
+    let mut stamped = Vec::from_iter(found.entries.drain(..).zip(found.stamps.drain(..)));
+    stamped.sort_by(|(a, _), (b, _)| a.path.cmp(&b.path));
+    (found.entries, found.stamps) = stamped.into_iter().unzip();
     Ok(found)
 }
 
 impl Found {
-    /// Records a path. Returns true if it is a directory to list as well.
-    fn add(&mut self, source: &Path, path: &Path) -> Result<bool, StoreError> {
-        let metadata = fs::symlink_metadata(path).at("look at", path)?;
+    fn add(&mut self, source: &Path, path: &Path, metadata: &Metadata) -> Result<(), StoreError> {
         let entry =
-            ManifestEntry { path: safe(source, path)?, kind: kind_of(source, path, &metadata)? };
+            ManifestEntry { path: safe(source, path)?, kind: kind_of(source, path, metadata)? };
         if let EntryKind::File { size, .. } = entry.kind {
             self.files += 1;
             self.size_bytes = self.size_bytes.saturating_add(size);
@@ -89,7 +97,8 @@ impl Found {
             self.dropped_bits.push(entry.path.clone());
         }
         self.entries.push(entry);
-        Ok(metadata.is_dir())
+        self.stamps.push(Stamp::of(metadata));
+        Ok(())
     }
 }
 

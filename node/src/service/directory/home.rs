@@ -143,7 +143,7 @@ impl Site<'_> {
             ))),
         };
         match here.below(name) {
-            Ok(inner) => walk(&inner, name, &mut { is_copied })?,
+            Ok(inner) => walk(&inner, name, &mut |place, path, _| is_copied(place, path))?,
             Err(_) => is_copied(&here.join(name), name.to_owned())?,
         }
         step::rename(&private.join(name), to)?;

@@ -45,7 +45,9 @@ pub(crate) mod writable;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use baton_protocol::artifact::manifest::Manifest;
 use baton_protocol::artifact::path::SafePath;
 use baton_protocol::id::ReleaseId;
 
@@ -78,6 +80,8 @@ pub(crate) struct Directory {
     persist: Vec<PathBuf>,
     /// Directories of the release that is to be shown, in which the static files from before baton stay.
     assets: Vec<PathBuf>,
+    /// Manifest of that release.
+    manifest: Option<Arc<Manifest>>,
     notes: Notes,
 }
 
@@ -90,6 +94,7 @@ impl Directory {
             home: path.with_file_name(format!("{name}.baton-data")),
             persist: persist.to_vec(),
             assets: Vec::new(),
+            manifest: None,
             notes: Notes::default(),
         }
     }
@@ -102,6 +107,11 @@ impl Directory {
     /// Names the directories with static files of the release that is to be shown.
     pub(crate) fn with_assets(self, assets: &[SafePath]) -> Self {
         Self { assets: assets.iter().map(|it| it.as_str().into()).collect(), ..self }
+    }
+
+    /// Names the manifest of the release that is to be shown. With it, a switch reads and deletes less before the new view serves.
+    pub(crate) fn with_manifest(self, manifest: Option<Arc<Manifest>>) -> Self {
+        Self { manifest, ..self }
     }
 
     /// Returns whether baton shows releases here, or is about to. Its links also say so after somebody has deleted the views.

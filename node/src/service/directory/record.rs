@@ -1,8 +1,8 @@
 //! Record of what baton has put into a view. All else there belongs to somebody.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::collections::{BTreeMap, HashMap};
+use std::fs::{self, DirEntry, File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -53,7 +53,7 @@ impl Record {
 
 /// Contents of the files that one switch has read, by inode. The views share most of their files.
 #[derive(Default)]
-pub(super) struct Hashes(RefCell<BTreeMap<Version, Content>>);
+pub(super) struct Hashes(RefCell<HashMap<Version, Content>>);
 
 /// Device, inode, length and time of a file. With the last two, an inode that has been used again is not mistaken for the old file.
 type Version = (u64, u64, u64, i64, i64);
@@ -61,12 +61,16 @@ type Version = (u64, u64, u64, i64, i64);
 impl Hashes {
     /// Returns the content of an entry, without following a link.
     pub(super) fn of(&self, path: &Path) -> io::Result<Content> {
-        let found = path.symlink_metadata()?;
+        self.of_found(path, &path.symlink_metadata()?)
+    }
+
+    /// Like [`Self::of`], for an entry that has just been looked at.
+    pub(super) fn of_found(&self, path: &Path, found: &Metadata) -> io::Result<Content> {
         let version = (found.dev(), found.ino(), found.len(), found.mtime(), found.mtime_nsec());
         if let Some(known) = self.0.borrow().get(&version).filter(|_| found.is_file()) {
             return Ok(known.clone());
         }
-        let content = content_of(path)?;
+        let content = read(path, found)?;
         self.0.borrow_mut().insert(version, content.clone());
         Ok(content)
     }
@@ -74,10 +78,14 @@ impl Hashes {
 
 /// Reads the content of an entry anew.
 pub(super) fn content_of(path: &Path) -> io::Result<Content> {
-    match path.symlink_metadata()? {
-        found if found.is_symlink() => return Ok(Content::Link(key(&fs::read_link(path)?))),
-        found if !found.is_file() => return Ok(Content::Other),
-        _ => {}
+    read(path, &path.symlink_metadata()?)
+}
+
+fn read(path: &Path, found: &Metadata) -> io::Result<Content> {
+    if found.is_symlink() {
+        return Ok(Content::Link(key(&fs::read_link(path)?)));
+    } else if !found.is_file() {
+        return Ok(Content::Other);
     }
     // The owner of the directory could put a link or a pipe there in between.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -85,17 +93,20 @@ pub(super) fn content_of(path: &Path) -> io::Result<Content> {
     Ok(Content::File(blake3::Hasher::new().update_reader(file)?.finalize().to_string()))
 }
 
-/// Calls `visit` with the place and the path of each entry below `here` that is no directory. Follows no link, and fails at a mount.
+/// Calls `visit` with the place, the path and the facts of each entry below `here` that is no directory. Follows no link, and fails at a mount.
 pub(super) fn walk(
     here: &Anchor,
     parent: &Path,
-    visit: &mut impl FnMut(&Path, PathBuf) -> io::Result<()>,
+    visit: &mut impl FnMut(&Path, PathBuf, &Metadata) -> io::Result<()>,
 ) -> io::Result<()> {
-    for name in here.names()? {
-        let (place, path) = (here.join(&name), parent.join(&name));
-        match place.symlink_metadata()?.is_dir() {
+    let mut entries = fs::read_dir(here.path())?.collect::<io::Result<Vec<_>>>()?;
+    entries.sort_by_cached_key(DirEntry::file_name);
+    for entry in entries {
+        let (name, found) = (entry.file_name(), entry.metadata()?);
+        let path = parent.join(&name);
+        match found.is_dir() {
             true => walk(&here.below(Path::new(&name))?, &path, visit)?,
-            false => visit(&place, path)?,
+            false => visit(&entry.path(), path, &found)?,
         }
     }
     Ok(())

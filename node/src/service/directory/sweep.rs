@@ -1,6 +1,7 @@
 //! Views that are out of service: keeps what people have written into them, and then deletes the old ones.
 
 use std::collections::BTreeSet;
+use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -9,20 +10,32 @@ use super::anchor::Anchor;
 use super::home::{Reason, is_same_file};
 use super::record::{Content, Record, content_of, key, walk};
 use super::site::{LOCK, NEW_RECORD, Site, View};
-use super::switch::LINKING;
+use super::switch::{LINKING, VIEWS_KEPT};
 use super::{CURRENT, NEW, OWN, database, step};
 use crate::store::tree_beside;
 
+/// Moment of a switch at which the views are tidied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Moment {
+    /// The new view may need the room of an old one. Only views that go, or may return to service, are looked at.
+    Before,
+    After,
+}
+
 impl Site<'_> {
-    /// Keeps the changes in all views but the one in service, and deletes the oldest ones until `count` are left. The last view of
-    /// the `next` release stays, as that may need its files. A failure is only noted: it must not hold up a switch.
-    pub(super) fn tidy(&self, next: View, tree: &Path, count: usize) {
+    /// Keeps the changes in the views that are out of service, and deletes the oldest ones. The last view of the `next` release
+    /// stays, as that may need its files. A failure is only noted: it must not hold up a switch.
+    pub(super) fn tidy(&self, next: View, tree: &Path, moment: Moment) {
+        let count = VIEWS_KEPT - usize::from(moment == Moment::Before);
         let views = self.list().unwrap_or_default();
         let donor = views.iter().rfind(|it| it.release == next.release);
         let (mut surplus, mut edited) = (views.len().saturating_sub(count), BTreeSet::new());
         for view in views.iter().filter(|it| Some(**it) != self.current()) {
             let goes = surplus > 0 && Some(view) != donor;
             surplus -= usize::from(goes);
+            if moment == Moment::Before && !goes && Some(view) != donor {
+                continue;
+            }
             let swept = self.sweep(*view, Some(tree), next.number, &mut edited);
             let done = swept.and_then(|record| match record.filter(|_| goes) {
                 Some(record) => self.delete(*view, &record),
@@ -78,8 +91,8 @@ impl Site<'_> {
             return Ok(None);
         };
         let mut has_changed = false;
-        walk(&top, Path::new(""), &mut |place, path| {
-            let content = self.hashes.of(place)?;
+        walk(&top, Path::new(""), &mut |place, path, found| {
+            let content = self.hashes.of_found(place, found)?;
             if !self.may_go(&record, &path, &content) {
                 // A directory that has become a plain one has the file already.
                 if self.current().is_some()
@@ -107,17 +120,17 @@ impl Site<'_> {
     fn record_by_release(&self, view: View, tree: &Path) -> Option<Record> {
         let tree = Anchor::open(&tree_beside(tree, view.release)?).ok()?;
         let mut record = Record::new(view.name(), self.open(view).ok()?.limits().ok()?);
-        let mut add = |place: &Path, path: PathBuf| {
-            record.made.insert(key(&path), self.hashes.of(place)?);
+        let mut add = |place: &Path, path: PathBuf, found: &Metadata| {
+            record.made.insert(key(&path), self.hashes.of_found(place, found)?);
             Ok(())
         };
         walk(&tree, Path::new(""), &mut add).ok().map(|()| record)
     }
 
     fn may_go(&self, record: &Record, path: &Path, content: &Content) -> bool {
-        let homes = [self.directory.views.join(OWN), self.directory.path.clone()];
+        let homes = || [self.directory.views.join(OWN), self.directory.path.clone()];
         record.has(path, content)
-            || homes.iter().any(|it| *content == Content::Link(key(&it.join(path))))
+            || homes().iter().any(|it| *content == Content::Link(key(&it.join(path))))
     }
 
     /// Returns whether a view has all files of its release. A deletion may have been interrupted.
@@ -147,8 +160,11 @@ impl Site<'_> {
                 continue;
             }
             // A cron job may have written since the sweep, so the last name of a file goes only after another look.
-            let content =
-                if found.nlink() == 1 { content_of(&place)? } else { self.hashes.of(&place)? };
+            let content = if found.nlink() == 1 {
+                content_of(&place)?
+            } else {
+                self.hashes.of_found(&place, &found)?
+            };
             if self.may_go(record, &path, &content) {
                 step::remove_file(&place)?;
             }

@@ -7,6 +7,7 @@ use std::path::Path;
 use baton_protocol::id::ReleaseId;
 
 use super::site::{Site, View};
+use super::sweep::Moment;
 use super::{CURRENT, Directory, Linking, NEW, step};
 
 /// Views that stay on the disk. A long request or a cron job may still read an earlier one.
@@ -28,7 +29,9 @@ impl Directory {
         let view = View { number: site.next_number()?, release };
         site.warn("the owner or mode does not hold for its data", site.follow_limits());
         site.take_in_replaced_links(view.number);
-        site.tidy(view, tree, VIEWS_KEPT - 1);
+        if !site.has_room() {
+            site.tidy(view, tree, Moment::Before);
+        }
         let shown = match site.make_view(view, tree, linking) {
             Ok(()) => view,
             Err(error) => site.earlier_view(release, error)?,
@@ -38,7 +41,7 @@ impl Directory {
         site.link(linking)?;
         site.views.sync()?;
         site.warn("users' files stay in the hidden directory", site.settle_home(view.number));
-        site.tidy(view, tree, VIEWS_KEPT);
+        site.tidy(view, tree, Moment::After);
         Ok(())
     }
 

@@ -9,13 +9,16 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use rustix::fs::{Mode, OFlags, open};
+use rustix::fs::{Mode, OFlags, open, statvfs};
 
 use super::anchor::{Anchor, Limits};
 use super::record::{Content, Record, key, walk};
 use super::site::{Site, View};
 use super::{Linking, NEW, OWN, step, writable};
 use crate::store::SERVICE_FILE;
+
+/// Least room that a view is expected to need. It also has a record, and may have the static files of other releases.
+const ROOM_BYTES_MIN: u64 = 256 * 1024 * 1024;
 
 impl Site<'_> {
     /// Makes a view of the files in `tree`, and syncs it. After a failure, nothing of it takes room.
@@ -36,9 +39,13 @@ impl Site<'_> {
             false => self.own()?.limits()?.read_only(),
         };
         // The view in service comes first, because its files have the right time already.
-        let earlier = self.current().into_iter().chain(self.list()?.into_iter().rev());
-        let earlier: Vec<_> =
-            earlier.filter_map(|it| Some((self.open(it).ok()?, self.record(it)))).collect();
+        let mut earlier = self.list()?;
+        earlier.sort_by_key(|it| Some(*it) == self.current());
+        let earlier: Vec<_> = earlier
+            .into_iter()
+            .rev()
+            .filter_map(|it| Some((self.open(it).ok()?, self.record(it))))
+            .collect();
         let top = self.views.join(NEW);
         // Other users can reach nothing in here before the top gets its limits, so plain paths are safe.
         step::create_dir(&top, 0o700)?;
@@ -68,7 +75,10 @@ impl Site<'_> {
                     directories.push((path, Limits::of(&found).read_only()));
                     continue;
                 }
-                let content = self.hashes.of(&entry.path())?;
+                let content = match self.listed_content(&path, &found) {
+                    Some(content) => content,
+                    None => self.hashes.of_found(&entry.path(), &found)?,
+                };
                 if found.is_symlink() {
                     step::symlink(fs::read_link(entry.path())?, &to)?;
                 } else {
@@ -76,8 +86,8 @@ impl Site<'_> {
                     let is_made = |it: &Record| it.made.get(&key(&path)) == Some(&content);
                     let donors = earlier.iter().filter(|(_, it)| it.as_ref().is_none_or(is_made));
                     let donors = donors.map(|(it, _)| it.join(&name));
-                    self.add_file((&entry.path(), &found), &content, donors, &to)?;
-                    self.date(&to, &content, served.as_ref().map(|it| it.join(&name)))?;
+                    let added = self.add_file((&entry.path(), &found), &content, donors, &to)?;
+                    self.date((&to, &added), &content, served.as_ref().map(|it| it.join(&name)))?;
                 }
                 record.made.insert(key(&path), content);
             }
@@ -112,6 +122,25 @@ impl Site<'_> {
         step::rename(&top, &self.views.join(view.name()))
     }
 
+    /// Returns the content of a small file of the release by its manifest: the hash of its only chunk is that of the file.
+    fn listed_content(&self, path: &Path, found: &Metadata) -> Option<Content> {
+        let entry = self.directory.manifest.as_ref()?.get(path.to_str()?)?;
+        let [chunk] = entry.kind.chunks() else { return None };
+        let hash = || blake3::Hash::from_bytes(chunk.hash.0).to_string();
+        (found.is_file() && found.len() == u64::from(chunk.len)).then(|| Content::File(hash()))
+    }
+
+    /// Returns whether the disk surely has room for a further view, with as much left for the service.
+    pub(super) fn has_room(&self) -> bool {
+        let both = self.directory.manifest.as_ref().zip(statvfs(self.views.path()).ok());
+        both.is_some_and(|(manifest, disk)| {
+            let entries = manifest.entries().len() as u64;
+            let bytes = manifest.size_bytes().saturating_add(entries * disk.f_frsize);
+            disk.f_bavail.saturating_mul(disk.f_frsize) / 2 > bytes.max(ROOM_BYTES_MIN)
+                && (disk.f_files == 0 || disk.f_favail / 2 > entries)
+        })
+    }
+
     /// Gives the first view the static files that the directory had before baton, and that the release lacks. A directory that
     /// its mode or an `.htaccess` closes stays out, because its copy would be open.
     fn add_earlier_assets(
@@ -122,7 +151,7 @@ impl Site<'_> {
     ) -> io::Result<()> {
         for top in &self.directory.assets {
             let Ok(earlier) = served.below(top) else { continue };
-            walk(&earlier, top, &mut |place, path| {
+            walk(&earlier, top, &mut |place, path, found| {
                 let is_closed = |it: &Path| {
                     let is_open = |it: Anchor| {
                         it.limits().is_ok_and(|it| it.mode & 0o005 == 0o005)
@@ -131,10 +160,7 @@ impl Site<'_> {
                     !served.below(it).is_ok_and(is_open)
                 };
                 let is_guarded = path.ancestors().skip(1).take_while(|it| it != top).any(is_closed);
-                if is_guarded
-                    || !path.strip_prefix(top).is_ok_and(is_static)
-                    || !place.symlink_metadata()?.is_file()
-                {
+                if is_guarded || !path.strip_prefix(top).is_ok_and(is_static) || !found.is_file() {
                     return Ok(());
                 }
                 // The release has something else on the way, or the path is one of `persist`.
@@ -152,13 +178,14 @@ impl Site<'_> {
         Ok(())
     }
 
+    /// Links or copies a file of the release, and returns the facts of the new entry.
     fn add_file(
         &self,
         (from, found): (&Path, &Metadata),
         content: &Content,
         donors: impl Iterator<Item = PathBuf>,
         to: &Path,
-    ) -> io::Result<()> {
+    ) -> io::Result<Metadata> {
         let facts = |it: &Metadata| (it.uid(), it.mode(), it.len());
         for donor in
             donors.filter(|it| it.symlink_metadata().is_ok_and(|it| facts(&it) == facts(found)))
@@ -166,29 +193,41 @@ impl Site<'_> {
             // The link is examined and not its source, which the owner of the view could replace in between.
             if step::hard_link(&donor, to).is_ok() {
                 let linked = to.symlink_metadata()?;
-                if facts(&linked) == facts(found) && self.hashes.of(to)? == *content {
-                    return Ok(());
+                if facts(&linked) == facts(found) && self.hashes.of_found(to, &linked)? == *content
+                {
+                    return Ok(linked);
                 }
                 step::remove_file(to)?;
             }
         }
         step::copy(from, to)?;
-        lchown(to, Some(found.uid()), Some(found.gid()))
+        lchown(to, Some(found.uid()), Some(found.gid()))?;
+        to.symlink_metadata()
     }
 
     /// Gives a file the time of the `served` one if that has the same content, and otherwise a later time.
-    fn date(&self, file: &Path, content: &Content, served: Option<PathBuf>) -> io::Result<()> {
-        let served = served.and_then(|it| Some((it.metadata().ok()?.modified().ok()?, it)));
+    fn date(
+        &self,
+        (file, found): (&Path, &Metadata),
+        content: &Content,
+        served: Option<PathBuf>,
+    ) -> io::Result<()> {
+        let served = served.and_then(|path| {
+            let entry = path.symlink_metadata().ok()?;
+            let is_same = self.hashes.of_found(&path, &entry).is_ok_and(|it| it == *content);
+            let shown = if entry.is_symlink() { path.metadata().ok()? } else { entry };
+            Some((shown.modified().ok()?, is_same))
+        });
         let now = SystemTime::now();
         let time = match served {
-            Some((time, path)) if self.hashes.of(&path).is_ok_and(|it| it == *content) => time,
+            Some((time, true)) => time,
             // HTTP counts whole seconds.
-            Some((time, _)) => {
+            Some((time, false)) => {
                 time.checked_add(Duration::from_secs(1)).map_or(now, |it| it.max(now))
             }
             None => now,
         };
-        if file.symlink_metadata()?.modified()? == time {
+        if found.modified()? == time {
             return Ok(());
         }
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -199,11 +238,13 @@ impl Site<'_> {
     pub(super) fn redate(&self, view: View) -> io::Result<()> {
         let Some(served) = self.current().filter(|it| *it != view) else { return Ok(()) };
         let served = self.open(served)?;
-        walk(&self.open(view)?, Path::new(""), &mut |place, path| {
-            let content @ Content::File(_) = self.hashes.of(place)? else { return Ok(()) };
+        walk(&self.open(view)?, Path::new(""), &mut |place, path, found| {
+            let content @ Content::File(_) = self.hashes.of_found(place, found)? else {
+                return Ok(());
+            };
             let parent = served.below(path.parent().unwrap_or(&path)).ok();
             let name = path.file_name().unwrap_or_default();
-            self.date(place, &content, parent.as_ref().map(|it| it.join(name)))
+            self.date((place, found), &content, parent.as_ref().map(|it| it.join(name)))
         })
     }
 }

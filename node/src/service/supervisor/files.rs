@@ -113,8 +113,7 @@ impl<S: Supervisor> FilesSupervisor<S> {
         std::fs::create_dir_all(&self.dir).map_err(|it| format!("{}: {it}", self.dir.display()))?;
         let due = self.dir.join(RELOAD_DUE);
         write_atomically(&due, b"").map_err(|it| it.to_string())?;
-        let (launcher, directory) =
-            (self.launcher.clone(), self.launcher.directory().with_assets(&launch.spec.assets));
+        let (launcher, directory) = (self.launcher.clone(), self.launcher.directory_for(&launch));
         blocking(move || {
             directory.show(release, &launch.tree, Linking::Whole).map_err(directory.failed())?;
             // PHP opens a database for each request, so a busy site has it open at times.

@@ -227,7 +227,7 @@ impl Repository {
                 result => result?,
             }
         }
-        let pointers = Contents::of(directory).pointers;
+        let pointers = Contents::of(directory).pointers(directory);
         let missing =
             if lfs.is_empty() { split_by_lfs(directory, pointers.clone()).0 } else { Vec::new() };
         if !missing.is_empty() {

@@ -4,7 +4,8 @@ mod sequences;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 
 use baton_protocol::artifact::chunker::Params;
-use baton_protocol::artifact::manifest::Manifest;
+use baton_protocol::artifact::header::ChunkRef;
+use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
 use tempfile::TempDir;
 
 use super::switch::VIEWS_KEPT;
@@ -77,6 +78,27 @@ fn a_changed_file_is_newer_on_every_way_and_others_keep_their_time() {
         assert!(server.root.path().join("shop/only-v1").symlink_metadata().is_err());
         assert_eq!(server.directory.site().unwrap().list().unwrap().len(), VIEWS_KEPT);
     }
+}
+
+#[test]
+fn a_manifest_names_the_same_content_as_a_file_and_an_edit_is_still_kept() {
+    let mut server = Server::new();
+    let chunks = vec![ChunkRef::of(b"logo")];
+    let kind = EntryKind::File { mode: 0o644, size: 4, chunks };
+    let entries = vec![ManifestEntry { path: "logo".parse().unwrap(), kind }];
+    let manifest = Manifest::new(Params::SMALL, None, entries).unwrap();
+    server.directory = server.directory.with_manifest(Some(Arc::new(manifest)));
+    let inode = || server.root.path().join("shop/logo").metadata().unwrap().ino();
+    server.show(1, Linking::Whole);
+    let first = inode();
+    (2..=6).for_each(|number| server.show(number, Linking::Whole));
+    assert_eq!((inode(), server.read("shop.baton-data/edited-2/logo")), (first, None));
+    assert_eq!(server.directory.site().unwrap().list().unwrap().len(), VIEWS_KEPT);
+
+    server.write("shop/logo", "LOGO");
+    server.show(7, Linking::Whole);
+    assert_eq!(server.read("shop/logo").unwrap(), "logo");
+    assert_eq!(server.read("shop.baton-data/edited-7/logo").unwrap(), "LOGO");
 }
 
 #[test]
