@@ -47,6 +47,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// counts as running and not ready, so that a rollout can mend it.
 const SETTLES_WITHIN: Duration = Duration::from_secs(10);
 
+/// Time in which systemd notices the end of a process.
+const END_NOTICED_WITHIN: Duration = Duration::from_secs(1);
+
 /// Time limit for a comparison of settings, which holds up the supervision of the service.
 const SETTINGS_WITHIN: Duration = Duration::from_secs(1);
 
@@ -345,8 +348,14 @@ impl Supervisor for UnitSupervisor {
         self.systemd.restart(&name).await.map_err(|it| it.to_string())?;
         let ordered = self.restart_together().await;
         failpoint::reach(Failpoint::RestartOrdered);
-        let unit = self.restarted(&before).await;
-        let state = self.state_of(&unit).await;
+        let mut unit = self.restarted(&before).await;
+        let mut state = self.state_of(&unit).await;
+        // A process that has just ended has no files, and its last lines say more than that error.
+        let until = Instant::now() + END_NOTICED_WITHIN;
+        while state.is_err() && Instant::now() < until {
+            unit = self.restarted(&before).await;
+            state = self.state_of(&unit).await;
+        }
         (self.seen, self.restarts) = (Some(unit), None);
         ordered?;
         match state? {
