@@ -219,27 +219,19 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
     }
 }
 
-/// Returns the first seed to try. By chance, none of the first ten shows `MoveForgotten`, but nine of the next 24 do.
-fn first_seed_for(mutant: Mutant) -> u64 {
-    if mutant == Mutant::MoveForgotten { 11 } else { 1 }
-}
-
 /// Mistakes that need more seeds take minutes: `netsim mutants` makes all of them.
 #[test]
 fn deliberate_mistakes_are_caught() {
-    for mutant in MUTANTS {
-        let seeds = seeds_to_catch(mutant);
-        if seeds > if cfg!(debug_assertions) { 2 } else { 10 } {
-            continue;
-        }
+    let is_quick = |it: &Mutant| seeds_to_catch(*it) <= if cfg!(debug_assertions) { 2 } else { 10 };
+    let is_caught = |mutant: Mutant| {
         let sound = options_for(mutant);
         let options = Options { mutant: Some(mutant), ..sound.clone() };
         // A seed that also fails without the mistake has caught something else.
-        let is_sound = |seed| run(seed, &sound).is_ok();
-        let mut tried = (first_seed_for(mutant)..).take(seeds as usize);
-        let caught = tried.any(|seed| run(seed, &options).is_err() && is_sound(seed));
-        assert!(caught, "{mutant:?} is not caught within {seeds} seeds");
-    }
+        (1..=seeds_to_catch(mutant))
+            .any(|seed| run(seed, &options).is_err() && run(seed, &sound).is_ok())
+    };
+    let missed = Vec::from_iter(MUTANTS.into_iter().filter(is_quick).filter(|it| !is_caught(*it)));
+    assert!(missed.is_empty(), "not caught within their seeds: {missed:?}");
 }
 
 #[test]
