@@ -44,7 +44,6 @@ pub fn options_for(mutant: Mutant) -> Options {
         | Mutant::SpareExposed
         | Mutant::ShiftBeforeSwitch
         | Mutant::SwitchUnproven
-        | Mutant::SwitchInOneStep
         | Mutant::AssetsUnshared => (10, true),
         Mutant::UnknownEntrySkipped
         | Mutant::NewFormTooEarly
@@ -55,6 +54,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::ShutdownUnseen | Mutant::ShutdownCutsRequests => {
             return scenario!("shutdowns.toml");
         }
+        Mutant::SwitchInOneStep => return scenario!("slow-green.toml"),
         Mutant::WarmUpIgnored => return scenario!("shared-socket.toml"),
         Mutant::RefusalFinal | Mutant::AfterIgnored => return scenario!("follower-waits.toml"),
         Mutant::OvertakenPushDeployed => return scenario!("slow-follower.toml"),

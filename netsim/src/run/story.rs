@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::artifact::service::OnTimeout;
-use baton_protocol::fleet::policy::{Cap, PolicyChange};
+use baton_protocol::fleet::policy::{Cap, PolicyChange, Strategy};
 use baton_protocol::fleet::rollout::RolloutPhase;
 use baton_protocol::level::Level;
 use baton_protocol::slot::SideBySide;
@@ -56,6 +56,9 @@ pub struct Story {
     /// Whether each host has two slots on a shared socket.
     #[serde(default)]
     shared_socket: bool,
+    /// Whether each host has two slots on ports of their own, and the group deploys blue-green without keeping blue.
+    #[serde(default)]
+    blue_green: bool,
     /// Hosts on which a client keeps a connection for as long as the process lives.
     #[serde(default)]
     streams: Vec<Host>,
@@ -252,13 +255,18 @@ impl Story {
         let cap = Cap { count: Some(self.cap), ..Cap::default() };
         let watch_ms = Some(self.watch.as_millis() as u64).filter(|it| *it > 0);
         let absent_after_ms = Some(self.absent_after.as_millis() as u64).filter(|it| *it > 0);
-        let (witness, policy) =
-            (self.witness, PolicyChange { watch_ms, absent_after_ms, ..capped(cap) });
+        let strategy = self.blue_green.then_some(Strategy::BlueGreen);
+        let keep = self.blue_green.then_some(Duration::ZERO);
+        let (witness, policy) = (
+            self.witness,
+            PolicyChange { watch_ms, absent_after_ms, strategy, keep, ..capped(cap) },
+        );
         let level = if self.upgrades { Level::LOWEST } else { Level::HIGHEST };
         let (balancer, hooks) =
             (self.balancer.map(|host| Traits::haproxy(host, self.users.clone(), seed)), self.hooks);
         let side_by_side = match self.shared_socket {
             true => vec![Some(SideBySide::Socket); self.hosts],
+            false if self.blue_green => vec![Some(SideBySide::Port(81)); self.hosts],
             false => Vec::new(),
         };
         let job_timeout = Some(self.job_timeout).filter(|it| !it.is_zero());
