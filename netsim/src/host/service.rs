@@ -228,7 +228,7 @@ impl Service {
                 Follow::Nothing
             }
             ServiceAction::RunHook(hook) => Follow::Hook(*hook),
-            ServiceAction::SetActive(_) => Follow::Nothing,
+            ServiceAction::SetActive(_) | ServiceAction::CopyAhead { .. } => Follow::Nothing,
             ServiceAction::SetWeight(weight) => {
                 self.weight = *weight;
                 Follow::Nothing

@@ -194,7 +194,7 @@ impl Store {
                 self.kept.retain(|id, _| keep.contains(id) || self.unheard.contains(id));
                 None
             }
-            StoreCommand::Check { release } => {
+            StoreCommand::Check { release, .. } => {
                 let damage = self.is_rotten(release).then(|| "a file has changed".to_owned());
                 Some(StoreEvent::Checked { release, damage })
             }

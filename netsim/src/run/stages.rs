@@ -429,6 +429,8 @@ impl Director {
         };
         // A run of the job may have just begun.
         let within = SETTLE_WITHIN + self.shape.job_timeout.unwrap_or_default();
+        // The time for which a blue instance is kept begins after its drain, which a stream draws out.
+        let within = within + if self.options.two_slots { DRAIN_TIMEOUT } else { Duration::ZERO };
         // So may a rollout of the site, with its task on each server.
         let within = within
             + if self.shape.has_site { self.rollouts_within(world, 1) } else { Duration::ZERO };

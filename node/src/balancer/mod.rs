@@ -33,7 +33,7 @@ pub use stats::FAILS_CHECK;
 /// Pause between two readings.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Pause between two readings while a drain begins, and the time for which that holds. HAProxy asks an agent every second or two.
+/// Pause between two readings while a drain begins, and the time for which that holds. HAProxy asks an agent every half second to two seconds.
 const HURRIED_LOOK_EVERY: Duration = Duration::from_millis(50);
 const HURRIED_FOR: Duration = Duration::from_secs(3);
 

@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use baton_protocol::agent::balancer::BalancerStatus;
 use baton_protocol::agent::gates::{GateResult, Measurement};
-use baton_protocol::agent::releases::{StoreCommand, StoreEvent};
+use baton_protocol::agent::releases::{CheckScope, StoreCommand, StoreEvent};
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::disk::{Batch, Token};
 use baton_protocol::fleet::permit::Permit;
@@ -361,7 +361,7 @@ impl Driver {
                 }
                 _ = addresses.tick() => self.follow_addresses(),
                 Some(stored) = from.stored.recv() => self.take_stored(stored),
-                Some(outcome) = self.seeded.next() => self.take_seeded(outcome),
+                Some(news) = self.seeded.next() => self.take_seed_news(news),
                 () = wake => self.feed(Input::Timeout),
             }
         }
@@ -412,7 +412,7 @@ impl Driver {
                 (Ok(header), Ok(contents)) => found.push((header, contents)),
                 (Err(error), _) | (_, Err(error)) => {
                     // After the check, the store lets the release be fetched again.
-                    let damage = storage::damage(&self.means.store, staged.id);
+                    let damage = storage::damage(&self.means.store, staged.id, CheckScope::All);
                     tracing::error!(%error, damage, "a staged release");
                 }
             }

@@ -1,5 +1,6 @@
 //! Seeds: directories are packed into releases, and release files are read, beside the node's loop.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,12 +17,12 @@ use tokio::sync::{mpsc, oneshot};
 use super::Driver;
 use super::handle::{Seed, SeedError, Seeded};
 use super::packing::Packing;
-use super::storage::contents;
+use super::storage::{contents, contents_of};
 use crate::clock;
 use crate::config::UnitConfig;
 use crate::service::container::Engines;
 use crate::store::{
-    PackProgress, PackRequest, ReleaseFile, SourceError, Store, StoreError, check_runnable,
+    PackProgress, PackRequest, Packed, ReleaseFile, SourceError, Store, StoreError, check_runnable,
 };
 
 /// How long a seed waits for the removal of an older release. Then it tries again in any case.
@@ -29,6 +30,13 @@ const REMOVED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Pause between two looks at the free space.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// News of a seed for the node's loop.
+pub(super) enum News {
+    /// The release is offered, or has failed after that.
+    Store(StoreEvent),
+    Ended(Outcome),
+}
 
 /// Result of one seed, and its requester.
 pub(super) struct Outcome {
@@ -43,10 +51,10 @@ impl Outcome {
     }
 }
 
-/// Seeds that have ended.
+/// News of the seeds under way.
 pub(super) struct Inbox {
-    tell: mpsc::UnboundedSender<Outcome>,
-    told: mpsc::UnboundedReceiver<Outcome>,
+    tell: mpsc::UnboundedSender<News>,
+    told: mpsc::UnboundedReceiver<News>,
     packing: Packing,
 }
 
@@ -57,12 +65,12 @@ impl Inbox {
     }
 
     pub(super) fn new(packing: Packing) -> Self {
-        // Each result belongs to a request of the API, so the number of requests limits the queue.
+        // All news belongs to a request of the API, so the number of requests limits the queue.
         let (tell, told) = mpsc::unbounded_channel();
         Self { tell, told, packing }
     }
 
-    pub(super) async fn next(&mut self) -> Option<Outcome> {
+    pub(super) async fn next(&mut self) -> Option<News> {
         self.told.recv().await
     }
 
@@ -79,14 +87,14 @@ impl Inbox {
             context.await_room(free_from);
             let note = |progress| packing.note(&seed.source, progress);
             let result = match seed.source.is_dir() {
-                true => context.pack(&seed, &note),
+                true => context.pack(&seed, &note, &|event| drop(tell.send(News::Store(event)))),
                 false => context.import(&seed),
             };
             if let Ok(seeded) = &result {
                 context.engines.load(&context.store, seeded.header.id());
             }
             packing.ended(&seed.source);
-            let _ = tell.send(Outcome { result, seed, answer });
+            let _ = tell.send(News::Ended(Outcome { result, seed, answer }));
         });
     }
 }
@@ -130,7 +138,14 @@ impl Driver {
         registered.chain(here).collect()
     }
 
-    pub(super) fn take_seeded(&mut self, outcome: Outcome) {
+    pub(super) fn take_seed_news(&mut self, news: News) {
+        match news {
+            News::Store(event) => self.feed(Input::Store(event)),
+            News::Ended(outcome) => self.take_seeded(outcome),
+        }
+    }
+
+    fn take_seeded(&mut self, outcome: Outcome) {
         if let Err(SeedError::NoRoom { missing, .. }) = outcome.result {
             let free = self.means.store.free_bytes().unwrap_or_default();
             if self.make_room(missing) {
@@ -188,7 +203,12 @@ impl SeedContext {
     }
 
     /// Makes a signed release of a directory.
-    fn pack(&self, seed: &Seed, note: &(dyn Fn(PackProgress) + Sync)) -> Result<Seeded, SeedError> {
+    fn pack(
+        &self,
+        seed: &Seed,
+        note: &(dyn Fn(PackProgress) + Sync),
+        tell: &dyn Fn(StoreEvent),
+    ) -> Result<Seeded, SeedError> {
         let publisher = self.publisher.as_ref().ok_or(SeedError::NotAPublisher)?;
         let named = check_runnable(&seed.source, self.has_adopted_unit())?;
         if let Some(service) = seed.service.as_ref().or(named.as_ref()) {
@@ -210,17 +230,35 @@ impl SeedContext {
             except: here.flat_map(|unit| unit.persist.clone()).collect(),
             known: self.known.clone(),
         };
-        let packed = self.store.pack(&request, note)?;
+        let is_signed =
+            |it: &Packed| release::verify(&it.signed, self.mesh, &self.credentials).is_ok();
+        let offered = Cell::new(None);
+        let offer = |packed: &Packed| {
+            if self.check_level(&packed.signed).is_ok() {
+                let signed = packed.signed.clone();
+                let header =
+                    if is_signed(packed) { signed } else { publisher.sign_frame(signed.bytes) };
+                offered.set(Some(packed.id));
+                tell(StoreEvent::Offered { header, contents: contents_of(&packed.manifest) });
+            }
+        };
+        let withdraw = |error: &StoreError| {
+            offered.get().into_iter().for_each(|release| {
+                tell(StoreEvent::Failed { release, reason: error.to_string() })
+            });
+        };
+        let packed = self.store.pack_and_offer(&request, note, &offer).inspect_err(withdraw)?;
         self.check_level(&packed.signed).inspect_err(|_| self.store.forget_packed(packed.id))?;
         if let Some(first) = packed.dropped_bits.first() {
             let (count, first) = (packed.dropped_bits.len(), first.as_str());
             tracing::warn!(count, first, "files lose their set-id or sticky bits in a release");
         }
-        if release::verify(&packed.signed, self.mesh, &self.credentials).is_ok() {
+        if is_signed(&packed) {
             return Ok(Seeded { header: packed.signed, known: packed.was_staged });
         }
         let signed = publisher.sign_frame(packed.signed.bytes);
-        let header = self.store.set_signatures(packed.id, signed.signatures)?;
+        let header =
+            self.store.set_signatures(packed.id, signed.signatures).inspect_err(withdraw)?;
         Ok(Seeded { header, known: packed.was_staged })
     }
 
@@ -298,7 +336,7 @@ mod tests {
         };
         let seed =
             Seed { source: source.path().to_owned(), service: None, version: None, origin: None };
-        let refused = context.pack(&seed, &|_| {}).unwrap_err().to_string();
+        let refused = context.pack(&seed, &|_| {}, &drop).unwrap_err().to_string();
         assert!(refused.contains("no baton.toml that says how to run the service"), "{refused}");
     }
 }

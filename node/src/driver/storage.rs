@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
-use baton_protocol::agent::releases::{Contents, StoreCommand, StoreEvent};
+use baton_protocol::agent::releases::{CheckScope, Contents, StoreCommand, StoreEvent};
+use baton_protocol::artifact::manifest::Manifest;
 use baton_protocol::id::{NodeId, ReleaseId};
 use baton_protocol::swarm::{ObjectId, Part};
 use tokio::sync::mpsc;
@@ -76,11 +77,11 @@ async fn next_job(
 fn start_checker(
     store: Arc<Store>,
     tell: mpsc::Sender<Stored>,
-) -> std::io::Result<Sender<ReleaseId>> {
+) -> std::io::Result<Sender<(ReleaseId, CheckScope)>> {
     let (checks, releases) = std::sync::mpsc::channel();
     std::thread::Builder::new().name("check".to_owned()).spawn(move || {
-        for release in releases {
-            let damage = damage(&store, release);
+        for (release, scope) in releases {
+            let damage = damage(&store, release, scope);
             damage
                 .iter()
                 .for_each(|damage| tracing::warn!(release = release.short(), damage, "repairing"));
@@ -91,8 +92,12 @@ fn start_checker(
 }
 
 /// Checks a release, and describes its damage.
-pub(super) fn damage(store: &Store, release: ReleaseId) -> Option<String> {
-    match store.check(release).as_deref() {
+pub(super) fn damage(store: &Store, release: ReleaseId, scope: CheckScope) -> Option<String> {
+    let damaged = match scope {
+        CheckScope::All => store.check(release),
+        CheckScope::Doubtful => store.check_doubtful(release),
+    };
+    match damaged.as_deref() {
         Ok([]) => None,
         Ok([path]) => Some(format!("damage in {}", path.display())),
         Ok([path, more @ ..]) => {
@@ -105,7 +110,7 @@ pub(super) fn damage(store: &Store, release: ReleaseId) -> Option<String> {
 fn apply(
     store: &Store,
     engines: &Engines,
-    checks: &Sender<ReleaseId>,
+    checks: &Sender<(ReleaseId, CheckScope)>,
     command: StoreCommand,
 ) -> Option<Stored> {
     let (release, result) = match command {
@@ -134,8 +139,8 @@ fn apply(
             let sealed = store.seal(release).map(|()| engines.load(store, release));
             (release, sealed.map(|()| StoreEvent::Sealed { release }))
         }
-        StoreCommand::Check { release } => {
-            let _ = checks.send(release);
+        StoreCommand::Check { release, scope } => {
+            let _ = checks.send((release, scope));
             return None;
         }
         StoreCommand::Retain { keep } => {
@@ -160,8 +165,11 @@ fn failed(release: ReleaseId, error: &StoreError) -> StoreEvent {
 
 /// Returns what the node needs to know of a release's manifest.
 pub(super) fn contents(store: &Store, release: ReleaseId) -> Result<Contents, StoreError> {
-    let manifest = store.manifest(release)?;
-    Ok(Contents { chunks: manifest.unique_chunks().into(), service: manifest.service().cloned() })
+    store.manifest(release).map(|manifest| contents_of(&manifest))
+}
+
+pub(super) fn contents_of(manifest: &Manifest) -> Contents {
+    Contents { chunks: manifest.unique_chunks().into(), service: manifest.service().cloned() }
 }
 
 fn prepare(store: &Store, engines: &Engines, release: ReleaseId) -> Result<StoreEvent, StoreError> {

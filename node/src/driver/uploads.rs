@@ -17,6 +17,9 @@ use crate::store::Store;
 /// disk needs several requests at once.
 const READS_PER_THREAD: usize = 6;
 
+/// Most threads that read at once. Hundreds of small files may wait.
+const THREADS_MAX: usize = 4;
+
 /// Chunk on its way to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Upload {
@@ -88,7 +91,7 @@ impl Sender {
 
 impl Uploads {
     /// Also returns the tickets of chunks that could not be read or queued. The swarm limits the number of uploads
-    /// to some dozens, and with it this queue and that of the reads.
+    /// to some hundreds, and with it this queue and that of the reads.
     pub(super) fn new(store: Arc<Store>, net: NetHandle) -> (Self, mpsc::UnboundedReceiver<u64>) {
         let (failed, failures) = mpsc::unbounded_channel();
         let (recent, reads, under_way) = Default::default();
@@ -106,7 +109,7 @@ impl Uploads {
         }
         let mut reads = self.sender.reads();
         reads.waiting.push_back((ticket, upload));
-        if reads.waiting.len() > reads.threads * READS_PER_THREAD {
+        if reads.waiting.len() > reads.threads * READS_PER_THREAD && reads.threads < THREADS_MAX {
             reads.threads += 1;
             drop(reads);
             let sender = Arc::clone(&self.sender);

@@ -42,7 +42,7 @@ const EVENTS_MAX: usize = 4096;
 const EVENT_BYTES_MAX: usize = 16 * CONTROL_FRAME_BYTES_MAX;
 
 /// Chunks that may wait to be written.
-const BULK_EVENTS_MAX: usize = 64;
+const BULK_EVENTS_MAX: usize = 1024;
 
 /// Bytes of chunks that may wait to be written to the disk: 2 of the longest, or hundreds of usual ones.
 const BULK_BYTES_MAX: usize = 2 * CHUNK_BYTES_MAX;

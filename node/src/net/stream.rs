@@ -24,8 +24,8 @@ const CONTROL_QUEUE_MAX: usize = 4096;
 /// Bytes of control frames that may wait for one peer: a few of the longest, or thousands of usual ones.
 const CONTROL_QUEUE_BYTES_MAX: usize = 8 * CONTROL_FRAME_BYTES_MAX;
 
-/// Chunks that may wait for one peer: more than the swarm has under way to it.
-const BULK_QUEUE_MAX: usize = 64;
+/// Chunks that may wait for one peer: more than the swarm has under way to it, even of the smallest.
+const BULK_QUEUE_MAX: usize = 1024;
 
 /// Frames that a peer may send before it has proved its membership: the proof, and little else.
 const UNPROVEN_FRAMES_MAX: u32 = 8;
@@ -94,7 +94,7 @@ impl Outlet {
     pub(crate) fn cancel_bulk(&self, ticket: u64) {
         let mut canceled = self.canceled.lock().unwrap_or_else(PoisonError::into_inner);
         canceled.insert(ticket);
-        while canceled.len() > 4 * BULK_QUEUE_MAX {
+        while canceled.len() > BULK_QUEUE_MAX {
             canceled.pop_first();
         }
     }

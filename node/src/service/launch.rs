@@ -14,7 +14,7 @@ use baton_protocol::node::settings::OpenRevision;
 use baton_protocol::slot::{InstanceName, Slot};
 
 use super::container::Container;
-use super::directory::Notes;
+use super::directory::{Draft, Notes};
 use super::kind::ServiceKind;
 use super::offer::SharedOffer;
 use super::preparation::Sharing;
@@ -34,6 +34,7 @@ pub(crate) struct Launcher {
     pub(crate) secrets: Secrets,
     pub(crate) sharing: Sharing,
     pub(crate) notes: Notes,
+    pub(crate) draft: Draft,
     pub(crate) offer: SharedOffer,
 }
 

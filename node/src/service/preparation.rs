@@ -66,7 +66,10 @@ impl Launcher {
     /// Returns the directory, ready to show a release.
     pub(crate) fn directory_for(&self, launch: &Launch) -> Directory {
         let manifest = self.store.manifest(launch.release).ok();
-        self.directory().with_assets(&launch.spec.assets).with_manifest(manifest)
+        self.directory()
+            .with_assets(&launch.spec.assets)
+            .with_manifest(manifest)
+            .with_draft(&self.draft)
     }
 
     /// Returns the user of the units that baton writes; `None` if it writes none.
@@ -257,6 +260,17 @@ impl Launcher {
             };
             shown.map_err(directory.failed())
         })
+    }
+
+    /// Drafts the view of a release that is to start soon, if the group's directory shows releases. Blocks.
+    pub(crate) fn copy_ahead(&self, release: ReleaseId) -> Result<(), String> {
+        let launch = self.load(release)?;
+        if !self.shows_releases(&launch) {
+            return Ok(());
+        }
+        self.directory_for(&launch)
+            .copy_ahead(release, &launch.tree, linking(&launch))
+            .map_err(self.directory().failed())
     }
 
     fn shows_releases(&self, launch: &Launch) -> bool {

@@ -15,7 +15,7 @@ use baton_protocol::slot::{InstanceName, Slot};
 use tokio::sync::mpsc;
 
 use super::attempts::Attempts;
-use super::directory::Notes;
+use super::directory::{Draft, Notes};
 use super::environment::{ServiceEnvironment, environment};
 use super::hooks::Hooks;
 use super::instance::Instance;
@@ -66,6 +66,8 @@ pub(crate) struct Services {
     settings_key: SettingsKey,
     /// Notes of each group, to which its instances and its tasks add.
     notes: BTreeMap<GroupName, Notes>,
+    /// Draft of each group. One slot makes it, and the other one takes it up.
+    drafts: BTreeMap<GroupName, Draft>,
     offers: BTreeMap<GroupName, SharedOffer>,
     pub(crate) shutdown: Shutdown,
 }
@@ -85,6 +87,7 @@ impl Services {
         }
         Self {
             notes: groups.keys().map(|name| (name.clone(), Notes::default())).collect(),
+            drafts: groups.keys().map(|name| (name.clone(), Draft::default())).collect(),
             offers: groups.keys().map(|name| (name.clone(), SharedOffer::default())).collect(),
             groups,
             node: config.name.clone(),
@@ -267,8 +270,9 @@ impl Services {
         let others = self.groups.iter().filter(|(name, _)| **name != group);
         let sharing = Sharing::of(&config, others.map(|(name, (_, other))| (name, other)));
         let notes = self.notes.get(&group)?.clone();
+        let draft = self.drafts.get(&group)?.clone();
         let offer = self.offers.get(&group)?.clone();
-        Some(Launcher { group, slot, kind, config, store, secrets, sharing, notes, offer })
+        Some(Launcher { group, slot, kind, config, store, secrets, sharing, notes, draft, offer })
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::git;
 use crate::exit::Failed;
-use crate::store::{Exclusions, HISTORY};
+use crate::store::{Exclusions, HISTORY, parallel};
 use crate::text::{self, first_of};
 
 /// First words of a pointer, and the sizes that pointers have (git-lfs, `docs/spec.md`). Only files of such a size are opened.
@@ -74,7 +74,9 @@ impl Contents {
 
     /// Returns the pointers of Git LFS among the files of the `directory`. This looks at each file.
     pub fn pointers(&self, directory: &Path) -> Vec<PathBuf> {
-        self.files.iter().filter(|it| is_pointer(&directory.join(it))).cloned().collect()
+        let pointer =
+            |it: &PathBuf| Ok::<_, ()>(is_pointer(&directory.join(it)).then(|| it.clone()));
+        parallel::map_items(&self.files, pointer).into_iter().flatten().flatten().collect()
     }
 
     /// Names the paths that `exclude` leaves out, if there are any. Those at the top come first.

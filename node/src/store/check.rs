@@ -4,22 +4,38 @@
 //! each damaged file is replaced by one rename. Files that the manifest does not name are left alone.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use baton_protocol::artifact::dedup;
 use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
+use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry, is_joined_from};
 use baton_protocol::id::ReleaseId;
 
 use super::disk::RELEASE_MODE_BITS;
 use super::error::{At, in_tree};
 use super::layout::{DAMAGED, HEADER, MANIFEST, TREE};
-use super::{Store, StoreError, disk, parallel, read_manifest, readers};
+use super::partial::locked;
+use super::stamps::{Stamp, has_own_ctime};
+use super::tree::Tree;
+use super::{Store, StoreError, disk, header_of, parallel, read_header, read_manifest, readers};
 
 /// Mode of a directory while its entries are replaced.
 const OPEN_MODE: u32 = 0o755;
+
+/// Time for which a hash counts while its file keeps its stamp. A fault of the disk changes no stamp.
+const VERIFIED_FOR: Duration = Duration::from_secs(600);
+
+/// Files of a release that were found intact.
+#[derive(Debug)]
+pub(super) struct Verified {
+    /// Time at which the first of them was read.
+    pub since: Instant,
+    /// For each entry of the manifest, its stamp at that time.
+    pub stamps: Vec<Option<Stamp>>,
+}
 
 impl Store {
     /// Hashes all files of a staged release. Returns the paths that differ from its manifest. If there are any, the release can be
@@ -31,15 +47,34 @@ impl Store {
         let dir = self.release_dir(release)?;
         let tree = dir.join(TREE);
         let damaged = match read_manifest(&dir, release) {
-            Ok(manifest) => {
-                damaged(&tree, &manifest).iter().map(|it| in_tree(&tree, &it.path)).collect()
-            }
+            Ok(manifest) => paths(&tree, &damaged(&tree, &manifest)),
             Err(_) => vec![dir.join(MANIFEST)],
         };
+        Ok(self.note_damage(release, damaged))
+    }
+
+    /// Like [`Self::check`], but does not read a file again that was hashed in the last ten minutes, and still has its stamp.
+    ///
+    /// # Errors
+    /// The release is not staged.
+    pub fn check_doubtful(&self, release: ReleaseId) -> Result<Vec<PathBuf>, StoreError> {
+        let dir = self.release_dir(release)?;
+        let tree = self.staged_tree(release).ok();
+        let Some(tree) = tree.filter(|it| has_own_ctime(&it.dir) && has_manifest(&dir, release))
+        else {
+            return self.check(release);
+        };
+        Ok(self.note_damage(release, paths(&tree.dir, &doubtful_damage(&tree))))
+    }
+
+    fn note_damage(&self, release: ReleaseId, damaged: Vec<PathBuf>) -> Vec<PathBuf> {
         if !damaged.is_empty() {
-            self.state().damaged.insert(release);
+            let mut state = self.state();
+            state.damaged.insert(release);
+            // The damage may be of the kind that changes no stamp.
+            state.use_loaded(release).map(|tree| locked(&tree.verified).take());
         }
-        Ok(damaged)
+        damaged
     }
 
     /// Replaces what is damaged in the release at `to` with its counterpart in the complete and synced copy at `from`.
@@ -65,22 +100,83 @@ impl Store {
     }
 }
 
+fn paths(tree: &Path, entries: &[&ManifestEntry]) -> Vec<PathBuf> {
+    entries.iter().map(|it| in_tree(tree, &it.path)).collect()
+}
+
+/// Returns whether the header and the manifest in `dir` are those of the release, without decoding the manifest.
+fn has_manifest(dir: &Path, release: ReleaseId) -> bool {
+    let header = read_header(dir, release).and_then(|signed| header_of(release, &signed));
+    header.is_ok_and(|it| {
+        fs::read(dir.join(MANIFEST)).is_ok_and(|frame| is_joined_from(&frame, &it.manifest))
+    })
+}
+
 fn damaged<'a>(tree: &Path, manifest: &'a Manifest) -> Vec<&'a ManifestEntry> {
-    let check = |entry: &ManifestEntry| Ok::<_, ()>(is_intact(&in_tree(tree, &entry.path), entry));
-    let intact = parallel::map_items(manifest.entries(), check).unwrap_or_default();
+    let check =
+        |entry: &ManifestEntry| Ok::<_, ()>(examine(&in_tree(tree, &entry.path), entry, None));
+    with_contents(manifest, &parallel::map_items(manifest.entries(), check).unwrap_or_default())
+}
+
+/// Finds damage in the entries that are not verified, and remembers those that are intact.
+fn doubtful_damage(tree: &Tree) -> Vec<&ManifestEntry> {
+    let earlier = locked(&tree.verified).take().filter(|it| it.since.elapsed() < VERIFIED_FOR);
+    let Verified { since, stamps } =
+        earlier.unwrap_or_else(|| Verified { since: Instant::now(), stamps: Vec::new() });
+    let entries = Vec::from_iter(tree.manifest.entries().iter().enumerate());
+    let check = |&(at, entry): &(usize, &ManifestEntry)| {
+        Ok::<_, ()>(examine(
+            &in_tree(&tree.dir, &entry.path),
+            entry,
+            stamps.get(at).copied().flatten(),
+        ))
+    };
+    let findings = parallel::map_items(&entries, check).unwrap_or_default();
+    *locked(&tree.verified) =
+        Some(Verified { since, stamps: findings.iter().map(Finding::stamp).collect() });
+    with_contents(&tree.manifest, &findings)
+}
+
+/// Returns the entries that were found damaged, and those below them.
+fn with_contents<'a>(manifest: &'a Manifest, findings: &[Finding]) -> Vec<&'a ManifestEntry> {
     let mut damaged = BTreeMap::new();
-    for (entry, is_intact) in manifest.entries().iter().zip(intact) {
+    for (entry, finding) in manifest.entries().iter().zip(findings) {
         // Content that is found through a link in the place of its directory would vanish with that link.
-        if !is_intact || entry.path.parent().is_some_and(|parent| damaged.contains_key(parent)) {
+        if *finding == Finding::Damaged
+            || entry.path.parent().is_some_and(|parent| damaged.contains_key(parent))
+        {
             damaged.insert(entry.path.as_str(), entry);
         }
     }
     damaged.into_values().collect()
 }
 
+/// Result of a look at one entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Finding {
+    Damaged,
+    /// The entry is as the manifest describes it, for as long as it has this stamp.
+    Intact(Option<Stamp>),
+}
+
+impl Finding {
+    pub fn stamp(&self) -> Option<Stamp> {
+        if let Self::Intact(stamp) = self { *stamp } else { None }
+    }
+}
+
+/// Compares the object at `path` with its entry, unless it still has the stamp with which it was `verified`.
+pub(super) fn examine(path: &Path, entry: &ManifestEntry, verified: Option<Stamp>) -> Finding {
+    let Ok(found) = path.symlink_metadata() else { return Finding::Damaged };
+    let stamp = Stamp::if_settled(&found);
+    match (stamp.is_some() && stamp == verified) || is_intact(path, &found, entry) {
+        true => Finding::Intact(stamp),
+        false => Finding::Damaged,
+    }
+}
+
 /// Returns whether the object at `path` can be read, and is what its entry describes.
-pub(super) fn is_intact(path: &Path, entry: &ManifestEntry) -> bool {
-    let Ok(found) = path.symlink_metadata() else { return false };
+fn is_intact(path: &Path, found: &Metadata, entry: &ManifestEntry) -> bool {
     match &entry.kind {
         EntryKind::Dir { .. } => found.is_dir(),
         EntryKind::Symlink { target } => {
@@ -148,4 +244,45 @@ fn set_aside(path: &Path, dir: &Path, entry: &ManifestEntry) -> Result<(), Store
     }
     tracing::warn!(path = %path.display(), kept_at = %aside.display(), "replacing a damaged file");
     [dir, damaged].into_iter().try_for_each(disk::sync_dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::super::tests::{pack, temp, write};
+    use super::*;
+
+    #[test]
+    fn a_verified_file_is_read_again_after_any_change_and_after_ten_minutes() {
+        let (data, source) = (temp(), temp());
+        let store = Store::open(data.path()).unwrap();
+        write(source.path(), "page", b"one", 0o644);
+        let release = pack(&store, source.path(), "1", 1).id;
+        let (tree, long_ago) =
+            (store.staged_tree(release).unwrap(), SystemTime::now() - VERIFIED_FOR);
+        let page = tree.dir.join("page");
+        let put = |text| {
+            std::thread::sleep(Duration::from_millis(20));
+            fs::write(&page, text).unwrap();
+            File::open(&page).unwrap().set_modified(long_ago).unwrap();
+        };
+        let is_damaged = || !store.check_doubtful(release).unwrap().is_empty();
+        put("one");
+        assert!(!is_damaged());
+        put("two");
+        assert!(is_damaged(), "an edit that keeps the size and the time");
+
+        let rot = |age| {
+            let stamps = vec![Stamp::if_settled(&page.metadata().unwrap())];
+            *locked(&tree.verified) =
+                Instant::now().checked_sub(age).map(|since| Verified { since, stamps });
+        };
+        rot(VERIFIED_FOR);
+        assert!(is_damaged());
+        rot(Duration::ZERO);
+        assert!(!is_damaged(), "the file is not read");
+        assert_eq!(store.check(release).unwrap(), [page]);
+        assert!(is_damaged(), "what a scrub has found is not overlooked");
+    }
 }

@@ -4,7 +4,9 @@
 //! since the last one. So the true chunks soon reach a boundary that the next segment has found too, and are the same from there on.
 
 use std::fs::File;
+use std::io::ErrorKind;
 use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use baton_protocol::artifact::chunker::Params;
@@ -93,11 +95,18 @@ impl Copying<'_> {
     /// Copies a range, and appends it to `window`.
     fn copy_range(&self, offset: u64, len: usize, window: &mut Vec<u8>) -> Result<(), StoreError> {
         let (file, path) = self.original.unwrap_or((self.copy, self.path));
-        let bytes = read(file, path, offset, len)?;
+        let start = window.len();
+        window.resize(start + len, 0);
+        let (_, bytes) = window.split_at_mut(start);
+        match file.read_exact_at(bytes, offset) {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                Err(StoreError::source(path, SourceError::Changed))
+            }
+            read => read.at("read", path),
+        }?;
         if self.original.is_some() {
-            disk::write_at(self.copy, self.path, offset, &bytes)?;
+            disk::write_at(self.copy, self.path, offset, bytes)?;
         }
-        window.extend_from_slice(&bytes);
         Ok(())
     }
 

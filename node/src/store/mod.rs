@@ -27,7 +27,7 @@ mod layout;
 mod mountable;
 mod owner;
 mod pack;
-mod parallel;
+pub(crate) mod parallel;
 mod partial;
 mod prepare;
 mod readers;
@@ -44,7 +44,7 @@ mod writeback;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use baton_protocol::artifact::header::{Header, SignedHeader};
 use baton_protocol::artifact::manifest::Manifest;
@@ -85,6 +85,8 @@ pub struct Store {
     layout: Layout,
     files: Files,
     state: Mutex<State>,
+    /// Lock that keeps those who serve a release away while it is on its way to the staged ones.
+    moving: RwLock<()>,
     /// Lock file, held as long as the store is open.
     _lock: File,
 }
@@ -100,6 +102,8 @@ struct State {
     damaged: BTreeSet<ReleaseId>,
     /// Releases that this process is filling.
     partial: BTreeMap<ReleaseId, Arc<Partial>>,
+    /// Releases that were packed here, and are served while they are synced.
+    offered: BTreeMap<ReleaseId, Arc<Tree>>,
     /// Trees of staged releases that are served, the last used one at the end.
     loaded: Vec<(ReleaseId, Arc<Tree>)>,
     /// Counter for unique names of temporary files and directories.
@@ -149,7 +153,8 @@ impl Store {
         disk::sync_dir(&layout.root)?;
         let staged = staged_in(&layout)?;
         let state = Mutex::new(State { staged, ..State::default() });
-        let store = Self { layout, files: Files::default(), state, _lock: lock };
+        let store =
+            Self { layout, files: Files::default(), state, moving: RwLock::default(), _lock: lock };
         store.empty_trash()?;
         Ok(store)
     }

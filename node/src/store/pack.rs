@@ -22,6 +22,7 @@ use super::error::{At, in_tree};
 use super::layout::{HEADER, MANIFEST, TREE};
 use super::prepare::make_dirs;
 use super::runnable::service_file;
+use super::tree::Tree;
 use super::walk::{Found, walk};
 use super::{SourceError, Store, StoreError, disk, parallel, stamps};
 
@@ -94,6 +95,19 @@ impl Store {
         request: &PackRequest,
         progress: &(dyn Fn(PackProgress) + Sync),
     ) -> Result<Packed, StoreError> {
+        self.pack_and_offer(request, progress, &|_| {})
+    }
+
+    /// Like [`Self::pack`]. Calls `offer` as soon as a new release can be served, which is before its files are synced.
+    ///
+    /// # Errors
+    /// As for [`Self::pack`], also after the offer.
+    pub fn pack_and_offer(
+        &self,
+        request: &PackRequest,
+        progress: &(dyn Fn(PackProgress) + Sync),
+        offer: &dyn Fn(&Packed),
+    ) -> Result<Packed, StoreError> {
         let source = request.source.canonicalize().at("find", &request.source)?;
         if self.layout.root.starts_with(&source) {
             return Err(StoreError::source(source, SourceError::HoldsStore));
@@ -103,7 +117,7 @@ impl Store {
         let dir = self.layout.staging().join(format!("pack-{}", self.next_number()));
         disk::ensure_private_dir(&dir)?;
         let free = self.free_bytes()?;
-        let packed = self.pack_into(&dir, &source, request, (&found, began), progress);
+        let packed = self.pack_into(&dir, &source, request, (&found, began), progress, offer);
         let packed = packed.map_err(|error| match error.missing_bytes() {
             // Only this function knows how much room would have been enough.
             Some(_) => StoreError::NoSpace {
@@ -143,6 +157,7 @@ impl Store {
         request: &PackRequest,
         (found, began): (&Found, SystemTime),
         progress: &(dyn Fn(PackProgress) + Sync),
+        offer: &dyn Fn(&Packed),
     ) -> Result<Packed, StoreError> {
         let tree = dir.join(TREE);
         make_dirs(&tree, &found.entries)?;
@@ -204,11 +219,21 @@ impl Store {
             return Ok(packed);
         }
         self.state().unheard.insert(packed.id);
-        stamps::write(dir, (source, found), began)?;
         disk::write_atomically(&dir.join(MANIFEST), &frame)?;
         disk::write_atomically(&dir.join(HEADER), &codec::encode(&packed.signed))?;
-        self.stage(dir, packed.id, &packed.header, &packed.manifest, &linked)?;
-        Ok(packed)
+        // Not earlier: until the copy is complete, a change of the source would leave a release that nobody can fetch.
+        if !packed.was_staged {
+            let tree = Tree::new(packed.id, tree, Arc::clone(&packed.manifest));
+            self.state().offered.insert(packed.id, Arc::new(tree));
+            offer(&packed);
+        }
+        let staged = stamps::write(dir, (source, found), began)
+            .and_then(|()| self.stage(dir, packed.id, &packed.header, &packed.manifest, &linked));
+        if staged.is_err() {
+            self.state().offered.remove(&packed.id);
+            self.files.close(packed.id);
+        }
+        staged.map(|()| packed)
     }
 
     fn described(
@@ -293,4 +318,40 @@ fn copy_entry(
     let chunks = copy_and_cut(&from, &to, size, params, &|bytes| counter.add(0, bytes))?;
     counter.add(1, 0);
     Ok(ManifestEntry { path: entry.path.clone(), kind: EntryKind::File { mode, size, chunks } })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{temp, write};
+    use super::*;
+
+    #[test]
+    fn a_release_is_served_before_it_is_staged_and_no_longer_depends_on_its_source() {
+        let (data, source) = (temp(), temp());
+        let store = Store::open(data.path()).unwrap();
+        write(source.path(), "page", b"one", 0o644);
+        let request = PackRequest {
+            source: source.path().to_owned(),
+            service: Some("web".parse().unwrap()),
+            version: "v1".parse().unwrap(),
+            sequence: Sequence(1),
+            expires: None,
+            origin: None,
+            except: Vec::new(),
+            known: Vec::new(),
+        };
+        let offers = std::cell::Cell::new(0);
+        let offer = |packed: &Packed| {
+            write(source.path(), "page", b"two", 0o644);
+            assert!(!store.is_staged(packed.id));
+            assert_eq!(store.read_chunk(packed.id, 0).unwrap(), b"one");
+            assert!(
+                packed.header.manifest[0]
+                    .matches(&store.read_manifest_piece(packed.id, 0).unwrap())
+            );
+            offers.set(offers.get() + 1);
+        };
+        let release = store.pack_and_offer(&request, &|_| {}, &offer).unwrap().id;
+        assert_eq!((offers.get(), store.read_chunk(release, 0).unwrap()), (1, b"one".to_vec()));
+    }
 }

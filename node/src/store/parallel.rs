@@ -15,7 +15,7 @@ static THREADS: LazyLock<usize> =
     LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX));
 
 /// Does `work` for each item, like [`map`].
-pub(super) fn map_items<I: Sync, T: Send, E: Send>(
+pub(crate) fn map_items<I: Sync, T: Send, E: Send>(
     items: &[I],
     work: impl Fn(&I) -> Result<T, E> + Sync,
 ) -> Result<Vec<T>, E> {

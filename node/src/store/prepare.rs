@@ -9,17 +9,19 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use baton_protocol::artifact::dedup::{self, ChunkPlace};
 use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
 use baton_protocol::id::ServiceName;
 use baton_protocol::swarm::Bitmap;
 
-use super::check::{good_offsets, is_intact};
+use super::check::{Finding, Verified, examine, good_offsets};
 use super::error::{At, in_tree};
 use super::layout::{MANIFEST, TREE};
 use super::owner::is_restricted;
-use super::partial::Filled;
+use super::partial::{Filled, locked};
+use super::stamps::Stamp;
 use super::tree::Tree;
 use super::{Store, StoreError, disk, parallel, read_manifest};
 
@@ -35,13 +37,15 @@ struct Found {
     is_resumed: bool,
     /// Whether the file is that of the previous release.
     is_linked: bool,
+    /// Stamp with which that file was hashed.
+    stamp: Option<Stamp>,
     /// Bytes that the file will still take on the disk.
     needed: u64,
 }
 
 impl Store {
     pub(super) fn fill(&self, tree: Tree, service: &ServiceName) -> Result<Filled, StoreError> {
-        let is_resumed = tree.dir.exists();
+        let (is_resumed, since) = (tree.dir.exists(), Instant::now());
         make_dirs(&tree.dir, tree.manifest.entries())?;
         // The repair of a release starts from the release itself.
         let previous = self.staged_tree(tree.release).ok().or_else(|| self.newest_tree(service));
@@ -67,6 +71,8 @@ impl Store {
         let lens = present.iter().filter_map(|index| tree.chunk(index).ok()).map(|it| it.0.len);
         let reused_bytes = lens.map(u64::from).sum::<u64>() - resumed_bytes;
         let linked = found.iter().map(|file| file.is_linked).collect();
+        *locked(&tree.verified) =
+            Some(Verified { since, stamps: found.iter().map(|file| file.stamp).collect() });
         Ok(Filled { tree, linked, present: Mutex::new(present), resumed_bytes, reused_bytes })
     }
 
@@ -177,7 +183,7 @@ fn resume(tree: &Tree, entry: &ManifestEntry) -> Result<Option<Found>, StoreErro
     disk::set_len(&file, &path, *size)?;
     let needed = size.saturating_sub(left.blocks() * 512);
     let good = good_offsets(&file, &path, chunks)?;
-    Ok(Some(Found { good, is_resumed: true, is_linked: false, needed }))
+    Ok(Some(Found { good, is_resumed: true, needed, ..Found::default() }))
 }
 
 /// Begins a file with what it can share with the file of the same path in the previous release. Any other file is created with
@@ -194,13 +200,13 @@ fn begin(tree: &Tree, entry: &ManifestEntry, previous: Option<&Tree>) -> Result<
     };
     let old_path = in_tree(&previous.dir, &entry.path);
     // A restricted file is given to the user of its service, who could then change it in both releases.
-    let is_same = old == entry && !is_restricted(entry) && is_intact(&old_path, entry);
-    if is_same && disk::hard_link(&old_path, &path) {
-        return Ok(Found {
-            good: dedup::offsets(chunks).map(|it| it.0).collect(),
-            is_linked: true,
-            ..Found::default()
-        });
+    if old == entry && !is_restricted(entry) && disk::hard_link(&old_path, &path) {
+        // The link changes the stamp of the file, so it comes first.
+        if let Finding::Intact(stamp) = examine(&path, entry, None) {
+            let good = dedup::offsets(chunks).map(|it| it.0).collect();
+            return Ok(Found { good, is_linked: true, stamp, ..Found::default() });
+        }
+        disk::remove_file(&path)?;
     }
     let file = disk::open_to_fill(&path)?;
     if !File::open(&old_path).is_ok_and(|old| disk::share_blocks(&old, &file, &path)) {

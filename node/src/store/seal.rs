@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use baton_protocol::artifact::header::Header;
 use baton_protocol::artifact::manifest::{EntryKind, Manifest};
@@ -13,6 +13,7 @@ use baton_protocol::id::ReleaseId;
 use super::disk::RELEASE_MODE_BITS;
 use super::error::{At, in_tree};
 use super::layout::TREE;
+use super::partial::locked;
 use super::tree::Tree;
 use super::{Staged, Store, StoreError, disk, parallel};
 
@@ -39,7 +40,11 @@ impl Store {
             return Err(StoreError::NotWhole { release, missing });
         }
         filled.tree.writeback.close();
-        self.stage(&partial.dir, release, &partial.header, &filled.tree.manifest, &filled.linked)
+        self.stage(&partial.dir, release, &partial.header, &filled.tree.manifest, &filled.linked)?;
+        if let Some(staged) = self.state().use_loaded(release) {
+            *locked(&staged.verified) = locked(&filled.tree.verified).take();
+        }
+        Ok(())
     }
 
     /// Finishes the tree in `dir` and moves it to the staged releases.
@@ -61,7 +66,10 @@ impl Store {
         }
         self.files.close(release);
         failpoint::reach(Failpoint::Synced);
-        match to.exists() {
+        let is_repair = to.exists();
+        let _moving =
+            (!is_repair).then(|| self.moving.write().unwrap_or_else(PoisonError::into_inner));
+        match is_repair {
             // A repair takes files out of the copy, so the next attempt must find out anew what it has.
             true => self
                 .mend(dir, &to, manifest)
@@ -74,6 +82,7 @@ impl Store {
         }
         let mut state = self.state();
         state.partial.remove(&release);
+        state.offered.remove(&release);
         state.damaged.remove(&release);
         state.staged.insert(release, Staged::of(release, header.clone()));
         // The node's loop asks for the manifest next, and reading a large one again would hold up its reports.

@@ -1,6 +1,7 @@
 //! Chunks for the mesh. Every byte is hashed before it is returned, so that a damaged disk harms no other node.
 
 use std::fs::File;
+use std::sync::PoisonError;
 
 use baton_protocol::id::ReleaseId;
 
@@ -12,13 +13,16 @@ use super::tree::Tree;
 use super::{Store, StoreError, disk, header_of, read_header};
 
 impl Store {
-    /// Reads and verifies a chunk of a release that is staged or already has the chunk.
+    /// Reads and verifies a chunk of a release that is staged or offered, or already has the chunk.
     ///
     /// # Errors
     /// The chunk is not here, or its bytes have changed on the disk.
     pub fn read_chunk(&self, release: ReleaseId, index: u32) -> Result<Vec<u8>, StoreError> {
+        let _in_place = self.moving.read().unwrap_or_else(PoisonError::into_inner);
         let Ok(partial) = self.partial(release) else {
-            return read_any(&*self.staged_tree(release)?, &self.files, index);
+            let offered = self.state().offered.get(&release).cloned();
+            let tree = offered.map_or_else(|| self.staged_tree(release), Ok)?;
+            return read_any(&tree, &self.files, index);
         };
         let filled = partial.filled()?;
         if !locked(&filled.present).contains(index) {
@@ -36,10 +40,12 @@ impl Store {
         release: ReleaseId,
         index: u32,
     ) -> Result<Vec<u8>, StoreError> {
+        let _in_place = self.moving.read().unwrap_or_else(PoisonError::into_inner);
         if let Ok(partial) = self.partial(release) {
             return self.read_part(&partial, index);
         }
-        let dir = self.release_dir(release)?;
+        let offered = self.state().offered.get(&release).map(|tree| tree.dir.with_file_name(""));
+        let dir = offered.map_or_else(|| self.release_dir(release), Ok)?;
         let header = header_of(release, &read_header(&dir, release)?)?;
         let unknown = StoreError::NoChunk { release, index };
         let (piece, offset) = piece_of(&header, index).ok_or(unknown)?;

@@ -51,6 +51,12 @@ impl Stamp {
             changed: (file.ctime(), file.ctime_nsec()),
         }
     }
+
+    /// Returns the stamp of a file that is about to be read, unless it was written so recently that a further write might not show.
+    pub fn if_settled(file: &Metadata) -> Option<Self> {
+        let age = SystemTime::now().duration_since(file.modified().ok()?).ok()?;
+        (age > SETTLED_AFTER).then(|| Self::of(file))
+    }
 }
 
 /// Stores the stamps of what was `found` in `source` from `began` on, in the directory of its release. Those that prove nothing stay out.
@@ -74,7 +80,7 @@ pub(super) fn write(
 }
 
 /// Returns whether this kernel sets the ctime of a file by its own clock. An image that is mounted read-only has the times of its maker.
-fn has_own_ctime(file: &Path) -> bool {
+pub(super) fn has_own_ctime(file: &Path) -> bool {
     // The type of the number differs between processors.
     let is_known = |it: StatFs| {
         LOCAL_FILE_SYSTEMS.iter().any(|kind| i128::from(*kind) == i128::from(it.f_type))

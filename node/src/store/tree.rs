@@ -2,13 +2,14 @@
 
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use baton_protocol::artifact::dedup::ChunkPlace;
 use baton_protocol::artifact::header::ChunkRef;
 use baton_protocol::artifact::manifest::{EntryKind, Manifest};
 use baton_protocol::id::ReleaseId;
 
+use super::check::Verified;
 use super::error::{At, in_tree};
 use super::files::{Files, Use};
 use super::writeback::Writeback;
@@ -23,11 +24,13 @@ pub(super) struct Tree {
     /// Places where each of the manifest's distinct chunks belongs. Found when they are first needed.
     places: OnceLock<Vec<Vec<ChunkPlace>>>,
     pub writeback: Writeback,
+    pub verified: Mutex<Option<Verified>>,
 }
 
 impl Tree {
     pub fn new(release: ReleaseId, dir: PathBuf, manifest: Arc<Manifest>) -> Self {
-        Self { release, dir, manifest, places: OnceLock::new(), writeback: Writeback::default() }
+        let (places, writeback, verified) = Default::default();
+        Self { release, dir, manifest, places, writeback, verified }
     }
 
     /// Returns the chunk of that number, and every place where it belongs.

@@ -82,11 +82,15 @@ impl DesiredState {
         desired
     }
 
-    /// Returns the releases that the node is to start, each with its permit. A new member needs none.
+    /// Returns the releases that the node is to start, each with its permit. A new member needs none, and one that waits for its turn has none yet.
     pub(super) fn starts(&self) -> BTreeSet<(Option<PermitId>, ReleaseId)> {
         let start = |it: &Assignment| match &it.held {
             Some(held) => Some((Some(held.id), held.release)),
-            None => it.installable.filter(|_| it.standing == Standing::New).map(|it| (None, it)),
+            None => it
+                .installable
+                .filter(|_| it.standing == Standing::New)
+                .or(it.upcoming)
+                .map(|it| (None, it)),
         };
         let task = self.task.as_ref().map(|task| (Some(task.permit), task.run.release));
         self.assignments.values().filter_map(start).chain(task).collect()
@@ -106,6 +110,7 @@ impl DesiredState {
             installable: group.installable(),
             wanted: fleet.wanted_release(name, node),
             target: group.active().and_then(Rollout::target),
+            upcoming: upcoming(fleet, (name, group), member).filter(|_| held.is_none()),
             last_rollout: group.last_rollout(),
             min_healthy: fleet.min_healthy(group),
             goes_back: fleet.is_on_way_back(group),
@@ -159,4 +164,21 @@ fn held_permit(group: &Group, permit: &Permit, step: &RolloutStep) -> HeldPermit
         restart: active.is_some_and(Rollout::renews),
         goes_back: group.returns_to().is_some(),
     }
+}
+
+/// Returns the release under way that a member is still to start, once another member has had its turn. The first member would
+/// only be held up by work ahead.
+fn upcoming(
+    fleet: &Fleet,
+    (name, group): (&GroupName, &Group),
+    member: &GroupMember,
+) -> Option<ReleaseId> {
+    let target = group
+        .active()?
+        .target()
+        .filter(|it| member.running.is_some_and(|running| running != *it))?;
+    let mut steps = fleet.permits_in(name).filter_map(|permit| permit.step());
+    let has_begun = steps.any(|step| step.group == *name && step.release == target)
+        || group.members.values().any(|it| it.running == Some(target));
+    has_begun.then_some(target)
 }

@@ -64,7 +64,7 @@ use jobs::{JobAction, JobHolder, JobOutput};
 use journal::Journal;
 use log_wait::LogWait;
 use maintenance::MaintenanceHolder;
-use releases::{ReleaseManager, ReleaseOutput, StoreCommand, StoreEvent};
+use releases::{CheckScope, ReleaseManager, ReleaseOutput, StoreCommand, StoreEvent};
 use removed_groups::{Remains, RemovedGroups};
 use report::Report;
 use service::{Process, ServiceEvent};
@@ -278,6 +278,11 @@ impl Agent {
             staged: self.library.staged().collect(),
             fetching: self.library.fetching().map(thousandths).collect(),
             troubles: self.library.troubles().collect(),
+            awaits_disk: self
+                .library
+                .releases()
+                .filter(|it| self.library.waits_for_disk(*it))
+                .collect(),
             services: services.collect(),
             out_under: self.out_under(),
             balancers: readings.map(|(name, it)| (name.clone(), it.reading.clone())).collect(),
@@ -368,7 +373,7 @@ impl Agent {
 
     fn take_desired_state(&mut self, now: Instant, desired: DesiredState) {
         for (_, release) in desired.starts().difference(&self.desired.starts()) {
-            self.library.check(*release);
+            self.library.check(*release, CheckScope::Doubtful);
         }
         self.desired = desired;
         if self.has_current_log() {
@@ -618,7 +623,9 @@ impl Agent {
     }
 
     fn take_store_event(&mut self, now: Instant, event: StoreEvent) {
-        if let StoreEvent::Present { header, origin: true, .. } = &event {
+        if let StoreEvent::Offered { header, .. }
+        | StoreEvent::Present { header, origin: true, .. } = &event
+        {
             self.last_seeded = Some(header.id());
             self.outputs.push_back(Output::Publish(header.clone()));
         }
@@ -657,7 +664,7 @@ impl Machine for Agent {
             Input::Requested(header) => self.requested(now, &header),
             Input::Scrub => {
                 let staged: Vec<_> = self.library.staged().collect();
-                staged.into_iter().for_each(|release| self.library.check(release));
+                staged.into_iter().for_each(|release| self.library.check(release, CheckScope::All));
             }
             Input::Service(name, event) => self.take_service_event(now, name, event),
             Input::Store(event) => self.take_store_event(now, event),

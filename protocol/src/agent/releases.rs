@@ -56,12 +56,23 @@ pub enum StoreCommand {
     Check {
         /// Release to check.
         release: ReleaseId,
+        /// Files to read.
+        scope: CheckScope,
     },
     /// Drop every release but these. Not answered.
     Retain {
         /// Releases to keep.
         keep: BTreeSet<ReleaseId>,
     },
+}
+
+/// Files that a check must read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckScope {
+    /// Every file.
+    All,
+    /// All but those that were hashed in the last minutes, and that the file system shows unchanged since.
+    Doubtful,
 }
 
 /// Events of the store.
@@ -72,6 +83,13 @@ pub enum StoreEvent {
     Found {
         /// Headers, and the contents of the manifests.
         staged: Vec<(SignedHeader, Contents)>,
+    },
+    /// A release that is being seeded here can be sent already, while its copy is synced. `Present` or `Failed` follows.
+    Offered {
+        /// Header of the release.
+        header: SignedHeader,
+        /// Contents of its manifest.
+        contents: Contents,
     },
     /// A release was put into the store, for example by `baton release seed`.
     Present {
@@ -158,6 +176,8 @@ enum StagingStep {
     Preparing,
     FetchingContent,
     Sealing,
+    /// The release is being seeded here, and others get it already.
+    Offered,
     Staged,
     /// The release is staged, and nothing starts from it until the result is there.
     Checking,
@@ -290,6 +310,12 @@ impl ReleaseManager {
             StoreEvent::Present { header, contents, origin } => {
                 self.present(&header, contents, origin);
             }
+            StoreEvent::Offered { header, contents } => {
+                // A seed that repairs a release leaves it as it is until its own copy is ready.
+                if !self.releases.contains_key(&header.id()) {
+                    self.serve(&header, contents, StagingStep::Offered, true);
+                }
+            }
             StoreEvent::Prepared { release, contents, have } => {
                 let Some(local) = self.releases.get_mut(&release) else { return };
                 let chunks = Arc::clone(&contents.chunks);
@@ -313,11 +339,11 @@ impl ReleaseManager {
     }
 
     /// Starts to check a release, if it is staged. One that is being fetched is verified anyway.
-    pub fn check(&mut self, release: ReleaseId) {
+    pub fn check(&mut self, release: ReleaseId, scope: CheckScope) {
         let Some(local) = self.releases.get_mut(&release) else { return };
         if matches!(local.step, StagingStep::Staged) {
             (local.step, local.damage) = (StagingStep::Checking, None);
-            self.outputs.push_back(ReleaseOutput::Store(StoreCommand::Check { release }));
+            self.outputs.push_back(ReleaseOutput::Store(StoreCommand::Check { release, scope }));
         }
     }
 
@@ -335,27 +361,45 @@ impl ReleaseManager {
         self.outputs.push_back(ReleaseOutput::Changed(release));
     }
 
-    fn present(&mut self, signed: &SignedHeader, contents: Contents, origin: bool) {
+    /// Records a release of which every chunk is here, and sends it to others. Returns false if it lacks a signature of this mesh.
+    fn serve(
+        &mut self,
+        signed: &SignedHeader,
+        contents: Contents,
+        step: StagingStep,
+        origin: bool,
+    ) -> bool {
         let id = signed.id();
-        let Some(header) = self.verify(signed) else {
-            self.unsigned.insert(id);
-            return;
-        };
-        self.unsigned.remove(&id);
-        let manifest: Arc<[ChunkRef]> = header.manifest.clone().into();
-        let content = Arc::clone(&contents.chunks);
+        let Some(header) = self.verify(signed) else { return false };
+        let parts = [
+            (Part::Manifest, header.manifest.clone().into()),
+            (Part::Content, Arc::clone(&contents.chunks)),
+        ];
         let local = LocalRelease {
             signed: signed.clone(),
             header,
             contents: Some(contents),
-            step: StagingStep::Staged,
+            step,
             damage: None,
         };
-        self.releases.insert(id, local);
-        let all = Bitmap::full(count(&manifest));
-        self.want(id, Part::Manifest, manifest, all, origin);
-        let all = Bitmap::full(count(&content));
-        self.want(id, Part::Content, content, all, origin);
+        let earlier = self.releases.insert(id, local);
+        // A second request would begin the first pass anew.
+        if !earlier.is_some_and(|it| matches!(it.step, StagingStep::Offered)) {
+            for (part, chunks) in parts {
+                let all = Bitmap::full(count(&chunks));
+                self.want(id, part, chunks, all, origin);
+            }
+        }
+        true
+    }
+
+    fn present(&mut self, signed: &SignedHeader, contents: Contents, origin: bool) {
+        let id = signed.id();
+        if !self.serve(signed, contents, StagingStep::Staged, origin) {
+            self.unsigned.insert(id);
+            return;
+        }
+        self.unsigned.remove(&id);
         self.outputs.push_back(ReleaseOutput::Changed(id));
         if origin {
             // The store keeps a seeded release until `Retain` first names it, and then only while it is named.
@@ -428,7 +472,15 @@ impl ReleaseManager {
     /// Whether the store is working on a release, which needs nothing from other nodes meanwhile.
     pub fn waits_for_disk(&self, release: ReleaseId) -> bool {
         let step = self.releases.get(&release).map(|local| &local.step);
-        matches!(step, Some(StagingStep::Preparing | StagingStep::Sealing | StagingStep::Checking))
+        matches!(
+            step,
+            Some(
+                StagingStep::Preparing
+                    | StagingStep::Sealing
+                    | StagingStep::Offered
+                    | StagingStep::Checking
+            )
+        )
     }
 
     /// Returns the damage that the last check of a release has found, repaired or not.

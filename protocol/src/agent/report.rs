@@ -31,11 +31,15 @@ pub struct Report {
     pub balancers: BTreeMap<GroupName, BalancerReading>,
     /// Readings of the gates that the node can measure.
     pub gates: GateReadings,
+    /// Releases whose files the node is linking, syncing or checking. Its share in `fetching` stands still meanwhile.
+    #[serde(with = "Field::<4>")]
+    pub awaits_disk: BTreeSet<ReleaseId>,
 }
 
 impl Report {
     /// Removes what a mesh below the fourth level cannot carry.
     pub(super) fn lower(&mut self) {
+        self.awaits_disk.clear();
         for service in self.services.values_mut() {
             (service.failing, service.crashes, service.foreign_port) = (None, None, None);
             (service.notes, service.is_half_given_back) = (None, false);

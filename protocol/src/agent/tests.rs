@@ -65,6 +65,7 @@ fn desired(groups: &[GroupName]) -> Input {
         running: None,
         standby: None,
         assets_of: None,
+        upcoming: None,
         goes_back: false,
         shares_failures: false,
     };
@@ -162,6 +163,7 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
         running: None,
         standby: None,
         assets_of: None,
+        upcoming: None,
         goes_back: false,
         shares_failures: false,
     };
@@ -180,13 +182,47 @@ fn settle(agent: &mut Agent, now: Instant) -> Option<Command> {
         match output {
             Output::Persist(batch) => agent.handle(now, Input::Persisted(batch.token)),
             Output::Propose(command) => proposed = Some(command),
-            Output::Store(StoreCommand::Check { release }) => {
+            Output::Store(StoreCommand::Check { release, .. }) => {
                 agent.handle(now, Input::Store(StoreEvent::Checked { release, damage: None }));
             }
             _ => {}
         }
     }
     proposed
+}
+
+#[test]
+fn a_server_that_waits_for_its_turn_checks_and_copies_the_release_and_goes_on_serving() {
+    let (mut agent, header) = (agent(), upgrade());
+    let (release, now) = (header.id(), Instant::ZERO);
+    let contents = Contents { chunks: [].into(), service: None };
+    agent.handle(
+        now,
+        Input::Store(StoreEvent::Present { header: header.clone(), contents, origin: false }),
+    );
+    let Input::DesiredState(mut state) = desired(&[web()]) else { panic!("no state") };
+    state.wanted.insert(release, header);
+    agent.handle(now, Input::DesiredState(state.clone()));
+    receive(
+        &mut agent,
+        [ServiceEvent::Found { running: Some(RUNNING) }, ServiceEvent::Probed(Ok(()))],
+    );
+    settle(&mut agent, now);
+    let mut take = |input| {
+        agent.handle(now, input);
+        let outputs = std::iter::from_fn(|| agent.poll_output());
+        Vec::from_iter(outputs.filter(|it| matches!(it, Output::Store(_) | Output::Service(..))))
+    };
+    state.assignments.values_mut().for_each(|it| it.upcoming = Some(release));
+    let check = StoreCommand::Check { release, scope: super::releases::CheckScope::Doubtful };
+    assert_eq!(take(Input::DesiredState(state.clone())), [Output::Store(check)]);
+    let copy = Output::Service(
+        Slot::First.of(&web()),
+        super::controller::ServiceAction::CopyAhead { release },
+    );
+    assert_eq!(take(Input::Store(StoreEvent::Checked { release, damage: None })), [copy]);
+    assert_eq!(take(Input::DesiredState(state)), []);
+    assert_eq!(condition(&agent), Some(Condition::Available));
 }
 
 /// The leader grants the next permit as soon as the log has closed this one, without another report.

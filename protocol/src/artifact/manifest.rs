@@ -382,7 +382,8 @@ pub(super) fn find<'a>(entries: &'a [ManifestEntry], path: &str) -> Option<&'a M
     entries.get(at)
 }
 
-fn is_joined_from(frame: &[u8], pieces: &[ChunkRef]) -> bool {
+/// Returns whether `frame` consists of these pieces.
+pub fn is_joined_from(frame: &[u8], pieces: &[ChunkRef]) -> bool {
     let mut rest = frame;
     let all_match = pieces.iter().all(|piece| {
         let Some((bytes, after)) = rest.split_at_checked(piece.len as usize) else { return false };

@@ -234,15 +234,11 @@ impl Swarm {
     /// Cancels an upload. Returns true if it was in progress.
     pub(super) fn cancel_upload(&mut self, key: UploadKey) -> bool {
         let (to, object, index) = key;
-        let ended = self.uploads.end(&key);
-        if ended {
-            if let Some(link) = self.links.get_mut(&to) {
-                link.uploading = link.uploading.saturating_sub(1);
-            }
-            let cancel = TransferCommand::CancelUpload { to, object, index };
-            self.out.push_back(Output::Transfer(cancel));
-        }
-        ended
+        let Some(parts) = self.uploads.end(&key) else { return false };
+        self.free_slot(to, parts);
+        let cancel = TransferCommand::CancelUpload { to, object, index };
+        self.out.push_back(Output::Transfer(cancel));
+        true
     }
 
     /// Removes the state of a neighbor for an object.

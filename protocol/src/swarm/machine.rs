@@ -347,8 +347,11 @@ impl Machine for Swarm {
 
     fn check(&self) {
         let uploading: u32 = self.links.values().map(|link| link.uploading).sum();
-        assertion::holds(uploading as usize == self.uploads.len(), || {
-            format!("{uploading} uploads are counted, and {} run", self.uploads.len())
+        assertion::holds(uploading == self.uploads.parts(), || {
+            format!(
+                "{uploading} parts of slots are counted, and {} are taken",
+                self.uploads.parts()
+            )
         });
         let asked: u32 = self.links.values().map(|link| link.asked).sum();
         let pending: usize = self.objects.values().map(|object| object.asks.len()).sum();

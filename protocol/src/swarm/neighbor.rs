@@ -55,7 +55,7 @@ pub(super) struct SwarmNeighbor {
     suspension: Backoff,
     /// Number of pending requests to the neighbor.
     pub asked: u32,
-    /// Number of uploads to the neighbor that are in progress.
+    /// Parts of slots that the uploads to the neighbor take.
     pub uploading: u32,
     /// Sequence number of the last upload to the neighbor.
     pub served: u64,
@@ -161,7 +161,7 @@ impl SwarmNeighbor {
         self.credit > 0
     }
 
-    /// Returns whether an upload to the neighbor may start, if `limit` may run at once.
+    /// Returns whether an upload to the neighbor may start, if they may take `limit` parts of slots.
     pub fn is_free(&self, now: Instant, limit: u32) -> bool {
         self.uploading < limit && self.throttle.is_open(now)
     }

@@ -20,6 +20,8 @@ const SLOW_MIN: Duration = Duration::from_millis(500);
 /// A chunk is turned around once at most one in this many of the nodes that lacked it still lacks it. The
 /// first receiver is not to blame for the slowest nodes.
 const TURNED_FRACTION: u32 = 4;
+/// A receiver lags if the median one is ahead of it by one in so many of the chunks sent so far, and by at least so many chunks.
+const LAG: (u32, u32) = (4, 32);
 
 /// Chunk that its first receiver has to pass on.
 #[derive(Debug)]
@@ -32,6 +34,8 @@ struct Entrusted {
     lacking: u32,
     /// Whether `to` has confirmed the chunk.
     received: bool,
+    /// Whether `to` was late already, so that no better receiver lacked the chunk.
+    is_last_resort: bool,
 }
 
 impl Entrusted {
@@ -47,6 +51,10 @@ struct Receiver {
     debt: u64,
     /// Smoothed time until most nodes have a chunk of this receiver.
     turnaround: Option<Duration>,
+    /// Smoothed time until the receiver confirms a chunk.
+    receipt: Option<Duration>,
+    /// Whether a chunk was taken back from the receiver, which has confirmed none since.
+    is_late: bool,
     /// Chunks of this receiver that are not turned around yet, oldest first.
     open: BTreeSet<(Instant, u32)>,
 }
@@ -65,6 +73,8 @@ pub(super) struct Seeding {
     unsent: BTreeSet<u32>,
     /// Position at which to go on. Random at first, so that two origins of one object begin with different chunks.
     start: u32,
+    /// Number of chunks that were entrusted so far.
+    sent: u32,
     entrusted: BTreeMap<u32, Entrusted>,
     /// Chunks that were sent and that their first receiver has not confirmed, oldest first.
     unconfirmed: BTreeSet<(Instant, u32)>,
@@ -76,6 +86,7 @@ impl Seeding {
         Self {
             unsent: (0..chunks).collect(),
             start: u32::try_from(rng.below(u64::from(chunks))).unwrap_or(0),
+            sent: 0,
             entrusted: BTreeMap::new(),
             unconfirmed: BTreeSet::new(),
             receivers: BTreeMap::new(),
@@ -116,7 +127,10 @@ impl Seeding {
         self.unsent.remove(&index);
         self.start = index + 1;
         self.settle(index);
-        let entrusted = Entrusted { to, at: now, of: lacking, lacking, received: false };
+        self.sent = self.sent.saturating_add(1);
+        let is_last_resort = self.receivers.get(&to).is_some_and(|it| it.is_late);
+        let entrusted =
+            Entrusted { to, at: now, of: lacking, lacking, received: false, is_last_resort };
         self.entrusted.insert(index, entrusted);
         self.unconfirmed.insert((now, index));
         let receiver = self.receivers.entry(to).or_default();
@@ -132,16 +146,20 @@ impl Seeding {
     /// Returns the turnaround time above which a receiver is slow.
     pub fn slow_from(&self, now: Instant) -> Duration {
         let paces = self.receivers.values().filter_map(|receiver| receiver.pace(now));
-        let mut paces: Vec<Duration> = paces.collect();
-        paces.sort_unstable();
-        let median = paces.get(paces.len() / 2).copied().unwrap_or_default();
-        (median * SLOW_FACTOR).max(SLOW_MIN)
+        (median(paces).unwrap_or_default() * SLOW_FACTOR).max(SLOW_MIN)
     }
 
-    /// Returns whether a receiver takes longer than `slow_from` to turn a chunk around.
+    /// Returns whether a receiver is late with a receipt, or takes longer than `slow_from` to turn a chunk around.
     pub fn is_slow(&self, now: Instant, node: NodeId, slow_from: Duration) -> bool {
-        let pace = self.receivers.get(&node).and_then(|receiver| receiver.pace(now));
-        pace.is_some_and(|pace| pace > slow_from)
+        let is_slow =
+            |it: &Receiver| it.is_late || it.pace(now).is_some_and(|pace| pace > slow_from);
+        self.receivers.get(&node).is_some_and(is_slow)
+    }
+
+    /// Returns the number of chunks below which a receiver lags, given those of all receivers. Its turnaround does not show that,
+    /// because others pass its chunks on. But its link is full, and a chunk would wait there while all others need it.
+    pub fn lags_below(&self, counts: impl Iterator<Item = u32>) -> u32 {
+        median(counts).unwrap_or_default().saturating_sub((self.sent / LAG.0).max(LAG.1))
     }
 
     /// Records that the neighbor `at` has the chunk.
@@ -150,7 +168,9 @@ impl Seeding {
         let receiver = self.receivers.entry(entrusted.to).or_default();
         if entrusted.to == at {
             self.unconfirmed.remove(&(entrusted.at, index));
-            entrusted.received = true;
+            let took = now.since(entrusted.at);
+            receiver.receipt = Some(receiver.receipt.map_or(took, |old| blend(old, took)));
+            (entrusted.received, receiver.is_late) = (true, false);
         } else if entrusted.lacking > 0 {
             entrusted.lacking -= 1;
             receiver.debt -= 1;
@@ -191,13 +211,21 @@ impl Seeding {
         self.failed(index, to);
         let receiver = self.receivers.entry(to).or_default();
         receiver.turnaround = receiver.turnaround.max(Some(turnaround));
+        // If the origin's own link is the cause, the next receivers get more time.
+        (receiver.receipt, receiver.is_late) = (receiver.receipt.max(Some(turnaround)), true);
         Some((index, to))
     }
 
     /// Returns the oldest unconfirmed chunk and the time at which to take it back, once all chunks are sent.
     pub fn overdue_at(&self, now: Instant) -> Option<(Instant, u32)> {
-        let oldest = self.unconfirmed.first().filter(|_| self.all_sent());
-        oldest.map(|&(at, index)| (at.after(self.slow_from(now)), index))
+        let &(at, index) = self.unconfirmed.first().filter(|_| self.all_sent())?;
+        let entrusted = self.entrusted.get(&index)?;
+        // A turnaround takes several times as long as a receipt, and among few receivers it grows with this very wait.
+        let others = self.receivers.iter().filter(|(node, _)| **node != entrusted.to);
+        let usual =
+            median(others.filter_map(|(_, it)| it.receipt)).filter(|_| !entrusted.is_last_resort);
+        let patience = usual.map_or(Duration::MAX, |it| (it * SLOW_FACTOR).max(SLOW_MIN));
+        Some((at.after(patience.min(self.slow_from(now))), index))
     }
 
     /// Removes a neighbor that is gone and had `have`. Its chunks are sent again unless `elsewhere` is true for them.
@@ -222,6 +250,13 @@ impl Seeding {
         }
         self.receivers.remove(&node);
     }
+}
+
+/// Returns the middle value, or the higher one of the two in the middle.
+fn median<T: Copy + Ord>(values: impl Iterator<Item = T>) -> Option<T> {
+    let mut values = Vec::from_iter(values);
+    values.sort_unstable();
+    values.get(values.len() / 2).copied()
 }
 
 #[cfg(test)]
@@ -267,7 +302,7 @@ mod tests {
             seeding.entrust(ms(0), index, to, 1);
         }
         for (index, to, other) in [(0, A, B), (1, B, A)] {
-            seeding.arrived(ms(100), index, to);
+            seeding.arrived(ms(200), index, to);
             seeding.arrived(ms(200), index, other);
         }
         let slow = |seeding: &Seeding, at| seeding.is_slow(at, C, seeding.slow_from(at));

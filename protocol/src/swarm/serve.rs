@@ -7,7 +7,7 @@ use super::machine::Swarm;
 use super::neighbor::{SwarmNeighbor, SwarmNeighbors};
 use super::object::{Object, REFUSALS_MAX, View};
 use super::seeding::Seeding;
-use super::uploads::{UPLOADS_MAX, Uploads};
+use super::uploads::{SLOT_PARTS, UPLOADS_MAX, Uploads, parts_of};
 use super::{ObjectId, Part};
 use crate::failpoint::{self, Failpoint};
 use crate::id::NodeId;
@@ -69,8 +69,8 @@ impl Swarm {
         link.sending(now, id, index, len);
         self.served += 1;
         link.served = self.served;
-        link.uploading += 1;
-        self.uploads.start(now, (to, id, index));
+        link.uploading += parts_of(len);
+        self.uploads.start(now, (to, id, index), parts_of(len));
         let upload = TransferCommand::Upload { to, object: id, index };
         self.out.push_back(Output::Transfer(upload));
         self.charge_upload(now, id, to, len.into());
@@ -93,25 +93,23 @@ impl Swarm {
     pub(super) fn uploaded(&mut self, now: Instant, to: NodeId, id: ObjectId, index: u32) {
         let Some(object) = self.objects.get_mut(&id) else { return };
         object.progress.bytes_sent += u64::from(object.len_of(index).unwrap_or(0));
-        if self.uploads.finish(now, &(to, id, index)) {
-            self.free_slot(to);
+        if let Some(parts) = self.uploads.finish(now, &(to, id, index)) {
+            self.free_slot(to, parts);
         }
     }
 
     pub(super) fn upload_failed(&mut self, to: NodeId, id: ObjectId, index: u32) {
-        if !self.uploads.end(&(to, id, index)) {
-            return;
-        }
-        self.free_slot(to);
+        let Some(parts) = self.uploads.end(&(to, id, index)) else { return };
+        self.free_slot(to, parts);
         if let Some(link) = self.links.get_mut(&to) {
             link.acknowledged(id, index);
         }
         self.push_failed(id, to, index);
     }
 
-    fn free_slot(&mut self, to: NodeId) {
+    pub(super) fn free_slot(&mut self, to: NodeId, parts: u32) {
         if let Some(link) = self.links.get_mut(&to) {
-            link.uploading = link.uploading.saturating_sub(1);
+            link.uploading = link.uploading.saturating_sub(parts);
         }
     }
 
@@ -135,11 +133,11 @@ impl Swarm {
     }
 }
 
-/// Returns the maximum number of simultaneous uploads to one receiver. The limit is low if there are many
+/// Returns the parts of slots that the uploads to one receiver may take. The limit is low if there are many
 /// receivers, so that a slow one does not take all slots.
 fn per_receiver(object: &Object) -> u32 {
     let receivers = object.views.values().filter(|view| !view.have.is_full()).count();
-    u32::try_from(UPLOADS_MAX / receivers.clamp(1, UPLOADS_MAX)).unwrap_or(1)
+    UPLOADS_MAX / u32::try_from(receivers).unwrap_or(u32::MAX).clamp(1, UPLOADS_MAX) * SLOT_PARTS
 }
 
 /// Returns the next chunk of the first pass and its receiver: among those that lack the chunk, the one that
@@ -202,8 +200,10 @@ fn ranked<'a>(
     links: &SwarmNeighbors,
 ) -> [Vec<(&'a NodeId, &'a View)>; 3] {
     let slow_from = seeding.slow_from(now);
-    let (slow, brisk): (Vec<_>, Vec<_>) =
-        takers.into_iter().partition(|(node, _)| seeding.is_slow(now, **node, slow_from));
+    let lags_below = seeding.lags_below(takers.iter().map(|(_, view)| view.have.count()));
+    let (slow, brisk): (Vec<_>, Vec<_>) = takers.into_iter().partition(|(node, view)| {
+        view.have.count() < lags_below || seeding.is_slow(now, **node, slow_from)
+    });
     // The median, because a single neighbor may lie.
     let reach = |node: &NodeId| links.get(node).map_or(0, |link| link.reach);
     let mut reaches: Vec<_> = brisk.iter().map(|(node, _)| reach(node)).collect();

@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, open, readlinkat, syncfs};
+use rustix::fs::{AtFlags, Mode, OFlags, linkat, open, openat, readlinkat, syncfs};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
@@ -122,6 +122,18 @@ impl Anchor {
 
     pub(crate) fn join(&self, name: impl AsRef<Path>) -> PathBuf {
         self.path().join(name)
+    }
+
+    /// Gives an entry of another directory the same name here. Among 100,000 files, the way through `/proc` would take seconds.
+    pub(super) fn link_from(&self, other: &Self, name: &OsStr) -> io::Result<()> {
+        step::take()?;
+        Ok(linkat(&other.0, name, &self.0, name, AtFlags::empty())?)
+    }
+
+    /// Opens an entry for reading. Refuses a link, and does not wait for a pipe.
+    pub(super) fn open_file(&self, name: &OsStr) -> io::Result<File> {
+        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        Ok(openat(&self.0, name, flags, Mode::empty())?.into())
     }
 
     /// Returns the path that the directory has at the moment.

@@ -16,7 +16,7 @@
 //!
 //! baton deletes only what a record names, if it is unchanged, and never across a mount.
 //!
-//! * `switch`: from one view to the next; `obstacles`: what forbids that; `view`: makes the copy; `record`, `sweep`: what may be deleted
+//! * `switch`: from one view to the next; `obstacles`: what forbids that; `view`, `copy`: make the copy; `draft`: makes it ahead; `record`, `sweep`: what may be deleted
 //! * `whole`: the directory as a link; `entries`: links in the directory of a process
 //! * `home`: the place of users' files; [`persist`], [`database`]: files that belong to the server; `writable`: caches of one release
 //! * `adopted`, `removal`: the ways back to plain files
@@ -24,7 +24,9 @@
 
 mod adopted;
 mod anchor;
+mod copy;
 pub(crate) mod database;
+mod draft;
 mod entries;
 mod home;
 mod notes;
@@ -52,6 +54,7 @@ use baton_protocol::artifact::path::SafePath;
 use baton_protocol::id::ReleaseId;
 
 pub(crate) use anchor::{Anchor, Limits};
+pub(crate) use draft::Draft;
 pub(crate) use notes::Notes;
 
 const CURRENT: &str = "current";
@@ -82,6 +85,7 @@ pub(crate) struct Directory {
     assets: Vec<PathBuf>,
     /// Manifest of that release.
     manifest: Option<Arc<Manifest>>,
+    draft: Draft,
     notes: Notes,
 }
 
@@ -95,6 +99,7 @@ impl Directory {
             persist: persist.to_vec(),
             assets: Vec::new(),
             manifest: None,
+            draft: Draft::default(),
             notes: Notes::default(),
         }
     }
@@ -102,6 +107,11 @@ impl Directory {
     /// Lets the directory add to these notes.
     pub(crate) fn with_notes(self, notes: &Notes) -> Self {
         Self { notes: notes.clone(), ..self }
+    }
+
+    /// Lets the directory leave a draft here, and take it up again.
+    pub(crate) fn with_draft(self, draft: &Draft) -> Self {
+        Self { draft: draft.clone(), ..self }
     }
 
     /// Names the directories with static files of the release that is to be shown.

@@ -1,11 +1,11 @@
 //! Record of what baton has put into a view. All else there belongs to somebody.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, DirEntry, File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::{Mode, OFlags, open};
 use serde::{Deserialize, Serialize};
@@ -16,11 +16,24 @@ use super::anchor::{Anchor, Limits};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Content {
     /// File with this BLAKE3 hash. Its time and size would miss an edit by `cp -p`.
-    File(String),
+    File(#[serde(with = "hexadecimal")] blake3::Hash),
     /// Link to this path.
     Link(String),
     /// Socket, pipe or device.
     Other,
+}
+
+/// Form of a hash in a record.
+mod hexadecimal {
+    use serde::de::{Deserialize as _, Deserializer, Error as _};
+
+    pub fn serialize<S: serde::Serializer>(hash: &blake3::Hash, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&hash.to_hex())
+    }
+
+    pub fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<blake3::Hash, D::Error> {
+        blake3::Hash::from_hex(<&str>::deserialize(from)?).map_err(D::Error::custom)
+    }
 }
 
 /// Entries of a view that may be deleted while they have this content.
@@ -47,13 +60,27 @@ impl Record {
     }
 
     pub(super) fn has(&self, path: &Path, content: &Content) -> bool {
-        [&self.made, &self.kept].iter().any(|it| it.get(&key(path)) == Some(content))
+        self.has_made(path, content) || self.kept.get(&*path.to_string_lossy()) == Some(content)
+    }
+
+    pub(super) fn has_made(&self, path: &Path, content: &Content) -> bool {
+        self.made.get(&*path.to_string_lossy()) == Some(content)
     }
 }
 
 /// Contents of the files that one switch has read, by inode. The views share most of their files.
-#[derive(Default)]
-pub(super) struct Hashes(RefCell<HashMap<Version, Content>>);
+#[derive(Debug, Default)]
+pub(super) struct Hashes(Mutex<HashMap<Version, Known>>);
+
+/// Content of a file, as it was read.
+#[derive(Debug)]
+struct Known {
+    content: Content,
+    /// The ctime at the last look. Each link that baton makes or removes changes it.
+    changed: (i64, i64),
+    /// Whether that look was before this switch, so that the file must still have that ctime.
+    is_earlier: bool,
+}
 
 /// Device, inode, length and time of a file. With the last two, an inode that has been used again is not mistaken for the old file.
 type Version = (u64, u64, u64, i64, i64);
@@ -66,13 +93,44 @@ impl Hashes {
 
     /// Like [`Self::of`], for an entry that has just been looked at.
     pub(super) fn of_found(&self, path: &Path, found: &Metadata) -> io::Result<Content> {
+        self.known_or(found, || read(path, found))
+    }
+
+    /// Like [`Self::of_found`], for a plain file that is open.
+    pub(super) fn of_open(&self, file: File, found: &Metadata) -> io::Result<Content> {
+        self.known_or(found, || hash(file))
+    }
+
+    fn known_or(
+        &self,
+        found: &Metadata,
+        read: impl FnOnce() -> io::Result<Content>,
+    ) -> io::Result<Content> {
         let version = (found.dev(), found.ino(), found.len(), found.mtime(), found.mtime_nsec());
-        if let Some(known) = self.0.borrow().get(&version).filter(|_| found.is_file()) {
-            return Ok(known.clone());
+        let changed = (found.ctime(), found.ctime_nsec());
+        if let Some(known) = self
+            .all()
+            .get_mut(&version)
+            .filter(|it| found.is_file() && (!it.is_earlier || it.changed == changed))
+        {
+            (known.changed, known.is_earlier) = (changed, false);
+            return Ok(known.content.clone());
         }
-        let content = read(path, found)?;
-        self.0.borrow_mut().insert(version, content.clone());
+        let content = read()?;
+        self.all().insert(version, Known { content: content.clone(), changed, is_earlier: false });
         Ok(content)
+    }
+
+    /// Adds what was read some time ago.
+    pub(super) fn add_earlier(&self, earlier: &Self) {
+        let mut all = self.all();
+        for (version, known) in earlier.all().drain() {
+            all.entry(version).or_insert(Known { is_earlier: true, ..known });
+        }
+    }
+
+    fn all(&self) -> MutexGuard<'_, HashMap<Version, Known>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -89,8 +147,11 @@ fn read(path: &Path, found: &Metadata) -> io::Result<Content> {
     }
     // The owner of the directory could put a link or a pipe there in between.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file = File::from(open(path, flags, Mode::empty())?);
-    Ok(Content::File(blake3::Hasher::new().update_reader(file)?.finalize().to_string()))
+    hash(open(path, flags, Mode::empty())?.into())
+}
+
+fn hash(file: File) -> io::Result<Content> {
+    Ok(Content::File(blake3::Hasher::new().update_reader(file)?.finalize()))
 }
 
 /// Calls `visit` with the place, the path and the facts of each entry below `here` that is no directory. Follows no link, and fails at a mount.

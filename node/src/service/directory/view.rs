@@ -1,21 +1,22 @@
 //! Copy of a release for the programs of the server.
 //!
 //! Browsers and PHP's opcache judge a file by its time. So a file that differs from the one in service is newer than that one, also
-//! in a rollback, and every other file keeps its time. A file that an earlier view has is a hard link to it, and takes no room.
+//! in a rollback, and every other file keeps its time.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Read as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown, lchown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use baton_protocol::id::ReleaseId;
 use rustix::fs::{Mode, OFlags, open, statvfs};
 
-use super::anchor::{Anchor, Limits};
+use super::anchor::Anchor;
+use super::copy::Copied;
 use super::record::{Content, Record, key, walk};
 use super::site::{Site, View};
 use super::{Linking, NEW, OWN, step, writable};
-use crate::store::SERVICE_FILE;
 
 /// Least room that a view is expected to need. It also has a record, and may have the static files of other releases.
 const ROOM_BYTES_MIN: u64 = 256 * 1024 * 1024;
@@ -23,7 +24,7 @@ const ROOM_BYTES_MIN: u64 = 256 * 1024 * 1024;
 impl Site<'_> {
     /// Makes a view of the files in `tree`, and syncs it. After a failure, nothing of it takes room.
     pub(super) fn make_view(&self, view: View, tree: &Path, linking: Linking) -> io::Result<()> {
-        self.views.clear(NEW)?;
+        self.take_up_draft(view.release)?;
         let made = self.fill(view, tree, linking);
         if made.is_err() {
             self.warn("a part of a copy stays", self.views.clear(NEW));
@@ -31,67 +32,25 @@ impl Site<'_> {
         made
     }
 
+    /// Opens the files that the directory shows.
+    pub(super) fn served(&self) -> io::Result<Anchor> {
+        self.current().map_or_else(|| self.own(), |it| self.open(it))
+    }
+
+    /// Returns the paths of `writable` for which a view has links. A process has them mounted instead.
+    pub(super) fn linked_writable(&self, release: ReleaseId, linking: Linking) -> Vec<PathBuf> {
+        if linking == Linking::Whole { self.writable_paths(release) } else { Vec::new() }
+    }
+
     fn fill(&self, view: View, tree: &Path, linking: Linking) -> io::Result<()> {
-        let directory = self.directory;
-        let served = self.current().map_or_else(|| self.own(), |it| self.open(it))?;
+        let (directory, served, top) = (self.directory, self.served()?, self.views.join(NEW));
         let limits = match directory.is_link() && self.current().is_some() {
             true => served.limits()?,
             false => self.own()?.limits()?.read_only(),
         };
-        // The view in service comes first, because its files have the right time already.
-        let mut earlier = self.list()?;
-        earlier.sort_by_key(|it| Some(*it) == self.current());
-        let earlier: Vec<_> = earlier
-            .into_iter()
-            .rev()
-            .filter_map(|it| Some((self.open(it).ok()?, self.record(it))))
-            .collect();
-        let top = self.views.join(NEW);
-        // Other users can reach nothing in here before the top gets its limits, so plain paths are safe.
-        step::create_dir(&top, 0o700)?;
-        let mut record = Record::new(view.name(), limits);
-        let writable =
-            if linking == Linking::Whole { self.writable_paths(view.release) } else { Vec::new() };
-        let mut directories = vec![(PathBuf::new(), limits)];
-        let mut next = 0;
-        while let Some((parent, _)) = directories.get(next).cloned() {
-            next += 1;
-            let served = served.below(&parent).ok();
-            let earlier =
-                earlier.iter().filter_map(|(it, made)| Some((it.below(&parent).ok()?, made)));
-            let earlier: Vec<_> = earlier.collect();
-            for entry in fs::read_dir(tree.join(&parent))? {
-                let entry = entry?;
-                let (name, found) = (entry.file_name(), entry.metadata()?);
-                let (path, to) = (parent.join(&name), top.join(&parent).join(&name));
-                if path == Path::new(SERVICE_FILE)
-                    || directory.persist.contains(&path)
-                    || writable.contains(&path)
-                {
-                    continue;
-                }
-                if found.is_dir() {
-                    step::create_dir(&to, 0o700)?;
-                    directories.push((path, Limits::of(&found).read_only()));
-                    continue;
-                }
-                let content = match self.listed_content(&path, &found) {
-                    Some(content) => content,
-                    None => self.hashes.of_found(&entry.path(), &found)?,
-                };
-                if found.is_symlink() {
-                    step::symlink(fs::read_link(entry.path())?, &to)?;
-                } else {
-                    // A person's edit may equal the release. It must not share its inode with a view that can be written again.
-                    let is_made = |it: &Record| it.made.get(&key(&path)) == Some(&content);
-                    let donors = earlier.iter().filter(|(_, it)| it.as_ref().is_none_or(is_made));
-                    let donors = donors.map(|(it, _)| it.join(&name));
-                    let added = self.add_file((&entry.path(), &found), &content, donors, &to)?;
-                    self.date((&to, &added), &content, served.as_ref().map(|it| it.join(&name)))?;
-                }
-                record.made.insert(key(&path), content);
-            }
-        }
+        let Copied { directories, made } = self.copy_release(view.release, tree, linking)?;
+        let mut record =
+            Record { made: made.into_iter().collect(), ..Record::new(view.name(), limits) };
         let own = match linking {
             Linking::Whole => directory.views.join(OWN),
             Linking::Entries => directory.path.clone(),
@@ -101,7 +60,7 @@ impl Site<'_> {
             let parent = new.descend(kept.parent().unwrap_or(kept))?;
             step::symlink(own.join(kept), &parent.join(kept.file_name().unwrap_or_default()))?;
         }
-        for path in &writable {
+        for path in &self.linked_writable(view.release, linking) {
             let place = writable::place(&directory.writable_home(view.release), path);
             let parent = new.descend(path.parent().unwrap_or(path))?;
             step::symlink(&place, &parent.join(path.file_name().unwrap_or_default()))?;
@@ -112,22 +71,16 @@ impl Site<'_> {
             self.warn("open pages may lack their static files", added);
         }
         for (path, limits) in directories.iter().rev() {
-            new.below(path)?.set_limits(*limits)?;
+            // The top is still closed, so nobody can have put a link on the way.
+            Anchor::open(&top.join(path))?.set_limits(*limits)?;
         }
+        new.set_limits(limits)?;
         // Without its record, a view would be one that an older baton has made.
         self.write_record(view, &record)?;
         self.views.clear(view.link_name())?;
         step::symlink(view.name(), &self.views.join(view.link_name()))?;
         new.sync()?;
         step::rename(&top, &self.views.join(view.name()))
-    }
-
-    /// Returns the content of a small file of the release by its manifest: the hash of its only chunk is that of the file.
-    fn listed_content(&self, path: &Path, found: &Metadata) -> Option<Content> {
-        let entry = self.directory.manifest.as_ref()?.get(path.to_str()?)?;
-        let [chunk] = entry.kind.chunks() else { return None };
-        let hash = || blake3::Hash::from_bytes(chunk.hash.0).to_string();
-        (found.is_file() && found.len() == u64::from(chunk.len)).then(|| Content::File(hash()))
     }
 
     /// Returns whether the disk surely has room for a further view, with as much left for the service.
@@ -178,35 +131,8 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// Links or copies a file of the release, and returns the facts of the new entry.
-    fn add_file(
-        &self,
-        (from, found): (&Path, &Metadata),
-        content: &Content,
-        donors: impl Iterator<Item = PathBuf>,
-        to: &Path,
-    ) -> io::Result<Metadata> {
-        let facts = |it: &Metadata| (it.uid(), it.mode(), it.len());
-        for donor in
-            donors.filter(|it| it.symlink_metadata().is_ok_and(|it| facts(&it) == facts(found)))
-        {
-            // The link is examined and not its source, which the owner of the view could replace in between.
-            if step::hard_link(&donor, to).is_ok() {
-                let linked = to.symlink_metadata()?;
-                if facts(&linked) == facts(found) && self.hashes.of_found(to, &linked)? == *content
-                {
-                    return Ok(linked);
-                }
-                step::remove_file(to)?;
-            }
-        }
-        step::copy(from, to)?;
-        lchown(to, Some(found.uid()), Some(found.gid()))?;
-        to.symlink_metadata()
-    }
-
     /// Gives a file the time of the `served` one if that has the same content, and otherwise a later time.
-    fn date(
+    pub(super) fn date(
         &self,
         (file, found): (&Path, &Metadata),
         content: &Content,
@@ -214,7 +140,8 @@ impl Site<'_> {
     ) -> io::Result<()> {
         let served = served.and_then(|path| {
             let entry = path.symlink_metadata().ok()?;
-            let is_same = self.hashes.of_found(&path, &entry).is_ok_and(|it| it == *content);
+            let is_same = (entry.dev(), entry.ino()) == (found.dev(), found.ino())
+                || self.hashes.of_found(&path, &entry).is_ok_and(|it| it == *content);
             let shown = if entry.is_symlink() { path.metadata().ok()? } else { entry };
             Some((shown.modified().ok()?, is_same))
         });

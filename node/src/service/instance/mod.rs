@@ -31,7 +31,7 @@ use super::offer::started_with;
 use super::settings::{Settings, SettingsKey};
 use super::shim::message::Start;
 use super::shutdown::Shutdown;
-use super::supervisor::{ProcessState, Supervisor};
+use super::supervisor::{ProcessState, Supervisor, blocking};
 use crate::balancer::agent_check::AgentCheck;
 use crate::config::Hook;
 use crate::store::{Store, StoreError};
@@ -241,6 +241,7 @@ impl<S: Supervisor> Service<S> {
             ServiceAction::Stop => self.stop().await,
             ServiceAction::Retire => self.retire().await,
             ServiceAction::ShareAssets { old, new } => self.share_assets(old, new).await,
+            ServiceAction::CopyAhead { release } => self.copy_ahead(release),
             ServiceAction::Balance(balance) => {
                 // Maintenance may have restarted the service since its last probe.
                 if self.balance == Some(Balance::Out) {
@@ -282,6 +283,19 @@ impl<S: Supervisor> Service<S> {
             return self.tell(ServiceEvent::AssetsShared(new, shared)).await;
         }
         self.tell_later(async move { ServiceEvent::AssetsShared(new, shared.await) });
+    }
+
+    /// Drafts the view of a release in the background, so that the probes go on.
+    fn copy_ahead(&self, release: ReleaseId) {
+        if Leaving::has_begun(&self.setup.dir) {
+            return;
+        }
+        let launcher = self.setup.launcher.clone();
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = launcher.copy_ahead(release) {
+                tracing::warn!(group = %launcher.group, error, "the release is not copied ahead, so its start takes longer");
+            }
+        });
     }
 
     fn tell_later(&self, event: impl Future<Output = ServiceEvent> + Send + 'static) {
@@ -362,7 +376,9 @@ impl<S: Supervisor> Service<S> {
         let launch = self.setup.launcher.load_for(release, audience)?;
         self.setup.launcher.check_listener(&launch)?;
         self.setup.launcher.check_variables(&launch)?;
-        self.setup.launcher.admit(&launch)?;
+        // This waits for a draft that is being made, which must not hold up the node's reports.
+        let launcher = self.setup.launcher.clone();
+        let launch = blocking(move || launcher.admit(&launch).map(|()| launch)).await?;
         self.port = self.port_check_at_start()?;
         self.setup.hooks.run(Hook::BeforeStart, Some(&launch)).await?;
         let link = self.setup.launcher.link();
@@ -530,6 +546,7 @@ mod tests {
             secrets: Default::default(),
             sharing: Default::default(),
             notes: Default::default(),
+            draft: Default::default(),
             offer: Default::default(),
         };
         let setup = Setup {

@@ -47,6 +47,8 @@ pub struct Assignment {
     pub running: Option<ReleaseId>,
     /// Instance that a blue-green rollout needs beside that one.
     pub standby: Option<Standby>,
+    /// Release that the service is to start when its turn comes. Its files are checked and copied meanwhile.
+    pub upcoming: Option<ReleaseId>,
     /// Release under way whose static files the service must have, too.
     pub assets_of: Option<ReleaseId>,
     /// Stage that limits the weight of a new release.

@@ -6,12 +6,26 @@ use crate::id::ReleaseId;
 use crate::mutant::{self, Mutant};
 
 use super::ServiceController;
+use super::output::ServiceAction;
 
 impl ServiceController {
     /// Whether `release` replaces the running one by a switch. With hooks, the server asks for a drain nevertheless.
     pub(super) fn switches_to(&self, library: &ReleaseManager, release: ReleaseId) -> bool {
         let specs = [self.active.spec(library), library.service(release)];
         specs.iter().all(|spec| spec.is_some_and(|it| it.is_files)) && !self.assignment.has_hooks
+    }
+
+    /// Has the upcoming release copied while another server takes its turn, once the release is checked and has all its static files.
+    pub(super) fn copy_ahead(&mut self, library: &ReleaseManager) {
+        let upcoming = self.assignment.upcoming;
+        self.copied_ahead.take_if(|it| upcoming != Some(*it));
+        let has_assets = self.assignment.assets_of.is_none() || self.assets_report().is_some();
+        let is_due =
+            |it: &ReleaseId| has_assets && library.is_startable(*it) && self.copied_ahead.is_none();
+        if let Some(release) = upcoming.filter(is_due) {
+            self.copied_ahead = Some(release);
+            self.service(ServiceAction::CopyAhead { release });
+        }
     }
 
     /// Brings the facts up to date that the node reports about the files.

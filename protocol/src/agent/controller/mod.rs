@@ -96,6 +96,8 @@ pub struct ServiceController {
     spare: Instance,
     spare_state: SpareState,
     assets: Option<AssetExchange>,
+    /// Upcoming release whose copy was ordered.
+    copied_ahead: Option<ReleaseId>,
     state: ServiceState,
     target: Option<ReleaseId>,
     /// Revision of the settings that the target was to have when it was chosen.
@@ -155,6 +157,7 @@ impl ServiceController {
             spare: instance(journal.slot.other()),
             spare_state: SpareState::InUse,
             assets: None,
+            copied_ahead: None,
             state: ServiceState::Steady,
             target: None,
             target_settings: RevisionId::default(),

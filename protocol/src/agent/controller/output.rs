@@ -50,6 +50,12 @@ pub enum ServiceAction {
         /// Release that is rolled out.
         new: ReleaseId,
     },
+    /// Make the copy that the group's directory is to show after a start of this release. No user sees it yet, and `Start` does
+    /// whatever is missing. Not answered.
+    CopyAhead {
+        /// Release that is rolled out.
+        release: ReleaseId,
+    },
     /// Say whether this is the active one of two slots. The group's link and its workers follow that one.
     SetActive(bool),
 }

@@ -175,6 +175,7 @@ impl ServiceController {
         }
         self.follow_spare(at);
         self.share_assets(at);
+        self.copy_ahead(at.library);
         self.follow_hooks(at.now);
         self.follow_files(at.library);
         self.wake_at = self.next_wake(at);

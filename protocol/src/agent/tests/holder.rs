@@ -151,6 +151,7 @@ impl Holder {
                 running: None,
                 standby: None,
                 assets_of: None,
+                upcoming: None,
                 goes_back: false,
                 shares_failures: false,
             },
@@ -204,7 +205,7 @@ impl Holder {
                 }
                 Output::Service(_, action) => self.actions.push(action),
                 Output::Propose(command) => self.proposals.push(command),
-                Output::Store(StoreCommand::Check { release }) => {
+                Output::Store(StoreCommand::Check { release, .. }) => {
                     let checked = StoreEvent::Checked { release, damage: self.damage.clone() };
                     self.agent.handle(self.now, Input::Store(checked));
                 }

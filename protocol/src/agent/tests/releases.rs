@@ -137,3 +137,22 @@ fn an_old_release_that_is_seeded_again_stays_until_it_is_rolled_out() {
     agent.handle(Instant::ZERO, Input::Heard(signed(8)));
     assert_eq!(kept(&agent), [1, 5, 7]);
 }
+
+#[test]
+fn a_seed_sends_its_release_once_and_counts_it_as_staged_only_after_the_sync() {
+    let mut agent = keeper([], history(1, &[], &[]));
+    let (header, contents) = (signed(2), Contents { chunks: Arc::new([]), service: None });
+    let mut take = |event| {
+        agent.handle(Instant::ZERO, Input::Store(event));
+        let outputs = Vec::from_iter(std::iter::from_fn(|| agent.poll_output()));
+        let sent =
+            outputs.iter().filter(|it| matches!(it, Output::Want(want) if want.origin)).count();
+        let is_published = outputs.iter().any(|it| matches!(it, Output::Publish(_)));
+        (sent, is_published, agent.report(Instant::ZERO).staged.len())
+    };
+    assert_eq!(
+        take(StoreEvent::Offered { header: header.clone(), contents: contents.clone() }),
+        (2, true, 0)
+    );
+    assert_eq!(take(StoreEvent::Present { header, contents, origin: true }), (0, true, 1));
+}

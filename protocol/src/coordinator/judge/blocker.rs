@@ -50,6 +50,7 @@ impl<'a> RolloutEvaluation<'a> {
         }
         let reason = self
             .lost_holder()
+            .or_else(|| self.slow_disks(behind, target))
             .or_else(|| self.task_obstacle())
             .or_else(|| self.other_task())
             .or_else(|| self.evidence.blindness(self.now, self.fleet, self.name, self.group))
@@ -94,6 +95,29 @@ impl<'a> RolloutEvaluation<'a> {
             || self.newcomers().any(|node| {
                 condition(node).is_some_and(|it| it.is_starting() && *it != Condition::Unseen)
             })
+    }
+
+    /// Returns the members that are to get `target`, and work on its files.
+    pub(super) fn busy_disks(
+        self,
+        behind: &BTreeSet<NodeId>,
+        target: ReleaseId,
+    ) -> impl Iterator<Item = NodeId> {
+        let awaited = BTreeSet::from_iter(behind.iter().copied().chain(self.newcomers()));
+        awaited.into_iter().filter(move |node| {
+            let report = self.evidence.fresh(self.now, self.fleet, *node);
+            // A repair or a new attempt may go on for ever.
+            report.is_some_and(|it| {
+                it.awaits_disk.contains(&target) && !it.troubles.contains_key(&target)
+            })
+        })
+    }
+
+    fn slow_disks(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Option<String> {
+        let nodes = cut(self.busy_disks(behind, target).map(|it| self.called(it)).collect())?;
+        Some(format!(
+            "the files of the release are still being written or checked on {nodes}: look at the disk and the load there"
+        ))
     }
 
     /// Names the task of another group for which one of this group waits: a server runs one task at a time.
@@ -199,7 +223,8 @@ impl<'a> RolloutEvaluation<'a> {
     fn elsewhere(self, behind: &BTreeSet<NodeId>) -> Option<String> {
         let budget = DisruptionBudget::around(self.now, self.fleet, self.evidence, self.name);
         let full = |node: NodeId| {
-            let names: Vec<_> = budget.full(node).map(ToString::to_string).collect();
+            let names: Vec<_> =
+                budget.full(node).filter(|it| *it != self.name).map(ToString::to_string).collect();
             let of = names.join(", ");
             (!names.is_empty())
                 .then(|| format!("{} is in {of} too, whose cap is used up (from level 4 on, groups are independent: baton level)", self.called(node)))

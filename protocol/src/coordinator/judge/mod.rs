@@ -424,6 +424,9 @@ impl<'a> RolloutEvaluation<'a> {
             return None;
         }
         let target = self.rollout.target()?;
+        if self.busy_disks(behind, target).next().is_some() && !progress.is_disk_overdue(self.now) {
+            return None;
+        }
         let Some(reason) = self.blocker(behind, target) else {
             progress.go_on_waiting(self.now);
             return self.is_blocked().then(|| self.verdict(Verdict::Unblock));

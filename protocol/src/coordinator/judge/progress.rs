@@ -14,6 +14,9 @@ use crate::time::{Instant, earliest};
 /// How long nothing may move before the rollout reports what blocks it.
 const BLOCKED_AFTER: Duration = Duration::from_secs(10);
 
+/// The same while a server links, syncs or checks the files of the release. On a busy server, 100,000 of them take a minute.
+const DISK_WORKS_FOR: Duration = Duration::from_secs(300);
+
 /// Pause before a blocked rollout reports another reason, as the text may change with each judgment.
 const TELL_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
@@ -145,6 +148,11 @@ impl RolloutProgress {
         let stuck_at = since.after(BLOCKED_AFTER);
         self.wake_at(stuck_at);
         now >= stuck_at
+    }
+
+    /// Whether nothing has moved for longer than a disk needs.
+    pub(super) fn is_disk_overdue(&self, now: Instant) -> bool {
+        self.still.is_some_and(|(_, since)| now.since(since) >= DISK_WORKS_FOR)
     }
 
     /// Whether a reason may be reported now. `blocked`: the rollout reports one already.

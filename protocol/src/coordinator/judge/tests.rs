@@ -43,6 +43,8 @@ struct Lead {
     first: ReleaseId,
     /// Releases that no member has any more.
     gone: BTreeSet<ReleaseId>,
+    /// Releases on whose files all members work.
+    awaits_disk: BTreeSet<ReleaseId>,
 }
 
 fn dead() -> Condition {
@@ -68,6 +70,7 @@ impl Lead {
             measured: BTreeMap::new(),
             first: mesh.fleet.groups()[&mesh.group].stable.unwrap(),
             gone: BTreeSet::new(),
+            awaits_disk: BTreeSet::new(),
             mesh,
         };
         for number in 1..=count {
@@ -99,6 +102,7 @@ impl Lead {
             services: self.services[&node].clone(),
             balancers: self.reading(node).into_iter().collect(),
             gates: self.gate_readings(node),
+            awaits_disk: self.awaits_disk.clone(),
             ..Report::default()
         }
     }
@@ -307,6 +311,24 @@ fn a_rollout_is_not_blocked_while_a_server_only_takes_its_time() {
     lead.says(number, Condition::Settling, lead.mesh.new);
     lead.passes(2);
     assert_eq!(lead.rollout().phase, RolloutPhase::Forward);
+}
+
+#[test]
+fn a_busy_disk_blocks_a_rollout_only_after_minutes() {
+    // Before the permit the server links the files, and with the permit it checks them.
+    for is_staged in [false, true] {
+        let mut lead = Lead::new(2, "1");
+        lead.awaits_disk.insert(lead.mesh.new);
+        lead.gone.extend((!is_staged).then_some(lead.mesh.new));
+        lead.passes(290);
+        assert_eq!(lead.rollout().phase, RolloutPhase::Forward);
+        assert_eq!(lead.holders().len(), usize::from(is_staged));
+        lead.passes(20);
+        let RolloutPhase::Blocked { reason, .. } = &lead.rollout().phase else {
+            panic!("{:?}", lead.rollout())
+        };
+        assert!(reason.contains("being written or checked on n2; n1"), "{reason}");
+    }
 }
 
 /// The permit could never close: the balancer does not send to this server.

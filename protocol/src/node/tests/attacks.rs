@@ -275,7 +275,7 @@ impl Mesh {
                 StoreEvent::Prepared { release, contents: contents(), have: Bitmap::empty(1) }
             }
             StoreCommand::Seal { release } => StoreEvent::Sealed { release },
-            StoreCommand::Check { release } => StoreEvent::Checked { release, damage: None },
+            StoreCommand::Check { release, .. } => StoreEvent::Checked { release, damage: None },
             StoreCommand::Begin { .. } | StoreCommand::Retain { .. } => return,
         };
         self.tell(at, Input::Store(event));

@@ -158,6 +158,21 @@ fn a_slow_one_does_not_hold_up_the_others() {
     assert!(ratio <= 1.3, "{ratio}");
 }
 
+/// The origin shows nobody its chunks until the last one is confirmed.
+#[test]
+fn a_last_chunk_without_a_receipt_soon_goes_to_another_receiver() {
+    for nodes in [3, 5, 21] {
+        let (mut network, receivers) = started(nodes, 256, LATENCY, 5);
+        let bound = network.bound(&receivers);
+        assert!(!network.run(bound * 0.9, |_| false));
+        network.nodes[1].deaf_until = Instant::from_micros(100_000_000);
+        assert!(network.run(60.0, |it| it.finished(&receivers[1..])));
+        let delay = network.last(&receivers[1..]) - bound;
+        println!("{nodes} nodes: {delay:.2} s");
+        assert!(delay < 2.5, "{nodes} nodes: {delay} s");
+    }
+}
+
 #[test]
 fn the_survivors_finish_when_a_tenth_dies_midway() {
     let (mut network, receivers) = started(21, 512, LATENCY, 6);

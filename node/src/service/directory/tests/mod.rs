@@ -101,6 +101,43 @@ fn a_manifest_names_the_same_content_as_a_file_and_an_edit_is_still_kept() {
     assert_eq!(server.read("shop.baton-data/edited-7/logo").unwrap(), "LOGO");
 }
 
+/// Returns a manifest with which a directory finds room for a draft.
+fn empty_manifest() -> Option<Arc<Manifest>> {
+    Some(Arc::new(Manifest::new(Params::SMALL, None, Vec::new()).unwrap()))
+}
+
+#[test]
+fn a_switch_takes_up_its_draft_and_follows_all_that_has_changed_since() {
+    for linking in [Linking::Whole, Linking::Entries] {
+        let mut server = Server::new();
+        server.directory = server.directory.with_manifest(empty_manifest());
+        server.show(1, linking);
+        for file in ["index", "public/app.css", "withdrawn", "was-a-file"] {
+            server.write(&format!("v2/{file}"), "v2");
+        }
+        server.write("v2/logo", "logo");
+        let at = |path: &str| server.root.path().join(path);
+        server.directory.copy_ahead(ReleaseId([2; 32]), &at("v2"), linking).unwrap();
+        assert_eq!(server.read("shop/index").unwrap(), "v1");
+        // While it is open, no other file can get its inode.
+        let drafted = fs::File::open(at(".shop.baton/new/index")).unwrap();
+
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        let time = at("shop/logo").metadata().unwrap().modified().unwrap();
+        server.write("shop/logo", "LOGO");
+        fs::File::open(at("shop/logo")).unwrap().set_modified(time).unwrap();
+        ["v2/withdrawn", "v2/was-a-file"].iter().for_each(|it| fs::remove_file(at(it)).unwrap());
+        server.write("v2/was-a-file/added", "added");
+        server.show(2, linking);
+
+        assert_eq!(at("shop/index").metadata().unwrap().ino(), drafted.metadata().unwrap().ino());
+        assert_eq!(server.read("shop/logo").unwrap(), "logo");
+        assert_eq!(server.read("shop.baton-data/edited-2/logo").unwrap(), "LOGO");
+        assert_eq!(server.read("shop/was-a-file/added").unwrap(), "added");
+        assert_eq!(server.read("shop/withdrawn"), None);
+    }
+}
+
 #[test]
 fn nothing_that_was_in_the_directory_is_lost_when_the_kind_of_release_changes() {
     let server = Server::new();

@@ -38,6 +38,7 @@ enum Step {
     Replace(&'static str),
     Move(&'static str, &'static str),
     Chmod(&'static str, u32),
+    CopyAhead(u8, Option<Fault>),
     Unadopt(Option<Fault>),
     RemoveGroup(Option<Fault>),
 }
@@ -52,6 +53,7 @@ fn step() -> impl Strategy<Value = Step> {
     };
     prop_oneof![
         12 => (1..4_u8, fault()).prop_map(|(release, fault)| Step::Deploy(release, fault)),
+        8 => (1..4_u8, fault()).prop_map(|(release, fault)| Step::CopyAhead(release, fault)),
         1 => Just(Step::ChangeKind),
         2 => prop::sample::select(&KEPT[..]).prop_map(Step::Persist),
         1 => fault().prop_map(Step::Restart),
@@ -140,6 +142,17 @@ impl Run {
                     done.unwrap();
                     assert_eq!(fs::read_to_string(at("index")).unwrap(), format!("v{number}\n"));
                 }
+            }
+            Step::CopyAhead(number, fault) if directory.has_views() => {
+                let (before, tree) = (fs::read(at("index")).ok(), self.tree(number));
+                let _ = faults::with(fault, || {
+                    directory.clone().with_manifest(empty_manifest()).copy_ahead(
+                        ReleaseId([number; 32]),
+                        &tree,
+                        self.linking,
+                    )
+                });
+                assert_eq!(fs::read(at("index")).ok(), before);
             }
             Step::Restart(fault)
                 if directory.shown().is_some()

@@ -1,0 +1,262 @@
+//! Entries of a release on their way into a new view. A file that an earlier view has is a hard link to it, and takes no room.
+
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs::{self, DirEntry, Metadata};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use baton_protocol::id::ReleaseId;
+
+use super::anchor::{Anchor, Limits};
+use super::record::{Content, Record, key};
+use super::site::{Site, View};
+use super::{Linking, NEW, step};
+use crate::store::{SERVICE_FILE, parallel};
+
+/// Entries of a release from which on several threads copy its directories.
+const PARALLEL_FROM_ENTRIES: usize = 1000;
+
+/// Entries that were put into the new view.
+#[derive(Default)]
+pub(super) struct Copied {
+    /// Directories below the top, each before its content, with the limits that they are to get.
+    pub directories: Vec<(PathBuf, Limits)>,
+    /// All other entries, by their keys in a record.
+    pub made: Vec<(String, Content)>,
+}
+
+/// Earlier view, whose files may be linked.
+struct Donor {
+    view: View,
+    top: Anchor,
+    /// Record of the view. It is read when it is first needed, because for 100,000 files it has 10 MB.
+    record: OnceLock<Option<Record>>,
+}
+
+/// Work on one new view.
+struct Copying<'a> {
+    site: &'a Site<'a>,
+    tree: &'a Path,
+    /// Files that the directory shows now.
+    served: Anchor,
+    /// Record of these files, if they are a view.
+    served_record: Option<Record>,
+    /// Earlier views, the best first.
+    donors: Vec<Donor>,
+    /// Paths of the release that stay out.
+    left_out: Vec<PathBuf>,
+    /// Top of the new view. Other users can reach nothing in it before it gets its limits, so plain paths are safe.
+    top: PathBuf,
+}
+
+/// One directory of the new view, and the same one in the other views. Those are opened when they are first needed.
+struct Folder<'a> {
+    path: &'a Path,
+    served: Option<Anchor>,
+    donors: Vec<(&'a Donor, OnceCell<Option<Anchor>>)>,
+}
+
+impl Site<'_> {
+    /// Gives the view `new` the entries of a release, and no others. Keeps those that it has already.
+    pub(super) fn copy_release(
+        &self,
+        release: ReleaseId,
+        tree: &Path,
+        linking: Linking,
+    ) -> io::Result<Copied> {
+        // The view in service comes first, because its files have the right time already.
+        let (mut earlier, current) = (self.list()?, self.current());
+        earlier.sort_by_key(|it| Some(*it) == current);
+        let donor =
+            |view| Some(Donor { view, top: self.open(view).ok()?, record: OnceLock::new() });
+        let kept = self.directory.persist.iter().cloned();
+        let copying = Copying {
+            site: self,
+            tree,
+            served: self.served()?,
+            served_record: current.and_then(|it| self.record(it)),
+            donors: earlier.into_iter().rev().filter_map(donor).collect(),
+            left_out: kept
+                .chain(self.linked_writable(release, linking))
+                .chain([SERVICE_FILE.into()])
+                .collect(),
+            top: self.views.join(NEW),
+        };
+        if !copying.top.exists() {
+            step::create_dir(&copying.top, 0o700)?;
+        }
+        let is_large = self
+            .directory
+            .manifest
+            .as_ref()
+            .is_some_and(|it| it.entries().len() >= PARALLEL_FROM_ENTRIES);
+        let (mut all, mut level) = (Copied::default(), vec![PathBuf::new()]);
+        while !level.is_empty() {
+            let copy = |path: &PathBuf| copying.copy_folder(path);
+            let folders = match is_large {
+                true => parallel::map_items(&level, copy)?,
+                false => level.iter().map(copy).collect::<io::Result<_>>()?,
+            };
+            level.clear();
+            for folder in folders {
+                level.extend(folder.directories.iter().map(|(path, _)| path.clone()));
+                all.directories.extend(folder.directories);
+                all.made.extend(folder.made);
+            }
+        }
+        Ok(all)
+    }
+}
+
+impl Copying<'_> {
+    /// Copies the entries of one directory, without their content.
+    fn copy_folder(&self, path: &Path) -> io::Result<Copied> {
+        let donors = self.donors.iter().map(|it| (it, OnceCell::new())).collect();
+        let folder = Folder { path, served: self.served.below(path).ok(), donors };
+        let (new, mut copied) = (Anchor::open(&self.top.join(path))?, Copied::default());
+        let mut drafted = BTreeSet::from_iter(new.names()?);
+        for entry in fs::read_dir(self.tree.join(path))? {
+            let entry = entry?;
+            let (name, found) = (entry.file_name(), entry.metadata()?);
+            let (path, to) = (path.join(&name), new.join(&name));
+            if self.left_out.contains(&path) {
+                continue;
+            }
+            let content =
+                (!found.is_dir()).then(|| self.content(&path, &entry, &found)).transpose()?;
+            let mut present = None;
+            if drafted.remove(&name) {
+                present = self.matching(&to, &found, content.as_ref())?;
+                present.as_ref().map_or_else(|| new.clear(&name), |_| Ok(()))?;
+            }
+            let Some(content) = content else {
+                present.map_or_else(|| step::create_dir(&to, 0o700), |_| Ok(()))?;
+                copied.directories.push((path, Limits::of(&found).read_only()));
+                continue;
+            };
+            if found.is_symlink() {
+                present
+                    .map_or_else(|| step::symlink(fs::read_link(entry.path())?, &to), |_| Ok(()))?;
+            } else if present.is_some()
+                || !self.link_served(&folder, &new, (&path, &found), &content)?
+            {
+                let added = present
+                    .map_or_else(|| self.add_file(&folder, (&entry, &found), &content, &to), Ok)?;
+                self.site.date(
+                    (&to, &added),
+                    &content,
+                    folder.served.as_ref().map(|it| it.join(&name)),
+                )?;
+            }
+            copied.made.push((key(&path), content));
+        }
+        drafted.iter().try_for_each(|name| new.clear(name))?;
+        Ok(copied)
+    }
+
+    /// Returns the content of an entry of the release. For a small file, the hash of its only chunk tells it.
+    fn content(&self, path: &Path, entry: &DirEntry, found: &Metadata) -> io::Result<Content> {
+        let manifest = self.site.directory.manifest.as_ref();
+        match manifest.and_then(|it| it.get(path.to_str()?)).map(|it| it.kind.chunks()) {
+            Some([chunk]) if found.is_file() && found.len() == u64::from(chunk.len) => {
+                Ok(Content::File(chunk.hash.0.into()))
+            }
+            _ => self.site.hashes.of_found(&entry.path(), found),
+        }
+    }
+
+    /// Returns the facts of the entry at `place`, if it equals the `original` in the release. A directory has no `content`.
+    fn matching(
+        &self,
+        place: &Path,
+        original: &Metadata,
+        content: Option<&Content>,
+    ) -> io::Result<Option<Metadata>> {
+        let found = place.symlink_metadata()?;
+        let is_same = match content {
+            Some(content) => {
+                facts(&found) == facts(original)
+                    && self.site.hashes.of_found(place, &found)? == *content
+            }
+            None => found.is_dir(),
+        };
+        Ok(is_same.then_some(found))
+    }
+
+    /// Links the file that is in service at a path, if it equals the `original`. It then has the right time, too.
+    fn link_served(
+        &self,
+        folder: &Folder<'_>,
+        new: &Anchor,
+        (path, original): (&Path, &Metadata),
+        content: &Content,
+    ) -> io::Result<bool> {
+        let (Some(served), Some(name)) = (&folder.served, path.file_name()) else {
+            return Ok(false);
+        };
+        let is_made = self.served_record.as_ref().is_some_and(|it| it.has_made(path, content));
+        if !is_made || new.link_from(served, name).is_err() {
+            return Ok(false);
+        }
+        // The link is examined and not its source, which the owner of the view could replace in between.
+        let is_same = new.open_file(name).and_then(|file| {
+            let found = file.metadata()?;
+            Ok(facts(&found) == facts(original)
+                && self.site.hashes.of_open(file, &found)? == *content)
+        });
+        match is_same {
+            Ok(true) => Ok(true),
+            _ => step::remove_file(&new.join(name)).map(|()| false),
+        }
+    }
+
+    /// Links or copies a file of the release, and returns the facts of the new entry.
+    fn add_file(
+        &self,
+        folder: &Folder<'_>,
+        (entry, found): (&DirEntry, &Metadata),
+        content: &Content,
+        to: &Path,
+    ) -> io::Result<Metadata> {
+        for donor in self.donors_of(folder, &entry.file_name(), found, content) {
+            // The donor may have been replaced since the look at it.
+            if step::hard_link(&donor, to).is_ok() {
+                match self.matching(to, found, Some(content))? {
+                    Some(linked) => return Ok(linked),
+                    None => step::remove_file(to)?,
+                }
+            }
+        }
+        step::copy(&entry.path(), to)?;
+        lchown(to, Some(found.uid()), Some(found.gid()))?;
+        to.symlink_metadata()
+    }
+
+    /// Returns the files of earlier views that have this content.
+    fn donors_of(
+        &self,
+        folder: &Folder<'_>,
+        name: &OsStr,
+        original: &Metadata,
+        content: &Content,
+    ) -> impl Iterator<Item = PathBuf> {
+        let path = folder.path.join(name);
+        folder.donors.iter().filter_map(move |(donor, opened)| {
+            let place =
+                opened.get_or_init(|| donor.top.below(folder.path).ok()).as_ref()?.join(name);
+            self.matching(&place, original, Some(content)).ok()??;
+            // A person's edit may equal the release. It must not share its inode with a view that can be written again.
+            let record = donor.record.get_or_init(|| self.site.record(donor.view));
+            record.as_ref().is_none_or(|it| it.has_made(&path, content)).then_some(place)
+        })
+    }
+}
+
+/// Returns what a copy has in common with its original, besides the content.
+fn facts(entry: &Metadata) -> (u32, u32, u64) {
+    (entry.uid(), entry.mode(), entry.len())
+}
