@@ -247,7 +247,14 @@ impl SeedContext {
                 tell(StoreEvent::Failed { release, reason: error.to_string() })
             });
         };
-        let packed = self.store.pack_and_offer(&request, note, &offer).inspect_err(withdraw)?;
+        let packed = self.store.pack_and_offer(&request, note, &offer);
+        // Another seed of the same files may have succeeded.
+        let is_lost = offered.get().is_some_and(|it| !self.store.is_staged(it));
+        let packed = packed.inspect_err(|error| {
+            if is_lost {
+                withdraw(error);
+            }
+        })?;
         self.check_level(&packed.signed).inspect_err(|_| self.store.forget_packed(packed.id))?;
         if let Some(first) = packed.dropped_bits.first() {
             let (count, first) = (packed.dropped_bits.len(), first.as_str());

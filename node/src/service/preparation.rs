@@ -61,15 +61,13 @@ impl Launcher {
     pub(crate) fn directory(&self) -> Directory {
         Directory::new(&self.config.unit.directory, &self.config.unit.persist)
             .with_notes(&self.notes)
+            .with_draft(&self.draft)
     }
 
     /// Returns the directory, ready to show a release.
     pub(crate) fn directory_for(&self, launch: &Launch) -> Directory {
         let manifest = self.store.manifest(launch.release).ok();
-        self.directory()
-            .with_assets(&launch.spec.assets)
-            .with_manifest(manifest)
-            .with_draft(&self.draft)
+        self.directory().with_assets(&launch.spec.assets).with_manifest(manifest)
     }
 
     /// Returns the user of the units that baton writes; `None` if it writes none.

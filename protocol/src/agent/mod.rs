@@ -294,6 +294,14 @@ impl Agent {
         report
     }
 
+    /// Whether a service is to go to another release, and will prepare for that once any server has had its turn.
+    pub fn awaits_first_turn(&self) -> bool {
+        self.desired.assignments.values().any(|it| {
+            it.running.zip(it.target).is_some_and(|(running, target)| running != target)
+                && it.upcoming.is_none()
+        })
+    }
+
     /// Returns the permit for maintenance under which nobody uses the services of this node any more.
     fn out_under(&self) -> Option<PermitId> {
         let is_out = self.maintenance.usage() == Usage::Withdrawn

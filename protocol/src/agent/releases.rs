@@ -180,7 +180,10 @@ enum StagingStep {
     Offered,
     Staged,
     /// The release is staged, and nothing starts from it until the result is there.
-    Checking,
+    Checking {
+        /// Check that was asked for meanwhile. The running one may have passed a file before it was changed.
+        next: Option<CheckScope>,
+    },
     Failed {
         reason: String,
         again_at: Instant,
@@ -189,7 +192,7 @@ enum StagingStep {
 
 impl StagingStep {
     fn is_staged(&self) -> bool {
-        matches!(self, Self::Staged | Self::Checking)
+        matches!(self, Self::Staged | Self::Checking { .. })
     }
 }
 
@@ -341,16 +344,24 @@ impl ReleaseManager {
     /// Starts to check a release, if it is staged. One that is being fetched is verified anyway.
     pub fn check(&mut self, release: ReleaseId, scope: CheckScope) {
         let Some(local) = self.releases.get_mut(&release) else { return };
-        if matches!(local.step, StagingStep::Staged) {
-            (local.step, local.damage) = (StagingStep::Checking, None);
-            self.outputs.push_back(ReleaseOutput::Store(StoreCommand::Check { release, scope }));
+        match &mut local.step {
+            StagingStep::Staged => {
+                (local.step, local.damage) = (StagingStep::Checking { next: None }, None);
+                self.outputs
+                    .push_back(ReleaseOutput::Store(StoreCommand::Check { release, scope }));
+            }
+            StagingStep::Checking { next } if *next != Some(CheckScope::All) => *next = Some(scope),
+            _ => {}
         }
     }
 
     fn checked(&mut self, release: ReleaseId, damage: Option<String>) {
         let local = self.releases.get_mut(&release);
         let Some(local) = local.filter(|it| it.step.is_staged()) else { return };
-        local.step = StagingStep::Staged;
+        let ended = core::mem::replace(&mut local.step, StagingStep::Staged);
+        if let (StagingStep::Checking { next: Some(scope) }, None) = (ended, &damage) {
+            return self.check(release, scope);
+        }
         if damage.is_some() {
             // The manifest is not fetched first: nodes with different damage must go on serving it, to repair each other.
             (local.step, local.damage) = (StagingStep::Preparing, damage);
@@ -478,7 +489,7 @@ impl ReleaseManager {
                 StagingStep::Preparing
                     | StagingStep::Sealing
                     | StagingStep::Offered
-                    | StagingStep::Checking
+                    | StagingStep::Checking { .. }
             )
         )
     }
@@ -509,7 +520,7 @@ impl ReleaseManager {
             StagingStep::Failed { reason, .. } => {
                 Some((*id, text::shorten(reason, TROUBLE_BYTES_MAX)))
             }
-            StagingStep::Staged | StagingStep::Checking => None,
+            StagingStep::Staged | StagingStep::Checking { .. } => None,
             _ => local.damage.as_ref().map(|it| (*id, text::shorten(it, TROUBLE_BYTES_MAX))),
         })
     }

@@ -57,7 +57,8 @@ impl Node {
     pub(super) fn applied(&mut self, now: Instant, applied: &Applied) {
         // Gates are measured once the last permit of a stage is closed. The weight of a canary depends on their number.
         let has_canaries = self.fleet().groups().values().any(|it| it.canary_stage().is_some());
-        let follows_all_permits = has_canaries || !self.config.gates.is_empty();
+        let follows_all_permits =
+            has_canaries || !self.config.gates.is_empty() || self.agent.awaits_first_turn();
         self.pending_updates.note(self.config.node, follows_all_permits, applied);
         if let Some((by, request)) = applied.origin
             && by == self.config.node

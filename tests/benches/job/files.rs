@@ -55,8 +55,11 @@ pub fn compare(options: &Options, runs: u32, alone: bool) {
             tool.deploy(&lab, &format!("v{number}"))
         }));
         let counted = &all[all.len() - runs as usize..];
-        let peak = "awk '/VmHWM/ { print int($2 / 1024) }' /proc/$(systemctl show -P MainPID baton)/status";
-        let memory = lab.servers().iter().filter(|_| tool == Tool::Baton).map(|it| it.output(peak));
+        let memory = lab
+            .servers()
+            .iter()
+            .filter(|_| tool == Tool::Baton)
+            .map(|it| format!("{:.0}", servers::peak_mib(it)));
         println!(
             "| {tool:?} | {:.1} | {:.1} | {:.1} | {} of {} | {} |",
             all[0].shown,

@@ -1,16 +1,16 @@
 //! Latency of a service while its server receives a release of 256 MiB, over a link without a limit.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::servers::{self, PORT, SERVICE, get, seconds};
+use crate::servers::{self, PORT, SERVICE, get};
 use crate::{median, quantile};
 
 /// Number and size of the files. All of them are new in each release.
 const FILES: (u32, u32) = (4096, 64 << 10);
 
-/// Pause between an answer and the next request.
-const PAUSE: Duration = Duration::from_millis(2);
+/// Interval at which requests are due.
+const EVERY: Duration = Duration::from_millis(4);
 
 /// Time for which the idle server is measured.
 const IDLE: Duration = Duration::from_secs(3);
@@ -46,13 +46,16 @@ pub fn measure(runs: u32) {
     );
 }
 
-/// Returns the milliseconds within which 99 % of the requests are answered during some work.
+/// Returns the milliseconds within which 99 % of the requests are answered during some work. Each counts from the time
+/// at which it was due, so that a stall weighs as much as it would for independent users.
 fn p99_during(service: SocketAddr, work: impl FnOnce() + Send) -> f64 {
     std::thread::scope(|scope| {
-        let (work, mut times) = (scope.spawn(work), Vec::new());
+        let (work, mut times, mut due) = (scope.spawn(work), Vec::new(), Instant::now());
         while !work.is_finished() {
-            times.push(1000.0 * seconds(|| drop(get(service, "/").unwrap())));
-            std::thread::sleep(PAUSE);
+            get(service, "/").unwrap();
+            times.push(1000.0 * due.elapsed().as_secs_f64());
+            due += EVERY;
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
         }
         quantile(times, 0.99)
     })

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod files;
+mod growth;
 mod latency;
 mod rolling;
 mod servers;
@@ -35,6 +36,8 @@ enum Work {
     Files(files::Options),
     /// The latency of a service while its server receives a release.
     Latency,
+    /// Time and memory for ten times the files, bytes, groups or deployments.
+    Growth(growth::Options),
 }
 
 fn main() {
@@ -42,6 +45,7 @@ fn main() {
     match work {
         Work::Rolling(options) => rolling::compare(&options, runs, alone),
         Work::Files(options) => files::compare(&options, runs, alone),
+        Work::Growth(options) => growth::compare(&options, runs),
         Work::Latency => latency::measure(runs),
     }
 }

@@ -64,6 +64,12 @@ pub fn build(lab: &Lab, version: u32, (count, bytes): (u32, u32), changed: u32) 
     lab["web1"].put_file("/root/build/VERSION", format!("v{version}\n"));
 }
 
+/// Returns the most resident memory that the daemon of a server has had.
+pub fn peak_mib(server: &Server) -> f64 {
+    let peak = "awk '/VmHWM/ { print $2 / 1024 }' /proc/$(systemctl show -P MainPID baton)/status";
+    server.output(peak).trim().parse().unwrap()
+}
+
 /// Returns the body of an answer with status 200.
 pub fn get(to: SocketAddr, path: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&to, WITHIN)?;

@@ -51,6 +51,7 @@ struct Copying<'a> {
     left_out: Vec<PathBuf>,
     /// Top of the new view. Other users can reach nothing in it before it gets its limits, so plain paths are safe.
     top: PathBuf,
+    gives_way: &'a (dyn Fn() -> bool + Sync),
 }
 
 /// One directory of the new view, and the same one in the other views. Those are opened when they are first needed.
@@ -61,12 +62,14 @@ struct Folder<'a> {
 }
 
 impl Site<'_> {
-    /// Gives the view `new` the entries of a release, and no others. Keeps those that it has already.
+    /// Gives the view `new` the entries of a release, and no others. Keeps those that it has already. Once `gives_way` is true,
+    /// it leaves the rest undone.
     pub(super) fn copy_release(
         &self,
         release: ReleaseId,
         tree: &Path,
         linking: Linking,
+        gives_way: &(dyn Fn() -> bool + Sync),
     ) -> io::Result<Copied> {
         // The view in service comes first, because its files have the right time already.
         let (mut earlier, current) = (self.list()?, self.current());
@@ -85,6 +88,7 @@ impl Site<'_> {
                 .chain([SERVICE_FILE.into()])
                 .collect(),
             top: self.views.join(NEW),
+            gives_way,
         };
         if !copying.top.exists() {
             step::create_dir(&copying.top, 0o700)?;
@@ -120,6 +124,9 @@ impl Copying<'_> {
         let (new, mut copied) = (Anchor::open(&self.top.join(path))?, Copied::default());
         let mut drafted = BTreeSet::from_iter(new.names()?);
         for entry in fs::read_dir(self.tree.join(path))? {
+            if (self.gives_way)() {
+                return Ok(Copied::default());
+            }
             let entry = entry?;
             let (name, found) = (entry.file_name(), entry.metadata()?);
             let (path, to) = (path.join(&name), new.join(&name));

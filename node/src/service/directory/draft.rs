@@ -5,6 +5,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use baton_protocol::id::ReleaseId;
@@ -15,11 +16,27 @@ use super::{Directory, Linking, NEW};
 
 /// Draft of one group, if this daemon has made one. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Draft(Arc<Mutex<Option<(ReleaseId, Hashes)>>>);
+pub(crate) struct Draft(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// Release of the draft, and the files that were read for it.
+    made: Mutex<Option<(ReleaseId, Hashes)>>,
+    /// Number of threads that wait for the directory.
+    waiting: AtomicUsize,
+}
 
 impl Draft {
     fn replace(&self, new: Option<(ReleaseId, Hashes)>) -> Option<(ReleaseId, Hashes)> {
-        std::mem::replace(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), new)
+        std::mem::replace(&mut self.0.made.lock().unwrap_or_else(PoisonError::into_inner), new)
+    }
+
+    /// Waits for the directory. The work on a draft ends for that, because a service that has crashed may need the directory to start.
+    pub(super) fn interrupt<T>(&self, wait: impl FnOnce() -> T) -> T {
+        self.0.waiting.fetch_add(1, Ordering::Relaxed);
+        let result = wait();
+        self.0.waiting.fetch_sub(1, Ordering::Relaxed);
+        result
     }
 }
 
@@ -36,12 +53,15 @@ impl Directory {
             return Ok(());
         }
         site.take_up_draft(release)?;
-        let copied = site.copy_release(release, tree, linking).and_then(|_| site.views.sync());
-        match copied {
-            Ok(()) => _ = self.draft.replace(Some((release, std::mem::take(&mut site.hashes)))),
-            Err(_) => site.views.clear(NEW)?,
+        let is_awaited = || self.draft.0.waiting.load(Ordering::Relaxed) > 0;
+        if let Err(error) = site.copy_release(release, tree, linking, &is_awaited) {
+            return site.views.clear(NEW).and(Err(error));
         }
-        copied
+        self.draft.replace(Some((release, std::mem::take(&mut site.hashes))));
+        // This leaves less to the sync of the switch, and needs no lock.
+        let views = site.views.below(Path::new(""))?;
+        drop(site);
+        views.sync()
     }
 }
 

@@ -58,7 +58,7 @@ impl Directory {
         let parent = Anchor::make(self.path.parent().unwrap_or(&self.path))?;
         let views = parent.own(&self.views, 0o755)?;
         let lock = private::open(&views.join(LOCK))?;
-        lock.lock()?;
+        self.draft.interrupt(|| lock.lock())?;
         Ok(Site { directory: self, parent, views, hashes: Hashes::default(), _lock: lock })
     }
 }

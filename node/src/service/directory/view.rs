@@ -48,7 +48,8 @@ impl Site<'_> {
             true => served.limits()?,
             false => self.own()?.limits()?.read_only(),
         };
-        let Copied { directories, made } = self.copy_release(view.release, tree, linking)?;
+        let Copied { directories, made } =
+            self.copy_release(view.release, tree, linking, &|| false)?;
         let mut record =
             Record { made: made.into_iter().collect(), ..Record::new(view.name(), limits) };
         let own = match linking {

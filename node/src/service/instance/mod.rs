@@ -376,7 +376,7 @@ impl<S: Supervisor> Service<S> {
         let launch = self.setup.launcher.load_for(release, audience)?;
         self.setup.launcher.check_listener(&launch)?;
         self.setup.launcher.check_variables(&launch)?;
-        // This waits for a draft that is being made, which must not hold up the node's reports.
+        // This may wait for the directory, which must not hold up the node's reports.
         let launcher = self.setup.launcher.clone();
         let launch = blocking(move || launcher.admit(&launch).map(|()| launch)).await?;
         self.port = self.port_check_at_start()?;

@@ -156,3 +156,19 @@ fn a_seed_sends_its_release_once_and_counts_it_as_staged_only_after_the_sync() {
     );
     assert_eq!(take(StoreEvent::Present { header, contents, origin: true }), (0, true, 1));
 }
+
+#[test]
+fn a_check_that_is_asked_for_during_another_one_follows_it() {
+    let mut agent = keeper([1], history(1, &[1], &[]));
+    let release = signed(1).id();
+    let mut checks = |input| {
+        agent.handle(Instant::ZERO, input);
+        let outputs = std::iter::from_fn(|| agent.poll_output());
+        let count =
+            outputs.filter(|it| matches!(it, Output::Store(StoreCommand::Check { .. }))).count();
+        (count, agent.library().is_startable(release))
+    };
+    let sound = || Input::Store(StoreEvent::Checked { release, damage: None });
+    let inputs = [Input::Scrub, Input::Scrub, sound(), sound()];
+    assert_eq!(inputs.map(&mut checks), [(1, false), (0, false), (1, false), (0, true)]);
+}

@@ -97,14 +97,16 @@ impl<'a> RolloutEvaluation<'a> {
             })
     }
 
-    /// Returns the members that are to get `target`, and work on its files.
+    /// Returns the members that are to get `target`, and work on its files. None count while a server is lost or down.
     pub(super) fn busy_disks(
         self,
         behind: &BTreeSet<NodeId>,
         target: ReleaseId,
     ) -> impl Iterator<Item = NodeId> {
         let awaited = BTreeSet::from_iter(behind.iter().copied().chain(self.newcomers()));
-        awaited.into_iter().filter(move |node| {
+        let is_all_well = self.lost_holder().is_none()
+            && self.evidence.unavailable(self.now, self.fleet, self.name, self.group).is_empty();
+        awaited.into_iter().filter(move |_| is_all_well).filter(move |node| {
             let report = self.evidence.fresh(self.now, self.fleet, *node);
             // A repair or a new attempt may go on for ever.
             report.is_some_and(|it| {

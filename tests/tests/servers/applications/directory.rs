@@ -134,3 +134,24 @@ fn a_service_in_the_layout_of_capistrano_is_adopted_and_deployed() {
     deploy(web, "v1", 0);
     assert_eq!(web.output("curl -sf localhost:8000/{VERSION,public/system/cat}"), "v1cat");
 }
+
+#[test]
+fn a_server_copies_the_release_while_the_one_before_it_proves_itself() {
+    let Some(lab) = mesh_of(&["web1", "web2"], "directory = '/srv/shop'\n") else { return };
+    let first = &lab["web1"];
+    first.put_file("/root/build/baton.toml", "service = 'shop'\n[files]\n");
+    deploy(first, "v1", 0);
+    first.output("baton group set web --min-healthy 20s");
+    first.wait_for("[ $(baton rollout show -g web | grep -cw available) = 2 ]");
+    first.put_file("/root/build/VERSION", "v2");
+    first.output("baton deploy ./build -g web --version v2 --no-wait");
+
+    let has_draft = "grep -x v1 /srv/shop/VERSION && grep -x v2 /srv/.shop.baton/new/VERSION";
+    let next = baton_tests::mesh::wait("a server has a draft", || {
+        lab.servers().iter().find(|it| it.shell(has_draft).code == 0)
+    });
+    // With this second name, no other file can get the inode.
+    next.output("ln /srv/.shop.baton/new/VERSION /srv/drafted");
+    first.output("baton rollout show -g web --wait");
+    next.output("[ /srv/shop/VERSION -ef /srv/drafted ] && ! test -e /srv/.shop.baton/new");
+}

@@ -139,6 +139,20 @@ fn a_switch_takes_up_its_draft_and_follows_all_that_has_changed_since() {
 }
 
 #[test]
+fn a_draft_gives_way_to_whoever_waits_for_the_directory() {
+    let mut server = Server::new();
+    server.directory = server.directory.with_manifest(empty_manifest());
+    [2, 1].into_iter().for_each(|number| server.show(number, Linking::Whole));
+    let (directory, tree) = (&server.directory, server.root.path().join("v2"));
+    directory
+        .draft
+        .interrupt(|| directory.copy_ahead(ReleaseId([2; 32]), &tree, Linking::Whole))
+        .unwrap();
+    assert_eq!(server.root.path().join(".shop.baton/new").read_dir().unwrap().count(), 0);
+    server.show(2, Linking::Whole);
+}
+
+#[test]
 fn nothing_that_was_in_the_directory_is_lost_when_the_kind_of_release_changes() {
     let server = Server::new();
     server.show(1, Linking::Whole);

@@ -1,0 +1,96 @@
+//! Time and memory for a usual amount of work, and for ten times as much. Each run has two new servers, of which one gets the releases.
+
+use clap::ValueEnum;
+
+use crate::median;
+use crate::servers::{self, seconds};
+
+/// Multiple of the usual amount that is compared with it.
+const FACTOR: u32 = 10;
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Measure only these.
+    #[arg(value_enum)]
+    amounts: Vec<Amount>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Amount {
+    /// The first deployment of 10,000 files of 4 KiB.
+    Files,
+    /// The first deployment of 64 files of 1 MiB.
+    Bytes,
+    /// A deployment to each of 3 groups, one after the other.
+    Groups,
+    /// 30 deployments to one group.
+    History,
+}
+
+/// Work of one run.
+struct Work {
+    /// Number and size of the files.
+    files: (u32, u32),
+    groups: u32,
+    deployments: u32,
+}
+
+/// Seconds of all deployments, and the most memory that the seed and the receiver have had, in MiB.
+type Measured = [f64; 3];
+
+impl Amount {
+    fn work(self, factor: u32) -> Work {
+        let least = Work { files: (1, 4096), groups: 1, deployments: 1 };
+        match self {
+            Self::Files => Work { files: (10_000 * factor, 4096), ..least },
+            Self::Bytes => Work { files: (64 * factor, 1 << 20), ..least },
+            Self::Groups => Work { groups: 3 * factor, ..least },
+            Self::History => Work { deployments: 30 * factor, ..least },
+        }
+    }
+}
+
+pub fn compare(options: &Options, runs: u32) {
+    println!(
+        "| amount | seconds | MiB of the seed | MiB of the receiver |\n|{}",
+        " --- |".repeat(4)
+    );
+    let amounts =
+        if options.amounts.is_empty() { Amount::value_variants() } else { &options.amounts };
+    for amount in amounts {
+        let [usual, large] = [1, FACTOR]
+            .map(|factor| Vec::from_iter((0..runs).map(|_| measure(&amount.work(factor)))));
+        let cell = |at: usize| {
+            let [usual, large] = [&usual, &large].map(|all| median(all.iter().map(|it| it[at])));
+            format!("{usual:.1} to {large:.1}: × {:.1}", large / usual)
+        };
+        println!("| {amount:?} | {} | {} | {} |", cell(0), cell(1), cell(2));
+    }
+}
+
+fn measure(work: &Work) -> Measured {
+    let lab = servers::start(&["web1", "web2"]);
+    let (seed, receiver) = (&lab["web1"], &lab["web2"]);
+    let groups = Vec::from_iter(
+        (0..work.groups).map(|it| if it == 0 { "web".to_owned() } else { format!("web{it}") }),
+    );
+    let others =
+        groups.iter().skip(1).map(|it| format!("[groups.{it}]\ndirectory = '/srv/{it}'\n"));
+    let settings = format!("directory = '/srv/web'\n{}", String::from_iter(others));
+    seed.put_file("/root/build/baton.toml", "service = 'shop'\n[files]\n");
+    servers::form_mesh(&lab, &[receiver], &settings, "--min-healthy 0s");
+    for group in groups.iter().skip(1) {
+        seed.output(&format!("baton group set {group} --min-healthy 0s"));
+    }
+    let mut took = 0.0;
+    for number in 0..work.deployments {
+        servers::build(&lab, number, work.files, 1);
+        for group in &groups {
+            let command =
+                format!("baton deploy ./build -g {group} --service {group} --version v{number}");
+            took += seconds(|| drop(seed.output(&command)));
+            receiver.output(&format!("grep -qx v{number} /srv/{group}/VERSION"));
+        }
+    }
+    [took, servers::peak_mib(seed), servers::peak_mib(receiver)]
+}
