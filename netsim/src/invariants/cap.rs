@@ -105,8 +105,10 @@ pub(super) fn ground_truth(
     fleet: &Fleet,
     hosts: &[SimulatedHost],
     fenced: &BTreeSet<NodeId>,
+    returning: &BTreeSet<NodeId>,
 ) -> Result<(), String> {
-    let taken = taken(fleet, hosts);
+    let mut taken = taken(fleet, hosts);
+    taken.retain(|host| hosts.get(*host).is_none_or(|it| !returning.contains(&it.config.node)));
     for host in &taken {
         let Some(machine) = hosts.get(*host) else { continue };
         let fenced = fenced.contains(&machine.config.node);

@@ -72,7 +72,8 @@ fn by_holder(
     let Some(machine) = hosts.iter().find(|machine| machine.config.node == permit.node) else {
         return Ok(());
     };
-    if machine.service.taken && !machine.lost {
+    // Maintenance does not wait for a service that does not count. In quarantine, it may be catching up just now.
+    if machine.service.taken && !machine.lost && !judge.returning.contains(&permit.node) {
         return Err("is closed while its service is down".to_owned());
     }
     Ok(())

@@ -206,12 +206,17 @@ impl Judge {
                 self.overridden.insert(permit.id);
                 self.fenced.extend(fenced.then_some(permit.node));
             }
+            let counts =
+                self.newest.groups().get(&group()).is_some_and(|it| it.counts(permit.node));
+            if permit.maintenance().is_some() && !counts {
+                self.returning.insert(permit.node);
+            }
             if site::is_for_service(permit) {
                 results.push(closing::check(self, hosts, permit, entry));
             }
         }
         results.push(cap::voters_stay(before, &self.newest));
-        results.push(cap::ground_truth(&self.newest, hosts, &self.fenced));
+        results.push(cap::ground_truth(&self.newest, hosts, &self.fenced, &self.returning));
         results.push(evidence::check(self, now, hosts, before, entry));
         results.push(self.seats.check(&self.newest));
         for result in results {

@@ -89,6 +89,9 @@ pub(crate) struct Judge {
     overridden: BTreeSet<PermitId>,
     /// Nodes that an operator has stated to be fenced.
     fenced: BTreeSet<NodeId>,
+    /// Nodes whose maintenance has ended while they did not count, and whose service has not served since. If one counts again
+    /// before that, it is down like any ill server.
+    returning: BTreeSet<NodeId>,
     limits: Vec<(Instant, u32)>,
     /// Start of each node's downtime. It never ends if the host has become another node.
     down_since: BTreeMap<NodeId, Instant>,
@@ -301,7 +304,7 @@ impl Judge {
         if !fleet.permits().is_empty() {
             self.most_down = self.most_down.max(down);
         }
-        let truth = cap::ground_truth(fleet, hosts, &self.fenced);
+        let truth = cap::ground_truth(fleet, hosts, &self.fenced, &self.returning);
         self.check(truth);
     }
 
@@ -318,6 +321,9 @@ impl Judge {
         }
         self.note_downs(now, hosts, host);
         let Some(machine) = hosts.get(host) else { return };
+        if !machine.service.taken {
+            self.returning.remove(&machine.config.node);
+        }
         let Some(daemon) = &machine.daemon else { return };
         self.check(
             self.forged.map_or(Ok(()), |forged| publishers::check(host, machine, daemon, forged)),
@@ -343,7 +349,7 @@ impl Judge {
             return;
         }
         self.note_downs(now, hosts, host);
-        let truth = cap::ground_truth(&self.newest, hosts, &self.fenced);
+        let truth = cap::ground_truth(&self.newest, hosts, &self.fenced, &self.returning);
         self.check(truth);
         self.check(canary::check_agent(&self.newest, host, &hosts[host]));
     }

@@ -54,7 +54,7 @@ struct Copying<'a> {
     gives_way: &'a (dyn Fn() -> bool + Sync),
 }
 
-/// One directory of the new view, and the same one in the other views. Those are opened when they are first needed.
+/// Directory of the new view, with the same one in the other views. Those are opened when they are first needed.
 struct Folder<'a> {
     path: &'a Path,
     served: Option<Anchor>,
