@@ -420,13 +420,14 @@ impl<'a> RolloutEvaluation<'a> {
         if moved {
             return self.is_blocked().then(|| self.verdict(Verdict::Unblock));
         }
+        let target = self.rollout.target();
+        if target.is_some_and(|it| self.busy_disks(behind, it).next().is_some()) {
+            progress.disk_works(self.now);
+        }
         if !progress.is_stuck(self.now) {
             return None;
         }
-        let target = self.rollout.target()?;
-        if self.busy_disks(behind, target).next().is_some() && !progress.is_disk_overdue(self.now) {
-            return None;
-        }
+        let target = target?;
         let Some(reason) = self.blocker(behind, target) else {
             progress.go_on_waiting(self.now);
             return self.is_blocked().then(|| self.verdict(Verdict::Unblock));

@@ -49,6 +49,8 @@ pub struct RolloutProgress {
     gates_since: Option<(Round, Instant)>,
     /// Latest progress, and since when it is unchanged.
     still: Option<(Mark, Instant)>,
+    /// Last time at which a server worked on the files of the release.
+    disk_worked_at: Instant,
     told_at: Option<Instant>,
     pub(super) starts: StartTimes,
     pub(super) pace: Pace,
@@ -145,14 +147,16 @@ impl RolloutProgress {
     /// Whether nothing has moved for long.
     pub(super) fn is_stuck(&mut self, now: Instant) -> bool {
         let since = self.still.map_or(now, |(_, since)| since);
-        let stuck_at = since.after(BLOCKED_AFTER);
+        // The step that follows the work of a disk gets the usual time, too.
+        let stuck_at =
+            since.max(self.disk_worked_at).after(BLOCKED_AFTER).min(since.after(DISK_WORKS_FOR));
         self.wake_at(stuck_at);
         now >= stuck_at
     }
 
-    /// Whether nothing has moved for longer than a disk needs.
-    pub(super) fn is_disk_overdue(&self, now: Instant) -> bool {
-        self.still.is_some_and(|(_, since)| now.since(since) >= DISK_WORKS_FOR)
+    /// Records that a server works on the files of the release, which shows no other progress.
+    pub(super) fn disk_works(&mut self, now: Instant) {
+        self.disk_worked_at = now;
     }
 
     /// Whether a reason may be reported now. `blocked`: the rollout reports one already.

@@ -331,6 +331,19 @@ fn a_busy_disk_blocks_a_rollout_only_after_minutes() {
     }
 }
 
+#[test]
+fn a_transfer_gets_its_ten_seconds_after_the_work_of_a_disk() {
+    let mut lead = Lead::new(2, "1");
+    lead.awaits_disk.insert(lead.mesh.new);
+    lead.gone.insert(lead.mesh.new);
+    lead.passes(30);
+    lead.awaits_disk.clear();
+    lead.passes(8);
+    assert_eq!(lead.rollout().phase, RolloutPhase::Forward);
+    lead.passes(5);
+    assert!(matches!(lead.rollout().phase, RolloutPhase::Blocked { .. }));
+}
+
 /// The permit could never close: the balancer does not send to this server.
 #[test]
 fn a_server_that_the_balancer_does_not_have_gets_no_permit_and_is_named_with_what_adds_it() {
