@@ -111,7 +111,7 @@ impl World {
         let requests = core::mem::take(&mut machine.requests);
         for asked in requests.into_values() {
             match asked.asker {
-                Asker::Operator { tries } => self.again(asked.operation, tries),
+                Asker::Operator { tries } => self.again(host, asked.operation, tries),
                 Asker::Follower { run } => {
                     let answer = Err(Failure::NoQuorum("the daemon has ended".to_owned()));
                     self.at(self.now, Event::Follower { host, run, answer: Box::new(answer) });

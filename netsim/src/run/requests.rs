@@ -26,7 +26,7 @@ impl World {
 
     pub(crate) fn operate(&mut self, host: Host, operation: Operation, tries: u32) {
         if self.hosts[host].daemon.is_none() {
-            return self.again(operation, tries);
+            return self.again(host, operation, tries);
         }
         self.request(host, operation, Asker::Operator { tries });
     }
@@ -52,7 +52,7 @@ impl World {
         let is_open = matches!(answer, Err(Failure::NoQuorum(_) | Failure::Busy));
         match asker {
             Asker::Operator { tries } if is_open && tries < TRIES_MAX => {
-                self.again(operation, tries)
+                self.again(host, operation, tries)
             }
             Asker::Operator { .. } => {}
             Asker::Follower { run } => {
@@ -61,13 +61,27 @@ impl World {
         }
     }
 
-    /// Repeats an operator's request later, on another node that runs.
-    pub(crate) fn again(&mut self, operation: Operation, tries: u32) {
-        let host = self.rng.pick(&self.alive()).copied().unwrap_or_default();
+    /// Repeats an operator's request later, on another node that runs. One that is about the `asked` node itself stays there.
+    pub(crate) fn again(&mut self, asked: Host, operation: Operation, tries: u32) {
+        let other = self.rng.pick(&self.alive()).copied().unwrap_or_default();
+        let host = match is_about_itself(&operation) {
+            true if tries >= TRIES_MAX => return,
+            true => asked,
+            false => other,
+        };
         let operation = Box::new(operation);
         let event = Event::Operate { host, operation, tries: tries + 1 };
         self.after(Duration::from_secs(2), event);
     }
+}
+
+fn is_about_itself(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::Leave { .. }
+            | Operation::Maintain { node: None, .. }
+            | Operation::ReportWork { node: None, .. }
+    )
 }
 
 fn answer_kind(answer: &Result<Answer, Failure>) -> &'static str {
