@@ -78,12 +78,7 @@ fn measure(work: &Work) -> Measured {
         groups.iter().skip(1).map(|it| format!("[groups.{it}]\ndirectory = '/srv/{it}'\n"));
     let settings = format!("directory = '/srv/web'\n{}", String::from_iter(others));
     seed.put_file("/root/build/baton.toml", "service = 'shop'\n[files]\n");
-    servers::form_mesh(
-        &lab,
-        &[receiver],
-        &settings,
-        "--min-healthy 0s --allow-unproven --allow-downtime",
-    );
+    servers::form_mesh(&lab, &[receiver], &settings, "--min-healthy 0s --allow-unproven");
     for group in groups.iter().skip(1) {
         seed.output(&format!("baton group set {group} --min-healthy 0s --allow-unproven"));
     }

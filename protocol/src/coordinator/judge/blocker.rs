@@ -103,16 +103,19 @@ impl<'a> RolloutEvaluation<'a> {
         behind: &BTreeSet<NodeId>,
         target: ReleaseId,
     ) -> impl Iterator<Item = NodeId> {
-        let awaited = BTreeSet::from_iter(behind.iter().copied().chain(self.newcomers()));
-        let is_all_well = self.lost_holder().is_none()
-            && self.evidence.unavailable(self.now, self.fleet, self.name, self.group).is_empty();
-        awaited.into_iter().filter(move |_| is_all_well).filter(move |node| {
+        let is_busy = move |node: &NodeId| {
             let report = self.evidence.fresh(self.now, self.fleet, *node);
             // A repair or a new attempt may go on for ever.
             report.is_some_and(|it| {
                 it.awaits_disk.contains(&target) && !it.troubles.contains_key(&target)
             })
-        })
+        };
+        let busy =
+            BTreeSet::from_iter(behind.iter().copied().chain(self.newcomers()).filter(is_busy));
+        let counts = !busy.is_empty()
+            && self.lost_holder().is_none()
+            && self.evidence.unavailable(self.now, self.fleet, self.name, self.group).is_empty();
+        busy.into_iter().filter(move |_| counts)
     }
 
     fn slow_disks(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Option<String> {

@@ -56,6 +56,9 @@ use starts::Start;
 /// Maximum bytes of a service's own output in a reason, which also contains other text.
 const WORDS_BYTES_MAX: usize = REASON_BYTES_MAX - 500;
 
+/// Longest wait at the end of a rollout for reports that are older than its last step. The leader asks once a second.
+const LAST_REPORTS_WITHIN: Duration = Duration::from_secs(3);
+
 /// Inputs of one judgment.
 #[derive(Clone, Copy, Debug)]
 pub struct RolloutEvaluation<'a> {
@@ -141,6 +144,13 @@ impl<'a> RolloutEvaluation<'a> {
     fn all_switch_to(self, release: ReleaseId) -> bool {
         let mut services = self.group.counted().filter_map(|node| self.service(node)).peekable();
         services.peek().is_some() && services.all(|it| it.files.switches_to == Some(release))
+    }
+
+    /// Whether a server has arrived since its last report, which thus cannot tell whether the release is one of files.
+    fn has_outdated_report(self) -> bool {
+        let release = Some(self.rollout.release);
+        let mut services = self.group.counted().filter_map(|node| self.service(node));
+        services.any(|it| it.release != release && it.files.switches_to != release)
     }
 
     /// Names the place that tells why the release fails.
@@ -283,8 +293,9 @@ impl<'a> RolloutEvaluation<'a> {
     /// Watches a rollout whose servers have all arrived, runs its last tasks, and then completes it. The tasks come after the
     /// watch, as they may remove what the previous release needs.
     fn finish(self, progress: &mut RolloutProgress) -> Option<Decision> {
-        progress.arrived_at.get_or_insert(self.now);
-        if self.watch_left(progress).is_some() || self.is_relapsing() {
+        let arrived_for = self.now.since(*progress.arrived_at.get_or_insert(self.now));
+        let awaits_reports = arrived_for < LAST_REPORTS_WITHIN && self.has_outdated_report();
+        if self.watch_left(progress).is_some() || self.is_relapsing() || awaits_reports {
             progress.go_on_waiting(self.now);
             return self.is_blocked().then(|| self.verdict(Verdict::Unblock));
         }

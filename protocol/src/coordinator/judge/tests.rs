@@ -1,9 +1,11 @@
 //! Decisions of a leader on its members' reports.
 
+mod blocked;
 mod canary;
 mod gates;
 mod groups;
 mod jobs;
+mod maintenance;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,11 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::agent::balancer::{BalancerReading, BalancerStatus, Server, Weighting};
 use crate::agent::gates::GateResult;
 use crate::agent::report::{Condition, Report, ServiceReport};
-use crate::coordinator::maintenance::judge;
 use crate::coordinator::{Coordinator, Input, Output};
 use crate::fleet::command::{CloseProof, Command, Order};
 use crate::fleet::group::Ports;
-use crate::fleet::maintenance::{UPGRADE, WorkState};
 use crate::fleet::permit::PermitKind;
 use crate::fleet::policy::{Cap, PolicyChange};
 use crate::fleet::rollout::{Rollout, RolloutPhase};
@@ -289,80 +289,6 @@ fn a_server_that_was_removed_while_it_started_holds_up_nobody() {
     assert_eq!(lead.holders().len(), 2, "{:?}", lead.rollout().phase);
 }
 
-/// Operators would learn to ignore a warning that appears in every rollout.
-#[test]
-fn a_rollout_is_not_blocked_while_a_server_only_takes_its_time() {
-    let mut lead = Lead::new(8, "1");
-    lead.passes(2);
-    let [(first, _)] = lead.holders()[..] else { panic!("{:?}", lead.holders()) };
-    let number = (1..=8).find(|number| node(*number) == first).unwrap();
-    lead.starts(number);
-    lead.passes(20);
-    assert_eq!(lead.rollout().phase, RolloutPhase::Forward, "it is starting");
-    lead.says(number, Condition::Settling, lead.mesh.new);
-    lead.passes(20);
-    assert_eq!(lead.rollout().phase, RolloutPhase::Forward, "min_healthy is not over");
-    lead.says(number, Condition::AwaitsBalancer, lead.mesh.new);
-    lead.passes(20);
-    assert!(
-        matches!(lead.rollout().phase, RolloutPhase::Blocked { .. }),
-        "a person may have to help"
-    );
-    lead.says(number, Condition::Settling, lead.mesh.new);
-    lead.passes(2);
-    assert_eq!(lead.rollout().phase, RolloutPhase::Forward);
-}
-
-#[test]
-fn a_busy_disk_blocks_a_rollout_only_after_minutes() {
-    // Before the permit the server links the files, and with the permit it checks them.
-    for is_staged in [false, true] {
-        let mut lead = Lead::new(2, "1");
-        lead.awaits_disk.insert(lead.mesh.new);
-        lead.gone.extend((!is_staged).then_some(lead.mesh.new));
-        lead.passes(290);
-        assert_eq!(lead.rollout().phase, RolloutPhase::Forward);
-        assert_eq!(lead.holders().len(), usize::from(is_staged));
-        lead.passes(20);
-        let RolloutPhase::Blocked { reason, .. } = &lead.rollout().phase else {
-            panic!("{:?}", lead.rollout())
-        };
-        assert!(reason.contains("being written or checked on n2; n1"), "{reason}");
-    }
-}
-
-#[test]
-fn a_transfer_gets_its_ten_seconds_after_the_work_of_a_disk() {
-    let mut lead = Lead::new(2, "1");
-    lead.awaits_disk.insert(lead.mesh.new);
-    lead.gone.insert(lead.mesh.new);
-    lead.passes(30);
-    lead.awaits_disk.clear();
-    lead.passes(8);
-    assert_eq!(lead.rollout().phase, RolloutPhase::Forward);
-    lead.passes(5);
-    assert!(matches!(lead.rollout().phase, RolloutPhase::Blocked { .. }));
-}
-
-/// The permit could never close: the balancer does not send to this server.
-#[test]
-fn a_server_that_the_balancer_does_not_have_gets_no_permit_and_is_named_with_what_adds_it() {
-    let mut lead = Lead::new(4, "1");
-    let (group, incarnation) = (lead.mesh.group.clone(), Incarnation(1));
-    lead.mesh.ok(1, Command::WatchBalancer { group, on: true, incarnation });
-    lead.listed = Some(vec![1, 2, 3]);
-    lead.handle(Input::Changed { roster: false });
-    lead.passes(15);
-    assert_eq!(lead.holders(), []);
-    let RolloutPhase::Blocked { reason, .. } = &lead.rollout().phase else {
-        panic!("{:?}", lead.rollout())
-    };
-    assert!(reason.contains("no server n4; to add it, on n1: baton lb haproxy -g web"), "{reason}");
-    lead.listed = Some(vec![1, 2, 3, 4]);
-    lead.passes(2);
-    assert_eq!(lead.holders().len(), 1, "it goes on by itself");
-}
-
 #[test]
 fn one_that_serves_badly_is_mended_before_one_that_serves_well_is_touched() {
     let mut lead = Lead::new(8, "1");
@@ -462,27 +388,6 @@ fn a_release_that_dies_after_it_arrived_is_turned_back() {
 }
 
 #[test]
-fn a_way_back_that_is_blocked_says_by_whom() {
-    let mut lead = Lead::new(8, "1");
-    lead.passes(2);
-    let [(lost, _)] = lead.holders()[..] else { panic!("{:?}", lead.holders()) };
-    let number = (1..=8).find(|number| node(*number) == lost).unwrap();
-    lead.mesh.begin(number).unwrap();
-    lead.silent.insert(lost);
-    let (group, rollout, person) = (lead.mesh.group.clone(), lead.mesh.rollout, String::new());
-    let order = Order::Rollback;
-    lead.mesh.ok(1, Command::Steer { group, rollout, stage: 0, order, person });
-    lead.handle(Input::Changed { roster: true });
-    lead.passes(15);
-    let RolloutPhase::Blocked { reason, back } = &lead.rollout().phase else {
-        panic!("{:?}", lead.rollout())
-    };
-    assert!(reason.contains(&format!("n{number} holds permit")), "{reason}");
-    assert!(reason.contains("--fenced --reason"), "a command that can be typed: {reason}");
-    assert!(back.is_some(), "it is on its way back still");
-}
-
-#[test]
 fn a_node_that_is_there_twice_gets_no_permit() {
     let mut lead = Lead::new(4, "1");
     for number in 2..=4 {
@@ -501,33 +406,6 @@ fn a_node_that_is_there_twice_gets_no_permit() {
     }
     assert!(lead.holders().iter().all(|(holder, _)| *holder != node(1)), "{:?}", lead.holders());
     assert!(!lead.holders().is_empty());
-}
-
-#[test]
-fn what_blocks_a_rollout_is_a_node_that_is_there_twice_also_where_one_of_the_two_serves() {
-    let mut lead = Lead::new(4, "1");
-    for number in 2..=4 {
-        lead.says(number, Condition::Dead { reason: String::new() }, lead.old());
-    }
-    lead.mesh.ok(1, Command::Live { incarnation: Incarnation(2) });
-    lead.handle(Input::Changed { roster: true });
-    lead.passes(2);
-    for number in 2..=4 {
-        lead.says(number, Condition::Available, lead.mesh.new);
-        if lead.holders().iter().any(|(holder, _)| *holder == node(number)) {
-            lead.arrives(number);
-        }
-        lead.passes(2);
-    }
-    for _ in 0..20 {
-        lead.passes(1); // from the older incarnation
-        let young = Report { incarnation: Incarnation(2), ..lead.report(node(1)) };
-        lead.handle(Input::Report(node(1), young));
-    }
-    let RolloutPhase::Blocked { reason, .. } = &lead.rollout().phase else {
-        panic!("{:?}", lead.rollout())
-    };
-    assert!(reason.starts_with("n1 is there twice"), "{reason}");
 }
 
 #[test]
@@ -658,113 +536,26 @@ fn the_reason_of_a_rollback_has_the_last_line_of_the_service() {
 }
 
 #[test]
-fn maintenance_and_a_rollout_take_turns() {
-    let mut lead = Lead::new(4, "1");
-    lead.mesh.request_maintenance(3, 1).unwrap();
-    lead.mesh.request_maintenance(4, 2).unwrap();
-    let works_on = |lead: &Lead| lead.mesh.fleet.permits().values().any(|it| it.step().is_none());
+fn the_end_of_a_rollout_waits_for_the_report_that_tells_a_release_of_files() {
+    let mut lead = Lead::new(3, "1");
+    lead.mesh.raise_level();
+    let (old, new, group) = (lead.old(), lead.mesh.new, lead.mesh.group.clone());
+    let mut last = node(1);
+    for _ in 0..3 {
+        lead.services.values_mut().flat_map(|it| it.values_mut()).for_each(|service| {
+            service.files.switches_to = service.release.filter(|it| *it == new);
+        });
+        lead.passes(2);
+        last = lead.holders()[0].0;
+        lead.arrives((1..=3).find(|number| node(*number) == last).unwrap());
+    }
+    let before_start = ServiceReport::new(Some(old), Condition::Available);
+    lead.services.insert(last, [(group.clone(), before_start)].into());
     lead.passes(1);
-    assert!(works_on(&lead) && lead.mesh.fleet.permit_of(node(3)).is_some(), "the oldest request");
-    lead.mesh.report_work(3, WorkState::Returned);
+    let mut arrived = ServiceReport::new(Some(new), Condition::Available);
+    arrived.files.switches_to = Some(new);
+    lead.services.insert(last, [(group.clone(), arrived)].into());
     lead.passes(1);
-    let [(holder, _)] = lead.holders()[..] else { panic!("it is the turn of the rollout") };
-    assert!(!works_on(&lead));
-    let permit = lead.mesh.fleet.permit_of(holder).unwrap().id;
-    let number = (1..=4).find(|number| node(*number) == holder).unwrap();
-    let (incarnation, proof) = (Incarnation(1), CloseProof::NeverBegan);
-    lead.mesh.ok(number, Command::Close { permit, incarnation, proof });
-    lead.passes(1);
-    assert!(works_on(&lead) && lead.mesh.fleet.permit_of(node(4)).is_some());
-}
-
-#[test]
-fn a_restarted_daemon_goes_on_with_its_maintenance_while_another_server_is_ill() {
-    let mut lead = Lead::new(4, "1");
-    lead.mesh.complete();
-    let release = lead.old();
-    (1..=4).for_each(|number| lead.says(number, Condition::Available, release));
-    let (group, incarnation) = (lead.mesh.group.clone(), Incarnation(1));
-    lead.mesh.ok(1, Command::WatchBalancer { group, on: true, incarnation });
-    lead.listed = Some(vec![1, 2, 3, 4]);
-    lead.mesh.request_maintenance(3, 1).unwrap();
-    lead.passes(2);
-    let permit = lead.mesh.permit(3);
-    lead.mesh.begin(3).unwrap();
-    lead.says(2, unready(), release);
-    lead.passes(2);
-    let may_begin =
-        |lead: &Lead| lead.coordinator.may_begin(lead.now, &lead.mesh.fleet, node(3), permit);
-    assert!(!may_begin(&lead), "the balancer still sends to the server");
-    lead.listed = Some(vec![1, 2, 4]);
-    lead.passes(2);
-    assert!(may_begin(&lead));
-}
-
-#[test]
-fn maintenance_waits_for_broken_servers_and_names_them() {
-    let mut lead = Lead::new(4, "1");
-    lead.mesh.complete();
-    let release = lead.old();
-    (1..=4).for_each(|number| lead.says(number, Condition::Available, release));
-    lead.says(2, unready(), release);
-    lead.mesh.request_maintenance(1, 1).unwrap();
-    lead.passes(2);
-    let request = lead.mesh.fleet.waiting()[&node(1)].clone();
-    let (fleet, evidence) = (&lead.mesh.fleet, lead.coordinator.evidence());
-    let obstacle = judge(lead.now, fleet, evidence, node(1), &request).unwrap_err();
-    let expected = "1 of web may be out of service at once, and n2 is not ready: status 503";
-    assert_eq!(obstacle, expected);
-    lead.says(2, Condition::Available, release);
-    lead.passes(1);
-    assert!(lead.mesh.fleet.waiting().is_empty());
-}
-
-#[test]
-fn an_upgrade_of_baton_and_a_rollout_wait_for_each_other() {
-    let mut lead = Lead::new(9, "3");
-    let (work, person) = (format!("{UPGRADE}0.2.0"), "ann".to_owned());
-    let request =
-        Command::RequestMaintenance { node: node(9), work, person, ends_boot: None, kind: None };
-    lead.mesh.ask(1, 1, request).outcome.unwrap();
-    lead.passes(3);
-    assert!(!lead.mesh.fleet.is_in_maintenance(node(9)), "the cap has room, but a rollout moves");
-
-    let (first, _) = lead.holders()[0];
-    let number = (1..=9).find(|number| node(*number) == first).unwrap();
-    lead.mesh.steer(Order::Abort).unwrap();
-    lead.mesh.close(number, number, CloseProof::NeverBegan).unwrap();
-    lead.passes(3);
-    assert!(lead.mesh.fleet.is_in_maintenance(node(9)));
-
-    lead.mesh.begin(9).unwrap();
-    lead.mesh.roll_out(lead.mesh.new);
-    lead.passes(15);
-    assert_eq!(lead.mesh.fleet.permits().len(), 1);
-    let phase = &lead.rollout().phase;
-    assert!(
-        matches!(phase, RolloutPhase::Blocked { reason, .. } if reason.contains(UPGRADE)),
-        "{phase:?}"
-    );
-    lead.mesh.report_work(9, WorkState::Failed { reason: "exit code 1".to_owned() });
-    lead.passes(2);
-    assert_eq!(lead.mesh.fleet.permits().len(), 2, "a failed upgrade only counts under the cap");
-}
-
-#[test]
-fn a_rollback_waits_for_no_upgrade_but_shares_the_cap_with_it() {
-    let mut lead = Lead::new(9, "3");
-    let (old, new) = (lead.old(), lead.mesh.new);
-    (1..=9).for_each(|number| lead.says(number, Condition::Available, new));
-    lead.mesh.complete();
-    let (work, person) = (format!("{UPGRADE}0.2.0"), "ann".to_owned());
-    let request =
-        Command::RequestMaintenance { node: node(9), work, person, ends_boot: None, kind: None };
-    lead.mesh.ask(1, 1, request).outcome.unwrap();
-    lead.passes(3);
-    lead.mesh.begin(9).unwrap();
-
-    lead.mesh.ok(1, Command::CreateRollout(lead.mesh.rollback(old)));
-    lead.passes(3);
-    assert!(lead.mesh.fleet.is_in_maintenance(node(9)));
-    assert_eq!(lead.mesh.fleet.permits().len(), 3);
+    assert_eq!(lead.rollout().phase, RolloutPhase::Done);
+    assert!(lead.mesh.fleet.groups()[&group].switches_files);
 }
