@@ -1,9 +1,14 @@
 //! HAProxy in front of the demo's services, where it is installed.
 
 use std::fmt::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::plan::Node;
+
+/// Returns the stats socket of the HAProxy in `dir`. The founder reads it, and so sees when a drain has taken effect.
+pub fn socket(dir: &Path) -> PathBuf {
+    dir.join("haproxy.sock")
+}
 
 /// Returns the configuration: one frontend, and a backend in which each service has a health check and its node's
 /// agent-check.
@@ -12,15 +17,16 @@ use super::plan::Node;
 /// service that stops without a drain causes a failed request.
 ///
 /// Without `agent-send`, HAProxy 2.2 gets no answer of the agent within 200 ms, and so never drains a server.
+/// Without `timeout check`, each check has only its interval, which a busy machine can miss.
 pub fn config(nodes: &[Node], front: u16, dir: &Path) -> String {
     let mut text = format!(
-        "global\n  maxconn 500\n  nbthread 1\n  stats socket {}/haproxy.sock mode 600 level admin\n\
-         defaults\n  mode http\n  timeout connect 2s\n  timeout client 10s\n  timeout server 10s\n\
+        "global\n  maxconn 500\n  nbthread 1\n  stats socket {} mode 600 level admin\n\
+         defaults\n  mode http\n  timeout connect 2s\n  timeout check 2s\n  timeout client 10s\n  timeout server 10s\n\
          \x20 retries 0\n  http-reuse never\n\
          frontend front\n  bind 127.0.0.1:{front}\n  default_backend web\n\
          backend web\n  balance roundrobin\n  option httpchk GET /ready\n  http-check expect status 200\n\
          \x20 default-server check inter 500ms fall 2 rise 1 agent-check agent-inter 200ms weight 100 agent-send \"web\\n\"\n",
-        dir.display()
+        socket(dir).display()
     );
     for node in nodes {
         let (name, service, agent) = (&node.name, node.service, node.agent);

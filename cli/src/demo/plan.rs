@@ -47,14 +47,17 @@ impl Node {
         self.dir.join("node.toml")
     }
 
-    /// Returns the text of the config file. All nodes but the founder need a `token`.
-    pub fn config_text(&self, token: Option<&Path>) -> String {
+    /// Returns the text of the config file. All nodes but the founder need a `token`. One node reads the stats socket of `haproxy`.
+    pub fn config_text(&self, token: Option<&Path>, haproxy: Option<&Path>) -> String {
         let text = |path: &Path| toml::Value::String(path.display().to_string());
         let token = token.map(|file| format!("token_file = {}\n", text(file))).unwrap_or_default();
+        let reads =
+            |socket| format!("\n[balancer]\ngroups = [\"web\"]\nhaproxy = {}\n", text(socket));
+        let balancer = haproxy.map(reads).unwrap_or_default();
         format!(
             "data_dir = {}\nname = \"{}\"\n{token}listen = \"127.0.0.1:{mesh}\"\n\
              advertise = [\"127.0.0.1:{mesh}\"]\nagent_check = \"127.0.0.1:{}\"\n\
-             web_listen = \"off\"\napi_socket = {}\nrun_dir = {}\n\n[groups.web]\nvars = {{ port = \"{}\" }}\n",
+             web_listen = \"off\"\napi_socket = {}\nrun_dir = {}\n\n[groups.web]\nvars = {{ port = \"{}\" }}\n{balancer}",
             text(&self.data()),
             self.name,
             self.agent,
@@ -141,11 +144,11 @@ mod tests {
         ports.dedup();
         assert_eq!(ports.len(), 10);
         let node = nodes.first().unwrap();
-        let text = node.config_text(Some(Path::new("/tmp/btn-x/token")));
+        let text = node.config_text(Some(Path::new("/tmp/btn-x/token")), None);
         let table: toml::Table = text.parse().unwrap();
         assert_eq!(table["token_file"].as_str(), Some("/tmp/btn-x/token"));
         let port = table["groups"]["web"]["vars"]["port"].as_str().unwrap();
         assert_eq!(port, node.service.to_string());
-        assert!(!node.config_text(None).contains("token"));
+        assert!(!node.config_text(None, None).contains("token"));
     }
 }

@@ -36,7 +36,7 @@ const LOOK: Duration = Duration::from_millis(200);
 /// Time with requests before version 2 is deployed, and again after the rollout.
 const CALM: Duration = Duration::from_secs(2);
 
-/// Time until a balancer has learned of a change: 200 ms for the agent-check, 500 ms for the health check, and a
+/// Time until the stand-in for HAProxy has learned of a change: 200 ms for the agent-check, 500 ms for the health check, and a
 /// margin, as everything shares one machine.
 const BALANCER_DELAY_MS: u64 = 1000;
 
@@ -60,6 +60,7 @@ pub(super) async fn play(args: &Args, cap: usize, output: Format) -> anyhow::Res
     play.make_trees().await?;
     play.found().await?;
     play.join().await?;
+    play.start_haproxy()?;
     play.install().await?;
     let summary = play.roll_out().await?;
     play.finish(&summary)
@@ -155,7 +156,9 @@ impl Play<'_> {
     }
 
     fn start_node(&mut self, node: &Node, token: Option<&std::path::Path>) -> anyhow::Result<()> {
-        std::fs::write(node.config(), node.config_text(token))?;
+        let reads = token.is_none() && find().is_some();
+        let haproxy = reads.then(|| haproxy::socket(self.processes.dir()));
+        std::fs::write(node.config(), node.config_text(token, haproxy.as_deref()))?;
         let mut command = self.processes.baton(&["node", "--config"]);
         command.arg(node.config());
         self.processes.start(command, &node.log()).with_context(|| format!("node {}", node.name))
@@ -303,18 +306,23 @@ impl Play<'_> {
         Ok(())
     }
 
-    /// Starts HAProxy, or uses a stand-in inside the demo if HAProxy is not installed.
-    async fn balance(&mut self) -> anyhow::Result<(Arc<Front>, &'static str)> {
-        let Some(program) = find() else {
-            self.view.say("no HAProxy is installed: a stand-in asks the agents and the checks");
-            return Ok((Front::direct(&self.nodes), "a stand-in for HAProxy"));
-        };
+    /// Starts HAProxy, if it is installed.
+    fn start_haproxy(&mut self) -> anyhow::Result<()> {
+        let Some(program) = find() else { return Ok(()) };
         let dir = self.processes.dir().to_owned();
         let file = dir.join("haproxy.cfg");
         std::fs::write(&file, haproxy::config(&self.nodes, self.front, &dir))?;
         let mut command = self.processes.command(&program);
         command.arg("-db").arg("-f").arg(file);
-        self.processes.start(command, &dir.join("haproxy.log")).context("HAProxy")?;
+        self.processes.start(command, &dir.join("haproxy.log")).context("HAProxy")
+    }
+
+    /// Waits until HAProxy passes requests on, or uses a stand-in inside the demo if HAProxy is not installed.
+    async fn balance(&mut self) -> anyhow::Result<(Arc<Front>, &'static str)> {
+        if find().is_none() {
+            self.view.say("no HAProxy is installed: a stand-in asks the agents and the checks");
+            return Ok((Front::direct(&self.nodes), "a stand-in for HAProxy"));
+        }
         let begun = Instant::now();
         while !load::answers(self.front, "/VERSION", LOOK).await {
             self.check_nodes()?;
