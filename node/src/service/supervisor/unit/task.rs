@@ -10,6 +10,7 @@ use super::{LOOK_EVERY, UnitSupervisor};
 use crate::service::container::Container;
 use crate::service::environment::{ServiceEnvironment, lines};
 use crate::service::launch::{Launch, Occasion, TaskLaunch};
+use crate::service::supervisor::blocking;
 use crate::service::systemd::environment::Exports;
 use crate::service::systemd::standard_error;
 use crate::service::systemd::task::{TaskState, is_task, put, text, unit_name};
@@ -87,7 +88,9 @@ impl UnitSupervisor {
             Occasion::Task(..) => TASK_VARIABLES.to_owned(),
             Occasion::Job(id) => format!("job-{}-variables", id.job),
         };
-        self.launcher.admit(launch)?;
+        // This may wait for the directory, which must not hold up the node's reports.
+        let (launcher, admitted) = (self.launcher.clone(), launch.clone());
+        blocking(move || launcher.admit(&admitted)).await?;
         self.prepare_files(launch).await?;
         let (settings, command) = if let Some(service) = &launch.container {
             self.task_in_container((name, &variables), launch, service, &run)?
