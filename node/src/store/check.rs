@@ -166,7 +166,7 @@ impl Finding {
 }
 
 /// Compares the object at `path` with its entry, unless it still has the stamp with which it was `verified`.
-pub(super) fn examine(path: &Path, entry: &ManifestEntry, verified: Option<Stamp>) -> Finding {
+fn examine(path: &Path, entry: &ManifestEntry, verified: Option<Stamp>) -> Finding {
     let Ok(found) = path.symlink_metadata() else { return Finding::Damaged };
     let stamp = Stamp::if_settled(&found);
     match (stamp.is_some() && stamp == verified) || is_intact(path, &found, entry) {
@@ -182,17 +182,30 @@ fn is_intact(path: &Path, found: &Metadata, entry: &ManifestEntry) -> bool {
         EntryKind::Symlink { target } => {
             fs::read_link(path).is_ok_and(|it| it == Path::new(target))
         }
-        EntryKind::File { mode, size, chunks } => {
-            let has_all =
-                |file| good_offsets(&file, path, chunks).is_ok_and(|it| it.len() == chunks.len());
-            let (mode, shown) = (mode & RELEASE_MODE_BITS, found.mode() & 0o7777);
-            let is_shared = || shown == readers::shown_mode(mode) && !readers::of(path).is_empty();
+        EntryKind::File { .. } => {
             found.is_file()
-                && found.len() == *size
-                && (shown == mode || is_shared())
-                && File::open(path).is_ok_and(has_all)
+                && File::open(path).is_ok_and(|it| is_intact_file(&it, path, found, entry))
         }
     }
+}
+
+/// Compares an open file with its entry.
+pub(super) fn examine_open(file: &File, path: &Path, entry: &ManifestEntry) -> Finding {
+    let Ok(found) = file.metadata() else { return Finding::Damaged };
+    let stamp = Stamp::if_settled(&found);
+    match found.is_file() && is_intact_file(file, path, &found, entry) {
+        true => Finding::Intact(stamp),
+        false => Finding::Damaged,
+    }
+}
+
+fn is_intact_file(file: &File, path: &Path, found: &Metadata, entry: &ManifestEntry) -> bool {
+    let EntryKind::File { mode, size, chunks } = &entry.kind else { return false };
+    let (mode, shown) = (mode & RELEASE_MODE_BITS, found.mode() & 0o7777);
+    let is_shared = || shown == readers::shown_mode(mode) && !readers::of(path).is_empty();
+    found.len() == *size
+        && (shown == mode || is_shared())
+        && good_offsets(file, path, chunks).is_ok_and(|it| it.len() == chunks.len())
 }
 
 /// Returns the offsets at which a file has the right chunk.

@@ -7,10 +7,12 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, fallocate};
+use baton_protocol::artifact::path::SafePath;
+use rustix::fs::{AtFlags, FallocateFlags, fallocate, linkat};
 
 use super::entries;
 use super::error::{At, StoreError};
+use super::open_tree::OpenTree;
 #[cfg(test)]
 use super::power_cut::{Change, note};
 
@@ -252,6 +254,18 @@ pub(super) fn hard_link(from: &Path, to: &Path) -> bool {
     }
     #[cfg(test)]
     note(Change::HardLink(from.to_owned(), to.to_owned()));
+    true
+}
+
+/// Like [`hard_link`], for the same entry of two trees.
+pub(super) fn link_entry(from: &OpenTree, to: &OpenTree, entry: &SafePath) -> bool {
+    let path = entry.as_str();
+    if let Err(error) = linkat(&from.top, path, &to.top, path, AtFlags::empty()) {
+        tracing::trace!(path, %error, "no hard link");
+        return false;
+    }
+    #[cfg(test)]
+    note(Change::HardLink(from.path(entry), to.path(entry)));
     true
 }
 

@@ -25,6 +25,7 @@ mod exclusions;
 mod files;
 mod layout;
 mod mountable;
+mod open_tree;
 mod owner;
 mod pack;
 pub(crate) mod parallel;

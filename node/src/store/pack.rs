@@ -20,6 +20,7 @@ use baton_protocol::time::UnixTime;
 use super::cut::copy_and_cut;
 use super::error::{At, in_tree};
 use super::layout::{HEADER, MANIFEST, TREE};
+use super::open_tree::OpenTree;
 use super::prepare::make_dirs;
 use super::runnable::service_file;
 use super::tree::Tree;
@@ -171,8 +172,9 @@ impl Store {
             !self.list().iter().any(|it| it.service == service && it.version == request.version);
         let predecessor = is_new.then(|| self.predecessor(&service, params)).flatten();
         let stamped = Vec::from_iter(found.entries.iter().zip(&found.stamps));
+        let open = OpenTree::open(&tree)?;
         let entries = parallel::map_items(&stamped, |(entry, stamp)| {
-            match predecessor.as_ref().and_then(|it| it.link(entry, **stamp, &tree)) {
+            match predecessor.as_ref().and_then(|it| it.link(entry, **stamp, &open)) {
                 Some(linked) => {
                     counter.add(1, linked.kind.chunks().iter().map(|it| u64::from(it.len)).sum());
                     Ok((linked, true))
@@ -322,36 +324,64 @@ fn copy_entry(
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{temp, write};
+    use std::process::Command;
+    use std::sync::mpsc;
+
+    use super::super::tests::{pack, request, temp, write};
     use super::*;
 
     #[test]
-    fn a_release_is_served_before_it_is_staged_and_no_longer_depends_on_its_source() {
+    fn a_release_is_served_from_its_offer_on_and_no_longer_depends_on_its_source() {
         let (data, source) = (temp(), temp());
-        let store = Store::open(data.path()).unwrap();
-        write(source.path(), "page", b"one", 0o644);
-        let request = PackRequest {
-            source: source.path().to_owned(),
-            service: Some("web".parse().unwrap()),
-            version: "v1".parse().unwrap(),
-            sequence: Sequence(1),
-            expires: None,
-            origin: None,
-            except: Vec::new(),
-            known: Vec::new(),
-        };
-        let offers = std::cell::Cell::new(0);
+        let (store, source) = (&Store::open(data.path()).unwrap(), source.path());
+        for number in 1..=20 {
+            let text = format!("page {number}").into_bytes();
+            write(source, "page", &text, 0o644);
+            let (offers, offered) = mpsc::channel();
+            let offer = |packed: &Packed| {
+                write(source, "page", b"changed", 0o644);
+                assert!(!store.is_staged(packed.id));
+                offers.send(packed.clone()).unwrap();
+            };
+            std::thread::scope(|scope| {
+                // A peer reads all the time, also while the directory moves.
+                scope.spawn(move || {
+                    let Packed { id, header, .. } =
+                        offered.recv_timeout(std::time::Duration::from_secs(60)).unwrap();
+                    while {
+                        assert_eq!(store.read_chunk(id, 0).unwrap(), text);
+                        assert!(
+                            header.manifest[0].matches(&store.read_manifest_piece(id, 0).unwrap())
+                        );
+                        !store.is_staged(id)
+                    } {}
+                });
+                let request = request(source, &format!("v{number}"), number);
+                store.pack_and_offer(&request, &|_| {}, &offer).unwrap();
+            });
+        }
+    }
+
+    #[test]
+    fn an_offer_that_ends_in_a_failure_or_a_kill_leaves_nothing_and_can_be_repeated() {
+        let (data, killed, source) = (temp(), temp(), temp());
+        let (store, source) = (Store::open(data.path()).unwrap(), source.path());
+        write(source, "page", b"one", 0o644);
+        let (offered, obstacle) = (std::cell::Cell::new(None), store.layout.releases().join("web"));
         let offer = |packed: &Packed| {
-            write(source.path(), "page", b"two", 0o644);
-            assert!(!store.is_staged(packed.id));
-            assert_eq!(store.read_chunk(packed.id, 0).unwrap(), b"one");
-            assert!(
-                packed.header.manifest[0]
-                    .matches(&store.read_manifest_piece(packed.id, 0).unwrap())
-            );
-            offers.set(offers.get() + 1);
+            let mut copy = Command::new("cp");
+            assert!(copy.arg("-aT").args([data.path(), killed.path()]).status().unwrap().success());
+            std::fs::write(&obstacle, "").unwrap();
+            offered.set(Some(packed.id));
         };
-        let release = store.pack_and_offer(&request, &|_| {}, &offer).unwrap().id;
-        assert_eq!((offers.get(), store.read_chunk(release, 0).unwrap()), (1, b"one".to_vec()));
+        store.pack_and_offer(&request(source, "v1", 1), &|_| {}, &offer).unwrap_err();
+        std::fs::remove_file(&obstacle).unwrap();
+        let release = offered.get().unwrap();
+        for store in [store, Store::open(killed.path()).unwrap()] {
+            assert!(store.list().is_empty());
+            assert!(matches!(store.read_chunk(release, 0), Err(StoreError::Unknown(_))));
+            assert_eq!(pack(&store, source, "v1", 1).id, release);
+            assert_eq!(store.read_chunk(release, 0).unwrap(), b"one");
+        }
     }
 }

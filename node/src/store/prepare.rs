@@ -5,20 +5,20 @@
 //! The files themselves are hashed instead, at gigabytes per second.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use baton_protocol::artifact::dedup::{self, ChunkPlace};
-use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
+use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
 use baton_protocol::id::ServiceName;
 use baton_protocol::swarm::Bitmap;
 
-use super::check::{Finding, Verified, examine, good_offsets};
+use super::check::{Finding, Verified, examine_open, good_offsets};
 use super::error::{At, in_tree};
 use super::layout::{MANIFEST, TREE};
+use super::open_tree::OpenTree;
 use super::owner::is_restricted;
 use super::partial::{Filled, locked};
 use super::stamps::Stamp;
@@ -49,10 +49,12 @@ impl Store {
         make_dirs(&tree.dir, tree.manifest.entries())?;
         // The repair of a release starts from the release itself.
         let previous = self.staged_tree(tree.release).ok().or_else(|| self.newest_tree(service));
-        let entries = tree.manifest.entries();
+        let previous =
+            previous.as_ref().and_then(|it| Some((&*it.manifest, OpenTree::open(&it.dir).ok()?)));
+        let (entries, open) = (tree.manifest.entries(), OpenTree::open(&tree.dir)?);
         let found = parallel::map_items(entries, |entry| {
             let left = if is_resumed { resume(&tree, entry)? } else { None };
-            left.map_or_else(|| begin(&tree, entry, previous.as_deref()), Ok)
+            left.map_or_else(|| begin(&open, entry, previous.as_ref()), Ok)
         })?;
         self.check_space(found.iter().map(|file| file.needed).sum())?;
         let mut good = BTreeSet::new();
@@ -190,26 +192,29 @@ fn resume(tree: &Tree, entry: &ManifestEntry) -> Result<Option<Found>, StoreErro
 /// its first chunk.
 ///
 /// No other file is linked, although it may have the same content: its older time would tell browsers that they have it already.
-fn begin(tree: &Tree, entry: &ManifestEntry, previous: Option<&Tree>) -> Result<Found, StoreError> {
+fn begin(
+    tree: &OpenTree,
+    entry: &ManifestEntry,
+    previous: Option<&(&Manifest, OpenTree)>,
+) -> Result<Found, StoreError> {
     let EntryKind::File { size, chunks, .. } = &entry.kind else { return Ok(Found::default()) };
-    let (path, empty) =
-        (in_tree(&tree.dir, &entry.path), Found { needed: *size, ..Found::default() });
-    let old = previous.and_then(|old| Some((old, old.manifest.get(entry.path.as_str())?)));
+    let (path, empty) = (tree.path(&entry.path), Found { needed: *size, ..Found::default() });
+    let old = previous.and_then(|(manifest, old)| Some((old, manifest.get(entry.path.as_str())?)));
     let Some((previous, old)) = old.filter(|(_, old)| !old.kind.chunks().is_empty()) else {
         return Ok(empty);
     };
-    let old_path = in_tree(&previous.dir, &entry.path);
     // A restricted file is given to the user of its service, who could then change it in both releases.
-    if old == entry && !is_restricted(entry) && disk::hard_link(&old_path, &path) {
+    if old == entry && !is_restricted(entry) && disk::link_entry(previous, tree, &entry.path) {
         // The link changes the stamp of the file, so it comes first.
-        if let Finding::Intact(stamp) = examine(&path, entry, None) {
+        let finding = tree.read(&entry.path).map(|file| examine_open(&file, &path, entry));
+        if let Ok(Finding::Intact(stamp)) = finding {
             let good = dedup::offsets(chunks).map(|it| it.0).collect();
             return Ok(Found { good, is_linked: true, stamp, ..Found::default() });
         }
         disk::remove_file(&path)?;
     }
     let file = disk::open_to_fill(&path)?;
-    if !File::open(&old_path).is_ok_and(|old| disk::share_blocks(&old, &file, &path)) {
+    if !previous.read(&entry.path).is_ok_and(|old| disk::share_blocks(&old, &file, &path)) {
         return Ok(empty);
     }
     disk::set_len(&file, &path, *size)?;

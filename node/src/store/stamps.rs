@@ -13,11 +13,12 @@ use baton_protocol::artifact::chunker::Params;
 use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
 use baton_protocol::codec;
 use baton_protocol::id::ServiceName;
-use rustix::fs::{StatFs, StatVfsMountFlags, statfs, statvfs};
+use rustix::fs::{FileType, StatFs, StatVfsMountFlags, statfs, statvfs};
 use serde::{Deserialize, Serialize};
 
 use super::error::in_tree;
 use super::layout::STAMPS;
+use super::open_tree::OpenTree;
 use super::owner::is_restricted;
 use super::tree::Tree;
 use super::walk::Found;
@@ -92,9 +93,11 @@ pub(super) fn has_own_ctime(file: &Path) -> bool {
 /// Release that was packed here before.
 pub(super) struct Predecessor {
     tree: Arc<Tree>,
+    files: OpenTree,
     /// Stamp of each entry of its manifest.
     stamps: Vec<Option<Stamp>>,
-    packed_at: SystemTime,
+    /// Time of the packing, in seconds and nanoseconds.
+    packed_at: (i128, i128),
 }
 
 impl Store {
@@ -105,10 +108,13 @@ impl Store {
             return None;
         }
         let file = tree.dir.with_file_name(STAMPS);
-        let packed_at = file.metadata().ok()?.modified().ok()?;
+        let packed_at =
+            file.metadata().map(|it| (it.mtime().into(), it.mtime_nsec().into())).ok()?;
+        let files = OpenTree::open(&tree.dir).ok()?;
         let stamps: Vec<Option<Stamp>> = codec::decode_large(&fs::read(file).ok()?).ok()?;
         (stamps.len() == tree.manifest.entries().len()).then_some(Predecessor {
             tree,
+            files,
             stamps,
             packed_at,
         })
@@ -118,21 +124,25 @@ impl Store {
 impl Predecessor {
     /// Links a file that has not changed into the new `tree`, and returns its entry with the chunks. The stored file is not read, so
     /// only the check before a start finds damage that has left its time alone.
-    pub fn link(&self, found: &ManifestEntry, stamp: Stamp, tree: &Path) -> Option<ManifestEntry> {
+    pub fn link(
+        &self,
+        found: &ManifestEntry,
+        stamp: Stamp,
+        tree: &OpenTree,
+    ) -> Option<ManifestEntry> {
         let entries = self.tree.manifest.entries();
         let at = entries.binary_search_by(|it| it.path.cmp(&found.path)).ok()?;
         let entry = entries.get(at).filter(|_| self.stamps.get(at) == Some(&Some(stamp)))?;
         let EntryKind::File { mode, size: size @ 1.., .. } = entry.kind else { return None };
-        let stored = in_tree(&self.tree.dir, &entry.path);
-        // Somebody may have edited the stored file.
-        let is_as_packed = stored.symlink_metadata().is_ok_and(|it| {
-            it.is_file()
-                && (it.len(), it.mode() & 0o7777) == (size, mode)
-                && it.modified().is_ok_and(|time| time <= self.packed_at)
+        // Somebody may have edited the stored file. The types of these numbers differ between processors.
+        let is_as_packed = self.files.stat(&entry.path).is_ok_and(|it| {
+            FileType::from_raw_mode(it.st_mode).is_file()
+                && (i128::from(it.st_size), it.st_mode & 0o7777) == (size.into(), mode)
+                && (it.st_mtime.into(), it.st_mtime_nsec.into()) <= self.packed_at
         });
         let is_linked = is_as_packed
             && !is_restricted(entry)
-            && disk::hard_link(&stored, &in_tree(tree, &entry.path));
+            && disk::link_entry(&self.files, tree, &entry.path);
         is_linked.then(|| entry.clone())
     }
 }

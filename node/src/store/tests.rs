@@ -68,7 +68,7 @@ pub(super) fn listing(dir: &Path) -> Vec<String> {
     lines
 }
 
-fn request(source: &Path, version: &str, sequence: u64) -> PackRequest {
+pub(super) fn request(source: &Path, version: &str, sequence: u64) -> PackRequest {
     PackRequest {
         source: source.to_owned(),
         service: Some("web".parse().unwrap()),

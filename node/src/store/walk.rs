@@ -11,10 +11,13 @@ use baton_protocol::artifact::path::SafePath;
 use super::disk::RELEASE_MODE_BITS;
 use super::error::At;
 use super::stamps::Stamp;
-use super::{Exclusions, SourceError, StoreError};
+use super::{Exclusions, SourceError, StoreError, parallel};
 
 /// Largest number of entries in one release. A directory that has more is most likely a mistake.
 const ENTRIES_MAX: usize = 1_000_000;
+
+/// Directories that are listed together, on several threads.
+const DIRECTORIES_AT_ONCE: usize = 256;
 
 /// Directory as it was found. Files have their sizes and no chunks yet.
 #[derive(Debug, Default)]
@@ -51,21 +54,17 @@ pub(crate) fn list(
 ) -> Result<Found, StoreError> {
     let mut found = Found::default();
     let mut dirs = vec![source.to_owned()];
-    while let Some(dir) = dirs.pop() {
-        let listed = fs::read_dir(&dir).and_then(Iterator::collect);
-        let mut listed: Vec<DirEntry> = listed.at("list", &dir)?;
-        listed.sort_by_cached_key(DirEntry::file_name);
-        for entry in listed {
-            let path = entry.path();
-            let is_left_out = |inside: &Path| {
-                inside.ends_with(HISTORY)
-                    || except.iter().any(|it| it == inside)
-                    || exclusions.covers(inside, entry.file_type().is_ok_and(|it| it.is_dir()))
-            };
-            if path.strip_prefix(source).is_ok_and(is_left_out) {
-                continue;
-            }
-            let metadata = entry.metadata().at("look at", &path)?;
+    let is_left_out = |entry: &DirEntry| {
+        entry.path().strip_prefix(source).is_ok_and(|inside| {
+            inside.ends_with(HISTORY)
+                || except.iter().any(|it| it == inside)
+                || exclusions.covers(inside, entry.file_type().is_ok_and(|it| it.is_dir()))
+        })
+    };
+    while !dirs.is_empty() {
+        let some = dirs.split_off(dirs.len().saturating_sub(DIRECTORIES_AT_ONCE));
+        let listed = parallel::map_items(&some, |dir| entries_of(dir, is_left_out))?;
+        for (path, metadata) in listed.into_iter().flatten() {
             found.add(source, &path, &metadata)?;
             if metadata.is_dir() {
                 dirs.push(path);
@@ -82,6 +81,22 @@ pub(crate) fn list(
     stamped.sort_by(|(a, _), (b, _)| a.path.cmp(&b.path));
     (found.entries, found.stamps) = stamped.into_iter().unzip();
     Ok(found)
+}
+
+/// Returns the entries of one directory with their facts, in the order of their names.
+fn entries_of(
+    dir: &Path,
+    is_left_out: impl Fn(&DirEntry) -> bool,
+) -> Result<Vec<(PathBuf, Metadata)>, StoreError> {
+    let listed = fs::read_dir(dir).and_then(Iterator::collect);
+    let mut listed: Vec<DirEntry> = listed.at("list", dir)?;
+    listed.retain(|entry| !is_left_out(entry));
+    listed.sort_by_cached_key(DirEntry::file_name);
+    let with_facts = |entry: &DirEntry| {
+        let path = entry.path();
+        entry.metadata().at("look at", &path).map(|facts| (path, facts))
+    };
+    listed.iter().map(with_facts).collect()
 }
 
 impl Found {

@@ -1,14 +1,14 @@
 //! Open directories. A user who may write beside one could put a link in its place, and so lead root's writes elsewhere.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File, Metadata, Permissions};
+use std::fs::{self, DirEntry, File, Metadata, Permissions};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Mode, OFlags, linkat, open, openat, readlinkat, syncfs};
+use rustix::fs::{AtFlags, Mode, OFlags, linkat, open, openat, readlinkat, syncfs, unlinkat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
@@ -130,6 +130,12 @@ impl Anchor {
         Ok(linkat(&other.0, name, &self.0, name, AtFlags::empty())?)
     }
 
+    /// Removes an entry that is no directory.
+    pub(super) fn unlink(&self, name: &OsStr) -> io::Result<()> {
+        step::take()?;
+        Ok(unlinkat(&self.0, name, AtFlags::empty())?)
+    }
+
     /// Opens an entry for reading. Refuses a link, and does not wait for a pipe.
     pub(super) fn open_file(&self, name: &OsStr) -> io::Result<File> {
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -147,6 +153,13 @@ impl Anchor {
         let mut names = names.collect::<io::Result<Vec<_>>>()?;
         names.sort();
         Ok(names)
+    }
+
+    /// Returns the entries, in the order of their names.
+    pub(super) fn entries(&self) -> io::Result<Vec<DirEntry>> {
+        let mut entries = fs::read_dir(self.path())?.collect::<io::Result<Vec<_>>>()?;
+        entries.sort_by_cached_key(DirEntry::file_name);
+        Ok(entries)
     }
 
     pub(crate) fn limits(&self) -> io::Result<Limits> {

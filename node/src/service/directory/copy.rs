@@ -2,7 +2,7 @@
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
+use std::ffi::OsString;
 use std::fs::{self, DirEntry, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, lchown};
@@ -18,7 +18,7 @@ use super::{Linking, NEW, step};
 use crate::store::{SERVICE_FILE, parallel};
 
 /// Entries of a release from which on several threads copy its directories.
-const PARALLEL_FROM_ENTRIES: usize = 1000;
+pub(super) const PARALLEL_FROM_ENTRIES: usize = 1000;
 
 /// Entries that were put into the new view.
 #[derive(Default)]
@@ -56,9 +56,21 @@ struct Copying<'a> {
 
 /// Directory of the new view, with the same one in the other views. Those are opened when they are first needed.
 struct Folder<'a> {
+    new: Anchor,
     path: &'a Path,
     served: Option<Anchor>,
     donors: Vec<(&'a Donor, OnceCell<Option<Anchor>>)>,
+}
+
+/// Entry of the release.
+struct Original {
+    entry: DirEntry,
+    name: OsString,
+    /// Path within the release.
+    path: PathBuf,
+    facts: Metadata,
+    /// Whether the new view has an entry of this name already.
+    is_drafted: bool,
 }
 
 impl Site<'_> {
@@ -120,59 +132,81 @@ impl Copying<'_> {
     /// Copies the entries of one directory, without their content.
     fn copy_folder(&self, path: &Path) -> io::Result<Copied> {
         let donors = self.donors.iter().map(|it| (it, OnceCell::new())).collect();
-        let folder = Folder { path, served: self.served.below(path).ok(), donors };
-        let (new, mut copied) = (Anchor::open(&self.top.join(path))?, Copied::default());
-        let mut drafted = BTreeSet::from_iter(new.names()?);
+        let new = Anchor::open(&self.top.join(path))?;
+        let (mut drafted, mut copied) = (BTreeSet::from_iter(new.names()?), Copied::default());
+        let folder = Folder { new, path, served: self.served.below(path).ok(), donors };
         for entry in fs::read_dir(self.tree.join(path))? {
             if (self.gives_way)() {
                 return Ok(Copied::default());
             }
             let entry = entry?;
-            let (name, found) = (entry.file_name(), entry.metadata()?);
-            let (path, to) = (path.join(&name), new.join(&name));
-            if self.left_out.contains(&path) {
-                continue;
+            let (name, facts) = (entry.file_name(), entry.metadata()?);
+            let path = path.join(&name);
+            if !self.left_out.contains(&path) {
+                let is_drafted = drafted.remove(&name);
+                let original = Original { entry, name, path, facts, is_drafted };
+                self.copy_entry(&folder, original, &mut copied)?;
             }
-            let content =
-                (!found.is_dir()).then(|| self.content(&path, &entry, &found)).transpose()?;
-            let mut present = None;
-            if drafted.remove(&name) {
-                present = self.matching(&to, &found, content.as_ref())?;
-                present.as_ref().map_or_else(|| new.clear(&name), |_| Ok(()))?;
-            }
-            let Some(content) = content else {
-                present.map_or_else(|| step::create_dir(&to, 0o700), |_| Ok(()))?;
-                copied.directories.push((path, Limits::of(&found).read_only()));
-                continue;
-            };
-            if found.is_symlink() {
-                present
-                    .map_or_else(|| step::symlink(fs::read_link(entry.path())?, &to), |_| Ok(()))?;
-            } else if present.is_some()
-                || !self.link_served(&folder, &new, (&path, &found), &content)?
-            {
-                let added = present
-                    .map_or_else(|| self.add_file(&folder, (&entry, &found), &content, &to), Ok)?;
-                self.site.date(
-                    (&to, &added),
-                    &content,
-                    folder.served.as_ref().map(|it| it.join(&name)),
-                )?;
-            }
-            copied.made.push((key(&path), content));
         }
-        drafted.iter().try_for_each(|name| new.clear(name))?;
+        drafted.iter().try_for_each(|name| folder.new.clear(name))?;
         Ok(copied)
     }
 
+    fn copy_entry(
+        &self,
+        folder: &Folder<'_>,
+        original: Original,
+        copied: &mut Copied,
+    ) -> io::Result<()> {
+        let place = || folder.new.join(&original.name);
+        if original.facts.is_dir() {
+            if self.keep_drafted(folder, &original, None)?.is_none() {
+                step::create_dir(&place(), 0o700)?;
+            }
+            copied.directories.push((original.path, Limits::of(&original.facts).read_only()));
+            return Ok(());
+        }
+        let content = self.content(&original)?;
+        let date = |added: Metadata| {
+            let served = folder.served.as_ref().map(|it| it.join(&original.name));
+            self.site.date((&place(), &added), &content, served)
+        };
+        match (self.keep_drafted(folder, &original, Some(&content))?, original.facts.is_symlink()) {
+            (Some(_), true) => {}
+            (None, true) => step::symlink(fs::read_link(original.entry.path())?, &place())?,
+            (Some(drafted), false) => date(drafted)?,
+            (None, false) if self.link_served(folder, &original, &content)? => {}
+            (None, false) => date(self.add_file(folder, &original, &content)?)?,
+        }
+        copied.made.push((key(&original.path), content));
+        Ok(())
+    }
+
+    /// Returns the facts of the entry that the draft has for an original, if it is still right. Removes a wrong one.
+    fn keep_drafted(
+        &self,
+        folder: &Folder<'_>,
+        original: &Original,
+        content: Option<&Content>,
+    ) -> io::Result<Option<Metadata>> {
+        if !original.is_drafted {
+            return Ok(None);
+        }
+        let kept = self.matching(&folder.new.join(&original.name), &original.facts, content)?;
+        if kept.is_none() {
+            folder.new.clear(&original.name)?;
+        }
+        Ok(kept)
+    }
+
     /// Returns the content of an entry of the release. For a small file, the hash of its only chunk tells it.
-    fn content(&self, path: &Path, entry: &DirEntry, found: &Metadata) -> io::Result<Content> {
+    fn content(&self, Original { entry, path, facts, .. }: &Original) -> io::Result<Content> {
         let manifest = self.site.directory.manifest.as_ref();
         match manifest.and_then(|it| it.get(path.to_str()?)).map(|it| it.kind.chunks()) {
-            Some([chunk]) if found.is_file() && found.len() == u64::from(chunk.len) => {
+            Some([chunk]) if facts.is_file() && facts.len() == u64::from(chunk.len) => {
                 Ok(Content::File(chunk.hash.0.into()))
             }
-            _ => self.site.hashes.of_found(&entry.path(), found),
+            _ => self.site.hashes.of_found(&entry.path(), facts),
         }
     }
 
@@ -194,17 +228,16 @@ impl Copying<'_> {
         Ok(is_same.then_some(found))
     }
 
-    /// Links the file that is in service at a path, if it equals the `original`. It then has the right time, too.
+    /// Links the file that is in service at the path of an original, if it equals that. It then has the right time, too.
+    /// Most files take this way, with half the system calls of [`Self::add_file`].
     fn link_served(
         &self,
         folder: &Folder<'_>,
-        new: &Anchor,
-        (path, original): (&Path, &Metadata),
+        original: &Original,
         content: &Content,
     ) -> io::Result<bool> {
-        let (Some(served), Some(name)) = (&folder.served, path.file_name()) else {
-            return Ok(false);
-        };
+        let (Folder { new, served, .. }, Original { name, path, .. }) = (folder, original);
+        let Some(served) = served else { return Ok(false) };
         let is_made = self.served_record.as_ref().is_some_and(|it| it.has_made(path, content));
         if !is_made || new.link_from(served, name).is_err() {
             return Ok(false);
@@ -212,12 +245,12 @@ impl Copying<'_> {
         // The link is examined and not its source, which the owner of the view could replace in between.
         let is_same = new.open_file(name).and_then(|file| {
             let found = file.metadata()?;
-            Ok(facts(&found) == facts(original)
+            Ok(facts(&found) == facts(&original.facts)
                 && self.site.hashes.of_open(file, &found)? == *content)
         });
         match is_same {
             Ok(true) => Ok(true),
-            _ => step::remove_file(&new.join(name)).map(|()| false),
+            _ => new.unlink(name).map(|()| false),
         }
     }
 
@@ -225,11 +258,11 @@ impl Copying<'_> {
     fn add_file(
         &self,
         folder: &Folder<'_>,
-        (entry, found): (&DirEntry, &Metadata),
+        original: &Original,
         content: &Content,
-        to: &Path,
     ) -> io::Result<Metadata> {
-        for donor in self.donors_of(folder, &entry.file_name(), found, content) {
+        let (found, to) = (&original.facts, &folder.new.join(&original.name));
+        for donor in self.donors_of(folder, original, content) {
             // The donor may have been replaced since the look at it.
             if step::hard_link(&donor, to).is_ok() {
                 match self.matching(to, found, Some(content))? {
@@ -238,7 +271,7 @@ impl Copying<'_> {
                 }
             }
         }
-        step::copy(&entry.path(), to)?;
+        step::copy(&original.entry.path(), to)?;
         lchown(to, Some(found.uid()), Some(found.gid()))?;
         to.symlink_metadata()
     }
@@ -247,18 +280,16 @@ impl Copying<'_> {
     fn donors_of(
         &self,
         folder: &Folder<'_>,
-        name: &OsStr,
-        original: &Metadata,
+        Original { name, path, facts, .. }: &Original,
         content: &Content,
     ) -> impl Iterator<Item = PathBuf> {
-        let path = folder.path.join(name);
         folder.donors.iter().filter_map(move |(donor, opened)| {
             let place =
                 opened.get_or_init(|| donor.top.below(folder.path).ok()).as_ref()?.join(name);
-            self.matching(&place, original, Some(content)).ok()??;
+            self.matching(&place, facts, Some(content)).ok()??;
             // A person's edit may equal the release. It must not share its inode with a view that can be written again.
             let record = donor.record.get_or_init(|| self.site.record(donor.view));
-            record.as_ref().is_none_or(|it| it.has_made(&path, content)).then_some(place)
+            record.as_ref().is_none_or(|it| it.has_made(path, content)).then_some(place)
         })
     }
 }

@@ -1,9 +1,9 @@
 //! Record of what baton has put into a view. All else there belongs to somebody.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fs::{self, DirEntry, File, Metadata};
+use std::fs::{self, File, Metadata};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -11,6 +11,9 @@ use rustix::fs::{Mode, OFlags, open};
 use serde::{Deserialize, Serialize};
 
 use super::anchor::{Anchor, Limits};
+
+/// Size below which a file is read with one call.
+const SMALL_BYTES: u64 = 64 * 1024;
 
 /// Content of an entry that is no directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,7 +101,7 @@ impl Hashes {
 
     /// Like [`Self::of_found`], for a plain file that is open.
     pub(super) fn of_open(&self, file: File, found: &Metadata) -> io::Result<Content> {
-        self.known_or(found, || hash(file))
+        self.known_or(found, || hash(file, found.len()))
     }
 
     fn known_or(
@@ -147,10 +150,18 @@ fn read(path: &Path, found: &Metadata) -> io::Result<Content> {
     }
     // The owner of the directory could put a link or a pipe there in between.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    hash(open(path, flags, Mode::empty())?.into())
+    hash(open(path, flags, Mode::empty())?.into(), found.len())
 }
 
-fn hash(file: File) -> io::Result<Content> {
+fn hash(file: File, len: u64) -> io::Result<Content> {
+    if len < SMALL_BYTES {
+        // The further byte shows whether the file has grown.
+        let mut bytes = vec![0; len as usize + 1];
+        if file.read_at(&mut bytes, 0)? as u64 == len {
+            bytes.pop();
+            return Ok(Content::File(blake3::hash(&bytes)));
+        }
+    }
     Ok(Content::File(blake3::Hasher::new().update_reader(file)?.finalize()))
 }
 
@@ -160,9 +171,7 @@ pub(super) fn walk(
     parent: &Path,
     visit: &mut impl FnMut(&Path, PathBuf, &Metadata) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut entries = fs::read_dir(here.path())?.collect::<io::Result<Vec<_>>>()?;
-    entries.sort_by_cached_key(DirEntry::file_name);
-    for entry in entries {
+    for entry in here.entries()? {
         let (name, found) = (entry.file_name(), entry.metadata()?);
         let path = parent.join(&name);
         match found.is_dir() {

@@ -151,9 +151,9 @@ impl Site<'_> {
     }
 
     fn empty(&self, here: &Anchor, parent: &Path, record: &Record) -> io::Result<()> {
-        for name in here.names()? {
-            let (place, path) = (here.join(&name), parent.join(&name));
-            let found = place.symlink_metadata()?;
+        for entry in here.entries()? {
+            let (name, found) = (entry.file_name(), entry.metadata()?);
+            let (place, path) = (entry.path(), parent.join(&name));
             if found.is_dir() {
                 self.empty(&here.below(Path::new(&name))?, &path, record)?;
                 step::remove_dir(&place)?;
@@ -166,7 +166,7 @@ impl Site<'_> {
                 self.hashes.of_found(&place, &found)?
             };
             if self.may_go(record, &path, &content) {
-                step::remove_file(&place)?;
+                here.unlink(&name)?;
             }
         }
         Ok(())

@@ -101,6 +101,39 @@ fn a_manifest_names_the_same_content_as_a_file_and_an_edit_is_still_kept() {
     assert_eq!(server.read("shop.baton-data/edited-7/logo").unwrap(), "LOGO");
 }
 
+#[test]
+fn a_release_that_several_threads_copy_is_whole_and_shares_only_unedited_files() {
+    let mut server = Server::new();
+    let paths = (0..copy::PARALLEL_FROM_ENTRIES).map(|it| format!("d{}/e{}/f{it}", it % 7, it % 3));
+    let paths = Vec::from_iter(paths);
+    let mut entries = std::collections::BTreeMap::new();
+    for path in &paths {
+        let (size, chunks) = (path.len() as u64, vec![ChunkRef::of(path.as_bytes())]);
+        entries.insert(&path[..], EntryKind::File { mode: 0o644, size, chunks });
+        entries.extend([&path[..2], &path[..5]].map(|it| (it, EntryKind::Dir { mode: 0o755 })));
+        for version in ["v1", "v2"] {
+            server.write(&format!("{version}/{path}"), path);
+        }
+    }
+    let entries =
+        entries.into_iter().map(|(path, kind)| ManifestEntry { path: path.parse().unwrap(), kind });
+    let manifest = Manifest::new(Params::SMALL, None, entries.collect()).unwrap();
+    server.directory = server.directory.with_manifest(Some(Arc::new(manifest)));
+    let show = |number: u8| {
+        let tree = server.root.path().join(format!("v{number}"));
+        server.directory.show(ReleaseId([number; 32]), &tree, Linking::Whole).unwrap();
+    };
+    show(1);
+    server.write("shop/d0/e0/f0", "D0/E0/F0");
+    show(2);
+    for path in &paths {
+        assert_eq!(server.read(&format!("shop/{path}")).as_ref(), Some(path));
+        let links = server.root.path().join("shop").join(path).metadata().unwrap().nlink();
+        assert_eq!(links, if path == "d0/e0/f0" { 1 } else { 2 }, "{path}");
+    }
+    assert_eq!(server.read("shop.baton-data/edited-2/d0/e0/f0").unwrap(), "D0/E0/F0");
+}
+
 /// Returns a manifest with which a directory finds room for a draft.
 fn empty_manifest() -> Option<Arc<Manifest>> {
     Some(Arc::new(Manifest::new(Params::SMALL, None, Vec::new()).unwrap()))
