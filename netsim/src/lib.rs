@@ -54,6 +54,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::ShutdownUnseen | Mutant::ShutdownCutsRequests => {
             return scenario!("shutdowns.toml");
         }
+        Mutant::MoveForgotten => return scenario!("holder-crashes-when-ready.toml"),
         Mutant::SwitchInOneStep => return scenario!("slow-green.toml"),
         Mutant::WarmUpIgnored => return scenario!("shared-socket.toml"),
         Mutant::RefusalFinal | Mutant::AfterIgnored => return scenario!("follower-waits.toml"),

@@ -39,6 +39,7 @@ fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
     for (mutant, words) in [
         (Mutant::ShutdownUnseen, "the balancer still sends to it"),
         (Mutant::ShutdownCutsRequests, "a request waits for its answer"),
+        (Mutant::MoveForgotten, "says that it never began"),
         (Mutant::SwitchInOneStep, "before the second step"),
         (Mutant::WarmUpIgnored, "rule Warm-up"),
         (Mutant::RefusalFinal, "gets no rollout"),

@@ -130,6 +130,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::StepBeforePersist
         | Mutant::AnswerBeforeCommit
         | Mutant::CloseUnproven
+        | Mutant::MoveForgotten
         | Mutant::WarmUpIgnored
         | Mutant::RefusalFinal
         | Mutant::AfterIgnored
@@ -138,7 +139,6 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         Mutant::SilenceIsConsent
         | Mutant::CapOverLiveOnly
         | Mutant::UnseenByBalancer
-        | Mutant::MoveForgotten
         | Mutant::FirstNotAlone
         | Mutant::OldEvidence
         | Mutant::RetireUnseen
