@@ -229,7 +229,7 @@ impl Copying<'_> {
     }
 
     /// Links the file that is in service at the path of an original, if it equals that. It then has the right time, too.
-    /// Most files take this way, with half the system calls of [`Self::add_file`].
+    /// Unchanged files take this way, which spares them the search of [`Self::add_file`].
     fn link_served(
         &self,
         folder: &Folder<'_>,
