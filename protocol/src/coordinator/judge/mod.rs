@@ -56,9 +56,6 @@ use starts::Start;
 /// Maximum bytes of a service's own output in a reason, which also contains other text.
 const WORDS_BYTES_MAX: usize = REASON_BYTES_MAX - 500;
 
-/// Longest wait at the end of a rollout for reports that are older than its last step. The leader asks once a second.
-const LAST_REPORTS_WITHIN: Duration = Duration::from_secs(3);
-
 /// Inputs of one judgment.
 #[derive(Clone, Copy, Debug)]
 pub struct RolloutEvaluation<'a> {
@@ -146,11 +143,12 @@ impl<'a> RolloutEvaluation<'a> {
         services.peek().is_some() && services.all(|it| it.files.switches_to == Some(release))
     }
 
-    /// Whether a server has arrived since its last report, which thus cannot tell whether the release is one of files.
-    fn has_outdated_report(self) -> bool {
+    /// Whether the reports cannot tell if the release is one of files: a new leader has none yet, or a server has arrived since its last.
+    fn lacks_last_reports(self) -> bool {
         let release = Some(self.rollout.release);
-        let mut services = self.group.counted().filter_map(|node| self.service(node));
-        services.any(|it| it.release != release && it.files.switches_to != release)
+        let mut services = self.group.counted().filter_map(|node| self.service(node)).peekable();
+        services.peek().is_none() && self.group.counted().next().is_some()
+            || services.any(|it| it.release != release && it.files.switches_to != release)
     }
 
     /// Names the place that tells why the release fails.
@@ -293,9 +291,11 @@ impl<'a> RolloutEvaluation<'a> {
     /// Watches a rollout whose servers have all arrived, runs its last tasks, and then completes it. The tasks come after the
     /// watch, as they may remove what the previous release needs.
     fn finish(self, progress: &mut RolloutProgress) -> Option<Decision> {
-        let arrived_for = self.now.since(*progress.arrived_at.get_or_insert(self.now));
-        let awaits_reports = arrived_for < LAST_REPORTS_WITHIN && self.has_outdated_report();
-        if self.watch_left(progress).is_some() || self.is_relapsing() || awaits_reports {
+        progress.arrived_at.get_or_insert(self.now);
+        if self.watch_left(progress).is_some()
+            || self.is_relapsing()
+            || self.lacks_last_reports() && progress.awaits_last_reports(self.now)
+        {
             progress.go_on_waiting(self.now);
             return self.is_blocked().then(|| self.verdict(Verdict::Unblock));
         }

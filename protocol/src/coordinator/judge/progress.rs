@@ -11,6 +11,9 @@ use crate::fleet::switch::SwitchStep;
 use crate::id::{PermitId, RolloutId, Round};
 use crate::time::{Instant, earliest};
 
+/// Longest wait at the end of a rollout for reports that tell of its last step. The leader asks once a second.
+const LAST_REPORTS_WITHIN: Duration = Duration::from_secs(3);
+
 /// How long nothing may move before the rollout reports what blocks it.
 const BLOCKED_AFTER: Duration = Duration::from_secs(10);
 
@@ -59,6 +62,8 @@ pub struct RolloutProgress {
     pub(super) arrived_at: Option<Instant>,
     /// Time since which a verdict against the release waits, because the failure may be shared.
     hesitates_since: Option<Instant>,
+    /// Time since which only reports are missing for the end.
+    lacks_reports_since: Option<Instant>,
     due: Option<Instant>,
 }
 
@@ -92,6 +97,11 @@ impl RolloutProgress {
     /// Whether a verdict has waited for long enough to see that a failure is not shared.
     pub(super) fn has_hesitated(&mut self, now: Instant) -> bool {
         now.since(*self.hesitates_since.get_or_insert(now)) >= WORD_WITHIN
+    }
+
+    /// Whether the end of the rollout still waits for missing reports.
+    pub(super) fn awaits_last_reports(&mut self, now: Instant) -> bool {
+        now.since(*self.lacks_reports_since.get_or_insert(now)) < LAST_REPORTS_WITHIN
     }
 
     /// Whether `stage` has soaked for `soak` by now.

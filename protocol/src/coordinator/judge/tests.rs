@@ -5,6 +5,7 @@ mod canary;
 mod gates;
 mod groups;
 mod jobs;
+mod last_reports;
 mod maintenance;
 
 use core::time::Duration;
@@ -533,29 +534,4 @@ fn the_reason_of_a_rollback_has_the_last_line_of_the_service() {
         reason.contains("exit code 1") && reason.contains("KeyError: 'STRIPE_KEY'"),
         "{reason}"
     );
-}
-
-#[test]
-fn the_end_of_a_rollout_waits_for_the_report_that_tells_a_release_of_files() {
-    let mut lead = Lead::new(3, "1");
-    lead.mesh.raise_level();
-    let (old, new, group) = (lead.old(), lead.mesh.new, lead.mesh.group.clone());
-    let mut last = node(1);
-    for _ in 0..3 {
-        lead.services.values_mut().flat_map(|it| it.values_mut()).for_each(|service| {
-            service.files.switches_to = service.release.filter(|it| *it == new);
-        });
-        lead.passes(2);
-        last = lead.holders()[0].0;
-        lead.arrives((1..=3).find(|number| node(*number) == last).unwrap());
-    }
-    let before_start = ServiceReport::new(Some(old), Condition::Available);
-    lead.services.insert(last, [(group.clone(), before_start)].into());
-    lead.passes(1);
-    let mut arrived = ServiceReport::new(Some(new), Condition::Available);
-    arrived.files.switches_to = Some(new);
-    lead.services.insert(last, [(group.clone(), arrived)].into());
-    lead.passes(1);
-    assert_eq!(lead.rollout().phase, RolloutPhase::Done);
-    assert!(lead.mesh.fleet.groups()[&group].switches_files);
 }
