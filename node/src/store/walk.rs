@@ -3,6 +3,7 @@
 use std::fs::{self, DirEntry, FileType, Metadata};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use baton_protocol::artifact::chunker::Params;
 use baton_protocol::artifact::manifest::{EntryKind, MODE_BITS, Manifest, ManifestEntry};
@@ -52,6 +53,15 @@ pub(crate) fn list(
     except: &[PathBuf],
     exclusions: &Exclusions,
 ) -> Result<Found, StoreError> {
+    list_at_most(ENTRIES_MAX, source, except, exclusions)
+}
+
+fn list_at_most(
+    limit: usize,
+    source: &Path,
+    except: &[PathBuf],
+    exclusions: &Exclusions,
+) -> Result<Found, StoreError> {
     let mut found = Found::default();
     let mut dirs = vec![source.to_owned()];
     let is_left_out = |entry: &DirEntry| {
@@ -61,16 +71,22 @@ pub(crate) fn list(
                 || exclusions.covers(inside, entry.file_type().is_ok_and(|it| it.is_dir()))
         })
     };
+    // Counted while the directories are read, so that the limit also bounds the memory.
+    let count = AtomicUsize::new(0);
+    let admit = |entry: &DirEntry| {
+        let is_wanted = !is_left_out(entry);
+        match is_wanted && count.fetch_add(1, Ordering::Relaxed) >= limit {
+            true => Err(StoreError::source(source, SourceError::TooMany(limit))),
+            false => Ok(is_wanted),
+        }
+    };
     while !dirs.is_empty() {
         let some = dirs.split_off(dirs.len().saturating_sub(DIRECTORIES_AT_ONCE));
-        let listed = parallel::map_items(&some, |dir| entries_of(dir, is_left_out))?;
+        let listed = parallel::map_items(&some, |dir| entries_of(dir, admit))?;
         for (path, metadata) in listed.into_iter().flatten() {
             found.add(source, &path, &metadata)?;
             if metadata.is_dir() {
                 dirs.push(path);
-            }
-            if found.entries.len() > ENTRIES_MAX {
-                return Err(StoreError::source(source, SourceError::TooMany(ENTRIES_MAX)));
             }
         }
     }
@@ -83,14 +99,18 @@ pub(crate) fn list(
     Ok(found)
 }
 
-/// Returns the entries of one directory with their facts, in the order of their names.
+/// Returns the admitted entries of one directory with their facts, in the order of their names.
 fn entries_of(
     dir: &Path,
-    is_left_out: impl Fn(&DirEntry) -> bool,
+    admit: impl Fn(&DirEntry) -> Result<bool, StoreError>,
 ) -> Result<Vec<(PathBuf, Metadata)>, StoreError> {
-    let listed = fs::read_dir(dir).and_then(Iterator::collect);
-    let mut listed: Vec<DirEntry> = listed.at("list", dir)?;
-    listed.retain(|entry| !is_left_out(entry));
+    let mut listed = Vec::new();
+    for entry in fs::read_dir(dir).at("list", dir)? {
+        let entry = entry.at("list", dir)?;
+        if admit(&entry)? {
+            listed.push(entry);
+        }
+    }
     listed.sort_by_cached_key(DirEntry::file_name);
     let with_facts = |entry: &DirEntry| {
         let path = entry.path();
@@ -168,4 +188,25 @@ fn emptied(entry: &ManifestEntry) -> ManifestEntry {
         other => other.clone(),
     };
     ManifestEntry { path: entry.path.clone(), kind }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_counts_the_entries_of_all_directories_but_not_those_left_out() {
+        let source = tempfile::tempdir().unwrap();
+        for dir in ["a", "b", HISTORY] {
+            fs::create_dir(source.path().join(dir)).unwrap();
+            for file in ["1", "2"] {
+                fs::write(source.path().join(dir).join(file), "x").unwrap();
+            }
+        }
+        let exclusions = Exclusions::of(source.path()).unwrap();
+        let list = |limit| list_at_most(limit, source.path(), &[], &exclusions);
+        assert_eq!(list(6).unwrap().entries.len(), 6);
+        let refusal = StoreError::source(source.path(), SourceError::TooMany(5));
+        assert_eq!(list(5).unwrap_err().to_string(), refusal.to_string());
+    }
 }
