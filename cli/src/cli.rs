@@ -216,6 +216,9 @@ fn report(failed: Failed) -> ExitCode {
 
 async fn act(Cli { mut shared, command }: Cli, place: Place) -> Result<ExitCode, Failed> {
     tokio::spawn(relay::hang_up_with_connection());
+    if let Command::Env(command) = &command {
+        command.check_arguments()?;
+    }
     if !matches!(place, Place::Local) {
         shared.laptop = Laptop::find(&shared)?;
     }
@@ -224,7 +227,11 @@ async fn act(Cli { mut shared, command }: Cli, place: Place) -> Result<ExitCode,
             Some((Relay::typed()?.with_input(feed), laptop.enter()?))
         }
         (Some(laptop), Place::NamedServer(feed)) => {
-            Some((Relay::typed()?.with_input(feed), laptop.enter_named()?))
+            let relay = match &command {
+                Command::Join(arguments) => arguments.relay(feed)?,
+                _ => Relay::typed()?.with_input(feed),
+            };
+            Some((relay, laptop.enter_named()?))
         }
         _ => None,
     };

@@ -14,6 +14,7 @@ mod node_config;
 mod output;
 mod package;
 mod progress;
+mod prompt;
 mod settings;
 mod signals;
 mod source_options;

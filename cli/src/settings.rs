@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use baton_node::api::settings::{SettingsChanged, SettingsRequest};
 use baton_node::api::view::{GroupView, ServiceState};
 use baton_node::caller::person;
+use baton_node::deploy::plan::planned;
 use baton_node::deploy::wait::wait;
 use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::id::{GroupName, NodeName};
@@ -13,7 +14,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::context::Shared;
-use crate::output::done;
+use crate::output::{done, tell_line};
 use crate::value::parse_duration;
 
 /// Time for servers to take up a group, for which their daemons start again.
@@ -29,7 +30,7 @@ const SERVING_WITHIN: Duration = Duration::from_secs(3600);
 pub const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Options about the rollout of a change.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Activation {
     /// Restart nothing now. The next deployment or `baton restart` brings the change.
     #[arg(long)]
@@ -46,6 +47,11 @@ pub struct Activation {
 }
 
 impl Activation {
+    /// Returns the options for a change that waits for a later one.
+    pub fn deferred(self) -> Self {
+        Self { no_restart: true, ..self }
+    }
+
     /// Changes settings, and follows their rollout.
     pub async fn change(
         &self,
@@ -79,12 +85,21 @@ impl Activation {
                     parts.join(" and ")
                 ),
             };
-        if rollout.is_some() && !no_wait {
+        let view = view_of(shared, group).await?;
+        // So it is after `baton import`. The rollout cannot go on before a later command has named the servers.
+        let has_no_servers = view.settings.defined
+            && view.settings.servers.is_empty()
+            && view.serving == Some(0)
+            && view.states.values().all(|it| *it == ServiceState::Silent);
+        if rollout.is_some() && !no_wait && !has_no_servers {
             shared.tell(|| words);
             return wait(&caller, group, rollout, timeout).await;
         }
-        let view = view_of(shared, group).await?;
-        if rollout.is_some() {
+        if rollout.is_some() && has_no_servers {
+            words += &format!(
+                "\nthe servers get the change once they are named: baton group create {group} --servers SERVER,…"
+            );
+        } else if rollout.is_some() {
             words += &format!(
                 "\nthe rollout is in progress. To wait for its end: baton rollout show -g {group} --wait"
             );
@@ -106,6 +121,14 @@ impl Activation {
         );
         Ok(Exit::Done)
     }
+}
+
+/// Warns of the servers on which paths of `persist` have no effect.
+pub async fn warn_of_lost_data(shared: &Shared, group: &GroupName) {
+    // A group without servers has no plan, and each deployment repeats the warning.
+    let lost =
+        planned(&shared.client(), group, None).await.map(|it| it.lost_data).unwrap_or_default();
+    lost.iter().for_each(|it| tell_line(&format!("warning: {it}")));
 }
 
 /// Returns a group as the leader sees it.

@@ -21,8 +21,10 @@ use sudo::Root;
 /// Options that keep `ssh` from asking questions, and from trusting an unknown server.
 const UNATTENDED: [&str; 2] = ["-oBatchMode=yes", "-oStrictHostKeyChecking=yes"];
 
-/// Options that keep `ssh` from waiting for ever, and from running a command of the user's configuration instead.
-const OPTIONS: [&str; 4] = [
+/// Options that keep `ssh` from waiting for ever, from running a command of the user's configuration instead, and from taking the `~` at
+/// the beginning of a secret for a key of its own.
+const OPTIONS: [&str; 5] = [
+    "-oEscapeChar=none",
     "-oConnectTimeout=10",
     "-oServerAliveInterval=10",
     "-oServerAliveCountMax=3",

@@ -1,5 +1,6 @@
 //! Small durable state of the node: one table of keys and values, written in atomic batches.
 
+use crate::host::access::Access;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::ErrorKind;
@@ -16,8 +17,6 @@ use redb::{
     Database, ReadableDatabase as _, ReadableTable as _, StorageBackend as _, TableDefinition,
 };
 use tokio::sync::mpsc;
-
-use crate::host::private;
 
 const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 
@@ -122,7 +121,7 @@ pub(crate) fn open(path: &Path) -> Result<Disk, DiskError> {
 /// Opens the database, and makes sure that it can be written.
 fn connect(path: &Path) -> Result<Database, redb::Error> {
     // redb itself would create a file that everyone can read.
-    private::open(path)?;
+    Access::Private.kept_file(path)?;
     let database = Database::create(path)?;
     write(&database, &[])?;
     Ok(database)
@@ -166,7 +165,10 @@ pub fn read_copy(path: &Path) -> Result<BTreeMap<Key, Value>, DiskError> {
 /// Replaces the state in `path` by these values, in one step. The caller syncs the directory.
 pub(crate) fn replace(path: &Path, writes: Vec<Write>) -> Result<(), DiskError> {
     let new = path.with_extension("new");
-    private::open(&new).and_then(|file| file.set_len(0)).map_err(|it| unusable(&new, &it))?;
+    Access::Private
+        .kept_file(&new)
+        .and_then(|file| file.set_len(0))
+        .map_err(|it| unusable(&new, &it))?;
     let database = Database::create(&new).map_err(|it| unusable(&new, &it))?;
     write(&database, &[Batch { token: Token::default(), writes }])
         .map_err(|it| unusable(&new, &it))?;

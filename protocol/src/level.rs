@@ -16,8 +16,10 @@ impl Level {
     pub const THIRD: Self = Self(3);
     /// Level from which the leader judges what users get, and groups are independent.
     pub const FOURTH: Self = Self(4);
+    /// Level from which a release records what went into its build, and containers keep their data.
+    pub const FIFTH: Self = Self(5);
     /// Highest level that this program understands.
-    pub const HIGHEST: Self = Self::FOURTH;
+    pub const HIGHEST: Self = Self::FIFTH;
 
     /// Returns the level that can read a frame. A frame that no level can read counts as one of the lowest.
     pub fn of_frame(frame: &[u8]) -> Self {
@@ -51,7 +53,7 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 11] = [
+const FEATURES: [(Level, &str); 14] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -75,6 +77,15 @@ const FEATURES: [(Level, &str); 11] = [
         Level::FOURTH,
         "stale servers catch up, absent ones leave the count, and servers can leave the mesh",
     ),
+    (
+        Level::FIFTH,
+        "a release records what went into its build, and a variable can be for builds only",
+    ),
+    (
+        Level::FIFTH,
+        "each VOLUME of an image, and each path of persist in a container, outlives a deployment",
+    ),
+    (Level::FIFTH, "a run of a job whose background processes are killed counts as interrupted"),
 ];
 
 impl Default for Level {

@@ -8,15 +8,17 @@ use std::path::{Path, PathBuf};
 use baton_node::api::settings::{SettingsRequest, VariableView};
 use baton_node::api::view::local_time;
 use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::host::access;
 use baton_node::host::saved;
 use baton_node::service::variables::dotenv::Variables;
 use baton_node::succession::archive::Archive;
+use baton_protocol::fleet::settings::edit::{Reach, check_size};
 use baton_protocol::fleet::settings::keys::Secret;
 use baton_protocol::fleet::settings::revision::check_name;
 use baton_protocol::id::GroupName;
 use baton_protocol::limits::VARIABLE_BYTES_MAX;
 use baton_protocol::trust::recovery;
-use clap::builder::BoolishValueParser;
+use clap::builder::{BoolishValueParser, TypedValueParser as _};
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;
@@ -24,11 +26,15 @@ use crate::laptop::relay::{self, Feed, Relay};
 use crate::laptop::{Laptop, transfer};
 use crate::node_config::load_config;
 use crate::output::{show, table, tell_line, yes};
-use crate::settings::Activation;
+use crate::prompt::ask_secret;
+use crate::settings::{Activation, view_of};
 use crate::value::first_line_of_input;
 
 /// Largest file to import, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Warnings about a file that are printed.
+const WARNINGS_MAX: usize = 20;
 
 /// Subcommands of `baton env`.
 #[derive(Debug, clap::Subcommand)]
@@ -85,14 +91,40 @@ pub enum Command {
 pub struct NewValues {
     #[command(flatten)]
     group: GroupOption,
-    /// Give these variables to builds, too; `--build=false` revokes this.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
-    build: Option<bool>,
+    /// Give these variables to builds, too. With `--build=only`, the service does not get them, and `--build=false` takes them from builds.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = parse_reach)]
+    build: Option<Reach>,
     /// Only name the values that differ. A server that cannot read the present ones names all.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     activation: Activation,
+}
+
+fn parse_reach(text: &str) -> Result<Reach, String> {
+    if text.trim().eq_ignore_ascii_case("only") {
+        return Ok(Reach::Builds);
+    }
+    match BoolishValueParser::new().parse_ref(&clap::Command::default(), None, text.as_ref()) {
+        Ok(for_builds) => Ok(if for_builds { Reach::Both } else { Reach::Service }),
+        Err(_) => Err("write true, false or only".to_owned()),
+    }
+}
+
+impl Command {
+    /// Refuses arguments that may be a value. A laptop does this before `sudo` on a server writes them into its log.
+    pub fn check_arguments(&self) -> Result<(), Failed> {
+        match self {
+            Self::Set { names, .. } if names.len() > 1 && !std::io::stdin().is_terminal() => {
+                check_names(names)?;
+                Err(Failed::refused(
+                    "standard input is the value of one name, and no argument is a value. For several variables: baton env import",
+                ))
+            }
+            Self::Set { names, .. } | Self::Unset { names, .. } => check_names(names),
+            Self::Import { .. } | Self::List { .. } => Ok(()),
+        }
+    }
 }
 
 impl NewValues {
@@ -102,19 +134,58 @@ impl NewValues {
         group: &GroupName,
         values: BTreeMap<String, String>,
     ) -> Outcome {
+        let request = self.request(values, self.build)?;
+        let exit = self.activation.change(shared, group, request.clone()).await?;
+        let known = shared.client().variables(&group).await.unwrap_or_default();
+        let built = known.iter().filter(|it| it.build && request.variables.contains_key(&it.name));
+        let built = Vec::from_iter(built.map(|it| it.name.as_str())).join(", ");
+        if !built.is_empty()
+            && !self.dry_run
+            && view_of(shared, group).await.is_ok_and(|it| it.version.is_some())
+        {
+            shared.tell(|| format!("the release in service keeps what its build has made of {built}. To build it anew: baton deploy -g {group}"));
+        }
+        Ok(exit)
+    }
+
+    fn request(
+        &self,
+        values: BTreeMap<String, String>,
+        reach: Option<Reach>,
+    ) -> Result<SettingsRequest, Failed> {
         let variables =
             values.into_iter().map(|(name, value)| (name, Some(Secret(value)))).collect();
+        // The daemon checks this, too, but would not even read a request of megabytes.
+        check_size(&BTreeMap::new(), &variables)
+            .map_err(|why| Failed::refused(format!("{why}. Nothing was changed")))?;
+        let (build, build_only) =
+            (reach.map(|it| it != Reach::Service), reach == Some(Reach::Builds));
+        Ok(SettingsRequest {
+            variables,
+            build,
+            build_only,
+            dry_run: self.dry_run,
+            ..Default::default()
+        })
+    }
+
+    /// Sets the variables of an archive, each for those who got it in the old mesh. Only the last step starts a rollout.
+    async fn restore(
+        &self,
+        shared: &Shared,
+        group: &GroupName,
+        mut parts: BTreeMap<Reach, BTreeMap<String, String>>,
+    ) -> Outcome {
+        let (last_reach, last) =
+            parts.pop_last().ok_or_else(|| Failed::refused("there is no variable to import"))?;
+        for (reach, values) in parts {
+            self.activation
+                .deferred()
+                .change(shared, group, self.request(values, self.build.or(Some(reach)))?)
+                .await?;
+        }
         self.activation
-            .change(
-                shared,
-                group,
-                SettingsRequest {
-                    variables,
-                    build: self.build,
-                    dry_run: self.dry_run,
-                    ..Default::default()
-                },
-            )
+            .change(shared, group, self.request(last, self.build.or(Some(last_reach)))?)
             .await
     }
 }
@@ -124,12 +195,10 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let client = shared.client();
     match command {
         Command::Set { names, options } => {
-            check_names(&names)?;
             let group = options.group.clone().resolve(&client).await?;
             options.set(shared, &group, ask_for(names)?).await
         }
         Command::Unset { names, group, activation } => {
-            check_names(&names)?;
             let group = group.resolve(&client).await?;
             let known = client.variables(&group).await?;
             for name in names.iter().filter(|name| !known.iter().any(|it| it.name == **name)) {
@@ -152,16 +221,26 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
                 .await;
             }
             let group = options.group.clone().resolve(&client).await?;
-            let Variables { values, warnings } = match archive {
-                Some(archive) => from_archive(
+            if let Some(archive) = archive {
+                let parts = from_archive(
                     shared,
                     transfer::uploaded()?.as_ref().map_or(&archive, |it| &it.path),
                     &group,
-                )?,
-                None if env_file => from_env_file(shared, &group)?,
-                None => from_dotenv(file.as_deref())?,
+                )?;
+                return options.restore(shared, &group, parts).await;
+            }
+            let Variables { values, warnings } = if env_file {
+                from_env_file(shared, &group)?
+            } else {
+                from_dotenv(file.as_deref())?
             };
-            warnings.iter().for_each(|it| tell_line(&format!("warning: {it}")));
+            warnings.iter().take(WARNINGS_MAX).for_each(|it| tell_line(&format!("warning: {it}")));
+            if warnings.len() > WARNINGS_MAX {
+                tell_line(&format!(
+                    "warning: {} more lines have a warning",
+                    warnings.len() - WARNINGS_MAX
+                ));
+            }
             if values.is_empty() {
                 return Err(Failed::refused("there is no variable to import"));
             }
@@ -212,15 +291,10 @@ fn check_names(names: &[String]) -> Result<(), Failed> {
 
 /// Reads the value of each name from the terminal, or that of the only one from standard input.
 fn ask_for(names: Vec<String>) -> Result<BTreeMap<String, String>, Failed> {
-    if std::io::stdin().is_terminal() {
-        return names
-            .into_iter()
-            .map(|name| Ok((name.clone(), prompt(&format!("Value of {name}"))?)))
-            .collect();
-    }
-    let [name] = <[String; 1]>::try_from(names).map_err(|_| {
-        Failed::refused("standard input is the value of one name, and no argument is a value. For several variables: baton env import")
-    })?;
+    let [name] = match <[String; 1]>::try_from(names.clone()) {
+        Ok(only) if !std::io::stdin().is_terminal() => only,
+        _ => return names.into_iter().map(|name| Ok((name.clone(), at_prompt(&name)?))).collect(),
+    };
     let mut bytes = Vec::new();
     std::io::stdin()
         .take(VARIABLE_BYTES_MAX as u64 + 1)
@@ -251,18 +325,12 @@ fn ask_for(names: Vec<String>) -> Result<BTreeMap<String, String>, Failed> {
     Ok([(name, value)].into())
 }
 
-/// Asks at the terminal, which does not show the answer.
-fn prompt(question: &str) -> Result<String, Failed> {
-    let terminal = console::Term::stderr();
-    if !terminal.is_term() {
-        return Err(Failed::refused(
-            "standard error is no terminal, so nothing can be asked: give the value on standard input",
-        ));
+fn at_prompt(name: &str) -> Result<String, Failed> {
+    let value = ask_secret(&format!("Value of {name}"))?;
+    if value.contains('\n') {
+        tell_line(&format!("read {} lines", value.lines().count()));
     }
-    terminal
-        .write_str(&format!("{question}: "))
-        .and_then(|()| terminal.read_secure_line())
-        .map_err(Failed::error)
+    Ok(value)
 }
 
 fn from_dotenv(file: Option<&Path>) -> Result<Variables, Failed> {
@@ -296,37 +364,53 @@ fn from_env_file(shared: &Shared, group: &GroupName) -> Result<Variables, Failed
     read.map_err(|why| Failed::refused(format!("{}: {why}. Nothing was changed", file.display())))
 }
 
-fn from_archive(shared: &Shared, file: &Path, group: &GroupName) -> Result<Variables, Failed> {
-    let scratch = tempfile::Builder::new()
-        .prefix(".import-")
-        .tempdir_in(&shared.data_dir)
-        .map_err(Failed::error)?;
+/// Returns the values of an archive by those who got them, with the changes that were waiting for a deployment.
+fn from_archive(
+    shared: &Shared,
+    file: &Path,
+    group: &GroupName,
+) -> Result<BTreeMap<Reach, BTreeMap<String, String>>, Failed> {
+    let scratch =
+        access::temporary_directory(&shared.data_dir, ".import-").map_err(Failed::error)?;
     let Archive { fleet, mesh, .. } =
         Archive::open(file, scratch.path()).map_err(Failed::refused)?;
     let found = fleet.vault(group).zip(fleet.groups().get(group));
     let (vault, old) =
         found.ok_or_else(|| Failed::refused(format!("the archive has no group {group}")))?;
     let text = match std::io::stdin().is_terminal() {
-        true => prompt("Recovery key of the mesh that was exported")?,
+        true => ask_secret("Recovery key of the mesh that was exported")?,
         false => first_line_of_input().map_err(Failed::error)?,
     };
     let root = recovery::from_text(&text).map_err(Failed::refused)?;
     if root.public() != mesh.0 {
         return Err(Failed::refused("this is not the recovery key of the mesh that was exported"));
     }
-    let revision = old.settings.revision(old.settings.in_force);
-    let values = vault.open(old.settings.keys(), &revision, &[&root]);
-    let warnings =
-        revision.variables.iter().filter_map(|(name, it)| match values.contains_key(name) {
-            false => Some(format!("{name} is damaged in the archive, and is left out")),
-            true => it
-                .for_builds
-                .then(|| format!("builds had {name}, too. For that, set it again with --build")),
+    let (settings, all) = (&old.settings, old.settings.all());
+    let (mut values, mut parts) =
+        (vault.open(settings.keys(), &all, &[&root]), BTreeMap::<_, BTreeMap<_, _>>::new());
+    for name in all.variables.keys() {
+        match values.remove(name).zip(settings.reach_of(name)) {
+            Some((value, reach)) => {
+                _ = parts.entry(reach).or_default().insert(name.clone(), value.0)
+            }
+            None => {
+                tell_line(&format!("warning: {name} is damaged in the archive, and is left out"))
+            }
+        }
+    }
+    let (in_force, newest) =
+        (settings.revision(settings.in_force), settings.revision(settings.newest));
+    for name in in_force.differences(&newest) {
+        tell_line(&match in_force.vars.get(&name) == newest.vars.get(&name) {
+            true => format!(
+                "warning: a change of {name} was waiting for a deployment, and is taken now"
+            ),
+            false => format!(
+                "warning: a change of the var {name} was waiting for a deployment, and is not taken: baton group set {group} --var {name}=…"
+            ),
         });
-    Ok(Variables {
-        warnings: warnings.collect(),
-        values: values.into_iter().map(|(name, it)| (name, it.0)).collect(),
-    })
+    }
+    Ok(parts)
 }
 
 fn in_rows(group: &GroupName, variables: &[VariableView]) -> String {
@@ -334,7 +418,8 @@ fn in_rows(group: &GroupName, variables: &[VariableView]) -> String {
         return format!("{group} has no variables. To set one: baton env set NAME -g {group}");
     }
     let row = |it: &VariableView| {
-        vec![it.name.clone(), local_time(it.set_at), yes(it.build), yes(it.applied)]
+        let builds = if it.build_only { "only".to_owned() } else { yes(it.build) };
+        vec![it.name.clone(), local_time(it.set_at), builds, yes(it.applied)]
     };
     table(&["NAME", "SET AT", "BUILDS", "APPLIED"], &Vec::from_iter(variables.iter().map(row)))
 }

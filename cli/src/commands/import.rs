@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use baton_node::caller::daemon;
 use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::host::access::{self, Access};
 use baton_node::keys::MeshFile;
 use baton_node::store::Store;
 use baton_node::succession::archive::Archive;
@@ -44,10 +45,10 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     }
     let uploaded = transfer::uploaded()?;
     let dir = &shared.data_dir;
-    std::fs::create_dir_all(dir)
+    Access::Passable
+        .directory(dir)
         .map_err(|error| Failed::refused(format!("{}: {error}", dir.display())))?;
-    let scratch =
-        tempfile::Builder::new().prefix(".import-").tempdir_in(dir).map_err(Failed::error)?;
+    let scratch = access::temporary_directory(dir, ".import-").map_err(Failed::error)?;
     let archive =
         Archive::open(uploaded.as_ref().map_or(&arguments.file, |it| &it.path), scratch.path())
             .map_err(Failed::refused)?;
@@ -147,7 +148,7 @@ fn changes(old: &Fleet, confirmed: &BTreeSet<ReleaseId>) -> Vec<String> {
             let version = old.version_of(rollout.release);
             changes.push(format!("{name}: the rollout of {version} is aborted. Servers that run it restart when they join"));
         }
-        if !group.settings.revision(group.settings.in_force).variables.is_empty() {
+        if !group.settings.all().variables.is_empty() {
             changes.push(format!(
                 "{name}: the new mesh cannot read its variables. Before any server joins, set them anew, or run with the old recovery key: \
                  baton env import -g {name} --archive FILE"

@@ -10,6 +10,7 @@ use baton_protocol::id::{MeshName, NodeId};
 
 use crate::context::Shared;
 use crate::founding::{Keys, start};
+use crate::laptop::projects;
 use crate::output::{Format, is_confirmed, print_line};
 use crate::package::install_if_missing;
 use crate::ssh::mesh::Mesh;
@@ -21,7 +22,7 @@ use crate::ssh::setup::Servers;
 /// same command continues where it stopped.
 ///
 /// Without root, this machine stays outside, and the first server founds the mesh. Later commands in the present directory then work on
-/// that mesh:
+/// that mesh, and a further `baton init` there adds servers to it:
 ///
 ///   baton init acme --with dev@web1,dev@web2 --witness dev@lb1
 ///
@@ -89,6 +90,11 @@ fn may_found_here(shared: &Shared) -> bool {
 /// Returns whether this machine is a laptop. A person who has logged in over ssh may be on a server, and have forgotten `sudo`.
 fn stays_outside(shared: &Shared) -> Result<bool, Failed> {
     let question = "You are not root, so this machine stays outside the mesh. Go on?";
+    // Root on a laptop, as in the container of a CI job, must not found a second mesh on that machine.
+    if !shared.names_node() && projects::find()?.is_some() && !shared.data_dir.join("mesh").exists()
+    {
+        return Ok(true);
+    }
     match may_found_here(shared) {
         true => Ok(false),
         false if std::env::var_os("SSH_CONNECTION").is_none() || is_confirmed(question) => Ok(true),

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use baton_node::VERSION;
 use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::host::access::Access;
 use flate2::Compression;
 use serde_json::json;
 
@@ -66,7 +67,7 @@ pub fn package(arguments: &PackageArguments, command: &clap::Command) -> Outcome
         for format in &arguments.format {
             let (name, bytes) = format.make(&contents, Compression::new(arguments.compression))?;
             let path = arguments.directory.join(name);
-            std::fs::write(&path, bytes)?;
+            Access::Public.write(&path, bytes)?;
             print_line(&path.to_string_lossy());
         }
         std::io::Result::Ok(Exit::Done)

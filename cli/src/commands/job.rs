@@ -107,7 +107,7 @@ fn job_in_words(job: &JobView) -> String {
     }
     if let Some(server) = runs.iter().find_map(|run| run.server.as_ref()) {
         text += &format!(
-            "\nFor the output, on {server}: journalctl -u baton-job-{group}.{name}.service"
+            "\nFor the output, on {server}: journalctl -u baton-job-{group}.{name}.service -u 'baton-job-{group}.{name}:*'"
         );
     }
     text

@@ -15,6 +15,7 @@ use baton_protocol::trust::token::JoinToken;
 use serde::Serialize;
 
 use crate::context::Shared;
+use crate::laptop::relay::{Feed, Relay};
 use crate::output::{show, tell_line};
 
 /// Join a mesh with a token.
@@ -39,6 +40,17 @@ pub struct Arguments {
     /// Join as a witness: a voter that runs no service.
     #[arg(long)]
     witness: bool,
+}
+
+impl Arguments {
+    /// Returns the command of a laptop. A token among its words goes as input instead, which `sudo` does not log.
+    pub fn relay(&self, feed: Feed) -> Result<Relay, Failed> {
+        let relay = Relay::typed()?;
+        Ok(match &self.token {
+            Some(token) => relay.without(token).with_input(Feed::Text(token.clone())),
+            None => relay.with_input(feed),
+        })
+    }
 }
 
 #[derive(Serialize)]

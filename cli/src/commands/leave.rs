@@ -16,6 +16,7 @@ use crate::maintenance::{Work, request};
 use crate::output::done;
 use crate::signals::Signals;
 use crate::value::parse_duration;
+use crate::views::data::left_on;
 
 /// Words by which every status names the maintenance.
 const WORK: &str = "leaves the mesh";
@@ -61,6 +62,7 @@ pub async fn run(shared: &Shared, Arguments { timeout }: Arguments) -> Outcome {
         None => request(&client, None, Work::Described(WORK.to_owned())).await?,
     };
     await_permit(shared, &mut signals, (&server, id), "the server stays", timeout).await?;
+    let data = client.server_data(&server).await;
     let mut left = client.leave(&ByPerson { person: person() }).await;
     for _ in 1..ATTEMPTS_MAX {
         if left.as_ref().is_err_and(|it| it.exit == Exit::NoQuorum) {
@@ -74,8 +76,16 @@ pub async fn run(shared: &Shared, Arguments { timeout }: Arguments) -> Outcome {
             ..failed
         });
     }
-    let words =
-        format!("{server} has left the mesh, and gets no users. Its machine can be deleted");
-    done(shared.output, json!({"left": server}), &words);
+    let rest = match &data {
+        Ok(data) if data.places.is_empty() && data.has_answered => ". Its machine can be deleted".to_owned(),
+        Ok(data) if !data.places.is_empty() => left_on(&server, data).unwrap_or_default(),
+        _ => ". It has not said whether it holds data of users: look at its paths of persist before you delete the machine".to_owned(),
+    };
+    let places = data.map(|it| it.places).unwrap_or_default();
+    done(
+        shared.output,
+        json!({"left": server, "data": places}),
+        &format!("{server} has left the mesh, and gets no users{rest}"),
+    );
     Ok(Exit::Done)
 }

@@ -23,6 +23,7 @@ use crate::settings::{await_joined, await_serving, view_among};
 use crate::ssh::destination;
 use crate::ssh::mesh::{Mesh, Step};
 use crate::ssh::setup::Servers;
+use crate::views::data::left_on;
 
 /// List the servers of the mesh, or add, replace, remove or quarantine one.
 ///
@@ -130,12 +131,17 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             show(shared.output, &nodes, |nodes| in_rows(nodes));
         }
         Some(Command::Remove { node, keep_token: true }) => {
+            let (places, data) = data_on(&client, &node).await;
             client.dismiss_node(&node, &ByPerson { person: person() }).await?;
-            let result =
-                json!({"removed": node, "waits_for_quorum": false, "token_withdrawn": false});
-            done(shared.output, result, &format!("removed {node}; its join token stays valid"));
+            let result = json!({"removed": node, "waits_for_quorum": false, "token_withdrawn": false, "data": places});
+            done(
+                shared.output,
+                result,
+                &format!("removed {node}; its join token stays valid{data}"),
+            );
         }
         Some(Command::Remove { node, keep_token: false }) => {
+            let (places, data) = data_on(&client, &node).await;
             let waits = remove(&client, &node).await?;
             let text = match waits {
                 false => format!(
@@ -148,8 +154,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             };
             done(
                 shared.output,
-                json!({"removed": node, "waits_for_quorum": waits, "token_withdrawn": true}),
-                &text,
+                json!({"removed": node, "waits_for_quorum": waits, "token_withdrawn": true, "data": places}),
+                &(text + &data),
             );
         }
         Some(Command::Add { hosts, group, package }) => {
@@ -225,6 +231,14 @@ async fn add(
     let changed = servers.iter().any(|it| !settings.servers.contains(it.as_str()));
     done(shared.output, json!({"group": group, "servers": servers, "changed": changed}), &words);
     Ok(Exit::Done)
+}
+
+/// Returns the places of a server that hold data of users, and the lines that name them. Nothing here may hold up a removal, which says
+/// itself what is wrong.
+async fn data_on(client: &Client, node: &NodeName) -> (Vec<String>, String) {
+    let data = client.server_data(node).await.unwrap_or_default();
+    let lines = left_on(node.as_str(), &data).unwrap_or_default();
+    (data.places, lines)
 }
 
 /// Removes a server. Returns whether the mesh has no quorum to record that, so that its servers have only cut off the node.

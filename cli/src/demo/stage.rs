@@ -9,6 +9,7 @@ use anyhow::{Context as _, bail};
 use baton_node::api::view::{GroupView, RolloutView, Transfer};
 use baton_node::balancer::program::find;
 use baton_node::exit::Exit;
+use baton_node::host::access::Access;
 use baton_users::load::{Load, Served};
 use tokio::time::sleep;
 
@@ -108,7 +109,7 @@ impl Play<'_> {
 
     async fn found(&mut self) -> anyhow::Result<()> {
         let founder = self.founder()?.clone();
-        std::fs::create_dir(&founder.dir)?;
+        Access::Private.new_directory(&founder.dir)?;
         let data = founder.data().display().to_string();
         self.baton(&["init", "demo", "--data-dir", &data]).await.context("baton init")?;
         self.start_node(&founder, None)
@@ -128,7 +129,7 @@ impl Play<'_> {
         let token = said.split_whitespace().find(|word| word.starts_with("btn1."));
         let token = token.context("baton token printed no token")?;
         for node in self.nodes.clone().iter().skip(1) {
-            std::fs::create_dir(&node.dir)?;
+            Access::Private.new_directory(&node.dir)?;
             let file = node.dir.join("token");
             write_secret(&file, token)?;
             self.start_node(node, Some(&file))?;
@@ -158,7 +159,7 @@ impl Play<'_> {
     fn start_node(&mut self, node: &Node, token: Option<&std::path::Path>) -> anyhow::Result<()> {
         let reads = token.is_none() && find().is_some();
         let haproxy = reads.then(|| haproxy::socket(self.processes.dir()));
-        std::fs::write(node.config(), node.config_text(token, haproxy.as_deref()))?;
+        Access::Private.write(node.config(), node.config_text(token, haproxy.as_deref()))?;
         let mut command = self.processes.baton(&["node", "--config"]);
         command.arg(node.config());
         self.processes.start(command, &node.log()).with_context(|| format!("node {}", node.name))
@@ -221,7 +222,7 @@ impl Play<'_> {
         let tree = self.tree(version).display().to_string();
         let words =
             ["deploy", &tree, "-g", "web", "--version", version, "-o", "json", "--socket", &socket];
-        let log = std::fs::File::create(self.log_of(version))?;
+        let log = Access::Private.file(self.log_of(version))?;
         let mut command = self.processes.baton(&words);
         let mut child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
         let begun = Instant::now();
@@ -311,7 +312,7 @@ impl Play<'_> {
         let Some(program) = find() else { return Ok(()) };
         let dir = self.processes.dir().to_owned();
         let file = dir.join("haproxy.cfg");
-        std::fs::write(&file, haproxy::config(&self.nodes, self.front, &dir))?;
+        Access::Private.write(&file, haproxy::config(&self.nodes, self.front, &dir))?;
         let mut command = self.processes.command(&program);
         command.arg("-db").arg("-f").arg(file);
         self.processes.start(command, &dir.join("haproxy.log")).context("HAProxy")
@@ -452,7 +453,5 @@ fn count_nodes(text: &str) -> Option<usize> {
 
 fn write_secret(file: &std::path::Path, text: &str) -> std::io::Result<()> {
     use std::io::Write as _;
-    use std::os::unix::fs::OpenOptionsExt as _;
-    let mut options = std::fs::OpenOptions::new();
-    options.write(true).create_new(true).mode(0o600).open(file)?.write_all(text.as_bytes())
+    Access::Private.new_file(file)?.write_all(text.as_bytes())
 }

@@ -1,5 +1,6 @@
 //! Trees of files that become version 1 and version 2.
 
+use baton_node::host::access::Access;
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -57,8 +58,8 @@ impl Definition<'_> {
     /// # Errors
     /// Fails if the files cannot be written.
     pub fn write(&self, tree: &Path, version: &str) -> io::Result<()> {
-        fs::write(tree.join(VERSION_FILE), format!("{version}\n"))?;
-        fs::write(tree.join("baton.toml"), self.text())
+        Access::Public.write(tree.join(VERSION_FILE), format!("{version}\n"))?;
+        Access::Public.write(tree.join("baton.toml"), self.text())
     }
 }
 
@@ -73,11 +74,11 @@ pub fn make(tree: &Path) -> io::Result<()> {
     for (n, size) in sizes.enumerate() {
         let directory = tree.join(format!("part{:02}", n / FILES_PER_DIRECTORY));
         if n % FILES_PER_DIRECTORY == 0 {
-            fs::create_dir_all(&directory)?;
+            Access::Public.directory(&directory)?;
         }
         bytes.resize(size, 0);
         random.fill(&mut bytes);
-        fs::write(directory.join(format!("file{n:04}")), &bytes)?;
+        Access::Public.write(directory.join(format!("file{n:04}")), &bytes)?;
     }
     Ok(())
 }
@@ -87,7 +88,7 @@ pub fn make(tree: &Path) -> io::Result<()> {
 /// # Errors
 /// Fails if something cannot be read or written.
 pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir_all(to)?;
+    Access::Public.directory(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (kind, to) = (entry.file_type()?, to.join(entry.file_name()));
@@ -136,7 +137,7 @@ pub fn change(tree: &Path) -> io::Result<()> {
         let changed = (bytes.len() / 2).min(CHANGED_BYTES_MAX);
         let mut new = vec![0; changed + GROWTH_BYTES];
         random.fill(&mut new);
-        let mut file = fs::File::create(path)?;
+        let mut file = Access::Public.file(path)?;
         file.write_all(before)?;
         file.write_all(&new)?;
         file.write_all(rest.get(changed..).unwrap_or_default())?;

@@ -3,11 +3,12 @@
 //! The file belongs to the user and not to a project. So a cloned repository cannot choose the server that gets a person's secrets.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use baton_node::exit::Failed;
+use baton_node::host::access::Access;
 use baton_node::host::{file, saved};
 use serde::{Deserialize, Serialize};
 
@@ -92,7 +93,8 @@ pub fn change(directory: &Path, edit: impl FnOnce(&mut Project)) -> Result<Proje
     })?;
     let failed = |error: std::io::Error| Failed::error(format!("{}: {error}", path.display()));
     let parent = path.parent().ok_or(ErrorKind::NotFound.into()).map_err(failed)?;
-    let lock = fs::create_dir_all(parent).and_then(|()| File::open(parent)).map_err(failed)?;
+    let lock =
+        Access::Private.directory(parent).and_then(|()| File::open(parent)).map_err(failed)?;
     lock.lock().map_err(failed)?;
     let mut projects = read(&path)?;
     let mut project = projects.remove(directory).unwrap_or_default();

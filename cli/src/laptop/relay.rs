@@ -8,6 +8,7 @@ use std::process::{Child, ExitStatus, Stdio};
 
 use baton_node::deploy::Typed;
 use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::source::git::Repository;
 use baton_protocol::id::ChunkHash;
 use rustix::process::{Signal, getpid, kill_process};
 
@@ -34,6 +35,7 @@ pub enum Feed {
     /// Input of this process, for a secret. A person is asked for it, and the terminal does not show it.
     Secret,
     File(File),
+    Text(String),
 }
 
 impl Relay {
@@ -47,15 +49,32 @@ impl Relay {
 
     /// Returns the command that a person has typed.
     pub fn typed() -> Result<Self, Failed> {
-        let words: Result<Vec<_>, _> =
-            std::env::args_os().skip(1).map(|it| it.into_string()).collect();
-        Ok(Self::new(without_ssh(
-            words.map_err(|word| Failed::refused(format!("{word:?} is not text in UTF-8")))?,
-        )))
+        let words = typed_words()?;
+        // `sudo` would write the password into the server's log before baton there could refuse it.
+        if let Some(repository) = words
+            .iter()
+            .take_while(|it| *it != "--")
+            .filter_map(|it| Repository::parse(it))
+            .find(Repository::has_password)
+        {
+            return Err(Failed::refused(format!(
+                "the address of {repository} has a password, which other users and the log of the server would see. Use \
+                 --github-token-file, or an ssh key of that server"
+            )));
+        }
+        Ok(Self::new(words))
     }
 
-    pub fn with_upload(self, upload: ChunkHash) -> Self {
-        Self { upload: Some(upload), ..self }
+    /// Returns that command for the files of an upload. This machine has fetched them, so the server needs no credentials.
+    pub fn typed_for(upload: ChunkHash) -> Result<Self, Failed> {
+        let words = typed_words()?.into_iter().map(|it| Repository::without_credentials(&it));
+        Ok(Self { upload: Some(upload), ..Self::new(words) })
+    }
+
+    /// Returns the command without a word.
+    pub fn without(mut self, word: &str) -> Self {
+        self.words.retain(|it| it != word);
+        self
     }
 
     pub fn with_input(self, input: Feed) -> Self {
@@ -75,6 +94,7 @@ impl Relay {
     pub async fn status(self, server: &Remote) -> Result<ExitStatus, Failed> {
         let (script, is_typed) = (format!("exec {}", self.line()), io::stdin().is_terminal());
         let at_terminal = is_typed && io::stdout().is_terminal() && io::stderr().is_terminal();
+        let text;
         let input = match self.input {
             Feed::Nothing if at_terminal && !server.would_ask_again() => None,
             Feed::Own if at_terminal => None,
@@ -84,6 +104,10 @@ impl Relay {
             )),
             Feed::Nothing => Some(Input::Nothing),
             Feed::File(file) => Some(Input::File(file)),
+            Feed::Text(given) => {
+                text = given;
+                Some(Input::Text(&text))
+            }
         };
         let running = match input {
             Some(input) => server.start(&script, input, (Stdio::inherit(), Stdio::inherit()))?,
@@ -107,6 +131,11 @@ pub async fn wait(server: &Remote, mut running: Child) -> Result<ExitStatus, Fai
         ended = tokio::task::spawn_blocking(move || running.wait()) => ended.map_err(Failed::error)?.map_err(Failed::error)?,
     };
     server.check_connection(status).map(|()| status)
+}
+
+fn typed_words() -> Result<Vec<String>, Failed> {
+    let words: Result<Vec<_>, _> = std::env::args_os().skip(1).map(|it| it.into_string()).collect();
+    words.map(without_ssh).map_err(|word| Failed::refused(format!("{word:?} is not text in UTF-8")))
 }
 
 /// Removes the option that names the server. An older baton there would not know it.

@@ -69,7 +69,7 @@ pub fn upload(shared: &Shared, server: &Remote, source: Source) -> Result<Relay,
         }
         Err(_) => return Err(ended.failure(&server.host)),
     }
-    Ok(Relay::typed()?.with_upload(upload.id()))
+    Relay::typed_for(upload.id())
 }
 
 /// Returns the files that a laptop has uploaded for this command, if any.

@@ -4,6 +4,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use baton_node::VERSION;
+use baton_node::host::access::Access;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 
@@ -30,7 +31,7 @@ pub fn extract(archive: &Path, to: &Path) -> io::Result<String> {
     for entry in archive.entries()? {
         let mut entry = entry?;
         if let Some(version) = version_in(&entry.path()?.to_string_lossy()) {
-            io::copy(&mut entry, &mut std::fs::File::create(to)?)?;
+            io::copy(&mut entry, &mut Access::Private.file(to)?)?;
             found = Some(version);
         }
     }

@@ -7,6 +7,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use baton_node::host::access::{self, Access};
 use clap_complete::Shell;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -86,7 +87,7 @@ impl Contents {
             clap_complete::generate(shell, &mut command.clone(), NAME, &mut text);
             others.push(made(path.to_owned(), text));
         }
-        let pages = tempfile::tempdir()?;
+        let pages = access::temporary_directory(std::env::temp_dir(), "baton-")?;
         clap_mangen::generate_to(command.clone(), &pages)?;
         for page in std::fs::read_dir(&pages)? {
             let page = page?;
@@ -121,14 +122,10 @@ impl Contents {
 
     /// Writes the files where no package manager does. Each one is replaced at once, and is on the disk afterwards.
     pub fn write(&self) -> io::Result<()> {
-        // Whatever root's umask is, other users must reach the files.
-        let umask = rustix::process::umask(0o022.into());
-        let written = self.files().iter().rev().try_for_each(|file| {
+        self.files().iter().rev().try_for_each(|file| {
             let path = Path::new(file.path.as_ref());
             write(path, file).map_err(|error| at(path, &error))
-        });
-        rustix::process::umask(umask);
-        written
+        })
     }
 
     /// Returns a compressed tar archive. The files have relative paths, and their directories get entries, too.
@@ -164,8 +161,8 @@ impl Contents {
 
 fn write(path: &Path, file: &File<'_>) -> io::Result<()> {
     let directory = path.parent().unwrap_or(path);
-    std::fs::create_dir_all(directory)?;
-    let mut new = tempfile::NamedTempFile::new_in(directory)?;
+    Access::Public.directory(directory)?;
+    let mut new = access::temporary_file(directory, ".baton-")?;
     new.write_all(&file.bytes)?;
     new.as_file().set_permissions(Permissions::from_mode(file.mode))?;
     new.as_file().sync_all()?;

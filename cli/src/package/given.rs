@@ -7,6 +7,7 @@ use std::process::Command;
 
 use baton_node::VERSION;
 use baton_node::exit::Failed;
+use baton_node::host::access::{self, Access};
 use flate2::Compression;
 use tempfile::NamedTempFile;
 
@@ -63,7 +64,7 @@ impl Package {
                 Self::managed(Kind::Rpm, path, rpm::describe(path).map_err(io::Error::other)?)
             }
             [0x1f, 0x8b, ..] => {
-                let program = NamedTempFile::new()?;
+                let program = access::temporary_file(std::env::temp_dir(), "baton-")?;
                 let version = archive::extract(path, program.path())?;
                 Self::of_program(&Program::read(program.path())?, &version)
             }
@@ -85,14 +86,14 @@ impl Package {
             return Err(io::Error::other(format!("this is a package of {name}, not of baton")));
         }
         let processor = Processor::named(&processor).map_err(io::Error::other)?;
-        let mut sent = NamedTempFile::new()?;
+        let mut sent = access::temporary_file(std::env::temp_dir(), "baton-")?;
         io::copy(&mut File::open(path)?, &mut sent)?;
         Ok(Self { kind, version, needs: Needs { processor, glibc: None }, sent })
     }
 
     fn of_program(program: &Program, version: &str) -> io::Result<Self> {
-        let sent = NamedTempFile::new()?;
-        std::fs::write(&sent, gzip(&program.bytes, Compression::fast())?)?;
+        let sent = access::temporary_file(std::env::temp_dir(), "baton-")?;
+        Access::Private.write(&sent, gzip(&program.bytes, Compression::fast())?)?;
         Ok(Self { kind: Kind::Program, version: version.to_owned(), needs: program.needs, sent })
     }
 

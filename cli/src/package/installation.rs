@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use baton_node::caller::daemon;
 use baton_node::exit::Failed;
+use baton_node::host::access::{self, Access};
 use baton_node::host::paths::DATA_DIR;
 use flate2::Compression;
 
@@ -17,8 +18,8 @@ use crate::ssh::{Ended, Input, run_here};
 /// Installs these files with the system's package manager, or without one. That starts or restarts the daemon.
 pub fn install(contents: &Contents, system: &System) -> Result<(), Failed> {
     let with = |format: Format, kind: Kind| {
-        let file = tempfile::NamedTempFile::new()?;
-        std::fs::write(&file, format.make(contents, Compression::none())?.1)?;
+        let file = access::temporary_file(std::env::temp_dir(), "baton-")?;
+        Access::Private.write(&file, format.make(contents, Compression::none())?.1)?;
         Ok((kind.install(), Input::File(file.reopen()?)))
     };
     let prepared = match system.manager {

@@ -1,6 +1,7 @@
 //! Debian package that is installed here, of any version. dpkg keeps no package files, so the package is built again from its
 //! files, as `dpkg-repack` does.
 
+use baton_node::host::access::{self, Access};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -18,7 +19,8 @@ const CHECKSUMS: &str = "md5sums";
 
 /// Writes the installed package to a file.
 pub fn repack(to: &Path) -> Result<(), String> {
-    let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let directory = access::temporary_directory(std::env::temp_dir(), "baton-")
+        .map_err(|error| error.to_string())?;
     let root = directory.path().join("root");
     let files = text_of(Command::new("dpkg-query").args(["--listfiles", NAME]))?;
     copy_files(Path::new("/"), &files, &root).map_err(|error| error.to_string())?;
@@ -32,7 +34,7 @@ pub fn repack(to: &Path) -> Result<(), String> {
 /// Copies the files in `list` from one root directory to another. Skips files that this server was told not to
 /// install, such as manual pages.
 fn copy_files(from: &Path, list: &str, to: &Path) -> io::Result<()> {
-    fs::create_dir_all(to)?;
+    Access::Public.directory(to)?;
     for path in list.lines() {
         let inside = path.trim_start_matches('/');
         let (source, copy) = (from.join(inside), to.join(inside));
@@ -42,7 +44,7 @@ fn copy_files(from: &Path, list: &str, to: &Path) -> io::Result<()> {
         }
         let Ok(found) = fs::metadata(&source) else { continue };
         if found.is_dir() {
-            fs::create_dir_all(&copy)?;
+            Access::Public.directory(&copy)?;
             fs::set_permissions(&copy, found.permissions())?;
         } else {
             fs::copy(&source, &copy)?;
@@ -52,15 +54,14 @@ fn copy_files(from: &Path, list: &str, to: &Path) -> io::Result<()> {
 }
 
 fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    fs::write(path, content)?;
+    Access::Public.write(path, content)?;
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
 /// Writes the package's description and its maintainer scripts.
 fn copy_control(to: &Path) -> Result<(), String> {
     let failed = |error: io::Error| error.to_string();
-    fs::create_dir(to).map_err(failed)?;
-    fs::set_permissions(to, Permissions::from_mode(0o755)).map_err(failed)?;
+    Access::Public.new_directory(to).map_err(failed)?;
     let status = text_of(Command::new("dpkg-query").args(["--status", NAME]))?;
     write(&to.join("control"), description(&status).as_bytes(), 0o644).map_err(failed)?;
     let members = text_of(Command::new("dpkg-query").args(["--control-list", NAME]))?;

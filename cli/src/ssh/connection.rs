@@ -1,15 +1,15 @@
 //! Connection that several calls of `ssh` share, so that a person logs in once.
 
 use std::ffi::OsString;
-use std::fs::{self, File, Permissions};
+use std::fs::{self};
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _};
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use baton_node::exit::Failed;
+use baton_node::host::access::{self, Access};
 use tempfile::TempDir;
 
 use super::login::Login;
@@ -66,10 +66,7 @@ impl Connection {
 
     fn start(login: &Login) -> io::Result<Self> {
         // Not in TMPDIR: the path of a socket has about 100 bytes at most.
-        let directory = tempfile::Builder::new()
-            .prefix("baton-ssh-")
-            .permissions(Permissions::from_mode(0o700))
-            .tempdir_in("/tmp")?;
+        let directory = access::temporary_directory("/tmp", "baton-ssh-")?;
         let owner = caller().and_then(|_| std::env::var("SUDO_UID").ok()?.parse().ok());
         std::os::unix::fs::chown(&directory, owner, None)?;
         let mut ssh = ssh();
@@ -84,7 +81,7 @@ impl Connection {
         ]);
         ssh.stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(File::create(directory.path().join("errors"))?);
+            .stderr(Access::Private.file(directory.path().join("errors"))?);
         Ok(Self { master: Mutex::new(ssh.spawn()?), directory })
     }
 

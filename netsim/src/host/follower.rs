@@ -286,6 +286,7 @@ fn releases(fleet: &Fleet) -> Vec<KnownRelease> {
         version: release.header.version.to_string(),
         commit: release.header.origin.as_ref().map(|origin| origin.commit.clone()),
         sequence: release.header.sequence,
+        has_other_values: false,
     });
     all.collect()
 }

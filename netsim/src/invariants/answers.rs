@@ -127,9 +127,10 @@ pub(super) fn lacks_right(
 
 /// Whether the answer rightly says that the mesh, as the node knows it, is below the level of the order.
 fn needs_level(replica: &Fleet, answer: &Result<Answer, Failure>) -> bool {
-    let (needed, present) = (Level::HIGHEST, replica.level());
-    let refusal = Failure::Refused(Refusal::NeedsLevel { needed, present }.to_string());
-    replica.mesh().is_some() && present < needed && *answer == Err(refusal)
+    let present = replica.level();
+    let refusal = |needed| Failure::Refused(Refusal::NeedsLevel { needed, present }.to_string());
+    let mut higher = Level::HIGHEST.and_lower().filter(|needed| present < *needed);
+    replica.mesh().is_some() && higher.any(|needed| *answer == Err(refusal(needed)))
 }
 
 fn is_of(fleet: &Fleet, command: &Command, operation: &Operation) -> bool {

@@ -54,7 +54,7 @@ fn change(
         group: group(),
         vars: BTreeMap::new(),
         variables,
-        for_builds: None,
+        reach: None,
         activation,
         person: "ann".to_owned(),
     };

@@ -7,14 +7,15 @@ use std::path::{Path, PathBuf};
 use baton_protocol::artifact::container::check_variable;
 use baton_protocol::artifact::service::{self, Probe};
 use serde_json::Value;
-use tempfile::{NamedTempFile, TempDir};
 
 use super::Request;
 use super::inspected::{Inspected, text, texts};
 use super::service::{definition, only_port, ports_in, readiness, ready_in_words};
 use crate::config::{ContainerConfig, UnitConfig};
 use crate::exit::Failed;
+use crate::host::access::{self, Access};
 use crate::service::systemd::{Systemd, container, unit_file};
+use crate::source::Temporary;
 use crate::source::{image, temporary_directory};
 use crate::store::image::config_file;
 use crate::store::{SERVICE_FILE, read_service_file};
@@ -150,9 +151,10 @@ impl RunningContainer {
     }
 
     /// Returns a directory with the files of the first release.
-    pub(super) async fn files(&self) -> Result<TempDir, Failed> {
+    pub(super) async fn files(&self) -> Result<Temporary, Failed> {
         let files = temporary_directory()?;
-        std::fs::write(files.path().join(SERVICE_FILE), self.definition())
+        Access::Public
+            .write(files.path().join(SERVICE_FILE), self.definition())
             .map_err(Failed::error)?;
         image::add(
             &text(&self.inspected.container, "/Image"),
@@ -203,7 +205,8 @@ impl RunningContainer {
 
     /// Writes a file that only root can read.
     fn store_variables(&self) -> std::io::Result<()> {
-        let mut file = NamedTempFile::new_in(self.env_file.parent().unwrap_or(Path::new("/")))?;
+        let mut file =
+            access::temporary_file(self.env_file.parent().unwrap_or(Path::new("/")), ".baton-")?;
         self.inspected.variables().iter().try_for_each(|line| writeln!(file, "{line}"))?;
         file.as_file().sync_all()?;
         file.persist(&self.env_file).map(drop).map_err(Into::into)

@@ -17,7 +17,6 @@ use baton_protocol::fleet::command::Direction;
 use baton_protocol::fleet::group::Standing;
 use baton_protocol::id::{GroupName, ReleaseId};
 use give_back::clean_up;
-use tempfile::TempDir;
 
 use crate::admission::credential::signer_here;
 use crate::api::request::{ByPerson, SeedRequest, Which};
@@ -32,6 +31,7 @@ use crate::host::file::replace;
 use crate::host::paths::DATA_DIR;
 use crate::service::adopted::OwnFiles;
 use crate::service::systemd::unit_file;
+use crate::source::Temporary;
 use crate::source::definition::files_of;
 use crate::store::current_link;
 use subject::Subject;
@@ -229,8 +229,8 @@ impl Adoption<'_> {
         let is_taken = releases.iter().any(|release| release.version == FIRST);
         let version = (!is_taken).then(|| FIRST.parse()).transpose().map_err(Failed::error)?;
         let (directory, image) = (&self.settings.unit.directory, self.image().await?);
-        let source = image.as_ref().map_or(directory.as_path(), TempDir::path).to_owned();
-        let request = SeedRequest { source, service: None, version, origin: None };
+        let source = image.as_ref().map_or(directory.as_path(), Temporary::path).to_owned();
+        let request = SeedRequest { source, service: None, version, origin: None, build: None };
         let seeded = client.seed(&request).await?;
         if let Some(why) = seeded.obstacle {
             return Err(Failed { message: why, exit: Exit::NoQuorum });
@@ -250,7 +250,7 @@ impl Adoption<'_> {
         wait(self.caller, self.group, started.rollout, COUNTED_WITHIN).await
     }
 
-    async fn image(&self) -> Result<Option<TempDir>, Failed> {
+    async fn image(&self) -> Result<Option<Temporary>, Failed> {
         let Subject::Container(container) = &self.subject else { return Ok(None) };
         self.caller.console.print("reading the image");
         container.files().await.map(Some)

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use baton_protocol::artifact::build::BuildRecord;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::fleet::command::{Direction, Order};
 use baton_protocol::fleet::maintenance::{MaintenanceKind, WorkState};
@@ -92,6 +93,9 @@ pub struct SeedRequest {
     /// Commit from which the directory comes, if known.
     #[serde(default)]
     pub origin: Option<Origin>,
+    /// Inputs of the build that has made the directory, if any.
+    #[serde(default)]
+    pub build: Option<BuildRecord>,
 }
 
 /// Request to announce the credential of a key.

@@ -24,12 +24,12 @@ use super::request::{
     TaskRequest, TokenRequest, Which, WorkReport,
 };
 use super::settings::{
-    BalancerSetup, DefinitionRequest, SettingsChanged, SettingsRequest, VariableView,
+    BalancerSetup, Builds, DefinitionRequest, SettingsChanged, SettingsRequest, VariableView,
 };
 use super::view::{
     AuditView, BalancerView, CredentialView, Fetch, GateView, GroupView, JobView, MaintenanceView,
     NodeView, Overview, PastRollout, PermitView, Plan, ReleaseView, RolloutView, SeedView,
-    SeededView, Status, TokenView, Transfer,
+    SeededView, ServerData, Status, TokenView, Transfer,
 };
 use crate::exit::Failed;
 
@@ -136,6 +136,8 @@ routes! {
     GET "/v1/groups/{group}/variables" variables(group) -> Vec<VariableView>;
     "Write the variables for a build into a file of root, if there are any"
     POST "/v1/groups/{group}/build-variables" build_variables(group) -> Option<PathBuf>;
+    "Compare earlier builds with one for a group"
+    GET "/v1/groups/{group}/builds" builds(group) -> Builds;
     "List past rollouts"
     GET "/v1/groups/{group}/rollouts" past_rollouts(group) -> Vec<PastRollout>;
     "Restart the services"
@@ -168,6 +170,8 @@ routes! {
     POST "/v1/maintenance/report" report_work() with WorkReport -> Accepted;
     "Begin or end a quarantine"
     POST "/v1/nodes/{name}/quarantine" quarantine(name) with QuarantineRequest -> Accepted;
+    "Name the data of users that a server holds"
+    GET "/v1/nodes/{name}/data" server_data(name) -> ServerData;
     "Remove a server"
     DELETE "/v1/nodes/{name}" remove_node(name) with ByPerson -> Accepted;
     "Remove a server, and leave its join token valid"

@@ -2,10 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use baton_protocol::artifact::build::EarlierBuild;
+use baton_protocol::artifact::header::Header;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::settings::edit::Reach;
 use baton_protocol::fleet::settings::keys::Secret;
-use baton_protocol::id::{NodeId, NodeName};
+use baton_protocol::id::{GroupName, KeyId, NodeId, NodeName, ReleaseId};
+use baton_protocol::node::Node;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +44,9 @@ pub struct SettingsRequest {
     pub variables: BTreeMap<String, Option<Secret>>,
     /// Whether builds get these variables. Without it, each one stays as it is.
     pub build: Option<bool>,
+    /// Whether only builds get these variables, and the service does not.
+    #[serde(default)]
+    pub build_only: bool,
     /// Whether the change waits for the next deployment or restart.
     #[serde(default)]
     pub no_restart: bool,
@@ -93,8 +100,20 @@ pub struct VariableView {
     pub set_at: u64,
     /// Whether builds get it.
     pub build: bool,
+    /// Whether only builds get it.
+    #[serde(default)]
+    pub build_only: bool,
     /// Whether all servers are to have this value already.
     pub applied: bool,
+}
+
+/// Facts by which a build for a group is reused or made.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Builds {
+    /// Each variable that a build would get now, with the public key of the change that has set it.
+    pub variables: BTreeMap<String, KeyId>,
+    /// Releases of the mesh and of this server.
+    pub releases: Vec<EarlierBuild>,
 }
 
 /// State of the setup of a balancer.
@@ -143,13 +162,52 @@ impl SettingsView {
 
 /// Returns the variables of a group.
 pub(crate) fn variables(group: &Group) -> Vec<VariableView> {
-    let [in_force, newest] =
-        [group.settings.in_force, group.settings.newest].map(|id| group.settings.revision(id));
-    let views = newest.variables.iter().map(|(name, it)| VariableView {
-        name: name.clone(),
-        set_at: it.set_at.0,
-        build: it.for_builds,
-        applied: in_force.variables.get(name) == Some(it),
+    let settings = &group.settings;
+    let in_force = settings.revision(settings.in_force);
+    let views = settings.all().variables.into_iter().map(|(name, it)| {
+        let build_only = settings.reach_of(&name) == Some(Reach::Builds);
+        let applied = in_force.variables.get(&name) == Some(&it).filter(|_| !build_only);
+        VariableView { name, set_at: it.set_at.0, build: it.for_builds, build_only, applied }
     });
     views.collect()
+}
+
+impl Builds {
+    pub(crate) fn of(node: &Node, group: &GroupName) -> Self {
+        let registered = node.fleet().releases().iter().map(|(id, it)| (*id, &it.header));
+        let here = node.agent().library().headers().map(|(signed, header)| (signed.id(), header));
+        let mut comparison = node.compare_builds(group);
+        let earlier = |(id, header): (ReleaseId, &Header)| EarlierBuild {
+            id,
+            service: header.service.clone(),
+            version: header.version.clone(),
+            sequence: header.sequence,
+            origin: header.origin.clone(),
+            sources: header.build.as_ref().map(|it| it.sources),
+            other_values: comparison.other_values(header),
+        };
+        let releases =
+            BTreeMap::from_iter(here.chain(registered)).into_iter().map(earlier).collect();
+        Self { variables: comparison.keys(), releases }
+    }
+}
+
+/// Returns a warning if a release was built with other values than those that a build for `group` would get.
+pub(crate) fn other_values_in_words(
+    node: &Node,
+    group: &GroupName,
+    release: ReleaseId,
+) -> Option<String> {
+    let header = &node.fleet().releases().get(&release)?.header;
+    let (of, version) = (&header.build.as_ref()?.group, &header.version);
+    let names = Vec::from_iter(node.compare_builds(group).other_values(header));
+    let whose =
+        if of == group { "earlier values".to_owned() } else { format!("the values that {of} has") };
+    (!names.is_empty()).then(|| {
+        format!(
+            "{version} was built with {whose} for {}, and its files may contain them. For a build with the present values of {group}, \
+             deploy the sources instead of the version",
+            names.join(", ")
+        )
+    })
 }

@@ -103,6 +103,7 @@ fn a_node_without_the_release_knows_the_path_of_its_health_check() {
         sequence: Sequence(1),
         expires: None,
         origin: None,
+        build: None,
         except: Vec::new(),
         known: Vec::new(),
     };

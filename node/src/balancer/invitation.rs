@@ -2,7 +2,7 @@
 //!
 //! The command restarts the daemon, so it runs as a process of its own, and leaves its result in a file.
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::settings::BalancerSetup;
 use crate::config::Config;
+use crate::host::access::Access;
 use crate::host::systemctl::systemctl;
 
 /// Configuration of HAProxy on Debian and on Red Hat.
@@ -61,9 +62,9 @@ impl Invitation {
         let base = directory.join(format!("{group}+balancer"));
         let file = |ending: &str| PathBuf::from(format!("{}.{ending}", base.display()));
         let failed = |error: std::io::Error| format!("{}: {error}", base.display());
-        fs::create_dir_all(directory).map_err(failed)?;
+        Access::Private.directory(directory).map_err(failed)?;
         // The process inherits the lock, and so has it for as long as it lives.
-        let lock = File::create(file("lock")).map_err(failed)?;
+        let lock = Access::Private.file(file("lock")).map_err(failed)?;
         if lock.try_lock().is_err() {
             return Ok(BalancerSetup::Working);
         }

@@ -3,6 +3,7 @@
 //! Without the file, HAProxy gives every server its full weight until the server's agent has answered. HAProxy 2
 //! also warns if the file is missing, and then does not start with `zero-warning`. So the file always exists, if only empty.
 
+use crate::host::access::Access;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
@@ -38,7 +39,7 @@ pub fn path(socket: &Path, group: &GroupName) -> PathBuf {
 /// # Errors
 /// The file cannot be written.
 pub fn create(path: &Path) -> io::Result<()> {
-    match fs::File::create_new(path) {
+    match Access::Public.new_file(path) {
         Ok(mut file) => writeln!(file, "{VERSION}"),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(error),
@@ -59,8 +60,9 @@ pub fn create_at_boot(path: &Path, group: &GroupName) -> io::Result<()> {
     if fs::read_to_string(&rules).is_ok_and(|present| present == text) {
         return Ok(());
     }
-    fs::create_dir_all(BOOT_RULES)?;
-    crate::store::write_atomically(&rules, text.as_bytes()).map_err(io::Error::other)
+    Access::Public.directory(BOOT_RULES)?;
+    crate::store::write_atomically_with(Access::Public, &rules, text.as_bytes())
+        .map_err(io::Error::other)
 }
 
 /// File for one backend. It is emptied when this value is dropped, because states that nobody updates do harm.
@@ -104,7 +106,7 @@ impl StateFile {
         // The directory belongs to HAProxy's user. Only a new file is sure not to be a link to some other file.
         let new = self.path.with_extension("new");
         let _ = fs::remove_file(&new);
-        fs::File::create_new(&new)?.write_all(text.as_bytes())?;
+        Access::Public.new_file(&new)?.write_all(text.as_bytes())?;
         fs::rename(new, &self.path)
     }
 }

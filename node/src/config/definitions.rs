@@ -130,9 +130,14 @@ impl GroupSettings {
         }
         let persist =
             Vec::from_iter(layout.persist.iter().filter_map(|it| unit::persisted(it).ok()));
+        self.group_persist.clone_from(&persist);
+        if persist.is_empty() || self.container.is_some() {
+            return;
+        }
         // In a directory of the administrator, the mesh could name files that are not meant for the service.
-        if !persist.is_empty() && self.directory.is_none() && self.container.is_none() {
-            (self.directory, self.persist) = (Some(directory), persist);
+        if self.directory.is_none() {
+            (self.directory, self.persist, self.has_group_directory) =
+                (Some(directory), persist, true);
         } else if !persist.iter().all(|it| self.persist.contains(it)) {
             self.overridden.push("persist");
         }

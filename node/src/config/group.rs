@@ -37,6 +37,10 @@ pub struct GroupConfig {
     pub takes_group_env: bool,
     /// Keys of the group's definition in the mesh that this server overrides.
     pub overridden: Vec<&'static str>,
+    /// Paths of `persist` that the mesh has for the group.
+    pub group_persist: Vec<PathBuf>,
+    /// Directory that the service had before the mesh gave it `persist`. Builds of that time have written this path into their files.
+    pub former_directory: Option<PathBuf>,
 }
 
 /// Settings of the second slot.
@@ -55,6 +59,14 @@ impl GroupConfig {
             || self.container.is_some()
             || !self.reload.is_empty()
             || self.side_by_side() == Some(SideBySide::Socket)
+    }
+
+    /// Returns the paths of the group's `persist` to which this server has not consented, because it has a directory of its own.
+    pub fn unkept(&self) -> Vec<PathBuf> {
+        let is_kept = |path: &&PathBuf| {
+            self.container.is_some() || self.unit.persist.iter().any(|it| path.starts_with(it))
+        };
+        self.group_persist.iter().filter(|it| !is_kept(it)).cloned().collect()
     }
 
     /// Returns the adopted units of the workers.
@@ -123,6 +135,9 @@ pub(super) struct GroupSettings {
     pub(super) reload: Vec<String>,
     pub(super) group_env: Option<bool>,
     pub(super) overridden: Vec<&'static str>,
+    pub(super) group_persist: Vec<PathBuf>,
+    /// Whether the mesh has chosen `directory`, and not the administrator.
+    pub(super) has_group_directory: bool,
 }
 
 /// Names of the keys, for suggestions.
@@ -248,6 +263,8 @@ impl GroupSettings {
         GroupConfig {
             takes_group_env: self.group_env.unwrap_or(!unit.is_adopted()),
             overridden: self.overridden,
+            group_persist: self.group_persist,
+            former_directory: self.has_group_directory.then(own),
             vars: self.vars,
             unit,
             hooks: self.hooks,

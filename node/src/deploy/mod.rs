@@ -224,13 +224,14 @@ async fn seed_complete(
     }
     let (service, version) = (request.service.as_ref(), request.version.as_ref());
     let wanted = Wanted { group: &request.group, service, version };
-    source.path = match build::run(caller, &source, wanted).await? {
-        Built::Directory(path) => path,
+    let files = match build::run(caller, &source, wanted).await? {
+        Built::Files(files) => files,
         Built::Release(id) => return Ok(id),
     };
+    source.path.clone_from(&files.path);
     omissions::tell(caller, &request.group, &source.path);
-    let (service, version) = (service.cloned(), version.cloned());
-    let seeded = seeding::seed(caller, &source, service, version).await?;
+    let (version, record) = (files.version.clone(), files.record.clone());
+    let seeded = seeding::seed_built(caller, &source, service.cloned(), version, record).await?;
     caller.tell(|| seeding::in_words(&seeded));
     match seeded.obstacle {
         Some(why) => Err(Failed {
@@ -282,7 +283,10 @@ pub async fn restart(
     if let Ok(mut plan) = plan::planned(&caller.client, group, None).await {
         plan.unfit.retain(|name, _| node.as_ref().is_none_or(|only| only.as_str() == name));
         plan::check_fitness(&plan)?;
-        plan.variables.iter().for_each(|it| caller.tell(|| format!("warning: {it}")));
+        plan.variables
+            .iter()
+            .chain(&plan.lost_data)
+            .for_each(|it| caller.tell(|| format!("warning: {it}")));
     }
     let request = RestartRequest { node, person: person() };
     caller.client.restart(&group, &request).await

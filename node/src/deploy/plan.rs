@@ -225,7 +225,11 @@ pub fn in_words(plan: &Plan) -> String {
         lines.push(format!("not proven to serve at the moment{counted}: {out}"));
     }
     lines.extend(
-        plan.warnings.iter().chain(&plan.variables).map(|warning| format!("warning: {warning}")),
+        plan.warnings
+            .iter()
+            .chain(&plan.variables)
+            .chain(&plan.lost_data)
+            .map(|warning| format!("warning: {warning}")),
     );
     lines.extend(plan.blocked.iter().chain(&plan.frozen).map(|why| format!("blocked: {why}")));
     lines.join("\n")

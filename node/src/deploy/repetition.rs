@@ -10,6 +10,7 @@ use crate::api::request::{Accepted, Which};
 use crate::api::view::Plan;
 use crate::caller::Caller;
 use crate::exit::{Exit, Failed};
+use crate::host::access::Access;
 use crate::host::file::replace_private;
 use crate::source::build;
 use crate::source::upload::cache::Cache;
@@ -24,7 +25,7 @@ pub(super) struct Turn {
     _lock: File,
     /// File with the `wish` of the group's last upload, and the id of its release.
     note: PathBuf,
-    /// Text that is the same for commands that ask for the same release.
+    /// Text that is the same for commands that ask for the same release, while builds get the same variables.
     wish: String,
 }
 
@@ -36,7 +37,8 @@ impl Turn {
             return Ok(None);
         };
         let (directory, begun) = (Cache::here()?.directory, Instant::now());
-        let lock = File::create(directory.join(format!("{group}.lock"))).map_err(Failed::error)?;
+        let lock =
+            Access::Private.file(directory.join(format!("{group}.lock"))).map_err(Failed::error)?;
         let mut is_told = false;
         while lock.try_lock().is_err() || build::is_under_way(group) {
             if begun.elapsed() >= WAITS_FOR {
@@ -54,7 +56,8 @@ impl Turn {
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        let wish = serde_json::to_string(&(upload.to_string(), service, version))
+        let variables = caller.client.builds(&group).await?.variables;
+        let wish = serde_json::to_string(&(upload.to_string(), service, version, variables))
             .map_err(Failed::error)?;
         Ok(Some(Self { _lock: lock, note: directory.join(format!("{group}.last")), wish }))
     }

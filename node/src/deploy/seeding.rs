@@ -4,6 +4,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
+use baton_protocol::artifact::build::BuildRecord;
 use baton_protocol::id::{ServiceName, Version};
 
 use crate::api::request::SeedRequest;
@@ -23,9 +24,20 @@ pub async fn seed(
     service: Option<ServiceName>,
     version: Option<Version>,
 ) -> Result<SeededView, Failed> {
+    seed_built(caller, source, service, version, None).await
+}
+
+/// Like [`seed`], with the record of the build that has made the files.
+pub(super) async fn seed_built(
+    caller: &Caller,
+    source: &Source,
+    service: Option<ServiceName>,
+    version: Option<Version>,
+    build: Option<BuildRecord>,
+) -> Result<SeededView, Failed> {
     let (path, origin) = (source.path.clone(), source.origin.clone());
     let version = version.or_else(|| source.version.clone());
-    let request = SeedRequest { source: path, service, version, origin };
+    let request = SeedRequest { source: path, service, version, origin, build };
     let client = &caller.client;
     let mut seeding = pin!(client.seed(&request));
     let (meter, mut is_told) = (caller.console.meter(), false);

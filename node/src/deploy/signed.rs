@@ -13,6 +13,7 @@ use baton_protocol::trust::release::{self, ReleaseError};
 use tempfile::TempDir;
 
 use crate::exit::Failed;
+use crate::host::access;
 use crate::store::{PackRequest, Packed, Store, check_runnable};
 use crate::wall_clock::since_1970;
 
@@ -73,10 +74,11 @@ impl SignedRelease {
             sequence: Sequence(now),
             expires: None,
             origin: new.origin,
+            build: None,
             except: Vec::new(),
             known: Vec::new(),
         };
-        let scratch = tempfile::Builder::new().prefix(".baton-sign-").tempdir_in(beside);
+        let scratch = access::temporary_directory(beside, ".baton-sign-");
         let scratch =
             scratch.map_err(|error| Failed::refused(format!("{}: {error}", beside.display())))?;
         let store = Store::open(scratch.path()).map_err(Failed::error)?;

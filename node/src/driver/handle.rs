@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_protocol::agent::gates::GateResult;
+use baton_protocol::artifact::build::BuildRecord;
 use baton_protocol::artifact::header::SignedHeader;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GateName, GroupName, NodeId, ServiceName, Version};
@@ -55,6 +56,8 @@ pub struct Seed {
     pub version: Option<Version>,
     /// Commit from which the directory comes, if known.
     pub origin: Option<Origin>,
+    /// Inputs of the build that has made the directory, if any.
+    pub build: Option<BuildRecord>,
 }
 
 /// Release that was seeded.

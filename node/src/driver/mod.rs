@@ -321,6 +321,7 @@ impl Driver {
             self.means.services.take_offer(group, self.node.offer(group));
         }
         self.instances = self.means.services.start(&self.tell_service);
+        self.watch_leftovers();
         self.present();
         self.apply_outputs();
         if founds {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use baton_protocol::agent::releases::StoreEvent;
 use baton_protocol::artifact::header::SignedHeader;
 use baton_protocol::fleet::event::Refusal;
-use baton_protocol::id::{MeshId, Version};
+use baton_protocol::id::MeshId;
 use baton_protocol::level::Level;
 use baton_protocol::node::{Input, Node};
 use baton_protocol::trust::credential::{KnownCredentials, Signer};
@@ -24,6 +24,7 @@ use crate::service::container::Engines;
 use crate::store::{
     PackProgress, PackRequest, Packed, ReleaseFile, SourceError, Store, StoreError, check_runnable,
 };
+use crate::wall_clock::date_version;
 
 /// How long a seed waits for the removal of an older release. Then it tries again in any case.
 const REMOVED_WITHIN: Duration = Duration::from_secs(20);
@@ -227,6 +228,8 @@ impl SeedContext {
             sequence: highest.unwrap_or_default().next(),
             expires: None,
             origin: seed.origin.clone(),
+            // Older daemons could not read the header. Without the record, a build with variables is never reused.
+            build: seed.build.clone().filter(|_| self.level >= Level::FIFTH),
             except: here.flat_map(|unit| unit.persist.clone()).collect(),
             known: self.known.clone(),
         };
@@ -304,13 +307,6 @@ impl From<StoreError> for SeedError {
     }
 }
 
-/// Returns the version of a release that nobody named: the time in seconds since 1970.
-fn date_version() -> Version {
-    let name = format!("t{}", clock::wall().0);
-    #[allow(clippy::expect_used)]
-    name.parse().expect("Invariant: a letter and digits are a name")
-}
-
 #[cfg(test)]
 mod tests {
     use baton_protocol::trust::credential::Rights;
@@ -341,8 +337,13 @@ mod tests {
             engines: Engines::default(),
             units: Vec::new(),
         };
-        let seed =
-            Seed { source: source.path().to_owned(), service: None, version: None, origin: None };
+        let seed = Seed {
+            source: source.path().to_owned(),
+            service: None,
+            version: None,
+            origin: None,
+            build: None,
+        };
         let refused = context.pack(&seed, &|_| {}, &drop).unwrap_err().to_string();
         assert!(refused.contains("no baton.toml that says how to run the service"), "{refused}");
     }

@@ -96,6 +96,6 @@ async fn other_users_can_reach_releases_and_nothing_else() {
     init(dir.path());
     live(dir.path()).await.unwrap();
     let mode = |name| dir.path().join(name).metadata().unwrap().permissions().mode() & 0o777;
-    assert_eq!([mode(""), mode("releases")], [0o711, 0o755]);
+    assert_eq!([mode(""), mode("releases")], [0o711, 0o711]);
     assert_eq!([mode("store.lock"), mode(STATE_FILE)], [0o600, 0o600]);
 }

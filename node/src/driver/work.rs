@@ -10,6 +10,7 @@ use baton_protocol::slot::Slot;
 
 use super::{Driver, active_slot};
 use crate::clock;
+use crate::service::leftovers;
 use crate::service::services::Services;
 
 impl Driver {
@@ -27,8 +28,32 @@ impl Driver {
     pub(super) fn run_job(&self, action: JobAction) {
         let (JobAction::Start(id, _) | JobAction::Find(id, _)) = &action;
         let (id, slot) = (id.clone(), active_slot(&self.node, clock::now(), &id.group));
+        let tell = self.tell_result.clone();
         self.in_background(move |services| async move {
-            Input::JobEnded(id, services.run_job(action, slot).await)
+            let outcome = services.run_job(action, slot).await;
+            // Once the log has the end of the run, only this keeps its release on the disk.
+            let _ = tell.send(Input::Leftovers(services.leftovers().list())).await;
+            Input::JobEnded(id, outcome)
+        });
+    }
+
+    /// Tells the node what earlier runs of jobs have left, and from then on each change. This comes before any release can be deleted.
+    pub(super) fn watch_leftovers(&mut self) {
+        let (mut leftovers, tell) = (self.means.services.leftovers(), self.tell_result.clone());
+        let mut told = leftovers.list();
+        self.feed(Input::Leftovers(told.clone()));
+        tokio::spawn(async move {
+            while !tell.is_closed() {
+                tokio::time::sleep(leftovers::LOOK_EVERY).await;
+                // The end of a run may have told the node of leftovers that were gone a moment later.
+                let before = leftovers.list();
+                leftovers.tend().await;
+                let now = leftovers.list();
+                if now != told || now != before {
+                    let _ = tell.send(Input::Leftovers(now.clone())).await;
+                }
+                told = now;
+            }
         });
     }
 

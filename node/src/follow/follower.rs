@@ -268,8 +268,15 @@ impl<'a> Follower<'a> {
         let Some(service) = service_of(self.group).or_else(|| service_of(first?)) else {
             return Ok(Vec::new());
         };
+        let builds = self.caller.client.builds(&self.group).await?.releases;
+        let builds = builds.iter().filter(|it| !it.other_values.is_empty());
+        // An asset was built elsewhere.
+        let other = Vec::from_iter(
+            builds.filter(|_| self.source.asset().asset.is_none()).map(|it| it.id.to_string()),
+        );
         let known = |it: ReleaseView| {
             Ok(KnownRelease {
+                has_other_values: other.contains(&it.id),
                 id: it.id.parse().map_err(Failed::error)?,
                 version: it.version,
                 commit: it.origin.filter(|origin| !origin.is_modified).map(|origin| origin.commit),

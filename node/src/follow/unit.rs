@@ -9,6 +9,7 @@ use super::{Settings, state};
 use crate::caller::Caller;
 use crate::caller::daemon::{BY_HAND, is_installed};
 use crate::exit::Failed;
+use crate::host::access::Access;
 use crate::host::systemctl::{quoted, systemctl};
 use crate::service::systemd::UNITS;
 use crate::source::git::Repository;
@@ -61,7 +62,7 @@ pub async fn install(
     }
     let file = path(group);
     let written = crate::host::older_systemd::fitted(&text(settings))
-        .and_then(|it| std::fs::write(&file, &*it));
+        .and_then(|it| Access::Public.write(&file, &*it));
     written.map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
     let unit = name(group);
     let _ = state::remove(&caller.data_dir, group); // that of an earlier unit, if any

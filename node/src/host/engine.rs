@@ -1,5 +1,6 @@
 //! Docker and podman, by the commands that they have in common.
 
+use crate::host::access::Access;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -77,7 +78,7 @@ impl Engine {
     pub async fn save(self, image: &str, archive: &Path) -> Result<(), String> {
         // Through a pipe, because a snap has a /var/tmp of its own.
         let unwritten = |error: std::io::Error| format!("{}: {error}", archive.display());
-        let mut file = std::fs::File::create(archive).map_err(unwritten)?;
+        let mut file = Access::Private.file(archive).map_err(unwritten)?;
         let (mut bytes, pipe) = std::io::pipe().map_err(unwritten)?;
         let copied = tokio::task::spawn_blocking(move || std::io::copy(&mut bytes, &mut file));
         let saved =
@@ -85,6 +86,17 @@ impl Engine {
         // A full disk closes the pipe, and is the cause if the engine fails, too.
         copied.await.map_err(|error| error.to_string())?.map_err(unwritten)?;
         saved.map(drop)
+    }
+
+    /// Writes a path of a container to a pipe, as a tar archive.
+    pub(crate) async fn copy_out(
+        self,
+        container: &str,
+        path: &Path,
+        archive: Stdio,
+    ) -> Result<(), String> {
+        let source = format!("{container}:{}", path.display());
+        self.run(&["cp", &source, "-"], (Stdio::null(), archive), COPIES_WITHIN).await.map(drop)
     }
 
     pub(crate) async fn load(self, archive: Stdio) -> Result<(), String> {

@@ -1,11 +1,10 @@
 //! Comparison of files, and the replacement of a configuration file. After a crash, the file has either the old or the new text.
 
+use crate::host::access::Access;
 use std::ffi::OsString;
 use std::fs::{File, Permissions};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{
-    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
-};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 /// Bytes that are compared at a time.
@@ -72,7 +71,7 @@ pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    let mut file = Access::Private.new_file(path)?;
     file.write_all(bytes)?;
     file.sync_all().map(|()| file)
 }
@@ -88,7 +87,9 @@ pub fn prepare(file: &Path, text: &str) -> io::Result<PathBuf> {
         // A service may read its file by its group. Only root can give a file away, so for other users this is an attempt.
         let _ = std::os::unix::fs::fchown(&new, Some(old.uid()), Some(old.gid()));
     }
-    new.set_permissions(old.map_or(Permissions::from_mode(0o644), |it| it.permissions()))?;
+    new.set_permissions(
+        old.map_or(Permissions::from_mode(Access::Public.file_mode()), |it| it.permissions()),
+    )?;
     new.sync_all().map(|()| path.into())
 }
 
@@ -106,7 +107,7 @@ pub fn replace(file: &Path, text: &str) -> io::Result<()> {
 
 /// Replaces a file by one that nobody but its owner can read at any moment. A missing directory is made in the same way.
 pub fn replace_private(file: &Path, text: &str) -> io::Result<()> {
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(file.parent().unwrap_or(file))?;
+    Access::Private.directory(file.parent().unwrap_or(file))?;
     let mut new = OsString::from(file);
     new.push(".baton-new");
     write_private(new.as_ref(), text.as_bytes())?.sync_all()?;

@@ -1,12 +1,12 @@
-//! Small tools of this machine that several folders need: users, programs, container engines, sockets and private files.
+//! Small tools of this machine that several folders need: users, programs, container engines, sockets and the modes of files.
 
+pub mod access;
 pub mod engine;
 pub mod file;
 pub(crate) mod http_client;
 pub(crate) mod mounts;
 pub(crate) mod older_systemd;
 pub mod paths;
-pub(crate) mod private;
 pub(crate) mod processes;
 pub(crate) mod program;
 pub mod saved;

@@ -4,14 +4,15 @@
 //! is synced. So after a kill or a power cut the file is complete or absent. Temporary files (`.new-…`) are
 //! never read.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use data_encoding::HEXLOWER;
 
 use super::{KeyError, random};
+use crate::host::access::Access;
 
 /// Maximum number of bytes read from a file. Every such file is far smaller.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -41,7 +42,7 @@ pub(super) fn read(path: &Path) -> Result<Option<(String, u32)>, KeyError> {
 /// Writes a file for its owner alone, completely or not at all.
 pub(super) fn put(data_dir: &Path, path: &Path, text: &str, place: Place) -> Result<(), KeyError> {
     let failed = |error| KeyError::Io { path: path.to_owned(), verb: "written", error };
-    make_dir(data_dir).map_err(failed)?;
+    make_dir(data_dir, Access::Passable).map_err(failed)?;
     // Random, so that two processes that create a key at once do not share it.
     let beside = HEXLOWER.encode(random()?.get(..8).unwrap_or_default());
     let beside = data_dir.join(format!(".new-{beside}"));
@@ -61,23 +62,21 @@ pub(super) fn put(data_dir: &Path, path: &Path, text: &str, place: Place) -> Res
 }
 
 fn write_synced(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    // The umask may have removed bits from the mode above, even those of the owner.
-    file.set_permissions(Permissions::from_mode(0o600))?;
+    let mut file = Access::Private.new_file(path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }
 
 /// Creates the data directory if there is none, and syncs it so that it survives a power cut.
-fn make_dir(dir: &Path) -> io::Result<()> {
+fn make_dir(dir: &Path, access: Access) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     if let Some(parent) = parent {
-        make_dir(parent)?;
+        make_dir(parent, Access::Public)?;
     }
-    match fs::create_dir(dir) {
+    match access.new_directory(dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
         made => made?,
     }

@@ -34,6 +34,13 @@ pub(crate) async fn add_to(plan: &mut Plan, node: &NodeHandle, needs: &Needs) {
         Some((name, serde_json::from_slice::<Fitness>(&answer).ok()?))
     });
     let answers = BTreeMap::from_iter(join_all(answers).await.into_iter().flatten());
+    let level = node.look(|this, _| this.fleet().level()).await.unwrap_or_default();
+    let lost = Vec::from_iter(
+        answers
+            .iter()
+            .filter_map(|(name, it)| Some((name, it.lost_data(needs, &plan.group, level)?))),
+    );
+    plan.lost_data = Plan::by_text(lost.iter().map(|(name, text)| (*name, text)));
     plan.unfit =
         answers.iter().filter_map(|(name, it)| Some((name.clone(), it.obstacle(needs)?))).collect();
     let problems =

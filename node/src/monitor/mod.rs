@@ -4,6 +4,7 @@
 //! * `events`: what has happened; `notifications`: sends it to people; `metrics`: figures for Prometheus
 //! * `queries`: questions between the monitors of two nodes; `fitness`: the one that a plan asks; `output`: that of `baton logs`
 
+pub(crate) mod data;
 pub(crate) mod events;
 pub(crate) mod fitness;
 pub(crate) mod health;

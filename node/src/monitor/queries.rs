@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::health::{self, SelfCheck};
 use super::notifications::Notifier;
-use super::{Monitor, fitness, output};
+use super::{Monitor, data, fitness, output};
 use crate::api::Question;
 use crate::api::health::{MeshHealth, NodeHealth};
 use crate::api::settings::BalancerSetup;
@@ -46,6 +46,16 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
             return QueryReply::Later(Box::pin(async move {
                 let _place = place;
                 check.run().await
+            }));
+        }
+        if question == data::QUESTION {
+            let Ok(place) = Arc::clone(&looks).try_acquire_owned() else {
+                return QueryReply::Never;
+            };
+            let config = Arc::clone(&config);
+            return QueryReply::Later(Box::pin(async move {
+                let _place = place;
+                serde_json::to_vec(&crate::service::data::places(&config).await).unwrap_or_default()
             }));
         }
         if let Some(group) = fitness::group_in(question) {

@@ -10,13 +10,13 @@ mod recognition;
 #[cfg(test)]
 mod tests;
 
-use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::id::ServiceName;
 
 use crate::exit::Failed;
+use crate::host::access::Access;
 use crate::source::working_copy::WorkingCopy;
 use crate::store::SERVICE_FILE;
 use files::Project;
@@ -64,7 +64,7 @@ fn name_of(directory: &Path) -> String {
 pub fn write(directory: &Path, proposal: &Proposal) -> Result<PathBuf, Failed> {
     let path = directory.join(SERVICE_FILE);
     let written =
-        File::create_new(&path).and_then(|mut it| it.write_all(proposal.text().as_bytes()));
+        Access::Public.new_file(&path).and_then(|mut it| it.write_all(proposal.text().as_bytes()));
     written.map_err(|error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => Failed::refused(format!(
             "{} exists, and stays as it is. To see the proposal: baton new --dry-run",

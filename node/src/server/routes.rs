@@ -61,6 +61,8 @@ pub(super) fn all() -> Api {
         .add(routes::change_settings(), settings::change)
         .add(routes::variables(), settings::variables)
         .add(routes::build_variables(), settings::build_variables)
+        .add(routes::builds(), settings::builds)
+        .add(routes::server_data(), members::data)
         .add(routes::reload(), settings::reload)
         .add(routes::past_rollouts(), rollouts::past_rollouts)
         .add(routes::restart(), rollouts::restart)

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::GroupName;
 
 use crate::config::GroupConfig;
+use crate::host::access::Access;
 use crate::host::systemctl::systemctl_output;
 
 /// Directory of the marks, each named after its unit, with the name of the group in it.
@@ -46,7 +47,9 @@ fn hold_back(group: &GroupName, config: &GroupConfig) -> Result<(), String> {
     let jobs = systemctl_output(&["list-jobs", "--no-legend", "--full"])?;
     let waiting = jobs.lines().filter_map(|line| line.split_whitespace().nth(1)).filter(is_own);
     waiting.map(mark).try_for_each(|mark| {
-        fs::write(&mark, group.as_str()).map_err(|error| format!("{}: {error}", mark.display()))
+        Access::Public
+            .write(&mark, group.as_str())
+            .map_err(|error| format!("{}: {error}", mark.display()))
     })
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::container::User;
 use super::launch::{Launch, Launcher, state_dir};
 use super::systemd::environment::RUN_PREFIX;
 use super::tasks::TaskRunner;
@@ -11,7 +12,7 @@ pub use crate::api::environment::ServiceEnvironment;
 
 /// Name of the file with the environment variables of such a command. The one of the service may have other variables
 /// already, for its next start.
-const RUN_VARIABLES: &str = "run-variables";
+pub(super) const RUN_VARIABLES: &str = "run-variables";
 
 /// Finds out the environment of the service that `launcher` starts.
 pub(crate) async fn environment(
@@ -26,7 +27,13 @@ pub(crate) async fn environment(
             let name = format!("{RUN_PREFIX}{}.service", crate::clock::wall_ms());
             if let Some(launch @ Launch { container: Some(service), .. }) = &launch {
                 launch.load_image().await?;
-                return unit.container_environment(&name, launch, service, RUN_VARIABLES);
+                let waiting = launcher.provide_volumes(launch, User::Beside).await?;
+                return unit.container_environment(
+                    &name,
+                    launch,
+                    &service.without(&waiting),
+                    RUN_VARIABLES,
+                );
             }
             let settings = unit.settings_of(&name, launch.as_ref(), RUN_VARIABLES).await?;
             Ok(ServiceEnvironment::Systemd { unit: name, settings: lines(&settings) })

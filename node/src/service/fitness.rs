@@ -1,13 +1,15 @@
 //! Facts about this server that decide whether a release can run here. A plan asks each server for them, before any stops.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use baton_protocol::artifact::service::ServiceSpec;
 use baton_protocol::id::GroupName;
+use baton_protocol::level::Level;
 use baton_protocol::slot::Slot;
 use serde::{Deserialize, Serialize};
 
+use super::container::volumes;
 use super::systemd::environment::{FILE_COPY, OUTPUT_COPY, last_output};
 use super::systemd::{self, drop_in, unit_file};
 use super::variables::{Reader, Source, is_plain_name};
@@ -15,6 +17,7 @@ use crate::api::health::{Gravity, VariablesProblem};
 use crate::config::{Config, GroupConfig};
 use crate::host::engine::Engine;
 use crate::store::{current_link, image};
+use crate::text::named;
 
 /// Processors as the kernel and qemu call them, and the images that each runs. The first is its own kind.
 const PROCESSORS: [(&str, &[&str]); 7] = [
@@ -41,6 +44,12 @@ pub(crate) struct Fitness {
     has_written_unit: bool,
     /// Reason why the engine of the group runs no release.
     engine_obstacle: Option<String>,
+    /// Paths of the group's `persist` to which the server has not consented.
+    unkept: Vec<PathBuf>,
+    /// Paths of the group's `persist`, if the server runs images.
+    kept_in_containers: Vec<PathBuf>,
+    /// Places in a container at which the server mounts something.
+    mounted: Vec<PathBuf>,
 }
 
 /// Demands of a release on its servers.
@@ -49,17 +58,27 @@ pub(crate) struct Needs {
     processor: Option<String>,
     /// Variable whose name systemd would drop.
     odd_name: Option<String>,
+    /// Whether the release is known to be no image.
+    has_no_image: bool,
+    /// Each `VOLUME` of the image.
+    volumes: Vec<PathBuf>,
 }
 
 impl Needs {
     /// Returns the demands of the release with these files. Blocks.
     pub(crate) fn of(spec: &ServiceSpec, tree: &Path) -> Self {
-        if spec.container.is_some() {
-            return Self { processor: image::processor(tree), odd_name: None };
+        if let Some(container) = &spec.container {
+            let mut volumes = Vec::from_iter(image::Places::of(tree).unwrap_or_default().volumes());
+            volumes.retain(|it| !volumes::in_arguments(&container.arguments).contains(it));
+            return Self { processor: image::processor(tree), volumes, ..Self::default() };
         }
         let mut names =
             [&spec.run].into_iter().chain(spec.workers.values()).flat_map(|run| run.env.keys());
-        Self { processor: None, odd_name: names.find(|name| !is_plain_name(name)).cloned() }
+        Self {
+            odd_name: names.find(|name| !is_plain_name(name)).cloned(),
+            has_no_image: true,
+            ..Self::default()
+        }
     }
 }
 
@@ -71,9 +90,43 @@ impl Fitness {
         Self {
             variables: settings.map(|it| variables(it, is_new)).unwrap_or_default(),
             processors: processors(),
+            unkept: settings.map(GroupConfig::unkept).unwrap_or_default(),
+            kept_in_containers: settings
+                .filter(|it| it.container.is_some())
+                .map(|it| it.group_persist.clone())
+                .unwrap_or_default(),
+            mounted: settings
+                .and_then(|it| it.container.as_ref())
+                .map(volumes::of_server)
+                .unwrap_or_default(),
             engine_obstacle: settings.and_then(|it| it.container.as_ref()?.engine.obstacle()),
             has_written_unit: systemd::runs_this_process()
                 && !settings.is_some_and(|it| it.unit.is_adopted()),
+        }
+    }
+
+    /// Describes the data that a person expects to outlast a release, and that this server would not keep.
+    pub(crate) fn lost_data(&self, needs: &Needs, group: &str, level: Level) -> Option<String> {
+        let volumes = needs.volumes.iter().filter(|it| !self.mounted.contains(it));
+        let in_containers = Vec::from_iter(volumes.chain(&self.kept_in_containers).cloned());
+        if !self.unkept.is_empty() {
+            Some(format!(
+                "persist has no effect for {}, because node.toml there has a `directory` of its own. To consent, add these paths to `persist` \
+                 under [groups.{group}] in that file, and run there: baton config reload",
+                named(&self.unkept)
+            ))
+        } else if needs.has_no_image && !self.kept_in_containers.is_empty() {
+            Some(format!(
+                "persist keeps {} only for images, because node.toml there has [groups.{group}.container], and this release is no image",
+                named(&self.kept_in_containers)
+            ))
+        } else {
+            (level < Level::FIFTH && !in_containers.is_empty()).then(|| {
+                format!(
+                    "each start of the container loses the data at {}. baton keeps it from level 5 on: baton level raise",
+                    named(&in_containers)
+                )
+            })
         }
     }
 

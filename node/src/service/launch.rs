@@ -14,6 +14,7 @@ use baton_protocol::node::settings::OpenRevision;
 use baton_protocol::slot::{InstanceName, Slot};
 
 use super::container::Container;
+use super::container::volumes::{self, Volumes};
 use super::directory::{Draft, Notes};
 use super::kind::ServiceKind;
 use super::offer::SharedOffer;
@@ -219,7 +220,8 @@ impl Launcher {
         let header = self.store.header(release).map_err(|it| it.to_string())?;
         let header = header.header().map_err(|it| it.to_string())?;
         let image = ImageName { service: header.service, release };
-        let container = spec.container.clone().map(|it| self.container(image, it)).transpose()?;
+        let container =
+            spec.container.clone().map(|it| self.container(image, it, &tree)).transpose()?;
         if let (Some(container), Probe::Command(command)) = (&container, &mut spec.ready.probe) {
             *command = container.exec(command);
         }
@@ -229,7 +231,12 @@ impl Launcher {
         Ok(Launch { release, version: header.version, kind, spec, listen, tree, container, given })
     }
 
-    fn container(&self, image: ImageName, spec: ContainerSpec) -> Result<Container, String> {
+    fn container(
+        &self,
+        image: ImageName,
+        spec: ContainerSpec,
+        tree: &Path,
+    ) -> Result<Container, String> {
         let config = self.config.container.as_ref().ok_or_else(|| {
             format!(
                 "the release is an image, and this server's node.toml names no engine. Add [groups.{}.container] with engine = \
@@ -241,9 +248,31 @@ impl Launcher {
         let config = self
             .port(Audience::Users)
             .map_or_else(|| config.clone(), |port| config.at_port(&port, inside));
-        let name = config.name.clone().filter(|_| self.slot == Slot::First);
-        let name = name.unwrap_or_else(|| self.config.unit_of(self.slot).container_name());
-        Ok(Container { name, image, client: config.engine.program()?, spec, config })
+        let mounted =
+            [volumes::of_server(&config), volumes::in_arguments(&spec.arguments)].concat();
+        let volumes = match self.offer.keeps_volumes() {
+            true => Volumes::of(&self.group, tree, &self.config.group_persist, &mounted)?,
+            false => Volumes::default(),
+        };
+        Ok(Container {
+            name: self.container_name(self.slot),
+            image,
+            client: config.engine.program()?,
+            spec,
+            config,
+            volumes,
+        })
+    }
+
+    /// Returns the name of the service's container in a slot.
+    pub(super) fn container_name(&self, slot: Slot) -> String {
+        let own = self
+            .config
+            .container
+            .as_ref()
+            .and_then(|it| it.name.clone())
+            .filter(|_| slot == Slot::First);
+        own.unwrap_or_else(|| self.config.unit_of(slot).container_name())
     }
 
     /// Refuses a probe by TCP where another program accepts the connections.

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::adopted::OwnFiles;
-use crate::host::private;
+use crate::host::access::Access;
 
 /// Name of the mark, in the directory with the state of the service.
 const FILE: &str = "leaving";
@@ -19,9 +19,9 @@ pub(crate) struct Leaving {
 impl Leaving {
     /// Sets the mark, or takes over that of an interrupted command.
     pub(crate) fn begin(state: &Path) -> io::Result<Self> {
-        fs::create_dir_all(state)?;
+        Access::Private.directory(state)?;
         let path = state.join(FILE);
-        let file = private::open(&path)?;
+        let file = Access::Private.kept_file(&path)?;
         file.lock()?;
         File::open(state)?.sync_all()?;
         Ok(Self { path, _lock: file })

@@ -12,6 +12,7 @@ use super::launch::{Launch, Launcher};
 use super::systemd::environment::last_output;
 use super::systemd::unit_file::is_loader;
 use super::variables::names_in;
+use crate::host::access::Access;
 use crate::store::write_atomically;
 
 /// Name of the file with the revision with which an instance was last started.
@@ -28,6 +29,11 @@ impl SharedOffer {
 
     fn get(&self) -> Offer {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns whether containers get volumes that baton names.
+    pub(crate) fn keeps_volumes(&self) -> bool {
+        self.get().keeps_volumes
     }
 
     /// Returns the settings for a process of `release`.
@@ -56,7 +62,7 @@ pub(crate) fn record_start(dir: &Path, revision: RevisionId) -> Result<(), Strin
     if started_with(dir) == revision {
         return Ok(());
     }
-    std::fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    Access::Private.directory(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     write_atomically(&dir.join(STARTED_WITH), revision.to_string().as_bytes())
         .map_err(|it| it.to_string())
 }
@@ -101,7 +107,8 @@ impl Launcher {
 
     /// Returns the names of the group's settings for which this server has values of its own. Blocks.
     pub(crate) fn overrides(&self) -> Vec<String> {
-        let (Offer { usual, on_trial }, unit) = (self.offer.get(), self.config.unit_of(self.slot));
+        let (Offer { usual, on_trial, .. }, unit) =
+            (self.offer.get(), self.config.unit_of(self.slot));
         let revisions = || [&usual].into_iter().chain(on_trial.iter().map(|(_, it)| it));
         let vars = revisions()
             .flat_map(|it| it.vars.keys())

@@ -1,8 +1,7 @@
 //! Preparation of a server for a release: its user, the paths of `persist`, and the group's directory.
 
-use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{PermissionsExt as _, lchown};
+use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::id::{GroupName, ReleaseId};
@@ -12,6 +11,7 @@ use super::directory::{Directory, Linking, persist};
 use super::kind::Start;
 use super::launch::{Launch, Launcher, slot_link};
 use crate::config::{GroupConfig, UnitOrigin};
+use crate::host::access::Access;
 use crate::host::user::{self, Owner};
 use crate::store::Place;
 
@@ -292,8 +292,8 @@ fn linking(launch: &Launch) -> Linking {
 }
 
 fn make_home(home: &Path, owner: Owner) -> io::Result<()> {
-    fs::create_dir_all(home)?;
-    fs::set_permissions(HOMES, Permissions::from_mode(0o755))?;
-    fs::set_permissions(home, Permissions::from_mode(0o700))?;
+    Access::Private.directory(home)?;
+    Access::Public.set_on_directory(Path::new(HOMES))?;
+    Access::Private.set_on_directory(home)?;
     lchown(home, Some(owner.user), Some(owner.group))
 }

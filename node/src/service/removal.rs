@@ -10,12 +10,13 @@ use baton_protocol::id::GroupName;
 use baton_protocol::slot::Slot;
 
 use super::directory::Directory;
+use super::environment::RUN_VARIABLES;
 use super::launch::{slot_link, state_dir};
+use super::leftovers::{self, JOBS, entries};
 use super::shim::SOCKET_FILE;
 use super::shim::exec::{ServiceHandle, ShimProgram};
 use super::supervisor::shim_workers;
 use super::systemd::{self, Systemd, UNITS, environment, task, unit_file};
-use super::tasks::JOBS;
 use crate::config::generated_name;
 use crate::store::Store;
 
@@ -35,17 +36,18 @@ pub(super) struct Removal<'a> {
 impl Removal<'_> {
     /// Takes every step that is left. After an error or a kill, it can be called again.
     pub(super) async fn carry_out(&self) -> Result<(), String> {
+        let jobs = self.run_dir.join(JOBS).join(self.group.as_str());
+        let runs = Vec::from_iter(entries(&jobs).flat_map(|job| entries(&job)));
+        runs.iter().for_each(|run| leftovers::forget(run));
         if systemd::runs_this_process() {
             remove_units(self.group).await?;
         }
         let instances = Slot::BOTH.map(|slot| slot.of(self.group));
         let states = instances.each_ref().map(|it| state_dir(self.run_dir, it));
-        let jobs = self.run_dir.join(JOBS).join(self.group.as_str());
-        let runs = entries(&jobs).flat_map(|job| entries(&job).collect::<Vec<_>>());
         for dir in states
             .iter()
             .cloned()
-            .chain(runs.collect::<Vec<_>>())
+            .chain(runs)
             .chain(shim_workers::directories(self.run_dir, self.group))
         {
             self.stop_under_shim(&dir).await?;
@@ -57,6 +59,11 @@ impl Removal<'_> {
         for link in instances.iter().map(slot_link).chain([self.group.to_string()]) {
             self.store.remove_current(&link).map_err(|it| it.to_string())?;
         }
+        // A shim keeps its directory, and a command that was killed may have left the other file.
+        let secrets = states.iter().map(|dir| dir.join(RUN_VARIABLES));
+        secrets
+            .chain([environment::of_builds(self.group.as_str())])
+            .for_each(|it| _ = std::fs::remove_file(it));
         // With these files, a new service of the group would count as one that a person has stopped.
         for dir in states.iter().filter(|dir| !dir.join(SOCKET_FILE).exists()) {
             match std::fs::remove_dir_all(dir) {
@@ -102,9 +109,4 @@ pub(crate) async fn remove_units(group: &GroupName) -> Result<(), String> {
     let is_job = |name: &str| task::is_job_of(name, group);
     systemd.clear_runs(is_job).await.map_err(|it| it.to_string())?;
     systemd.reload().await.map_err(|it| it.to_string())
-}
-
-/// Returns the paths in a directory; none if it does not exist.
-fn entries(dir: &Path) -> impl Iterator<Item = std::path::PathBuf> + use<> {
-    std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
 }

@@ -21,6 +21,7 @@ use super::hooks::Hooks;
 use super::instance::Instance;
 use super::kind::{Init, ServiceKind, Start};
 use super::launch::{Launcher, slot_link, state_dir};
+use super::leftovers::Leftovers;
 use super::offer::{SharedOffer, readable};
 use super::preparation::Sharing;
 use super::removal::Removal;
@@ -175,7 +176,15 @@ impl Services {
 
     /// Like [`Self::run_task`], for a run of a job.
     pub(crate) async fn run_job(&self, action: JobAction, slot: Slot) -> TaskOutcome {
-        self.run_beside(action.into(), slot).await
+        let (JobAction::Start(run, _) | JobAction::Find(run, _)) = action.clone();
+        let outcome = self.run_beside(action.into(), slot).await;
+        self.leftovers().note_end(&run).await;
+        outcome
+    }
+
+    /// Returns the processes that runs of jobs have left.
+    pub(crate) fn leftovers(&self) -> Leftovers {
+        Leftovers::new(self.run_dir.clone(), self.shim.clone())
     }
 
     async fn run_beside(&self, order: tasks::Order, slot: Slot) -> TaskOutcome {

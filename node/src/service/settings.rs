@@ -12,6 +12,7 @@ use baton_protocol::codec;
 use serde::{Deserialize, Serialize};
 
 use super::variables::entries;
+use crate::host::access::Access;
 
 /// Name of the file with the settings of a running service. It is written once the service has started.
 pub(crate) const SETTINGS_FILE: &str = "settings";
@@ -84,8 +85,8 @@ impl Settings {
     }
 
     pub(crate) fn store(&self, path: &Path) -> std::io::Result<()> {
-        std::fs::create_dir_all(path.parent().unwrap_or(path))?;
-        std::fs::write(path, codec::encode(self))
+        Access::Private.directory(path.parent().unwrap_or(path))?;
+        Access::Private.write(path, codec::encode(self))
     }
 }
 

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use baton_protocol::agent::jobs::JobAction;
 use baton_protocol::agent::task::TaskAction;
 use baton_protocol::failpoint::{self, Failpoint};
-use baton_protocol::fleet::job::RunId;
 use baton_protocol::fleet::task::{TaskOutcome, TaskRun};
 use baton_protocol::id::{GroupName, ReleaseId};
 use baton_protocol::limits::JOB_STOP_WITHIN;
 use tokio::time::{Instant, sleep_until};
 
 use super::launch::{Launcher, Occasion, TaskLaunch};
+use super::leftovers;
 use super::secrets::Secrets;
 use super::shim::exec::{ExecError, News, ServiceHandle, ShimProgram};
 use super::shim::message::{Ended, Exited, Start, State};
@@ -19,9 +19,6 @@ use super::supervisor::unit::UnitSupervisor;
 
 /// Directory of the shims that run tasks, beside those of the services. No group can have this name.
 const TASKS: &str = ".tasks";
-
-/// Directory of the runs of jobs, likewise.
-pub(super) const JOBS: &str = ".jobs";
 
 /// Number of the signal that asks a task to end after its timeout, and the time that it then has.
 const STOP: (i32, std::time::Duration) = (15, JOB_STOP_WITHIN);
@@ -77,7 +74,12 @@ pub(crate) async fn carry_out(
         (Ok(task), TaskRunner::Unit(unit)) if is_new => unit.run_task(&task).await,
         (Ok(task), TaskRunner::Unit(unit)) => unit.find_task(&task).await,
         (Ok(task), TaskRunner::Shim(program, run_dir)) => {
-            let handle = ServiceHandle::new(directory(run_dir, &occasion), program.clone());
+            let program = if matches!(occasion, Occasion::Job(_)) {
+                program.for_jobs()
+            } else {
+                program.clone()
+            };
+            let handle = ServiceHandle::new(directory(run_dir, &occasion), program);
             run_in_shim(&handle, &launcher, &task, is_new).await
         }
     };
@@ -86,13 +88,11 @@ pub(crate) async fn carry_out(
     outcome
 }
 
-/// Returns the directory of one start. Beside it are those of earlier starts, which have ended.
+/// Returns the directory of one start. Beside it are those of earlier starts.
 pub(crate) fn directory(run_dir: &Path, occasion: &Occasion) -> PathBuf {
     match occasion {
         Occasion::Task(permit, _) => run_dir.join(TASKS).join(permit.to_string()),
-        Occasion::Job(RunId { group, job, due }) => {
-            run_dir.join(JOBS).join(group.as_str()).join(job.as_str()).join(due.0.to_string())
-        }
+        Occasion::Job(run) => leftovers::directory(run_dir, run),
     }
 }
 
@@ -103,7 +103,9 @@ async fn run_in_shim(
     is_new: bool,
 ) -> TaskOutcome {
     if is_new {
-        clear_earlier(handle.dir());
+        if let Err(reason) = begin(handle.dir(), task, None) {
+            return TaskOutcome::Failed { reason };
+        }
         if let Err(error) = handle.start(start_of(launcher, task)).await {
             return match error {
                 ExecError::Refused(_) | ExecError::NoShim { .. } => {
@@ -153,11 +155,16 @@ fn start_of(launcher: &Launcher, task: &TaskLaunch) -> Start {
     }
 }
 
-/// Deletes the directories beside `dir`. A node runs one task at a time, and one run of each job.
-pub(crate) fn clear_earlier(dir: &Path) {
-    let Some(entries) = dir.parent().and_then(|all| std::fs::read_dir(all).ok()) else { return };
-    for entry in entries.flatten() {
-        let _ = std::fs::remove_dir_all(entry.path());
+/// Deletes the directories of the starts before that in `dir`, as far as nothing is left of them. Records the start of a job, in this `unit`.
+pub(crate) fn begin(dir: &Path, task: &TaskLaunch, unit: Option<&str>) -> Result<(), String> {
+    for earlier in
+        leftovers::entries(dir.parent().unwrap_or(dir)).filter(|it| !leftovers::is_open(it))
+    {
+        let _ = std::fs::remove_dir_all(earlier);
+    }
+    match &task.occasion {
+        Occasion::Task(..) => Ok(()),
+        Occasion::Job(run) => leftovers::begin(dir, run, task.launch.release, unit, task.timeout),
     }
 }
 

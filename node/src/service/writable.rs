@@ -1,19 +1,12 @@
 //! Paths of `writable` on this server: where they lie, and how a unit gets them. `directory::writable` makes them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::directory::writable::{self, PREFIX};
 use super::kind::Start;
 use super::launch::{Launch, Launcher};
 use crate::config::UnitOrigin;
-use crate::host::systemctl::quoted;
 use crate::host::user::Owner;
-
-/// Names of directories in which programs keep the ids of their processes.
-const PID_DIRECTORIES: [&str; 3] = ["tmp", "run", "pids"];
-
-/// Script that tells whether the process in the pid file `$0` runs as the service's user, as a worker or the other instance may.
-const IS_ALIVE: &str = r#"kill -0 "$(cat "$0")" 2>/dev/null"#;
 
 impl Launcher {
     /// Returns the paths that need a place. One inside a path of `persist` is writable already.
@@ -91,24 +84,5 @@ impl Launcher {
             )
         };
         self.writable_paths(launch).iter().map(line).collect()
-    }
-
-    /// Returns the line of a unit that deletes the pid files of a killed process. After a boot, another process may have such an
-    /// id, and Rails, for one, then refuses to start.
-    pub(crate) fn pid_deletion(&self, launch: &Launch) -> String {
-        let unit = &self.config.unit;
-        let is_for_pids =
-            |it: &&PathBuf| it.iter().any(|name| PID_DIRECTORIES.iter().any(|it| name == *it));
-        let paths =
-            unit.persist.iter().filter(is_for_pids).cloned().chain(self.writable_paths(launch));
-        let word = |path: &Path| quoted(&unit.directory.join(path).display().to_string());
-        let paths: Vec<_> = paths.map(|path| word(&path)).collect();
-        match paths.is_empty() {
-            true => String::new(),
-            false => format!(
-                "ExecStartPre=-:find {} -maxdepth 2 -type f -name *.pid -size -32c ! -exec sh -c '{IS_ALIVE}' {{}} \\; -delete\n",
-                paths.join(" ")
-            ),
-        }
     }
 }

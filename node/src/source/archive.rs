@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::api::view::bytes;
 use crate::exit::Failed;
+use crate::host::access::{self, Access};
 
 /// Largest size of the unpacked files. GitHub takes assets of up to 2 GiB, and programs seldom shrink to less than an eighth. An
 /// archive with more was most likely made to fill the disk.
@@ -96,7 +97,7 @@ fn convert(zip: &Path) -> Result<PathBuf, Failed> {
     // Absolute names are kept, so that the check finds them.
     command.args(["--create", "--absolute-paths", "--format=pax", "--file=-", &source]);
     let (mut child, messages) = start(&mut command)?;
-    let written = File::create(&to).and_then(|mut file| match child.stdout.take() {
+    let written = Access::Private.file(&to).and_then(|mut file| match child.stdout.take() {
         // The sizes that a zip archive states may be wrong, so the real one is limited.
         Some(output) => io::copy(&mut output.take(UNPACKED_BYTES_MAX), &mut file),
         None => Ok(0),
@@ -183,7 +184,7 @@ fn tar(archive: &Path) -> Command {
 
 /// Starts a program whose messages go to a file: an archive can cause more than a pipe holds.
 fn start(command: &mut Command) -> Result<(Child, File), Failed> {
-    let messages = tempfile::tempfile().map_err(Failed::error)?;
+    let messages = access::unnamed_file().map_err(Failed::error)?;
     let copy = messages.try_clone().map_err(Failed::error)?;
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(copy).spawn();
     let name = command.get_program().display().to_string();

@@ -12,6 +12,7 @@ use super::github::{self, Github};
 use crate::api::view::bytes;
 use crate::caller::Caller;
 use crate::exit::Failed;
+use crate::host::access::Access;
 use crate::store::SERVICE_FILE;
 
 /// Asset of a GitHub release, if one is named.
@@ -101,7 +102,7 @@ fn check(file: &Path, name: &str, expected: Checksum) -> Result<(), Failed> {
 /// Unpacks an archive beside it, and returns the directory that is to be released.
 fn unpack(archive: &Path, format: &Format) -> Result<PathBuf, Failed> {
     let files = archive.with_file_name("files");
-    std::fs::create_dir(&files).map_err(Failed::error)?;
+    Access::Public.new_directory(&files).map_err(Failed::error)?;
     let archive = Archive::open(archive, format)?;
     check_room(archive.size_bytes)?;
     archive.unpack(&files)?;

@@ -1,6 +1,5 @@
 //! Service definition of a directory that is to be deployed.
 
-use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -10,6 +9,7 @@ use baton_protocol::id::GroupName;
 use crate::api::view::ReleaseView;
 use crate::caller::Caller;
 use crate::exit::Failed;
+use crate::host::access::Access;
 use crate::store::{SERVICE_FILE, current_link, read_service_file};
 
 /// Returns the directory with the files of a release that is staged on this node.
@@ -96,7 +96,8 @@ pub(crate) fn take_from_project(caller: &Caller, directory: &Path) -> Result<(),
     let own = directory.join(SERVICE_FILE);
     if own.symlink_metadata().is_err() {
         caller.tell(|| format!("using {}", source.display()));
-        let written = File::create_new(&own).and_then(|mut file| file.write_all(text.as_bytes()));
+        let written =
+            Access::Public.new_file(&own).and_then(|mut file| file.write_all(text.as_bytes()));
         return written
             .map_err(|it| Failed::refused(format!("{} cannot be written: {it}", own.display())));
     }

@@ -3,6 +3,7 @@
 pub mod archive;
 pub mod asset;
 pub mod build;
+pub(crate) mod checkouts;
 pub mod checksum;
 pub(crate) mod ci;
 pub mod contents;
@@ -18,17 +19,15 @@ use std::path::{Path, PathBuf};
 use asset::AssetChoice;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GroupName, Version};
+pub use checkouts::{CHECKOUTS, Temporary, temporary_directory};
 use git::{Checkout, Repository};
 use image::ImageChoice;
-use tempfile::TempDir;
 
 use crate::caller::Caller;
 use crate::exit::Failed;
+use crate::host::access::Access;
 use crate::store::image::archive_in;
 use crate::store::{SERVICE_FILE, read_service_file};
-
-/// Directory of temporary checkouts. The system itself removes what an interrupted command leaves there.
-pub const CHECKOUTS: &str = "/var/tmp";
 
 /// Files that are to become a release.
 pub struct Source {
@@ -41,7 +40,7 @@ pub struct Source {
     /// Whether these are the files of a commit, or a copy like them, which may need a build.
     pub is_commit: bool,
     /// Directory that vanishes after the release is packed.
-    _checkout: Option<TempDir>,
+    _checkout: Option<Temporary>,
 }
 
 impl Source {
@@ -79,7 +78,7 @@ impl Source {
         let directory = temporary_directory()?;
         let path = directory.path().to_owned();
         if let Some(text) = read_service_file(&self.path).map_err(Failed::refused)? {
-            std::fs::write(path.join(SERVICE_FILE), text).map_err(Failed::error)?;
+            Access::Public.write(path.join(SERVICE_FILE), text).map_err(Failed::error)?;
         } else if let Some(group) = group
             && let Some(from) = definition::complete(caller, group, &path).await?
         {
@@ -109,6 +108,14 @@ impl Source {
             return Ok(());
         }
         let mut warnings = contents::check(&self.path)?;
+        let lacking = git::lacking(&self.path);
+        warnings.extend((!lacking.is_empty()).then(|| {
+            format!(
+                "this checkout lacks parts of its commit, and so will the release: {}. To get submodules: git submodule update --init \
+                 --recursive. To end a sparse checkout: git sparse-checkout disable",
+                contents::named(&lacking)
+            )
+        }));
         let named = version.and_then(|version| git::commit_named(&self.path, version.as_str()));
         if let (Some(named), Some(origin)) = (named, &self.origin)
             && named != origin.commit
@@ -197,6 +204,7 @@ impl Source {
         if let Some(origin) = &mut source.origin {
             origin.is_modified |= !files.is_listed
                 || git::has_untracked(&source.path)
+                || !git::lacking(&source.path).is_empty()
                 || !git::is_tracked(&source.path, SERVICE_FILE.as_ref());
         }
         let commit = source.origin.as_ref().filter(|it| !it.is_modified).map(Origin::short_commit);
@@ -223,19 +231,13 @@ impl Source {
         let checkout = temporary_directory()?;
         // A build gets these files. The directory above stays closed to everybody but root.
         let path = checkout.path().join("files");
-        std::fs::create_dir(&path).map_err(Failed::error)?;
+        Access::Public.new_directory(&path).map_err(Failed::error)?;
         let Checkout { origin, version, warning } = repository.check_out(caller, &path)?;
         warning.inspect(|warning| caller.console.warn(&format!("warning: {warning}")));
         caller.tell(|| format!("commit {} by {}", origin.commit, origin.author));
         let (origin, version) = (Some(origin), Some(version));
         Ok(Self { path, origin, version, is_commit: true, _checkout: Some(checkout) })
     }
-}
-
-/// Makes a directory that vanishes when it is dropped.
-pub fn temporary_directory() -> Result<TempDir, Failed> {
-    let directory = tempfile::Builder::new().prefix("baton-checkout-").tempdir_in(CHECKOUTS);
-    directory.map_err(|error| Failed::refused(format!("{CHECKOUTS}: {error}")))
 }
 
 /// Returns the full path of a file that exists.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use ignore::WalkBuilder;
 
 use super::git;
+use crate::host::access::Access;
 use crate::store::{HISTORY, SERVICE_FILE};
 
 /// Files of a directory that git tracks, or would add.
@@ -70,10 +71,10 @@ impl<'a> WorkingCopy<'a> {
     /// Copies the files and `baton.toml` into the new directory `to`. A virtual environment or `node_modules` from another machine
     /// would only mislead the build.
     pub(super) fn copy(&self, to: &Path) -> io::Result<()> {
-        fs::create_dir(to)?;
+        Access::Public.new_directory(to)?;
         self.walk(|path, kind, belongs| match (self.directory.join(path), to.join(path)) {
             _ if !belongs => Ok(()),
-            (_, to) if kind.is_dir() => fs::create_dir(to),
+            (_, to) if kind.is_dir() => Access::Public.new_directory(to),
             (from, to) if kind.is_symlink() => symlink(fs::read_link(from)?, to),
             (from, to) if kind.is_file() => fs::copy(from, to).map(drop),
             _ => Ok(()), // git has no sockets or pipes either

@@ -15,10 +15,11 @@ use super::error::{At, StoreError};
 use super::open_tree::OpenTree;
 #[cfg(test)]
 use super::power_cut::{Change, note};
+use crate::host::access::Access;
 
 /// Mode of everything that is not complete yet. No other user needs access to it.
-const PRIVATE_FILE: u32 = 0o600;
-const PRIVATE_DIR: u32 = 0o700;
+const PRIVATE_FILE: u32 = Access::Private.file_mode();
+const PRIVATE_DIR: u32 = Access::Private.directory_mode();
 
 /// Mode bits that the files and directories of a release may have on this host. Services run from them, often
 /// as root, so only the owner may write.
@@ -111,12 +112,16 @@ pub(super) fn make_link(path: &Path, target: &Path) -> Result<(), StoreError> {
 
 /// Creates the directory `path` if it does not exist. Its parent must exist.
 pub(super) fn ensure_dir(path: &Path) -> Result<(), StoreError> {
-    match fs::create_dir(path) {
+    ensure_dir_with(path, Access::Passable)
+}
+
+fn ensure_dir_with(path: &Path, access: Access) -> Result<(), StoreError> {
+    match access.new_directory(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
         made => {
             made.at("make the directory", path)?;
             #[cfg(test)]
-            note(Change::MakeDir(path.to_owned()));
+            note(Change::MakeDir(path.to_owned(), access.directory_mode()));
             Ok(())
         }
     }
@@ -124,7 +129,7 @@ pub(super) fn ensure_dir(path: &Path) -> Result<(), StoreError> {
 
 /// Like [`ensure_dir`], and gives the owner all rights in the directory, which the mode of a release may not.
 pub(super) fn ensure_private_dir(path: &Path) -> Result<(), StoreError> {
-    ensure_dir(path)?;
+    ensure_dir_with(path, Access::Private)?;
     set_mode(path, PRIVATE_DIR)
 }
 
@@ -143,10 +148,10 @@ pub(super) fn set_len(file: &File, path: &Path, len: u64) -> Result<(), StoreErr
 }
 
 /// Creates an empty file, or empties an existing one.
-pub(super) fn create(path: &Path) -> Result<File, StoreError> {
-    let file = File::create(path).at("make", path)?;
+fn create(path: &Path, access: Access) -> Result<File, StoreError> {
+    let file = access.file(path).at("make", path)?;
     #[cfg(test)]
-    note(Change::MakeFile(path.to_owned()));
+    note(Change::MakeFile(path.to_owned(), access.file_mode()));
     #[cfg(test)]
     note(Change::SetLen(path.to_owned(), 0));
     Ok(file)
@@ -155,25 +160,34 @@ pub(super) fn create(path: &Path) -> Result<File, StoreError> {
 /// Opens a file to be filled, and creates it if it is not there.
 pub(super) fn open_to_fill(path: &Path) -> Result<File, StoreError> {
     let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(false).mode(PRIVATE_FILE);
+    options.read(true).write(true).create(true).truncate(false);
     options.custom_flags(libc::O_NOFOLLOW);
-    let file = match options.open(path) {
+    let file = match Access::Private.open(&mut options, path) {
         // Interrupted sealing has left the release's own mode.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied && path.exists() => {
             set_mode(path, PRIVATE_FILE)?;
-            options.open(path).at("open", path)?
+            Access::Private.open(&mut options, path).at("open", path)?
         }
         opened => opened.at("open", path)?,
     };
     #[cfg(test)]
-    note(Change::MakeFile(path.to_owned()));
+    note(Change::MakeFile(path.to_owned(), PRIVATE_FILE));
     Ok(file)
 }
 
-/// Writes a small file atomically. After a crash it has either all new bytes or its old content.
+/// Writes a small private file atomically. After a crash it has either all new bytes or its old content.
 pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
+    write_atomically_with(Access::Private, path, bytes)
+}
+
+/// Like [`write_atomically`], for a file that other users may need.
+pub(crate) fn write_atomically_with(
+    access: Access,
+    path: &Path,
+    bytes: &[u8],
+) -> Result<(), StoreError> {
     let new = path.with_extension("new");
-    let file = create(&new)?;
+    let file = create(&new, access)?;
     file.write_all_at(bytes, 0).at("write", &new)?;
     #[cfg(test)]
     note(Change::Write(new.clone(), 0, bytes.to_vec()));

@@ -42,6 +42,7 @@ mod tree;
 mod walk;
 mod writeback;
 
+use crate::host::access::Access;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -56,7 +57,7 @@ use rustix::fs::{FlockOperation, flock};
 pub use copy::copy_release;
 pub use current::release_of_tree;
 pub(crate) use current::tree_beside;
-pub(crate) use disk::write_atomically;
+pub(crate) use disk::{write_atomically, write_atomically_with};
 pub use error::{SourceError, StoreError};
 pub use exclusions::Exclusions;
 pub use layout::current_link;
@@ -69,7 +70,6 @@ pub use runnable::{SERVICE_FILE, check_runnable, inspect, read_service_file};
 pub use walk::HISTORY;
 pub(crate) use walk::list;
 
-use crate::host::private;
 use error::At;
 use files::Files;
 use layout::{HEADER, Layout, MANIFEST, TREE};
@@ -140,8 +140,8 @@ impl Store {
     /// Another process has the store open, or the directory cannot be used. A release with an unreadable header
     /// is left out and logged, as it can be fetched again.
     pub fn open(data_dir: &Path) -> Result<Self, StoreError> {
-        fs::create_dir_all(data_dir).at("make the directory", data_dir)?;
-        if let Err(error) = private::restrict_data_dir(data_dir) {
+        Access::Passable.directory(data_dir).at("make the directory", data_dir)?;
+        if let Err(error) = Access::Passable.restrict_directory(data_dir) {
             // The directory belongs to another user, who gave this one access.
             tracing::warn!(dir = %data_dir.display(), %error, "other users may list the data directory");
         }
@@ -274,7 +274,7 @@ impl State {
 }
 
 fn lock(path: &Path) -> Result<File, StoreError> {
-    let file = private::open(path).at("make the lock file", path)?;
+    let file = Access::Private.kept_file(path).at("make the lock file", path)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(StoreError::InUse(path.to_owned())),

@@ -3,9 +3,9 @@
 //! Each such path needs a place in the release. The stored files are never changed for that, so that every version of baton can start
 //! them. A second tree beside them has the places, and a hard link to each file.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{self, Metadata};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
+use std::os::unix::fs::{MetadataExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use baton_protocol::id::{GroupName, ReleaseId};
@@ -13,6 +13,7 @@ use baton_protocol::id::{GroupName, ReleaseId};
 use super::error::At;
 use super::layout::TREE;
 use super::{Store, StoreError, disk, entries};
+use crate::host::access::Access;
 
 /// Beginning of the name of each such tree.
 const PREFIX: &str = "for-";
@@ -43,7 +44,7 @@ impl Place {
         }
         match self {
             Self::Directory => make_public(path),
-            Self::File => File::create_new(path).map(drop),
+            Self::File => Access::Public.new_file(path).map(drop),
             Self::Link(target) => symlink(target, path),
         }
     }
@@ -111,7 +112,7 @@ fn mirror(from: &Path, to: &Path, is_place: &dyn Fn(&Metadata) -> bool) -> io::R
             let _ = fs::remove_file(&new); // of a crash
             fs::hard_link(from, &new).and_then(|()| fs::rename(&new, to))?;
         }
-        None if source.is_dir() => fs::create_dir(to)?,
+        None if source.is_dir() => Access::Public.new_directory(to)?,
         None => fs::hard_link(from, to)?,
     }
     if !source.is_dir() {
@@ -132,6 +133,5 @@ fn make_public(path: &Path) -> io::Result<()> {
         return Ok(());
     }
     path.parent().map_or(Ok(()), make_public)?;
-    fs::create_dir(path)?;
-    fs::set_permissions(path, fs::Permissions::from_mode(0o755))
+    Access::Public.new_directory(path)
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
+use baton_protocol::artifact::build::BuildRecord;
 use baton_protocol::artifact::chunker::Params;
 use baton_protocol::artifact::header::{Header, ReleaseSignature, SignedHeader};
 use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
@@ -42,6 +43,8 @@ pub struct PackRequest {
     pub expires: Option<UnixTime>,
     /// Commit from which the directory comes, if known.
     pub origin: Option<Origin>,
+    /// Inputs of the build that has made the directory, if any.
+    pub build: Option<BuildRecord>,
     /// Paths below the directory that are left out.
     pub except: Vec<PathBuf>,
     /// Releases that the mesh knows, on this host or not. Their versions are taken.
@@ -201,6 +204,7 @@ impl Store {
             has_assets: manifest.service().is_some_and(|spec| !spec.assets.is_empty()),
             tasks: manifest.service().map(ServiceSpec::titles).unwrap_or_default(),
             origin: request.origin.clone(),
+            build: request.build.clone(),
             jobs: manifest.service().map(ServiceSpec::job_titles).unwrap_or_default(),
         };
         let signed = match known_as(&header, &request.known, source)? {

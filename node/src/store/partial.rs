@@ -376,6 +376,7 @@ mod tests {
             sequence: Sequence(1),
             expires: None,
             origin: None,
+            build: None,
             except: Vec::new(),
             known: Vec::new(),
         };

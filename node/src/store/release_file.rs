@@ -17,6 +17,7 @@ use super::layout::MANIFEST;
 use super::read_header;
 use super::serve::read_any;
 use super::tree::Tree;
+use crate::host::access::Access;
 use baton_protocol::artifact::dedup;
 use baton_protocol::artifact::header::{Header, SignedHeader};
 use baton_protocol::artifact::manifest::Manifest;
@@ -161,7 +162,7 @@ impl Store {
         path: &Path,
     ) -> Result<(), StoreError> {
         let tree = self.tree(release)?;
-        let mut file = BufWriter::new(File::create(path).at("create", path)?);
+        let mut file = BufWriter::new(Access::Private.file(path).at("create", path)?);
         write_release(release, &tree, chunks, &mut file, path)?;
         file.flush().at("write", path)
     }

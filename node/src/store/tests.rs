@@ -76,6 +76,7 @@ pub(super) fn request(source: &Path, version: &str, sequence: u64) -> PackReques
         sequence: Sequence(sequence),
         expires: None,
         origin: None,
+        build: None,
         except: Vec::new(),
         known: Vec::new(),
     }

@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use super::{SuccessionError, failed, unreadable};
 use crate::api::export::{Export, VERSION};
+use crate::host::access::Access;
 use crate::store;
 
 const INDEX: &str = "index.json";
@@ -133,7 +134,7 @@ impl Archive {
                 (_, Some(id)) => {
                     let file =
                         releases.entry(id).or_insert_with(|| scratch.join(format!("{id}.release")));
-                    File::create(file).and_then(|mut file| io::copy(&mut entry, &mut file))
+                    Access::Private.file(file).and_then(|mut file| io::copy(&mut entry, &mut file))
                 }
                 _ => continue,
             };

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
+use crate::host::access;
 use crate::host::file::follow_links;
 
 /// Destination of one archive. The archive grows in a file of its own, so an export that fails has damaged nothing.
@@ -52,7 +53,7 @@ impl Destination {
                 std::env::var_os("TMPDIR").map_or("/var/tmp".into(), PathBuf::from)
             }
         };
-        let partial = tempfile::Builder::new().prefix(".baton-export-").tempfile_in(directory)?;
+        let partial = access::temporary_file(directory, ".baton-export-")?;
         Ok(Self { partial, target })
     }
 

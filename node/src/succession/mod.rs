@@ -18,6 +18,7 @@ use baton_protocol::codec;
 use baton_protocol::fleet::Fleet;
 
 use crate::disk::DiskError;
+use crate::host::access::Access;
 use crate::keys::KeyError;
 use crate::store::{self, StoreError};
 
@@ -100,6 +101,5 @@ fn set_aside(data_dir: &Path, names: &[&str], to: &Path) -> Result<(), Successio
 }
 
 fn make_private(dir: &Path) -> Result<(), SuccessionError> {
-    use std::os::unix::fs::DirBuilderExt as _;
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed(dir))
+    Access::Private.directory(dir).map_err(failed(dir))
 }

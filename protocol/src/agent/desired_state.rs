@@ -33,6 +33,8 @@ pub struct DesiredState {
     pub task: Option<HeldTask>,
     /// Runs of jobs that the leader has given to the node.
     pub runs: BTreeMap<RunId, OpenRun>,
+    /// Last runs of the node that the log has as interrupted.
+    pub interrupted: BTreeSet<RunId>,
     /// Removed groups whose services the node must stop.
     pub removed: BTreeSet<GroupName>,
     /// Releases that each of these groups has had. The newest of the same services are fetched in advance.
@@ -75,6 +77,9 @@ impl DesiredState {
         desired.task = task;
         desired.inherited = fleet.inherited().map(|(id, it)| (id, it.signed.clone())).collect();
         for (name, group) in fleet.groups() {
+            for job in group.timetable.jobs.values() {
+                desired.interrupted.extend(job.interrupted_on(node).map(|due| job.id(name, due)));
+            }
             if let Some(member) = group.members.get(&node) {
                 desired.add(fleet, (name, group), (node, member));
             }

@@ -3,7 +3,7 @@
 //! The holder asks the log to begin, with a nonce of its own, and starts the job only if the log shows this nonce in time. Any other
 //! nonce is that of an earlier daemon, which may have started the job.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::agent::controller::permit::ECHO_MAX;
 use crate::agent::controller::timing::REPEAT;
@@ -20,6 +20,17 @@ pub enum JobAction {
     Start(RunId, ReleaseId),
     /// Find out how the run ends or has ended. An earlier daemon may have started it.
     Find(RunId, ReleaseId),
+}
+
+/// Processes that a run has started, and that outlive its main process. They keep no further run from beginning.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Leftover {
+    /// Run that has started them.
+    pub run: RunId,
+    /// Release whose files they use.
+    pub release: ReleaseId,
+    /// Reason why they were killed; `None` while they may run.
+    pub killed: Option<String>,
 }
 
 /// Outputs of the holder.
@@ -56,6 +67,9 @@ pub(super) struct JobHolder {
     /// The nonces of this daemon are above the first one, up to the last one.
     first_nonce: Nonce,
     last_nonce: Nonce,
+    leftovers: Vec<Leftover>,
+    /// Time of the next report of killed processes; `None` if the log has them all.
+    tell_at: Option<Instant>,
     outputs: VecDeque<JobOutput>,
 }
 
@@ -66,6 +80,8 @@ impl JobHolder {
             held: BTreeMap::new(),
             first_nonce: nonce,
             last_nonce: nonce,
+            leftovers: Vec::new(),
+            tell_at: None,
             outputs: VecDeque::new(),
         }
     }
@@ -119,6 +135,32 @@ impl JobHolder {
         }
     }
 
+    /// Takes all leftovers that the runtime knows. It lists killed ones for a few minutes.
+    pub(super) fn take_leftovers(&mut self, leftovers: Vec<Leftover>) {
+        self.leftovers = leftovers;
+    }
+
+    /// Returns the releases whose files the leftovers need.
+    pub(super) fn needs(&self) -> impl Iterator<Item = ReleaseId> {
+        self.leftovers.iter().filter(|it| it.killed.is_none()).map(|it| it.release)
+    }
+
+    /// Reports the killed leftovers, until the log has their runs among the `interrupted` ones.
+    pub(super) fn report_killed(&mut self, now: Instant, interrupted: &BTreeSet<RunId>) {
+        let untold = self.leftovers.iter().filter(|it| !interrupted.contains(&it.run));
+        let report = |it: &Leftover| {
+            let report = RunReport::Killed((it.release, it.killed.clone()?));
+            Some(JobOutput::Propose(JobCommand::Report(it.run.clone(), Nonce::default(), report)))
+        };
+        let reports = Vec::from_iter(untold.filter_map(report));
+        if reports.is_empty() {
+            self.tell_at = None;
+        } else if self.tell_at.is_none_or(|at| now >= at) {
+            self.tell_at = Some(now.after(REPEAT));
+            self.outputs.extend(reports);
+        }
+    }
+
     /// Takes the result of a run.
     pub(super) fn ended(&mut self, now: Instant, id: &RunId, outcome: &TaskOutcome) {
         if let Some(held) = self.held.get_mut(id)
@@ -135,7 +177,7 @@ impl JobHolder {
     /// Returns when [`JobHolder::advance`] has something to do without any input.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let waiting = self.held.values().filter(|held| !matches!(held.state, State::Ordered(_)));
-        waiting.map(|held| held.repeat_at).min()
+        waiting.map(|held| held.repeat_at).chain(self.tell_at).min()
     }
 }
 
@@ -181,6 +223,32 @@ mod tests {
             let end = RunReport::End(TaskOutcome::Succeeded);
             assert_eq!(shown(&mut holder, second, Some(101)), says(101, end));
         }
+    }
+
+    #[test]
+    fn leftovers_keep_their_release_and_their_death_is_reported_until_the_log_has_it() {
+        let mut holder = JobHolder::new(Nonce(100));
+        let mut told = |killed: Option<&str>, second, interrupted: &[RunId]| {
+            holder.take_leftovers(vec![Leftover {
+                run: id(),
+                release: RELEASE,
+                killed: killed.map(str::to_owned),
+            }]);
+            holder.report_killed(
+                Instant::ZERO.after(Duration::from_secs(second)),
+                &interrupted.iter().cloned().collect(),
+            );
+            (
+                holder.needs().count(),
+                core::iter::from_fn(|| holder.poll_output()).count(),
+                holder.poll_timeout().is_some(),
+            )
+        };
+        assert_eq!(told(None, 0, &[]), (1, 0, false));
+        assert_eq!(told(Some("late"), 10, &[]), (0, 1, true));
+        assert_eq!(told(Some("late"), 10, &[]), (0, 0, true));
+        assert_eq!(told(Some("late"), 20, &[]), (0, 1, true));
+        assert_eq!(told(Some("late"), 30, &[id()]), (0, 0, false));
     }
 
     #[test]

@@ -60,7 +60,7 @@ use controller::withdrawal::Usage;
 use controller::{Context, ControllerOutput, ServiceAction, ServiceController};
 use desired_state::DesiredState;
 use gates::{GateMonitor, GateResult, Measurement};
-use jobs::{JobAction, JobHolder, JobOutput};
+use jobs::{JobAction, JobHolder, JobOutput, Leftover};
 use journal::Journal;
 use log_wait::LogWait;
 use maintenance::MaintenanceHolder;
@@ -107,6 +107,8 @@ pub enum Input {
     TaskEnded(PermitId, TaskOutcome),
     /// Result of a run of a job.
     JobEnded(RunId, TaskOutcome),
+    /// All processes that runs of jobs have left on this node.
+    Leftovers(Vec<Leftover>),
     /// The runtime has done what it can about the service of a removed group.
     Cleared(GroupName, Remains),
     /// Status of the local balancer for a group.
@@ -351,6 +353,9 @@ impl Agent {
         if self.confirmed_incarnation().is_some() {
             self.jobs.advance(now, |release| self.library.is_startable(release));
         }
+        if self.desired.level >= Level::FIFTH {
+            self.jobs.report_killed(now, &self.desired.interrupted);
+        }
         while let Some(output) = self.jobs.poll_output() {
             self.outputs.push_back(match output {
                 JobOutput::Act(action) => Output::Job(action),
@@ -545,6 +550,7 @@ impl Agent {
     fn needed(&self) -> BTreeSet<ReleaseId> {
         let mut needed: BTreeSet<_> = self.desired.wanted.keys().copied().collect();
         needed.extend(self.requested.keys().chain(self.desired.inherited.keys()));
+        needed.extend(self.jobs.needs());
         needed.extend(self.controllers.values().flat_map(ServiceController::needs));
         needed.extend(self.journals.values().flat_map(|it| [it.installed, it.spare]).flatten());
         needed
@@ -685,6 +691,10 @@ impl Machine for Agent {
             }
             Input::TaskEnded(permit, outcome) => self.task.ended(now, permit, outcome),
             Input::JobEnded(run, outcome) => self.jobs.ended(now, &run, &outcome),
+            Input::Leftovers(leftovers) => {
+                self.jobs.take_leftovers(leftovers);
+                self.tidy();
+            }
             Input::Cleared(name, remains) => self.forget_service(now, name, remains),
             Input::BalancerStatus(name, status) => self.take_reading(now, name, status),
             Input::Measured(measurement, result) => self.gates.measured(now, measurement, result),

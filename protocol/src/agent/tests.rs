@@ -88,6 +88,7 @@ fn upgrade() -> SignedHeader {
         files: 1,
         ready_path: None,
         is_grpc: false,
+        build: None,
         jobs: Vec::new(),
         has_assets: false,
         tasks: Vec::new(),

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::build::BuildRecord;
 use super::job::JobTitle;
 use super::origin::Origin;
 use super::task::TaskTitle;
@@ -11,7 +12,7 @@ use crate::first_format::{FirstHeader, or_first};
 use crate::id::{ChunkHash, ReleaseId, Sequence, ServiceName, Version};
 use crate::limits::{
     JOBS_MAX, MANIFEST_BYTES_MAX, MANIFEST_PIECE_BYTES_MAX, MANIFEST_PIECES_MAX,
-    SCHEDULE_BYTES_MAX, TASKS_MAX,
+    SCHEDULE_BYTES_MAX, TASKS_MAX, VARIABLE_NAME_BYTES_MAX, VARIABLES_MAX,
 };
 use crate::time::UnixTime;
 use crate::trust::credential::SignedCredential;
@@ -48,6 +49,9 @@ pub struct Header {
     /// Whether the release is probed by gRPC, so that a balancer must speak HTTP/2 to it.
     #[serde(with = "Field::<4>")]
     pub is_grpc: bool,
+    /// Inputs of the build, if a server has built the release.
+    #[serde(with = "Field::<5>")]
+    pub build: Option<BuildRecord>,
 }
 
 /// Reference to a chunk, as manifests use it.
@@ -95,6 +99,11 @@ pub enum HeaderError {
         "a release has at most {JOBS_MAX} jobs, with schedules of up to {SCHEDULE_BYTES_MAX} bytes"
     )]
     Jobs,
+    /// The record of the build has too many variables, or a name is too long.
+    #[error(
+        "a build has at most {VARIABLES_MAX} variables, with names of up to {VARIABLE_NAME_BYTES_MAX} bytes"
+    )]
+    Build,
 }
 
 /// Largest lead of a clock that signs releases, in seconds. Machines outside of the mesh number releases by their clocks.
@@ -124,6 +133,10 @@ impl Header {
         }
         if self.jobs.len() > JOBS_MAX || self.jobs.iter().any(|job| job.schedule.is_too_long()) {
             return Err(HeaderError::Jobs);
+        }
+        let names = || self.build.iter().flat_map(|build| build.variables.keys());
+        if names().count() > VARIABLES_MAX || names().any(|it| it.len() > VARIABLE_NAME_BYTES_MAX) {
+            return Err(HeaderError::Build);
         }
         let allowed = 1..=MANIFEST_PIECE_BYTES_MAX;
         match self.manifest.iter().find(|piece| !allowed.contains(&(piece.len as usize))) {

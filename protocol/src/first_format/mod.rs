@@ -108,6 +108,7 @@ impl From<FirstHeader> for Header {
             files,
             ready_path,
             is_grpc: false,
+            build: None,
             has_assets,
             tasks,
             origin,

@@ -180,6 +180,7 @@ impl Mesh {
             files: 0,
             ready_path: None,
             is_grpc: false,
+            build: None,
             jobs: Vec::new(),
             has_assets: false,
             tasks: Vec::new(),

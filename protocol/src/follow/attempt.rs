@@ -32,6 +32,8 @@ pub struct KnownRelease {
     pub commit: Option<String>,
     /// Place of the release among those of its service.
     pub sequence: Sequence,
+    /// Whether a build for the group would get other variables than that of this release did.
+    pub has_other_values: bool,
 }
 
 /// Release that an attempt deploys.
@@ -83,7 +85,9 @@ impl Attempt {
     /// Chooses the release to deploy.
     pub fn supply(&self, releases: &[KnownRelease]) -> Supply {
         let is_completed = |it: &&KnownRelease| self.completed.contains(&it.version);
-        let own = || releases.iter().filter(|it| self.target.is(&it.version, it.commit.as_deref()));
+        // The build of staging may have its variables in its files. The group then gets a build of its own.
+        let fitting = || releases.iter().filter(|it| !it.has_other_values);
+        let own = || fitting().filter(|it| self.target.is(&it.version, it.commit.as_deref()));
         // A group returns only to its last few releases. If it has refused that, the target is built again.
         let earlier = own().filter(is_completed).max_by_key(|it| it.sequence);
         if let Some(earlier) = earlier.filter(|_| self.pause.is_none()) {

@@ -2,6 +2,7 @@
 
 use core::fmt;
 
+use crate::artifact::build;
 use crate::id::{GroupName, RolloutId, Version};
 
 /// End of the version of a release that had to be made a second time.
@@ -104,9 +105,10 @@ impl Target {
         match self {
             Self::Push { commit: this } => commit == Some(this),
             // Two releases may have the same commit, and other assets.
-            Self::Release { version: this, .. } => version
-                .strip_prefix(this.as_str())
-                .is_some_and(|rest| rest.trim_start_matches(AGAIN).is_empty()),
+            Self::Release { version: this, .. } => {
+                let plain = |version: &str| version.replace(AGAIN, "");
+                build::number_of(&plain(version), &plain(this.as_str())).is_some()
+            }
         }
     }
 

@@ -45,7 +45,13 @@ fn settled(facts: &Facts) -> Follower {
 fn known(commit: &str, sequence: u8) -> KnownRelease {
     let (version, commit) = (commit.to_owned(), Some(commit.to_owned()));
     let id: ReleaseId = format!("{sequence:02x}").repeat(32).parse().unwrap();
-    KnownRelease { id, version, commit, sequence: Sequence(sequence.into()) }
+    KnownRelease {
+        id,
+        version,
+        commit,
+        sequence: Sequence(sequence.into()),
+        has_other_values: false,
+    }
 }
 
 fn report(commit: &str, verdict: Verdict, why: &str) -> Report {

@@ -3,7 +3,7 @@
 use crate::agent::balancer::BalancerStatus;
 use crate::agent::controller::ServiceAction;
 use crate::agent::gates::{GateResult, Measurement};
-use crate::agent::jobs::JobAction;
+use crate::agent::jobs::{JobAction, Leftover};
 use crate::agent::releases::{StoreCommand, StoreEvent};
 use crate::agent::removed_groups::Remains;
 use crate::agent::service::ServiceEvent;
@@ -61,6 +61,8 @@ pub enum Input {
     TaskEnded(PermitId, TaskOutcome),
     /// This run of a job has ended, or nobody knows how it has.
     JobEnded(RunId, TaskOutcome),
+    /// All processes that runs of jobs have left on this node.
+    Leftovers(Vec<Leftover>),
     /// The runtime has done what it can about the service of a removed group.
     Cleared(GroupName, Remains),
     /// The balancer beside this node was read, for a group that this node watches.

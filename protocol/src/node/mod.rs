@@ -261,6 +261,9 @@ impl Node {
             Input::TaskEnded(permit, outcome) => {
                 self.agent.handle(now, agent::Input::TaskEnded(permit, outcome));
             }
+            Input::Leftovers(leftovers) => {
+                self.agent.handle(now, agent::Input::Leftovers(leftovers))
+            }
             Input::JobEnded(run, outcome) => {
                 self.agent.handle(now, agent::Input::JobEnded(run, outcome));
             }

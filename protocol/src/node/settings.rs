@@ -8,8 +8,9 @@ use crate::fleet::command::Command;
 use crate::fleet::event::Refusal;
 use crate::fleet::settings::edit::Edit;
 use crate::fleet::settings::keys::Secret;
-use crate::fleet::settings::{SettingsCommand, WantedSettings};
+use crate::fleet::settings::{BuildComparison, BuildVariables, SettingsCommand, WantedSettings};
 use crate::id::{GroupName, ReleaseId, RevisionId};
+use crate::level::Level;
 use crate::node::Node;
 use crate::node::event::Output;
 use crate::time::Instant;
@@ -40,6 +41,8 @@ pub struct Offer {
     pub usual: Arc<OpenRevision>,
     /// Release that gets another revision, and that revision.
     pub on_trial: Option<(ReleaseId, Arc<OpenRevision>)>,
+    /// Whether containers get volumes that baton names. A server that goes back to a daemon below the fifth level would not mount them.
+    pub keeps_volumes: bool,
 }
 
 impl Offer {
@@ -55,8 +58,8 @@ impl Offer {
 /// State of this node's work on settings.
 #[derive(Debug, Default)]
 pub(super) struct LocalSettings {
-    /// Revisions that the runtime was offered last, and whether the node had all keys then.
-    offered: BTreeMap<GroupName, (WantedSettings, bool)>,
+    /// Revisions that the runtime was offered last, whether the node had all keys then, and whether it kept volumes.
+    offered: BTreeMap<GroupName, (WantedSettings, bool, bool)>,
     /// Time since which a server of each group lacks a key.
     lacking_since: BTreeMap<GroupName, Instant>,
 }
@@ -82,8 +85,13 @@ impl Node {
         };
         Offer {
             usual: open(wanted.usual),
+            keeps_volumes: self.keeps_volumes(),
             on_trial: wanted.on_trial.map(|(release, id)| (release, open(id))),
         }
+    }
+
+    fn keeps_volumes(&self) -> bool {
+        self.fleet().level() >= Level::FIFTH
     }
 
     /// Tells the runtime of changed offers. This comes before the agent can start anything with them.
@@ -94,13 +102,16 @@ impl Node {
                 .groups()
                 .get(&name)
                 .is_none_or(|it| it.settings.is_open_to(self.config.node));
-            let state = (self.fleet().wanted_settings(&name, self.config.node), is_open);
-            if self
-                .settings
-                .offered
-                .insert(name.clone(), state)
-                .unwrap_or((WantedSettings::default(), true))
-                != state
+            let state = (
+                self.fleet().wanted_settings(&name, self.config.node),
+                is_open,
+                self.keeps_volumes(),
+            );
+            if self.settings.offered.insert(name.clone(), state).unwrap_or((
+                WantedSettings::default(),
+                true,
+                false,
+            )) != state
             {
                 let offer = self.offer(&name);
                 self.outputs.push_back(Output::Settings(name, offer));
@@ -124,17 +135,14 @@ impl Node {
         )
     }
 
-    /// Returns the variables for a build of a group, each with its value if this node can read it. The rollout of that build brings
-    /// the pending changes, so these count.
-    pub fn build_variables(&self, group: &GroupName) -> BTreeMap<String, Option<Secret>> {
-        let Some((vault, it)) = self.fleet().vault(group).zip(self.fleet().groups().get(group))
-        else {
-            return BTreeMap::new();
-        };
-        let mut revision = Arc::unwrap_or_clone(it.settings.revision(it.settings.newest));
-        revision.variables.retain(|_, it| it.for_builds);
-        let mut values = vault.open(it.settings.keys(), &revision, &self.holders());
-        revision.variables.into_keys().map(|name| (name.clone(), values.remove(&name))).collect()
+    /// Returns the variables for a build of a group, as far as this node can read them.
+    pub fn build_variables(&self, group: &GroupName) -> BuildVariables {
+        self.fleet().build_variables(group, &self.holders())
+    }
+
+    /// Begins the comparison of earlier builds with one for `group`, by the values that this node can read.
+    pub fn compare_builds(&self, group: &GroupName) -> BuildComparison<'_> {
+        self.fleet().compare_builds(group, self.holders())
     }
 
     /// Returns an edit without what would change nothing, as far as this node can read the present values.

@@ -131,3 +131,47 @@ fn a_reload_takes_a_right_file_and_keeps_the_old_settings_after_a_wrong_one() {
     wait("the new group", || (baton(&mesh, 0, "group show jobs").code == 0).then_some(()));
     assert_eq!(mesh.service_pid(1), service);
 }
+
+#[test]
+fn a_value_at_the_prompt_arrives_whole_or_is_refused() {
+    let mesh = Mesh::start(3, "1");
+    baton(&mesh, 0, "group create web --servers n1,n2,n3").code(0);
+    // `script` gives the command a terminal, and would end the input as soon as its own one ends.
+    let line = "rm -f screen done; (until grep -qs 'Value of' screen || test -e done; do sleep 0.1; done; cat keys; until test -e done; do sleep 0.1; done) |
+        (timeout 60 script -qefc 'baton env set KEY -g web --no-restart' screen; code=$?; touch done; exit $code)";
+    let type_in = |keys: &str| {
+        std::fs::write(mesh.dir().join("keys"), keys).unwrap();
+        run(&mut mesh.shell(0, line))
+    };
+    for value in ["-----BEGIN KEY-----\nabcdef\n-----END KEY-----".to_owned(), "x".repeat(6000)] {
+        assert!(!type_in(&format!("{value}\n")).code(0).stdout.contains(&value[..6]));
+        type_in("\x04").code(2);
+        assert!(set(&mesh, 0, &value, "--dry-run").code(0).stdout.contains("already"));
+    }
+    let many = "seq 100000 | sed 's/.*/A&=/' | baton env import -g web";
+    assert!(run(&mut mesh.shell(0, many)).code(2).stderr.contains("at most 256 variables"));
+}
+
+#[test]
+fn without_systemd_a_stale_socket_is_deleted_and_a_job_may_finish_in_the_background() {
+    let mesh = Mesh::start(1, "1");
+    baton(&mesh, 0, "group set web --allow-downtime").code(0);
+    let (socket, sent) = (mesh.dir().join("app.sock"), mesh.dir().join("sent"));
+    let program = format!(
+        "import socket\ns = socket.socket(socket.AF_UNIX); s.bind({socket:?}); s.listen()\n\
+         while True: c, _ = s.accept(); c.recv(4096); c.sendall(b'HTTP/1.0 200 OK\\r\\n\\r\\n'); c.close()\n"
+    );
+    let release = format!(
+        "service = 'web'\n[run]\ncommand = ['python3', 'app.py']\n[ready]\nhttp = 'http://localhost/'\nsocket = {socket:?}\n\
+         [[job]]\nname = 'mail'\nschedule = '* * * * *'\ntimeout = '10s'\ncommand = ['sh', '-c', '(sleep 2; touch {sent:?}; sleep 600) &']\n"
+    );
+    for version in ["v1", "v2"] {
+        let source = mesh.release(version, "");
+        std::fs::write(format!("{source}/app.py"), &program).unwrap();
+        std::fs::write(format!("{source}/baton.toml"), &release).unwrap();
+        baton(&mesh, 0, &format!("deploy {source} -g web --version {version}")).code(0);
+    }
+    let killed = "timeout 120 sh -c 'until baton job show mail | grep -q \"killed after\"; do sleep 0.5; done'";
+    run(&mut mesh.shell(0, killed)).code(0);
+    assert!(sent.exists());
+}

@@ -7,6 +7,7 @@ mod documents;
 mod guide;
 mod imports;
 mod links;
+mod modes;
 mod parts;
 mod reference;
 mod released;

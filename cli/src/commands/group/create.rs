@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::context::Shared;
 use crate::output::done;
-use crate::settings::{LOOK_EVERY, await_joined, await_serving, view_of};
+use crate::settings::{LOOK_EVERY, await_joined, await_serving, view_of, warn_of_lost_data};
 use crate::value::parse_item;
 
 /// Time for which the node beside a balancer may be silent. It restarts during the setup.
@@ -48,7 +48,7 @@ pub struct Options {
     /// Port on which a new release starts beside the old one.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     second_port: Option<u16>,
-    /// Further paths in the service's directory that outlast a release, and that it may write to, such as uploads.
+    /// Further paths in the service's directory that outlast a release, and that it may write to, such as uploads. In a container, they lie in the image's WORKDIR.
     #[arg(long, value_name = "PATH", value_delimiter = ',')]
     persist: Vec<String>,
     /// Value of the placeholder ${NAME} in baton.toml; may be given more than once. For secrets: baton env.
@@ -117,6 +117,9 @@ pub async fn run(
         lines.insert(0, await_serving(shared, &group, &servers).await?);
     }
     let view = view_of(shared, &group).await?;
+    if !view.settings.persist.is_empty() {
+        warn_of_lost_data(shared, &group).await;
+    }
     if view.members == 0 {
         lines.push(format!(
             "{group} has no server yet. To add one: baton server add HOST -g {group}"

@@ -22,7 +22,7 @@ use clap::builder::{BoolishValueParser, PossibleValue};
 use crate::context::Shared;
 use crate::group_option::GroupOption;
 use crate::output::show;
-use crate::settings::{Activation, await_joined, view_of};
+use crate::settings::{Activation, await_joined, view_of, warn_of_lost_data};
 use crate::value::{Percent, named, parse_duration, parse_item, parse_percent, percentages};
 use crate::views::groups::{groups_table, settings_lines};
 
@@ -204,6 +204,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         // The daemons of the group start again within this time.
         tokio::time::sleep(RELOADED_AFTER).await;
         await_joined(shared, &group, &[]).await?;
+        warn_of_lost_data(shared, &group).await;
         shared.tell(|| format!("the services get new paths of persist at their next start: baton restart -g {group}"));
     }
     if !vars.is_empty() {

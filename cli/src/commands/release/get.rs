@@ -10,6 +10,7 @@ use std::time::Duration;
 use baton_node::api::request::FetchRequest;
 use baton_node::api::view::Transfer;
 use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::host::access::{self, Access};
 use baton_node::store::{StoreError, copy_release};
 use serde::Deserialize;
 use serde_json::json;
@@ -90,8 +91,11 @@ fn download(shared: &Shared, server: &Remote, arguments: &Arguments, to: &Path) 
     );
     let (copy, archive) = (directory_beside(to)?, directory_beside(to)?);
     let archive = archive.path().join("files.tar");
-    let fetched =
-        transfer::download(server, &script, File::create(&archive).map_err(Failed::error)?)?;
+    let fetched = transfer::download(
+        server,
+        &script,
+        Access::Private.file(&archive).map_err(Failed::error)?,
+    )?;
     let unpack = format!("tar -x --no-same-owner -C {}", quoted(&copy.path().to_string_lossy()));
     let unpacked = run_here(&unpack, Input::File(File::open(&archive).map_err(Failed::error)?))?;
     if !unpacked.succeeded {
@@ -107,7 +111,7 @@ fn deliver(
     to: &Path,
     Fetched { release, service, version }: Fetched,
 ) -> Outcome {
-    let moved = std::fs::rename(copy, to);
+    let moved = Access::Public.set_on_directory(copy).and_then(|()| std::fs::rename(copy, to));
     moved.map_err(|error| {
         Failed::error(format!("cannot move the files to {}: {error}", to.display()))
     })?;
@@ -136,8 +140,7 @@ fn directory_beside(to: &Path) -> Result<tempfile::TempDir, Failed> {
             to.display()
         )));
     };
-    let made = std::fs::create_dir_all(parent);
-    let made =
-        made.and_then(|()| tempfile::Builder::new().prefix(".baton-get-").tempdir_in(parent));
+    let made = Access::Public.directory(parent);
+    let made = made.and_then(|()| access::temporary_directory(parent, ".baton-get-"));
     made.map_err(|error| Failed::error(format!("cannot write to {}: {error}", parent.display())))
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use baton_node::api::view::{MaintenanceState, MaintenanceView, Status};
 use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::host::access;
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::MaintenanceId;
 use tempfile::NamedTempFile;
@@ -141,7 +142,7 @@ fn is_installed(shared: &Shared, package: &Package) -> Result<bool, Failed> {
 
 /// Writes the installed baton to a new file in `directory`.
 fn copy_installed(directory: &Path, system: &System) -> Result<NamedTempFile, Failed> {
-    let written = NamedTempFile::new_in(directory).and_then(|file| {
+    let written = access::temporary_file(directory, ".baton-").and_then(|file| {
         match system.manager {
             Manager::Dpkg => package::repack(file.path()).map_err(std::io::Error::other)?,
             Manager::Rpm | Manager::None => _ = std::fs::copy(INSTALLED, &file)?,

@@ -35,7 +35,7 @@ const ON_SERVER: &str = r#""$program" --version >/dev/null
 ///
 /// The other servers are reached over ssh, with your own keys, by their names in the mesh.
 ///
-///   baton upgrade ./baton-0.4.0-linux-x86_64.tar.gz
+///   baton upgrade ./baton-0.5.0-linux-x86_64.tar.gz
 ///
 /// You can go back until the level of the mesh rises (see baton level), with the file that each server keeps. Without dpkg, its name is
 /// previous-baton:

@@ -4,6 +4,7 @@ use std::io::Write as _;
 
 use baton_node::config::Config;
 use baton_node::exit::Failed;
+use baton_node::host::access;
 use serde_json::Value;
 
 use crate::ssh::{Input, Remote, last_line, run_here};
@@ -40,7 +41,8 @@ pub enum Written {
 /// Returns the text of a configuration file, or the reason why a daemon would not start with it.
 pub fn to_toml(variable: &Value) -> Result<String, String> {
     let text = toml::to_string(&converted(variable)).map_err(|error| error.to_string())?;
-    let mut file = tempfile::NamedTempFile::new().map_err(|error| error.to_string())?;
+    let mut file = access::temporary_file(std::env::temp_dir(), "baton-")
+        .map_err(|error| error.to_string())?;
     file.write_all(text.as_bytes()).map_err(|error| error.to_string())?;
     let checked = Config::load(Some(file.path()), |_| None, |_| None);
     let path = file.path().display().to_string();

@@ -6,6 +6,7 @@ use baton_node::exit::Failed;
 use baton_protocol::id::MeshName;
 use baton_protocol::trust::certificate::MemberRole;
 
+use super::known::{self, MeshOfServer};
 use super::{Connected, Joined, configure, install, logins, server, tell};
 use crate::context::Shared;
 use crate::founding::Founded;
@@ -14,9 +15,16 @@ use crate::ssh::Input;
 use crate::ssh::mesh::{Mesh, Step};
 
 impl Connected {
-    /// Founds the mesh on the first member, unless one has founded it already.
+    /// Founds the mesh on the first member, unless one has founded it already, or this directory knows it.
     pub async fn found_there(&mut self, shared: &Shared, name: &MeshName) -> Result<Mesh, Failed> {
+        let known = self.lead_with_known(name)?;
         let (host, remote) = self.servers.remove(self.find_founder()?);
+        if known.is_some() && MeshOfServer::of(&remote)? != known {
+            return Err(known::refusal(&format!(
+                "{} has founded another mesh than the one that this directory knows",
+                remote.host
+            )));
+        }
         let installed = install(shared, &self.offer, &host, &remote)?;
         let present = server::status(&remote)?.and_then(|it| it.mesh);
         if let Some(other) = present.as_ref().filter(|it| *it != name.as_str()) {
@@ -50,7 +58,7 @@ impl Connected {
         );
         // From now on, `baton doctor` can say why another server does not get in.
         projects::change(&projects::present_directory()?, |project| {
-            if present.is_none() || !project.entries.contains(&host.login) {
+            if known.is_none() {
                 *project = Project { entries: vec![host.login.clone()], ..Project::default() };
             }
         })?;

@@ -7,6 +7,7 @@ mod config;
 mod founder;
 mod host;
 mod inventory;
+mod known;
 mod server;
 
 use std::future::Future;

@@ -29,4 +29,4 @@ usage:
                 only: main
             group: web
             directory: build
-            program: 0.4.0
+            program: 0.5.0

@@ -11,7 +11,7 @@
 #   BATON_SERVICE    service, instead of the one in baton.toml
 #   BATON_TIMEOUT    how long to wait for the end of the rollout, such as 30m
 #   BATON_WAIT       false: exit as soon as the rollout has started
-#   BATON_PROGRAM    version of baton to download, such as 0.4.0, or path or URL of the program, if it is not installed
+#   BATON_PROGRAM    version of baton to download, such as 0.5.0, or path or URL of the program, if it is not installed
 #   BATON_SHA256     SHA-256 checksum of that program, or of the .tar.gz of that version [default: as the release lists it]
 #   BATON_RELEASES   address of baton's releases, for example of a mirror
 #   BATON_OUTPUT     file to which the result is appended, as lines of the form NAME=VALUE

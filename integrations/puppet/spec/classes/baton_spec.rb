@@ -26,16 +26,16 @@ describe 'baton' do
   end
 
   {
-    %w[Debian amd64 dpkg deb] => 'baton_0.4.0-1_amd64.deb',
-    %w[Debian aarch64 dpkg deb] => 'baton_0.4.0-1_arm64.deb',
-    %w[RedHat x86_64 rpm rpm] => 'baton-0.4.0-1.x86_64.rpm',
-    %w[Suse aarch64 rpm rpm] => 'baton-0.4.0-1.aarch64.rpm'
+    %w[Debian amd64 dpkg deb] => 'baton_0.5.0-1_amd64.deb',
+    %w[Debian aarch64 dpkg deb] => 'baton_0.5.0-1_arm64.deb',
+    %w[RedHat x86_64 rpm rpm] => 'baton-0.5.0-1.x86_64.rpm',
+    %w[Suse aarch64 rpm rpm] => 'baton-0.5.0-1.aarch64.rpm'
   }.each do |(family, architecture, provider, ending), name|
     context "with a version on #{family} for #{architecture}" do
       let(:facts) { { os: { family: family, name: family, architecture: architecture } } }
-      let(:params) { { package_source: 'https://example.org/v0.4.0/', version: '0.4.0' } }
+      let(:params) { { package_source: 'https://example.org/v0.5.0/', version: '0.5.0' } }
 
-      it { is_expected.to contain_file("/var/cache/baton/baton.#{ending}").with_source("https://example.org/v0.4.0/#{name}") }
+      it { is_expected.to contain_file("/var/cache/baton/baton.#{ending}").with_source("https://example.org/v0.5.0/#{name}") }
       it { is_expected.to contain_package('baton').with_provider(provider).with_source("/var/cache/baton/baton.#{ending}") }
     end
   end

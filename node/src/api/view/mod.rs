@@ -6,6 +6,7 @@ mod audit;
 mod balanced;
 mod balancer;
 mod credential;
+mod data;
 mod history;
 mod job;
 mod join_token;
@@ -23,7 +24,7 @@ mod traffic;
 mod words;
 
 pub use {
-    action::*, audit::*, balanced::*, balancer::*, credential::*, history::*, job::*,
+    action::*, audit::*, balanced::*, balancer::*, credential::*, data::*, history::*, job::*,
     join_token::*, level::*, maintenance::*, mesh::*, notice::*, overview::*, permit::*, plan::*,
     release::*, rollout::*, spread::*, traffic::*, words::*,
 };

@@ -119,6 +119,9 @@ pub struct Plan {
     /// Lines of the servers' variables that the service does not get as they are written, each with its servers.
     #[serde(default)]
     pub variables: Vec<String>,
+    /// Paths of `persist` and volumes that would not outlast a release, each with its servers and its remedy.
+    #[serde(default)]
+    pub lost_data: Vec<String>,
     /// Servers on which the release would not start, each with the reason. The release is refused.
     #[serde(default)]
     pub unfit: BTreeMap<String, String>,
@@ -241,6 +244,7 @@ pub fn plan(
         starting: Vec::new(),
         own_files: Vec::new(),
         variables: Vec::new(),
+        lost_data: Vec::new(),
         unfit: BTreeMap::new(),
         blocked: None,
         is_provisional: false,

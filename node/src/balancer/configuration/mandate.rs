@@ -13,7 +13,8 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use crate::config::BalancerKind;
-use crate::host::{file, private};
+use crate::host::access::Access;
+use crate::host::file;
 
 const DIRECTORY: &str = "balancer";
 
@@ -71,8 +72,8 @@ impl Mandate {
 /// Waits until neither a command nor the daemon changes a balancer's files. They wait in turn until the result is dropped.
 pub(crate) fn lock(data_dir: &Path) -> io::Result<File> {
     let directory = data_dir.join(DIRECTORY);
-    fs::create_dir_all(&directory)?;
-    let file = private::open(&directory.join("lock"))?;
+    Access::Private.directory(&directory)?;
+    let file = Access::Private.kept_file(directory.join("lock"))?;
     flock(&file, FlockOperation::LockExclusive)?;
     Ok(file)
 }

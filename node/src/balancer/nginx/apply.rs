@@ -19,6 +19,7 @@ use crate::balancer::configuration::{self, Applied, lookup, reader};
 use crate::caller::Caller;
 use crate::config::{self, BalancerKind};
 use crate::exit::Failed;
+use crate::host::access::Access;
 
 /// Wishes of a person.
 pub struct Request {
@@ -72,7 +73,8 @@ pub async fn apply(caller: &Caller, request: &Request) -> Result<Applied, Failed
     let workers = workers.map_err(|why| {
         Failed::refused(format!("{why}, and baton does not start it. Nothing was changed"))
     })?;
-    std::fs::create_dir_all(places.log.with_file_name(""))
+    Access::Public
+        .directory(places.log.with_file_name(""))
         .map_err(|error| Failed::error(format!("{}: {error}", places.log.display())))?;
     let is_read = |texts: &Texts| {
         match texts.iter().any(|(file, _)| *file == places.http) {

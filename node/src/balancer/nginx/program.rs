@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 use std::{fs, io};
 
 use super::syntax::{self, Texts};
+use crate::host::access::Access;
 use crate::host::{file, saved};
 
 /// Largest file of the configuration in bytes.
@@ -94,7 +95,7 @@ impl Program {
             let path = file::follow_links(path).map_err(|error| failed(path, &error))?;
             let old = read(&path)?;
             if old.as_ref() != Some(text) {
-                let directory = fs::create_dir_all(path.with_file_name(""));
+                let directory = Access::Public.directory(path.with_file_name(""));
                 directory
                     .and_then(|()| file::replace(&path, text))
                     .map_err(|error| failed(&path, &error))?;

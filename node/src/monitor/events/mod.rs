@@ -18,7 +18,7 @@ pub(crate) use watch::watch;
 
 use crate::api::monitoring::{EventId, NumberedEvent};
 use crate::clock;
-use crate::host::private;
+use crate::host::access::Access;
 use crate::store::write_atomically;
 
 /// Number of events that a node keeps.
@@ -52,7 +52,7 @@ impl EventLog {
     /// Reads the events in `directory`. Monitoring must not keep the daemon from starting, so an error only costs the old events.
     pub(crate) fn open(directory: &Path) -> Self {
         let file = directory.join("events.json");
-        let read = private::create_directory(directory).and_then(|()| std::fs::read(&file));
+        let read = Access::Private.directory(directory).and_then(|()| std::fs::read(&file));
         let kept = read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
             if error.kind() != std::io::ErrorKind::NotFound {
                 tracing::warn!(%error, "cannot read {}; earlier events are lost", file.display());

@@ -13,7 +13,7 @@ use crate::api::request::{
     TakeoverRequest, TokenRequest, WorkReport,
 };
 use crate::api::{Question, view};
-use crate::monitor::overview;
+use crate::monitor::{data, overview};
 
 pub(crate) async fn set_credential(
     State(node): Node,
@@ -38,6 +38,11 @@ pub(crate) async fn withdraw_token(
 ) -> Reply<Accepted> {
     let token: KeyId = parsed(&token)?;
     operate(&node, Operation::WithdrawToken { token, person: body.person }).await
+}
+
+pub(crate) async fn data(State(node): Node, Path(name): Path<String>) -> Reply<view::ServerData> {
+    let found = data::of(&node, parsed(&name)?).await;
+    found.map(Json).ok_or_else(|| Problem::refused(format!("there is no server {name}")))
 }
 
 pub(crate) async fn extend_rights(

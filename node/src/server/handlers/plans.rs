@@ -11,7 +11,7 @@ use baton_protocol::id::{GroupName, ServiceName};
 use super::{Body, Node, Reply, look};
 use crate::api::problem::Problem;
 use crate::api::request::PlanRequest;
-use crate::api::{Question, view};
+use crate::api::{Question, settings, view};
 use crate::driver::{NodeHandle, SeedError};
 use crate::monitor::fitness;
 use crate::service::fitness::Needs;
@@ -72,14 +72,30 @@ pub(crate) async fn plan_of(
         let plan = present_plan(node, group.clone(), planned.clone()).await;
         let is_provisional = is_joining || plan.as_ref().is_ok_and(|plan| plan.is_provisional);
         if !is_provisional || tokio::time::Instant::now() >= until {
+            let other_values = other_values(node, group.clone(), planned.clone()).await?;
             let (traits, needs) = facts(node, group, planned, files).await?;
             let mut plan = plan?.for_release(traits);
+            plan.warnings.extend(other_values);
             fitness::add_to(&mut plan, node, &needs).await;
             plan.blocked = plan.blocked.take().or_else(|| plan.unfitness());
             return Ok(plan);
         }
         tokio::time::sleep(PLAN_AGAIN_AFTER).await;
     }
+}
+
+/// Returns the warning about a release that was built with other variables. This node compares them, and not the leader: the answer
+/// would let any server try out the values of other groups.
+async fn other_values(
+    node: &NodeHandle,
+    group: GroupName,
+    planned: view::Planned,
+) -> Result<Option<String>, Problem> {
+    let view::Planned::Release(text) = planned else { return Ok(None) };
+    let warning = look(node, move |this, _| {
+        settings::other_values_in_words(this, &group, view::find_release(this, &group, &text)?)
+    });
+    Ok(warning.await?.0)
 }
 
 /// Returns whether a release has no process, and what it needs. The log does not say that, so only a node with the release's files knows it.

@@ -19,8 +19,8 @@ pub(crate) async fn seed(
     State(node): Node,
     Body(body): Body<SeedRequest>,
 ) -> Reply<view::SeededView> {
-    let SeedRequest { source, service, version, origin } = body;
-    seed_and_register(&node, Seed { source, service, version, origin }).await
+    let SeedRequest { source, service, version, origin, build } = body;
+    seed_and_register(&node, Seed { source, service, version, origin, build }).await
 }
 
 /// Makes a release, and registers it in the mesh.

@@ -1,12 +1,12 @@
 //! Calls about the settings of a group, and those of this node.
 
-use std::path::{Path as FilePath, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
 use baton_protocol::fleet::settings::definition::Layout;
-use baton_protocol::fleet::settings::edit::Edit;
+use baton_protocol::fleet::settings::edit::{self, Edit, Reach};
 use baton_protocol::fleet::settings::revision::Activation;
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::node::Operation;
@@ -16,14 +16,13 @@ use super::{Body, Node, Reply, look, operate, parsed};
 use crate::api::problem::Problem;
 use crate::api::request::Accepted;
 use crate::api::settings::{
-    self, BalancerSetup, DefinitionRequest, SettingsChanged, SettingsRequest, VariableView,
+    self, BalancerSetup, Builds, DefinitionRequest, SettingsChanged, SettingsRequest, VariableView,
 };
 use crate::balancer::invitation::Invitation;
 use crate::host::file::replace_private;
 use crate::keys;
 use crate::reload::Reloader;
-use crate::service::systemd::environment::PRINTED;
-use crate::service::systemd::unit_file;
+use crate::service::systemd::{environment, unit_file};
 
 /// Time for the node beside a balancer to answer. It asks systemd first.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
@@ -69,15 +68,29 @@ pub(crate) async fn change(
     Path(group): Path<String>,
     Body(body): Body<SettingsRequest>,
 ) -> Reply<SettingsChanged> {
-    let SettingsRequest { vars, variables, build, no_restart, no_error_guard, dry_run, person } =
-        body;
+    let SettingsRequest {
+        vars,
+        variables,
+        build,
+        build_only,
+        no_restart,
+        no_error_guard,
+        dry_run,
+        person,
+    } = body;
+    edit::check_size(&vars, &variables).map_err(Problem::refused)?;
+    let reach = match build {
+        _ if build_only => Some(Reach::Builds),
+        Some(true) => Some(Reach::Both),
+        Some(false) => Some(Reach::Service),
+        None => None,
+    };
     let activation = match (no_restart, no_error_guard) {
         (true, _) => Activation::Deferred,
         (false, true) => Activation::Unguarded,
         (false, false) => Activation::Now,
     };
-    let edit =
-        Edit { group: parsed(&group)?, vars, variables, for_builds: build, activation, person };
+    let edit = Edit { group: parsed(&group)?, vars, variables, reach, activation, person };
     let key = SecretKey::from_seed(keys::random().map_err(Problem::busy)?);
     let sealed = look(&node, move |this, _| {
         let group = this.fleet().groups().get(&edit.group).ok_or_else(|| no_group(&edit.group))?;
@@ -109,13 +122,18 @@ pub(crate) async fn variables(
     views.await?.0.map(Json)
 }
 
+pub(crate) async fn builds(State(node): Node, Path(group): Path<String>) -> Reply<Builds> {
+    let group: GroupName = parsed(&group)?;
+    look(&node, move |this, _| Builds::of(this, &group)).await
+}
+
 pub(crate) async fn build_variables(
     State(node): Node,
     Path(group): Path<String>,
 ) -> Reply<Option<PathBuf>> {
     let name: GroupName = parsed(&group)?;
     let Json(variables) = look(&node, move |this, _| this.build_variables(&name)).await?;
-    if let Some((name, _)) = variables.iter().find(|(_, value)| value.is_none()) {
+    if let Some((name, _)) = variables.iter().find(|(_, (_, value))| value.is_none()) {
         return Err(Problem::refused(format!(
             "the build needs the variable {name}, which this server cannot read: deploy on a server of {group}"
         )));
@@ -123,9 +141,9 @@ pub(crate) async fn build_variables(
     let text = unit_file::variables(
         variables
             .iter()
-            .filter_map(|(name, value)| Some((name.as_str(), value.as_ref()?.0.as_str()))),
+            .filter_map(|(name, (_, value))| Some((name.as_str(), value.as_ref()?.0.as_str()))),
     );
-    let file = FilePath::new(PRINTED).join(format!("baton-build@{group}.env"));
+    let file = environment::of_builds(&group);
     if !text.is_empty() {
         replace_private(&file, &text)
             .map_err(|error| Problem::busy(format!("{}: {error}", file.display())))?;

@@ -174,7 +174,7 @@ async fn import(node: NodeHandle, caller: Caller, received: Received) -> Reply<S
     let header = file.signed.header().map_err(Problem::refused)?;
     check_service(&node, caller, &header.service).await?;
     let source = received.path().to_owned();
-    let seed = Seed { source, service: None, version: None, origin: None };
+    let seed = Seed { source, service: None, version: None, origin: None, build: None };
     let seeded = releases::seed_and_register(&node, seed).await;
     seeded.map_err(|problem| received.without_path(problem))
 }

@@ -1,8 +1,6 @@
 //! Release files that are received from outside the mesh.
 
-use std::fs::DirBuilder;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::turns::Turn;
 use crate::api::problem::Problem;
+use crate::host::access::Access;
 
 /// Time in which an upload must bring at least [`PROGRESS_BYTES`].
 const PROGRESS_WITHIN: Duration = Duration::from_secs(60);
@@ -42,7 +41,7 @@ impl Uploads {
     pub(super) fn in_directory(directory: PathBuf) -> io::Result<Self> {
         match std::fs::remove_dir_all(&directory) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => DirBuilder::new().mode(0o700).create(&directory)?,
+            _ => Access::Private.new_directory(&directory)?,
         }
         Ok(Self { directory, last: Arc::default() })
     }
@@ -58,7 +57,7 @@ impl Uploads {
         let path = self.directory.join(format!("{number}.release"));
         let received = Received { path, _turn: turn };
         let failed = |error: io::Error| Problem::refused(format!("the upload failed: {error}"));
-        let mut file = File::create(&received.path).await.map_err(failed)?;
+        let mut file = Access::Private.file(&received.path).map(File::from_std).map_err(failed)?;
         let mut parts = body.into_data_stream();
         let (mut bytes, mut wanted) = (0, PROGRESS_BYTES);
         let mut until = Instant::now() + PROGRESS_WITHIN;

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io;
-use std::os::unix::fs::{
-    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
-};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use crate::host::access::Access;
 use crate::host::file::has_same_bytes;
 use crate::service::directory::{Anchor, Limits};
 use crate::store::{HISTORY, SERVICE_FILE};
@@ -114,7 +113,7 @@ fn make_like(path: &Path, limits: &Metadata) -> io::Result<Anchor> {
 }
 
 fn make_directory(parent: &Anchor, name: &Path, owner: &Metadata, mode: u32) -> io::Result<Anchor> {
-    fs::DirBuilder::new().mode(0o700).create(parent.join(name))?;
+    Access::Private.new_directory(parent.join(name))?;
     let (made, mut limits) = (parent.below(name)?, Limits::of(owner));
     limits.mode = mode;
     made.set_limits(limits).map(|()| made)
@@ -183,7 +182,7 @@ fn copy(from: &Path, parent: &Anchor, name: &Path, owner: &Metadata) -> io::Resu
     if metadata.is_dir() {
         return make_directory(parent, name, owner, metadata.mode() & 0o777).map(drop);
     }
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(to)?;
+    let mut file = Access::Private.new_file(to)?;
     io::copy(&mut File::open(from)?, &mut file)?;
     std::os::unix::fs::fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
     file.set_permissions(fs::Permissions::from_mode(metadata.mode() & 0o777))?;

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::ReleaseId;
 
 use crate::config::UnitConfig;
+use crate::host::access::Access;
 use crate::service::directory::{Directory, persist};
 use crate::store::write_atomically;
 
@@ -47,7 +48,7 @@ impl OwnFiles {
     /// # Errors
     /// The disk fails.
     pub fn store(self, dir: &Path) -> io::Result<()> {
-        std::fs::create_dir_all(dir)?;
+        Access::Private.directory(dir)?;
         let leaves = if self.leaves { LEAVES } else { "" };
         let text = format!("{} {leaves}\n", self.release);
         write_atomically(&dir.join(FILE), text.as_bytes()).map_err(io::Error::other)

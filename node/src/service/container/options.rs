@@ -8,6 +8,7 @@ use baton_protocol::artifact::service::Run;
 use baton_protocol::id::ReleaseId;
 use tokio::time::timeout;
 
+use super::volumes::Volumes;
 use crate::config::ContainerConfig;
 use crate::store::image::ImageName;
 
@@ -30,6 +31,8 @@ pub struct Container {
     pub spec: ContainerSpec,
     /// Settings of the server, with its variables filled in.
     pub config: ContainerConfig,
+    /// Volumes that baton names.
+    pub volumes: Volumes,
 }
 
 impl Container {
@@ -52,9 +55,16 @@ impl Container {
         Self { name, config, ..self.clone() }
     }
 
+    /// Returns the container without the volumes at these paths.
+    pub(crate) fn without(&self, paths: &[PathBuf]) -> Self {
+        let mut container = self.clone();
+        container.volumes.kept.retain(|it| !paths.contains(&it.path));
+        container
+    }
+
     /// Returns the client with its options, up to the image. The settings of the server come last, and so they win.
     pub(crate) fn options(&self, run: &Run) -> Vec<String> {
-        let Self { name, image, client, spec, config } = self;
+        let Self { name, image, client, spec, config, volumes } = self;
         let mut words =
             vec![client.display().to_string(), "run".to_owned(), "--pull=never".to_owned()];
         words.extend([format!("{RELEASE_LABEL}{}", image.release), format!("--name={name}")]);
@@ -71,6 +81,7 @@ impl Container {
                 .iter()
                 .filter_map(|(option, value)| Some(format!("--{option}={}", value.as_ref()?))),
         );
+        words.extend(volumes.options());
         words.into_iter().chain(spec.arguments.clone()).chain(config.options()).collect()
     }
 

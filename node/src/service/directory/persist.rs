@@ -1,7 +1,7 @@
 //! Paths of `persist`: files of the server, which appear in each release.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use super::anchor::{Anchor, make_directory};
 use super::database::{self, is_database};
 use super::{Directory, Linking, step};
 use crate::config::UnitConfig;
+use crate::host::access::Access;
 use crate::host::user::Owner;
 use crate::service::adopted::changes::config_here;
 use crate::store::Place;
@@ -169,7 +170,7 @@ pub(super) fn create(
     if made.is_empty() {
         match is_database(kept) {
             // An empty file is an empty database.
-            true => File::create_new(&top)?.set_permissions(Permissions::from_mode(0o600))?,
+            true => drop(Access::Private.new_file(&top)?),
             false => make_directory(&top, 0o755)?,
         }
         made.push(top.clone());

@@ -9,7 +9,7 @@ use baton_protocol::id::ReleaseId;
 use super::anchor::Anchor;
 use super::record::{Hashes, Record};
 use super::{CURRENT, Directory, step};
-use crate::host::private;
+use crate::host::access::Access;
 
 /// Name under which a record is written, before it gets its place.
 pub(super) const NEW_RECORD: &str = "new.record";
@@ -57,7 +57,7 @@ impl Directory {
     pub(super) fn site(&self) -> io::Result<Site<'_>> {
         let parent = Anchor::make(self.path.parent().unwrap_or(&self.path))?;
         let views = parent.own(&self.views, 0o755)?;
-        let lock = private::open(&views.join(LOCK))?;
+        let lock = Access::Private.kept_file(views.join(LOCK))?;
         self.draft.interrupt(|| lock.lock())?;
         Ok(Site { directory: self, parent, views, hashes: Hashes::default(), _lock: lock })
     }

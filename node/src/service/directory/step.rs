@@ -1,8 +1,8 @@
 //! Single changes of the file system. Each takes a [step](take) first, at which a test can let it fail.
 
-use std::fs::{self, DirBuilder};
+use crate::host::access::{self, Access};
+use std::fs::{self};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -18,7 +18,7 @@ pub(super) fn take() -> io::Result<()> {
 }
 
 pub(super) fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
-    take().and_then(|()| DirBuilder::new().mode(mode).create(path))
+    take().and_then(|()| access::new_directory_with(path, mode))
 }
 
 pub(super) fn symlink(target: impl AsRef<Path>, link: &Path) -> io::Result<()> {
@@ -34,7 +34,7 @@ pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 pub(super) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    take().and_then(|()| fs::write(path, bytes))
+    take().and_then(|()| Access::Private.write(path, bytes))
 }
 
 /// Renames an entry, and replaces the one at `to`.

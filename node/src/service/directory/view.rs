@@ -17,6 +17,7 @@ use super::copy::Copied;
 use super::record::{Content, Record, key, walk};
 use super::site::{Site, View};
 use super::{Linking, NEW, OWN, step, writable};
+use crate::host::access::Access;
 
 /// Least room that a view is expected to need. It also has a record, and may have the static files of other releases.
 const ROOM_BYTES_MIN: u64 = 256 * 1024 * 1024;
@@ -181,7 +182,8 @@ impl Site<'_> {
 fn copy_as_it_is(from: &Path, to: &Path) -> io::Result<()> {
     step::take()?;
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let (mut from, mut to) = (File::from(open(from, flags, Mode::empty())?), File::create_new(to)?);
+    let (mut from, mut to) =
+        (File::from(open(from, flags, Mode::empty())?), Access::Private.new_file(to)?);
     let found = from.metadata()?;
     io::copy(&mut (&mut from).take(found.len()), &mut to)?;
     fchown(&to, Some(found.uid()), Some(found.gid()))?;

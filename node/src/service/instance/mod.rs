@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::boot;
+use super::container::User;
 use super::hooks::Hooks;
 use super::launch::{Audience, Launch, Launcher};
 use super::leaving::Leaving;
@@ -381,6 +382,8 @@ impl<S: Supervisor> Service<S> {
         let launch = blocking(move || launcher.admit(&launch).map(|()| launch)).await?;
         self.port = self.port_check_at_start()?;
         self.setup.hooks.run(Hook::BeforeStart, Some(&launch)).await?;
+        self.setup.launcher.note_surprises(&launch).await;
+        self.setup.launcher.provide_volumes(&launch, User::Service).await?;
         let link = self.setup.launcher.link();
         self.date_files(&launch).await;
         self.with_store(move |store| store.set_current(&link, release)).await?;
@@ -396,6 +399,7 @@ impl<S: Supervisor> Service<S> {
         let Launcher { config, slot, .. } = &self.setup.launcher;
         let other_slot = config.second.map(|_| config.unit_of(slot.other()).name);
         boot::release(&self.setup.group, other_slot.as_deref());
+        self.setup.launcher.delete_stale_socket(&launch).await;
         let started = self.supervisor.start(&start, audience).await;
         match audience {
             Audience::Probes => self.warm_up.started_trial(self.awake_time()),
@@ -536,6 +540,8 @@ mod tests {
             reload: Vec::new(),
             takes_group_env: false,
             overridden: Vec::new(),
+            group_persist: Vec::new(),
+            former_directory: None,
         };
         let launcher = Launcher {
             kind: ServiceKind::Shim,

@@ -6,6 +6,7 @@ use baton_protocol::agent::port::{PortCheck, PortVerdict};
 use baton_protocol::agent::service::ServiceEvent;
 
 use super::Service;
+use crate::host::access::Access;
 use crate::service::kind::Start;
 use crate::service::launch::Audience;
 use crate::service::listener::{self, Family};
@@ -25,7 +26,8 @@ impl<S: Supervisor> Service<S> {
     pub(super) fn port_check_at_start(&self) -> Result<PortCheck, String> {
         let (launcher, mark) = (&self.setup.launcher, self.port_mark());
         if !launcher.has_run(&launcher.group) && launcher.kind.start() != Start::DropIn {
-            std::fs::create_dir_all(mark.parent().unwrap_or(&mark))
+            Access::Private
+                .directory(mark.parent().unwrap_or(&mark))
                 .map_err(|error| format!("{}: {error}", mark.display()))?;
             write_atomically(&mark, b"").map_err(|it| it.to_string())?;
         }

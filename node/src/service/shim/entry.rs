@@ -4,7 +4,7 @@ use std::ffi::{CStr, OsString};
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -23,6 +23,7 @@ use super::message::Containment;
 use super::server::{Desk, serve};
 use super::supervisor::Supervisor;
 use super::{SOCKET_FILE, launch};
+use crate::host::access::Access;
 
 /// Name of a shim in `ps` and in systemd's messages; the kernel keeps 15 bytes.
 const PROCESS_NAME: &CStr = c"baton-shim";
@@ -45,6 +46,7 @@ const EVENTS_MAX: usize = 16;
 /// * `--dir DIR` serves the directory;
 /// * `--dir DIR --detach` starts another process that serves it, and returns;
 /// * `--process-tree` does without a cgroup, as if there were none;
+/// * `--spare-strays` lets further processes go on after the first one has ended by itself, until a stop;
 /// * `--launch` is how a shim starts a service.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let task = match Task::parse(args) {
@@ -77,22 +79,25 @@ enum Task {
 struct Options {
     dir: PathBuf,
     process_tree: bool,
+    spares_strays: bool,
 }
 
 impl Task {
     fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Self, String> {
         let mut args = args.into_iter();
-        let (mut dir, mut detach, mut process_tree) = (None, false, false);
+        let (mut dir, mut detach, mut process_tree, mut spares_strays) =
+            (None, false, false, false);
         while let Some(arg) = args.next() {
             match arg.to_str() {
                 Some("--launch") => return Ok(Self::Launch),
                 Some("--dir") => dir = args.next().map(PathBuf::from),
                 Some("--detach") => detach = true,
                 Some("--process-tree") => process_tree = true,
+                Some("--spare-strays") => spares_strays = true,
                 _ => return Err(format!("unknown argument {}", arg.display())),
             }
         }
-        let options = Options { dir: dir.ok_or("--dir is missing")?, process_tree };
+        let options = Options { dir: dir.ok_or("--dir is missing")?, process_tree, spares_strays };
         Ok(if detach { Self::Detach(options) } else { Self::Serve(options) })
     }
 }
@@ -103,13 +108,14 @@ fn detach(options: &Options) -> io::Result<()> {
     keep_inherited_back()?;
     // This fails only for the leader of a process group, which is independent already.
     let _ = setsid();
-    fs::create_dir_all(&options.dir)?;
+    Access::Private.directory(&options.dir)?;
     let dir = fs::canonicalize(&options.dir)?;
     let mut command = Command::new("/proc/self/exe");
     command.arg0("baton").arg("shim").arg("--dir").arg(&dir).current_dir("/");
     if options.process_tree {
         command.arg("--process-tree");
     }
+    command.args(options.spares_strays.then_some("--spare-strays"));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(own_log(&dir)?);
     command.spawn()?;
     Ok(())
@@ -121,7 +127,7 @@ fn own_log(dir: &Path) -> io::Result<File> {
     if old {
         fs::rename(&path, dir.join("shim.log.1"))?;
     }
-    File::options().append(true).create(true).mode(0o600).open(path)
+    Access::Private.log_file(path)
 }
 
 /// Passes no inherited descriptors on to the shim, except stdin, stdout and stderr. A pipe that a shim holds
@@ -144,7 +150,7 @@ fn keep_inherited_back() -> io::Result<()> {
 fn run(options: &Options) -> io::Result<()> {
     // The shim was started through /proc/self/exe, and would be shown as `exe`.
     set_name(PROCESS_NAME)?;
-    fs::create_dir_all(&options.dir)?;
+    Access::Private.directory(&options.dir)?;
     let dir = fs::canonicalize(&options.dir)?;
     fs::set_permissions(&dir, Permissions::from_mode(0o700))?;
     let Some(_lock) = lock(&dir)? else {
@@ -152,18 +158,20 @@ fn run(options: &Options) -> io::Result<()> {
         return Ok(());
     };
     let me = Identity::of(std::process::id())?;
-    fs::write(dir.join("shim.pid"), format!("{} {} {}\n", me.pid, me.start_time, me.boot_id))?;
+    Access::Private
+        .write(dir.join("shim.pid"), format!("{} {} {}\n", me.pid, me.start_time, me.boot_id))?;
     let containment = contain(&dir, options.process_tree);
     set_child_subreaper(Some(getpid()))?;
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?
-        .block_on(serve_dir(dir, containment))
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(serve_dir(
+        dir,
+        containment,
+        options.spares_strays,
+    ))
 }
 
 fn lock(dir: &Path) -> io::Result<Option<File>> {
     let path = dir.join("shim.lock");
-    let file = File::options().append(true).create(true).mode(0o600).open(path)?;
+    let file = Access::Private.log_file(path)?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
@@ -182,11 +190,11 @@ fn contain(dir: &Path, process_tree: bool) -> Containment {
     containment
 }
 
-async fn serve_dir(dir: PathBuf, containment: Containment) -> io::Result<()> {
+async fn serve_dir(dir: PathBuf, containment: Containment, spares_strays: bool) -> io::Result<()> {
     ignore_session_signals()?;
     let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
     let (events, _) = broadcast::channel(EVENTS_MAX);
-    let supervisor = Supervisor::open(dir.clone(), containment, events.clone())?;
+    let supervisor = Supervisor::open(dir.clone(), containment, events.clone(), spares_strays)?;
     let listener = bind(&dir)?;
     let serving = tokio::spawn(serve_on(dir.clone(), listener, Desk { questions, events }));
     supervisor.run(asked).await?;

@@ -83,6 +83,16 @@ impl Default for ShimProgram {
     }
 }
 
+impl ShimProgram {
+    /// Returns the program for the run of a job, whose further processes outlive the first one.
+    pub(crate) fn for_jobs(&self) -> Self {
+        Self {
+            program: self.program.clone(),
+            options: [&self.options[..], &["--spare-strays".into()]].concat(),
+        }
+    }
+}
+
 /// Event of a service or its shim, see [`ServiceHandle::events`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum News {
@@ -157,6 +167,14 @@ impl ServiceHandle {
     pub async fn status(&self) -> Result<Status, ExecError> {
         match self.ask(&Request::Status, ANSWER_TIMEOUT).await? {
             Response::Status(status) => Ok(*status),
+            other => Err(refused(other)),
+        }
+    }
+
+    /// Returns the number of the processes that are left of a run that has ended.
+    pub(crate) async fn strays(&self) -> Result<u32, ExecError> {
+        match self.ask(&Request::Strays, ANSWER_TIMEOUT).await? {
+            Response::Strays(count) => Ok(count),
             other => Err(refused(other)),
         }
     }

@@ -44,6 +44,8 @@ pub enum Request {
         /// Number of lines.
         lines: u32,
     },
+    /// Asks how many processes are left of a run that has ended. Only the shim of a job gets this.
+    Strays,
 }
 
 /// Parameters of a start.
@@ -81,6 +83,8 @@ pub enum Response {
     Lines(Vec<String>),
     /// The request was refused, and nothing was done.
     Refused(Refusal),
+    /// Number of the processes that are left.
+    Strays(u32),
 }
 
 /// Event that a shim sends to its subscribers.

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -11,6 +10,7 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 use tokio::net::unix::pipe;
 
 use super::message::LAST_LINES;
+use crate::host::access::Access;
 use crate::service::logs::{self, LOG_FILE, LOG_FILE_OLD};
 
 /// Largest size of a log file in bytes. There are two files, so a service takes up to twice this on disk.
@@ -163,7 +163,7 @@ impl Log {
 }
 
 fn open_log(path: &Path) -> io::Result<File> {
-    File::options().append(true).create(true).mode(0o600).open(path)
+    Access::Private.log_file(path)
 }
 
 /// Last lines of output, and the one that is being written.

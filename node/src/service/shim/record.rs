@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::Identity;
 use super::message::{Containment, Exited, Start};
+use crate::host::access::Access;
 
 /// Service of a directory, as it was last known.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +39,7 @@ pub(super) struct Started {
 impl Record {
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         let fresh = dir.join("record.new");
-        fs::write(&fresh, codec::encode(self))?;
+        Access::Private.write(&fresh, codec::encode(self))?;
         fs::rename(fresh, dir.join("record"))
     }
 

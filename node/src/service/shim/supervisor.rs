@@ -49,6 +49,8 @@ pub(super) struct Supervisor {
     events: broadcast::Sender<Event>,
     /// Whether the shim ends as soon as it has no service.
     is_leaving: bool,
+    /// Whether further processes go on after the first one has ended by itself.
+    spares_strays: bool,
 }
 
 enum Service {
@@ -63,6 +65,7 @@ impl Supervisor {
         dir: PathBuf,
         containment: Containment,
         events: broadcast::Sender<Event>,
+        spares_strays: bool,
     ) -> io::Result<Self> {
         let output = Output::open(&dir)?;
         let record = Record::read(&dir).unwrap_or_else(|error| {
@@ -71,7 +74,8 @@ impl Supervisor {
         });
         let run = record.as_ref().map_or(0, Record::run);
         let (service, is_leaving) = (Service::Idle, false);
-        let mut shim = Self { dir, containment, output, service, run, events, is_leaving };
+        let mut shim =
+            Self { dir, containment, output, service, run, events, is_leaving, spares_strays };
         match record {
             Some(Record::Started(started)) => shim.take_over(Child::adopt(*started)?),
             Some(Record::Exited(exited)) => shim.service = Service::Exited(exited),
@@ -143,7 +147,9 @@ impl Supervisor {
     async fn unneeded(&self) {
         loop {
             sleep(UNNEEDED_MAX).await;
-            if self.may_quit() && self.events.receiver_count() == 0 {
+            // Without a reader of their output, spared processes would hang.
+            let has_spared = self.spares_strays && self.strays() > 0;
+            if self.may_quit() && !has_spared && self.events.receiver_count() == 0 {
                 return;
             }
         }
@@ -154,6 +160,7 @@ impl Supervisor {
             Request::Start(start) => self.start(*start),
             Request::Stop { signal, grace } => return self.stop(signal, grace, reply),
             Request::Tail { lines } => self.tail(lines),
+            Request::Strays => Response::Strays(self.strays()),
             Request::Status | Request::Subscribe => Response::Status(Box::new(self.status())),
         };
         // If the client has gone, nobody needs the answer.
@@ -279,6 +286,7 @@ impl Supervisor {
         let Service::Alive(alive) = &mut self.service else { return };
         let family = Family { dir: &self.dir, first: None };
         let kill_at = match alive.phase {
+            Phase::Running if self.spares_strays => return self.end(ended),
             // Processes that a failed service leaves are of no use, and would be in the way.
             Phase::Running => Instant::now(),
             Phase::Stopping { signal, kill_at } => {

@@ -10,6 +10,7 @@ use tokio::process::Command;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
 use super::{ProcessState, Supervisor, blocking};
+use crate::host::access::Access;
 use crate::host::user::ProcessUser;
 use crate::service::command;
 use crate::service::directory::{Limits, Linking, persist};
@@ -110,7 +111,9 @@ impl<S: Supervisor> FilesSupervisor<S> {
         if self.linked().is_none() {
             self.end_process().await?;
         }
-        std::fs::create_dir_all(&self.dir).map_err(|it| format!("{}: {it}", self.dir.display()))?;
+        Access::Private
+            .directory(&self.dir)
+            .map_err(|it| format!("{}: {it}", self.dir.display()))?;
         let due = self.dir.join(RELOAD_DUE);
         write_atomically(&due, b"").map_err(|it| it.to_string())?;
         let (launcher, directory) = (self.launcher.clone(), self.launcher.directory_for(&launch));

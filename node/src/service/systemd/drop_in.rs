@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use super::environment::Exports;
 use super::{UNITS, environment};
 use crate::config::UnitConfig;
+use crate::host::access::Access;
 use crate::service::adopted::WORKERS_LINK;
 use crate::service::boot::UNIT_LINES;
 use crate::service::directory::persist;
-use crate::store::write_atomically;
+use crate::store::write_atomically_with;
 
 /// Name of the drop-in file, and its first words.
 const FILE: &str = "baton.conf";
@@ -65,8 +66,9 @@ pub fn put(unit: &UnitConfig, text: Option<&str>) -> io::Result<bool> {
     let directory = path.parent().unwrap_or(Path::new(UNITS));
     match text {
         Some(text) => {
-            std::fs::create_dir_all(directory)?;
-            write_atomically(&path, text.as_bytes()).map_err(io::Error::other)?;
+            Access::Public.directory(directory)?;
+            write_atomically_with(Access::Public, &path, text.as_bytes())
+                .map_err(io::Error::other)?;
         }
         None => {
             std::fs::remove_file(&path)?;

@@ -144,6 +144,11 @@ pub fn deletion(unit: &UnitConfig) -> String {
     }
 }
 
+/// Returns the file in which the daemon hands the variables of a build to the command that runs it.
+pub(crate) fn of_builds(group: &str) -> PathBuf {
+    Path::new(PRINTED).join(format!("baton-build@{group}.env"))
+}
+
 /// Whether a file holds what a command has printed for the present start of a service.
 pub fn is_printed(path: &Path) -> bool {
     path.starts_with(PRINTED)

@@ -13,8 +13,9 @@ use tokio::time::sleep;
 use zbus::zvariant::OwnedObjectPath;
 
 use super::{MANAGER, MANAGER_PATH, SERVICE, Systemd, SystemdError, UNIT, environment};
+use crate::host::access::Access;
 use crate::service::launch::Occasion;
-use crate::store::write_atomically;
+use crate::store::write_atomically_with;
 
 /// Directory of unit files that a boot deletes.
 const UNITS: &str = "/run/systemd/system";
@@ -51,12 +52,24 @@ pub enum TaskState {
     Unknown,
 }
 
-/// Returns the name of the unit. No two tasks share one. All runs of a job do, so that one journal has their output.
-pub(crate) fn unit_name(occasion: &Occasion) -> String {
-    match occasion {
-        Occasion::Task(permit, _) => format!("{TASK_PREFIX}{permit}.service"),
-        Occasion::Job(run) => format!("{JOB_PREFIX}{}.{}.service", run.group, run.job),
-    }
+/// Returns the name of the unit. No two tasks share one. The runs of a job do, so that one journal has their output, unless the
+/// processes of earlier runs still hold units.
+pub(crate) fn free_unit_name(occasion: &Occasion, held: &[String]) -> String {
+    let stem = match occasion {
+        Occasion::Task(permit, _) => format!("{TASK_PREFIX}{permit}"),
+        Occasion::Job(run) => format!("{JOB_PREFIX}{}.{}", run.group, run.job),
+    };
+    let further = (2..=held.len() + 1).map(|number| format!("{stem}:{number}.service"));
+    [format!("{stem}.service")]
+        .into_iter()
+        .chain(further)
+        .find(|it| !held.contains(it))
+        .unwrap_or_default()
+}
+
+/// Returns a value of `ExecStart` whose failure does not fail the unit, because systemd would then kill what the command has started.
+pub(crate) fn sparing_others(command: &str) -> String {
+    command.replacen("\":", "\"-:", 1)
 }
 
 /// Returns whether a unit is that of a task.
@@ -109,8 +122,10 @@ pub fn put(name: &str, text: &str) -> io::Result<bool> {
     if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
         return Ok(false);
     }
-    std::fs::create_dir_all(UNITS)?;
-    write_atomically(&path, text.as_bytes()).map_err(io::Error::other).map(|()| true)
+    Access::Public.directory(UNITS)?;
+    write_atomically_with(Access::Public, &path, text.as_bytes())
+        .map_err(io::Error::other)
+        .map(|()| true)
 }
 
 impl Systemd {
@@ -128,6 +143,15 @@ impl Systemd {
         let invocation: Vec<u8> = self.get(&path, UNIT, "InvocationID").await?;
         let invocation = invocation.iter().map(|byte| format!("{byte:02x}")).collect();
         Ok(match active.as_str() {
+            // The unit of a job stays active whatever its command has done.
+            "active" if unit.starts_with(JOB_PREFIX) => {
+                let how: i32 = self.get(&path, SERVICE, "ExecMainCode").await?;
+                match self.get(&path, SERVICE, "ExecMainStatus").await? {
+                    0 => TaskState::Succeeded,
+                    code if how == libc::CLD_EXITED => TaskState::Failed { invocation, code },
+                    _ => TaskState::Interrupted { invocation, result: "signal".to_owned() },
+                }
+            }
             "active" => TaskState::Succeeded,
             "failed" => {
                 let result: String = self.get(&path, SERVICE, "Result").await?;
@@ -142,6 +166,23 @@ impl Systemd {
             "inactive" => TaskState::Unknown,
             _ => TaskState::Running,
         })
+    }
+
+    /// Returns the number of a unit's processes.
+    pub(crate) async fn process_count(&mut self, unit: &str) -> Result<usize, SystemdError> {
+        match self
+            .ask::<_, Vec<(String, u32, String)>>(
+                MANAGER_PATH,
+                MANAGER,
+                "GetUnitProcesses",
+                &(unit,),
+            )
+            .await
+        {
+            // systemd has unloaded the unit.
+            Err(error) if error.is_refusal() => Ok(0),
+            processes => processes.map(|it| it.len()),
+        }
     }
 
     /// Stops the units of tasks or jobs that `is_meant` chooses by name, and deletes their files. systemd would list a failed one for ever.

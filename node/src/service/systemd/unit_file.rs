@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::artifact::service::Run;
@@ -12,10 +12,11 @@ use super::environment::Exports;
 use super::stop::Stop;
 use super::{UNITS, environment};
 use crate::config::UnitConfig;
+use crate::host::access::Access;
 use crate::host::systemctl::quoted;
 use crate::service::boot::UNIT_LINES;
 use crate::service::directory::persist;
-use crate::store::write_atomically;
+use crate::store::write_atomically_with;
 
 /// Target that systemd reaches at boot, and whose units it starts for this.
 const WANTED_BY: &str = "multi-user.target.wants";
@@ -28,6 +29,8 @@ pub struct Program<'a> {
     pub tree: &'a Path,
     /// Lines that mount the paths of `writable`.
     pub writable: String,
+    /// Further place at which the release appears, with its paths of `persist` and `writable`.
+    pub former_directory: Option<&'a Path>,
     /// How the release is started and stopped.
     pub run: &'a Run,
     /// User that it runs as.
@@ -124,7 +127,16 @@ pub(super) fn frame(
 /// Returns the lines that give a program its user, files and environment.
 pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
     let Program { tree, writable, user, data_dir, variables, .. } = program;
-    let persist = persist::mounts(unit);
+    let files = format!(
+        "BindReadOnlyPaths={}:{}\n{}{writable}",
+        tree.display(),
+        unit.directory.display(),
+        persist::mounts(unit)
+    );
+    let again = program
+        .former_directory
+        .map(|former| mounted_again(&files, &unit.directory, former))
+        .unwrap_or_default();
     let home = program.home.as_ref().map(|home| format!("Environment=HOME={}\n", home.display()));
     let home = home.unwrap_or_default();
     format!(
@@ -132,19 +144,29 @@ pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
          NoNewPrivileges=yes\n\
          WorkingDirectory={directory}\n\
          TemporaryFileSystem={data_dir}:ro\n\
-         BindReadOnlyPaths={tree}:{directory}\n\
-         {persist}\
-         {writable}\
+         {files}\
+         {again}\
          {home}\
          EnvironmentFile={variables}\n\
          {environment}\
          LimitNOFILE=65536:524288\n",
         directory = unit.directory.display(),
         data_dir = data_dir.display(),
-        tree = tree.display(),
         variables = variables.display(),
         environment = environment::lines(unit, Exports::Read),
     )
+}
+
+/// Returns the lines that mount below `former` what `mounts` puts below `directory`. A link would be simpler, but systemd makes none.
+fn mounted_again(mounts: &str, directory: &Path, former: &Path) -> String {
+    let again = |line: &str| {
+        let (key, paths) = line.split_once('=')?;
+        let (source, place) = paths.split_once(':').unwrap_or((paths, paths));
+        let place: PathBuf =
+            former.iter().chain(Path::new(place).strip_prefix(directory).ok()?).collect();
+        Some(format!("{key}={source}:{}\n", place.display()))
+    };
+    mounts.lines().filter_map(again).collect()
 }
 
 /// Returns the value of `ExecStart`. A program that the release has is named by its path, and systemd finds all others.
@@ -173,7 +195,7 @@ pub fn put(unit: &UnitConfig, text: &str) -> io::Result<bool> {
     if !path.exists() {
         // Before the file, because an administrator may disable the unit later.
         let wants = Path::new(UNITS).join(WANTED_BY);
-        std::fs::create_dir_all(&wants)?;
+        Access::Public.directory(&wants)?;
         match symlink(&path, wants.join(&unit.name)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
@@ -203,7 +225,7 @@ pub(crate) fn remove_named(name: &str) -> io::Result<()> {
 pub fn share_drop_ins(first: &UnitConfig, second: &UnitConfig) -> io::Result<()> {
     let [first, second] =
         [first, second].map(|unit| Path::new(UNITS).join(format!("{}.d", unit.name)));
-    std::fs::create_dir_all(&first)?;
+    Access::Public.directory(&first)?;
     if second.exists() { Ok(()) } else { symlink(first, second) }
 }
 
@@ -214,8 +236,7 @@ pub(super) fn write(name: &str, text: &str) -> io::Result<bool> {
     if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
         return Ok(false);
     }
-    write_atomically(&path, text.as_bytes()).map_err(io::Error::other)?;
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644))?;
+    write_atomically_with(Access::Public, &path, text.as_bytes()).map_err(io::Error::other)?;
     Ok(true)
 }
 
@@ -263,6 +284,7 @@ mod tests {
             tree: Path::new("/var/lib/baton/releases/shop/ab/tree"),
             run: &Run { stop_timeout: Duration::from_millis(1500), ..run },
             writable: String::new(),
+            former_directory: None,
             user: "baton-web",
             home: None,
             data_dir: Path::new("/var/lib/baton"),

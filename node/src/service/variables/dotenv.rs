@@ -31,6 +31,17 @@ impl Variables {
         Ok(())
     }
 
+    /// Returns whether a value has `$NAME`, with a name in capitals or of an earlier line. Passwords and hashes have other text after a `$`.
+    fn is_referred_to(&self, value: &str) -> bool {
+        let names = value
+            .split('$')
+            .skip(1)
+            .filter_map(|it| it.split(|it: char| !it.is_ascii_alphanumeric() && it != '_').next());
+        names
+            .filter(|it| check_name(it).is_ok())
+            .any(|it| self.values.contains_key(it) || !it.contains(char::is_lowercase))
+    }
+
     /// Reads the dotenv form.
     ///
     /// # Errors
@@ -53,6 +64,13 @@ impl Variables {
                     found
                         .warnings
                         .push(format!("line {line}: ${{…}} in {name} stays as it is written"));
+                } else if !is_literal && !first.contains("\\$") && found.is_referred_to(&value) {
+                    found
+                        .warnings
+                        .push(format!("line {line}: $… in {name} stays as it is written"));
+                }
+                if written.trim_start().starts_with('`') {
+                    found.warnings.push(format!("line {line}: the backticks around {name} count as quotes, and no command is run"));
                 }
                 found.add(line, name, value)?;
                 next = after;
@@ -99,15 +117,12 @@ impl Variables {
 
 /// Reads the value at the beginning of a text, and returns it with the lines after it.
 fn value(written: &str) -> Result<(String, &str), &'static str> {
-    let start = written.trim_start_matches(BLANKS);
-    let Some(quote) = start.chars().next().filter(|it| matches!(it, '"' | '\'')) else {
+    let start = written.trim_start_matches(|it: char| it.is_whitespace() && it != '\n');
+    let Some(quote) = start.chars().next().filter(|it| matches!(it, '"' | '\'' | '`')) else {
         let (text, after) = written.split_once('\n').unwrap_or((written, ""));
         let comment = [" #", "\t#"].iter().filter_map(|it| text.find(it)).min();
         return Ok((
-            text.get(..comment.unwrap_or(text.len()))
-                .unwrap_or(text)
-                .trim_matches(BLANKS)
-                .to_owned(),
+            text.get(..comment.unwrap_or(text.len())).unwrap_or(text).trim().to_owned(),
             after,
         ));
     };
@@ -141,6 +156,8 @@ mod tests {
             ("\u{feff}# note\r\n\r\n export A = b c # note\r\n", "b c"),
             ("A=django-insecure-#$x\\n'=", "django-insecure-#$x\\n'="),
             ("A= # empty", ""),
+            ("A=\u{a0}b\u{a0}", "b"),
+            ("A=$2y$10$abcDEF", "$2y$10$abcDEF"),
             ("A='a\\n\"${B}\"' # note", "a\\n\"${B}\""),
             ("A=\"a\\n\\\"b\\\" \\d #\"", "a\n\"b\" \\d #"),
             ("A=\"first\r\nB=second\"\r\n", "first\nB=second"),
@@ -152,6 +169,12 @@ mod tests {
             assert_eq!(Variables::from_dotenv(text), Ok(expected), "{text:?}");
         }
         assert_eq!(Variables::from_dotenv("A=1\nA=${B}").unwrap().warnings.len(), 2);
+        assert_eq!(Variables::from_dotenv("b=1\nA=$B/x\nC=$b\nD='$B'").unwrap().warnings.len(), 2);
+        let in_backticks = Variables::from_dotenv("A=`it's \"b\" # c\nd` # note").unwrap();
+        assert_eq!(
+            (in_backticks.values["A"].as_str(), in_backticks.warnings.len()),
+            ("it's \"b\" # c\nd", 1)
+        );
         assert_eq!(Variables::from_systemd("export A=b # c").unwrap().values["A"], "b # c");
         assert_eq!(Variables::from_engine("A='b'\r\n").unwrap().values["A"], "'b'");
     }

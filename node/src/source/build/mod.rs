@@ -2,8 +2,10 @@
 //!
 //! The files are then those of a stranger. Root reads them next, and must not follow a link out of them.
 //!
-//! * `unit`: runs the command, as a user of its own
+//! * `sources`: the hash of the files before the build; `unit`: runs the command, as a user of its own; `guard`: cleans up after it
 
+mod guard;
+mod sources;
 mod unit;
 
 use std::fs::File;
@@ -11,25 +13,45 @@ use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use baton_protocol::artifact::origin::Origin;
+use baton_protocol::artifact::build::{BuildRecord, Choice, EarlierBuild, Wish};
 use baton_protocol::artifact::path::SafePath;
 use baton_protocol::artifact::service::{self, ServiceFile};
 use baton_protocol::id::{GroupName, ServiceName, Version};
 
 use super::Source;
 use super::definition::files_of;
-use crate::api::view::ReleaseView;
 use crate::caller::Caller;
 use crate::exit::{Exit, Failed};
+use crate::host::access::Access;
 use crate::store::{SERVICE_FILE, read_service_file};
-pub(crate) use unit::is_under_way;
+use crate::wall_clock::date_version;
+use guard::Guard;
+pub(crate) use guard::is_under_way;
 
-/// Files that are ready to be released.
+/// Result of the step before packing.
 pub enum Built {
-    /// Directory with the files.
-    Directory(PathBuf),
+    /// Files that are ready to be released.
+    Files(Box<Files>),
     /// Id of a release that the mesh has already.
     Release(String),
+}
+
+/// Files that are ready to be released.
+pub struct Files {
+    /// Directory with the files.
+    pub path: PathBuf,
+    /// Version of their release.
+    pub version: Option<Version>,
+    /// Inputs of the build, if one has made the files.
+    pub record: Option<BuildRecord>,
+    /// Process that deletes the files of the build once this value is gone, also if this command is killed.
+    _guard: Option<Guard>,
+}
+
+impl Built {
+    fn as_it_is(path: PathBuf, version: Option<Version>) -> Self {
+        Self::Files(Box::new(Files { path, version, record: None, _guard: None }))
+    }
 }
 
 /// Release that a build is to make.
@@ -53,30 +75,76 @@ pub async fn run(
 ) -> Result<Built, Failed> {
     let (text, file) = definition_of(source)?;
     let service = service.or(file.service.as_ref());
+    let version = version.or(source.version.as_ref());
     // Without a service and its definition, the daemon refuses the files, and says why.
     let (Some(build), Some(service), true) = (file.build, service, file.spec.is_some()) else {
-        return Ok(Built::Directory(source.path.clone()));
+        return Ok(Built::as_it_is(source.path.clone(), version.cloned()));
     };
-    let version = version.or(source.version.as_ref());
-    if let (Some(version), Some(origin)) = (version, &source.origin)
-        && let Some(release) = earlier(caller, service, version).await?
-    {
-        return reuse(caller, &release, origin);
-    }
+    let (sources, builds) = (sources::hash(&source.path)?, caller.client.builds(&group).await?);
+    let wish = Wish { service, version, origin: source.origin.as_ref(), sources };
+    let version = match wish.choose(&builds.releases) {
+        Choice::Reuse(earlier) => return reuse(caller, earlier).await,
+        Choice::First => version.cloned().unwrap_or_else(date_version),
+        Choice::Again(version, earlier) => {
+            caller.tell(|| {
+                format!("{}, so this build gets the version {version}", difference(earlier))
+            });
+            version
+        }
+        Choice::Taken(earlier) => {
+            return Err(Failed::refused(format!(
+                "{}; choose another --version",
+                difference(earlier)
+            )));
+        }
+    };
     let directory = caller.client.build_directory(&group).await?;
     caller.tell(|| format!("building {service} in {}", directory.display()));
-    let variables = caller.client.build_variables(&group).await?;
-    let begun = Instant::now();
-    let built =
-        unit::run(caller, group, (&directory, &source.path), variables.as_deref(), &build).await;
-    // The file is in memory, and the next build replaces one that stays.
-    let _ = variables.map(std::fs::remove_file);
+    let mut guard = Guard::start(group, &source.path)?;
+    let variables = take_variables(caller, group).await?;
+    if caller.client.builds(&group).await?.variables != builds.variables {
+        let message =
+            format!("the variables of {group} have just changed; run the same command again");
+        return Err(Failed { message, exit: Exit::Conflict });
+    }
+    let (begun, commit) = (Instant::now(), source.origin.as_ref().map(|it| it.commit.as_str()));
+    let job = unit::Job {
+        group,
+        directory: &directory,
+        checkout: &source.path,
+        version: &version,
+        commit,
+        variables,
+        build: &build,
+    };
+    let built = unit::run(caller, job).await;
+    guard.stop_build().await;
     if let Err(failed) = built {
         return Err(with_withheld(caller, group, failed).await);
     }
     caller.tell(|| format!("built in {} s", begun.elapsed().as_secs()));
-    let output = output(&source.path, build.output.as_ref(), &text)?;
-    Ok(Built::Directory(output))
+    let path = output(&source.path, build.output.as_ref(), &text)?;
+    let record = Some(BuildRecord { sources, group: group.clone(), variables: builds.variables });
+    Ok(Built::Files(Box::new(Files { path, version: Some(version), record, _guard: Some(guard) })))
+}
+
+/// Returns the file with the variables of a build, if there are any. It has no name any more, so it vanishes with this process.
+async fn take_variables(caller: &Caller, group: &GroupName) -> Result<Option<File>, Failed> {
+    let Some(path) = caller.client.build_variables(&group).await? else { return Ok(None) };
+    let file = File::open(&path).and_then(|file| std::fs::remove_file(&path).map(|()| Some(file)));
+    file.map_err(|error| Failed::error(format!("{}: {error}", path.display())))
+}
+
+/// Says why an earlier release of a version is not reused.
+fn difference(
+    EarlierBuild { service, version, sources, other_values, .. }: &EarlierBuild,
+) -> String {
+    let names = Vec::from_iter(other_values.iter().map(String::as_str)).join(", ");
+    match sources {
+        _ if names.is_empty() => format!("release {service} {version} was made from other files"),
+        Some(_) => format!("release {service} {version} was built with other values for {names}"),
+        None => format!("release {service} {version} does not record its values for {names}"),
+    }
 }
 
 /// Adds advice to a failure that names a variable which the group has, and which builds do not get.
@@ -95,28 +163,18 @@ async fn with_withheld(caller: &Caller, group: &GroupName, mut failed: Failed) -
     failed
 }
 
-/// Returns the release that has this version already.
-async fn earlier(
-    caller: &Caller,
-    service: &ServiceName,
-    version: &Version,
-) -> Result<Option<ReleaseView>, Failed> {
-    let releases = caller.client.releases().await?;
-    let is_same =
-        |it: &ReleaseView| it.service == service.as_str() && it.version == version.as_str();
-    Ok(releases.into_iter().find(is_same))
-}
-
 /// Uses a release instead of a build. Hardly any build makes the same files twice, and the files of a version never change.
-fn reuse(caller: &Caller, release: &ReleaseView, origin: &Origin) -> Result<Built, Failed> {
-    let ReleaseView { service, version, .. } = release;
-    let is_of_commit =
-        |it: &Origin| !it.is_modified && !origin.is_modified && it.commit == origin.commit;
-    if !release.origin.as_ref().is_some_and(is_of_commit) {
-        return Err(Failed::refused(format!(
-            "release {service} {version} was made from other files; choose another --version"
-        )));
-    }
+async fn reuse(
+    caller: &Caller,
+    EarlierBuild { id, service, version, .. }: &EarlierBuild,
+) -> Result<Built, Failed> {
+    let releases = caller.client.releases().await?;
+    let release = releases.iter().find(|it| it.id == id.to_string());
+    let release = release.ok_or_else(|| {
+        Failed::error(format!(
+            "release {service} {version} has just been deleted; run the same command again"
+        ))
+    })?;
     caller.tell(|| {
         format!(
             "release {service} {version} was built before; to build it again, choose another --version"
@@ -125,7 +183,7 @@ fn reuse(caller: &Caller, release: &ReleaseView, origin: &Origin) -> Result<Buil
     match (release.registered, release.staged_here) {
         (true, _) => Ok(Built::Release(release.id.clone())),
         // An earlier attempt has ended before the mesh knew the release.
-        (false, true) => Ok(Built::Directory(files_of(&caller.data_dir, release))),
+        (false, true) => Ok(Built::as_it_is(files_of(&caller.data_dir, release), Some(version.clone()))),
         (false, false) => Err(Failed {
             message: "another server has built this release, and the mesh does not know it yet; run the same command again"
                 .to_owned(),
@@ -173,7 +231,7 @@ fn output(checkout: &Path, inside: Option<&SafePath>, definition: &str) -> Resul
         )));
     }
     // This fails if there is a link of that name.
-    match File::create_new(output.join(SERVICE_FILE)) {
+    match Access::Public.new_file(output.join(SERVICE_FILE)) {
         Ok(mut file) => file.write_all(definition.as_bytes()).map_err(Failed::error)?,
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
         Err(error) => return Err(Failed::error(format!("{}: {error}", output.display()))),

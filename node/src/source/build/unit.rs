@@ -2,23 +2,22 @@
 //! of the processor to the services.
 
 use std::collections::VecDeque;
-use std::fs::{File, TryLockError};
-use std::path::Path;
+use std::fs::File;
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use baton_protocol::artifact::service::BuildSpec;
-use baton_protocol::id::GroupName;
-use tokio::io::{
-    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader,
-};
-use tokio::process::Child;
+use baton_protocol::id::{GroupName, Version};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tokio::time::timeout;
 
+use super::guard::unit_of;
 use crate::caller::Caller;
-use crate::exit::{Exit, Failed};
-use crate::host::systemctl::{escaped, systemctl};
+use crate::exit::Failed;
+use crate::host::systemctl::escaped;
 use crate::host::user;
 use crate::service::secrets::Secrets;
 use crate::service::systemd::Systemd;
@@ -51,11 +50,6 @@ find . -type l -lname '/*' -xtype f -exec sh -c 'cp "$1" "$1~" && mv -f "$1~" "$
     "sh",
 ];
 
-/// Script that waits for the end of this process, and then stops the unit `$0`. It deletes the files in `$1`, unless this process
-/// has said that they are needed.
-const GUARD: &str = r#"trap '' HUP INT TERM; read -r needed; systemctl stop "$0"; systemctl reset-failed "$0"
-[ "$needed" ] || rm -rf -- "$1""#;
-
 /// Limits and restrictions of a build.
 const SETTINGS: [&str; 23] = [
     // Weights count among the units of one slice, and services are in this one.
@@ -85,42 +79,42 @@ const SETTINGS: [&str; 23] = [
     "Environment=LANG=C.UTF-8",
 ];
 
-/// Returns the unit of a group's builds. No group has an @ in its name, so no service has this unit.
-fn unit_of(group: &GroupName) -> String {
-    format!("baton-build@{group}.service")
+/// Build that is to run.
+pub(super) struct Job<'a> {
+    pub(super) group: &'a GroupName,
+    /// Place at which the build sees its files.
+    pub(super) directory: &'a Path,
+    /// Place at which they are.
+    pub(super) checkout: &'a Path,
+    pub(super) version: &'a Version,
+    pub(super) commit: Option<&'a str>,
+    /// File without a name that has the group's variables.
+    pub(super) variables: Option<File>,
+    pub(super) build: &'a BuildSpec,
 }
 
-fn lock_of(unit: &str) -> String {
-    format!("/run/{unit}.lock")
-}
-
-/// Returns whether a build for a group runs on this server, or is being stopped.
-pub(crate) fn is_under_way(group: &GroupName) -> bool {
-    File::open(lock_of(&unit_of(group)))
-        .is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
-}
-
-/// Runs a build on the files in `checkout`, which it sees at `directory`, with the `variables` in a file. Returns once none of its processes is left.
+/// Runs a build until its command ends. Its guard stops what is left.
 ///
 /// # Errors
 /// The build has failed. The message has its last lines.
-pub async fn run(
-    caller: &Caller,
-    group: &GroupName,
-    (directory, checkout): (&Path, &Path),
-    variables: Option<&Path>,
-    build: &BuildSpec,
-) -> Result<(), Failed> {
+pub(super) async fn run(caller: &Caller, job: Job<'_>) -> Result<(), Failed> {
+    let Job { group, checkout, build, .. } = job;
     let unit = unit_of(group);
     let user = user::of_builds(group.as_str());
-    let guard = Guard::start(&unit, checkout)?;
     user::ensure(&user).map_err(|error| Failed::error(format!("the user {user}: {error}")))?;
     give(checkout, &user)?;
-    let mut settings = settings(caller, group, directory, checkout, build).to_vec();
-    settings.extend(variables.map(|file| format!("EnvironmentFile={}", file.display())));
+    let mut settings = settings(caller, &job).to_vec();
+    // A commit comes from a laptop or a CI system, and systemd would split other text into several variables.
+    let commit = job.commit.filter(|it| it.chars().all(|it| it.is_ascii_alphanumeric()));
+    settings.extend(commit.map(|commit| format!("Environment=BATON_COMMIT={commit}")));
+    let variables = job
+        .variables
+        .as_ref()
+        .map(|file| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
+    settings.extend(variables.iter().map(|file| format!("EnvironmentFile={file}")));
     // The output reaches the logs of CI systems, and GitHub.
     let secrets = Secrets::default();
-    secrets.learn(variables.map(Path::to_owned));
+    secrets.learn(variables.map(PathBuf::from));
     let mut command = tokio::process::Command::new("systemd-run");
     command.args(["--quiet", "--wait", "--pipe", &format!("--unit={unit}")]);
     let known = SETTINGS.into_iter().filter(|it| crate::host::older_systemd::knows(it));
@@ -151,16 +145,14 @@ pub async fn run(
         }
     };
     let lines = VecDeque::from_iter(lines.iter().map(|line| secrets.hide(line)));
-    let result = match ended.map_err(Failed::error)?.success() {
+    match ended.map_err(Failed::error)?.success() {
         true => Ok(()),
         false if started.elapsed() >= build.timeout => {
             let reason = format!("not done after {} s", build.timeout.as_secs());
             Err(failure(&reason, lines.into()))
         }
         false => Err(explain(&unit, lines.into(), errors).await),
-    };
-    guard.end().await;
-    result
+    }
 }
 
 /// Returns what a process has written to its standard error.
@@ -172,13 +164,8 @@ async fn last_words(errors: impl AsyncRead + Unpin) -> String {
 }
 
 /// Returns the settings that differ from build to build.
-fn settings(
-    caller: &Caller,
-    group: &GroupName,
-    directory: &Path,
-    checkout: &Path,
-    build: &BuildSpec,
-) -> [String; 10] {
+fn settings(caller: &Caller, job: &Job<'_>) -> [String; 11] {
+    let Job { group, directory, checkout, version, build, .. } = job;
     let (checkout, directory) = (checkout.display(), directory.display());
     [
         format!("User={}", user::of_builds(group.as_str())),
@@ -190,6 +177,7 @@ fn settings(
         format!("Environment=JAVA_TOOL_OPTIONS=-Duser.home=/var/cache/{CACHE}/{group}"),
         // Python then writes bytecode that stays valid on other servers, where the files have other times.
         format!("Environment=SOURCE_DATE_EPOCH={}", since_1970().as_secs()),
+        format!("Environment=BATON_VERSION={version}"),
         format!("InaccessiblePaths=-{}", caller.socket.display()),
         format!("TemporaryFileSystem={}:ro", caller.data_dir.display()),
         format!("BindPaths={checkout}:{directory}"),
@@ -260,47 +248,6 @@ fn give(checkout: &Path, user: &str) -> Result<(), Failed> {
     let given = given.map_err(|error| Failed::error(format!("chown: {error}")))?;
     let failed = || Failed::error(String::from_utf8_lossy(&given.stderr).trim());
     given.status.success().then_some(()).ok_or_else(failed)
-}
-
-/// Process that stops the build when this process ends, in whatever way. Until then, no other build of the group can run.
-struct Guard(Child);
-
-impl Guard {
-    fn start(unit: &str, checkout: &Path) -> Result<Self, Failed> {
-        let path = lock_of(unit);
-        let lock = File::create(&path);
-        let lock = lock.map_err(|error| Failed::error(format!("{path}: {error}")))?;
-        lock.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => Failed {
-                message:
-                    "another build for this group is under way on this server; wait for its end"
-                        .to_owned(),
-                exit: Exit::Conflict,
-            },
-            TryLockError::Error(error) => Failed::error(format!("{path}: {error}")),
-        })?;
-        // An earlier command may have been killed together with its guard. These fail if there is no such unit.
-        let _ = systemctl(&["stop", unit]).and_then(|()| systemctl(&["reset-failed", unit]));
-        let guard = tokio::process::Command::new("sh")
-            .args(["-c", GUARD, unit])
-            .arg(checkout)
-            .stdin(Stdio::piped())
-            // The lock is held as long as any process has the file open.
-            .stdout(lock)
-            .stderr(Stdio::null())
-            .process_group(0)
-            .spawn();
-        guard.map(Self).map_err(|error| Failed::error(format!("sh: {error}")))
-    }
-
-    /// Stops what is left of the build, and keeps its files.
-    async fn end(mut self) {
-        // These fail only if somebody has killed the guard. The build has ended in any case.
-        if let Some(mut input) = self.0.stdin.take() {
-            let _ = input.write_all(b"needed\n").await;
-        }
-        let _ = self.0.wait().await;
-    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::exit::Failed;
+use crate::host::access;
 use crate::host::processes;
 
 /// Time limit for a question to another host.
@@ -21,6 +22,9 @@ const STALLED_AFTER: Duration = Duration::from_secs(120);
 
 /// Bytes of git's output that are read.
 const OUTPUT_BYTES_MAX: u64 = 64 * 1024;
+
+/// Variable in which git itself passes the options `-c` on.
+const SETTINGS: &str = "GIT_CONFIG_PARAMETERS";
 
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
@@ -36,7 +40,10 @@ pub(super) fn git(directory: &Path) -> Command {
 /// Gives git a setting that no other user of this server can read. git before 2.31 knows no `GIT_CONFIG_COUNT`.
 pub(super) fn set_secretly(git: &mut Command, key: &str, value: &str) {
     let setting = format!("{key}={value}").replace('\'', r"'\''");
-    git.env("GIT_CONFIG_PARAMETERS", format!("'{setting}'"));
+    let earlier =
+        git.get_envs().find_map(|(name, value)| value.filter(|_| name == SETTINGS)?.to_str());
+    let all = format!("{}'{setting}'", earlier.map(|it| format!("{it} ")).unwrap_or_default());
+    git.env(SETTINGS, all);
 }
 
 /// Runs git, which reports its progress and its errors itself. Returns whether it has succeeded.
@@ -56,7 +63,7 @@ pub(super) fn run(git: Command, arguments: &[&str]) -> Result<(), Failed> {
 pub(super) fn ask(mut git: Command, arguments: &[&str]) -> Result<Output, Failed> {
     // Not pipes: an ssh that keeps its connection for later would hold them open.
     let mut ask = || {
-        let files = [tempfile::tempfile()?, tempfile::tempfile()?];
+        let files = [access::unnamed_file()?, access::unnamed_file()?];
         git.args(arguments).stdout(files[0].try_clone()?).stderr(files[1].try_clone()?);
         let status = status_within(ANSWERS_WITHIN, &mut git)?;
         let [stdout, stderr] = files.map(|mut file| {

@@ -72,6 +72,28 @@ pub(crate) fn files(directory: &Path) -> Option<Vec<PathBuf>> {
     Some(paths.flat_map(with_inner).collect())
 }
 
+/// Returns the paths below `directory` that git tracks and that are not there: deleted files, those outside of a sparse checkout, and
+/// submodules that were never fetched. `git status` shows only the first kind.
+pub(crate) fn lacking(directory: &Path) -> Vec<PathBuf> {
+    const SUBMODULE: &str = "160000 ";
+    let listed = answer(directory, &["ls-files", "-z", "--stage"], None).unwrap_or_default();
+    let lacking_at = |line: &str| {
+        let Some((facts, path)) = line.split_once('\t') else { return Vec::new() };
+        let (path, inner) = (PathBuf::from(path), directory.join(path));
+        match (facts.starts_with(SUBMODULE), inner.symlink_metadata()) {
+            (true, Ok(found)) if found.is_dir() && inner.join(".git").exists() => {
+                lacking(&inner).iter().map(|it| path.join(it)).collect()
+            }
+            (true, Ok(_)) if inner.read_dir().is_ok_and(|mut it| it.next().is_none()) => {
+                vec![path.join("")]
+            }
+            (_, Ok(_)) => Vec::new(),
+            (_, Err(_)) => vec![path],
+        }
+    };
+    listed.split('\0').flat_map(lacking_at).collect()
+}
+
 /// Returns whether `directory` has a file that git neither tracks nor ignores.
 pub(crate) fn has_untracked(directory: &Path) -> bool {
     answer(directory, &["ls-files", "--others", "--exclude-standard"], None)

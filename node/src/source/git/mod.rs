@@ -20,7 +20,7 @@ use command::{ask, git, run, set_secretly, succeeds};
 use local::has_lfs;
 
 pub use local::{commit_named, is_tracked, origin_of, split_by_lfs};
-pub(crate) use local::{files, has_untracked, is_refused};
+pub(crate) use local::{files, has_untracked, is_refused, lacking};
 
 /// Prefix of a repository on GitHub: `github:OWNER/REPOSITORY@REFERENCE`.
 const GITHUB: &str = "github:";
@@ -76,6 +76,11 @@ impl Repository {
         let reference = reference.trim_start_matches('-');
         let reference = if reference.is_empty() { HEAD } else { reference };
         Some(Self { url, reference: reference.to_owned(), token: None })
+    }
+
+    /// Returns a word of a command. If it names a repository, the user and the password are removed: either may be a token.
+    pub fn without_credentials(word: &str) -> String {
+        if word.starts_with(GIT) { without_credentials(word) } else { word.to_owned() }
     }
 
     /// Adds the token in a file, for a private repository on GitHub.
@@ -143,7 +148,7 @@ impl Repository {
             name => format!("refs/heads/{name}"),
         };
         let unreadable = |why: &str| Failed::error(format!("git cannot read {self}: {why}"));
-        let question = ["ls-remote", "--exit-code", &self.url, &branch];
+        let question = ["ls-remote", "--exit-code", "origin", &branch];
         let listed =
             ask(self.git(Path::new("/"))?, &question).map_err(|failed| match failed.exit {
                 Exit::Error => unreadable(failed.message.trim_start_matches("git: ")),
@@ -170,9 +175,12 @@ impl Repository {
         }
     }
 
-    /// Returns git, which sends the token to this repository.
+    /// Returns git, which knows this repository as `origin`, and sends the token to it. The address may contain a password, so it is
+    /// neither written to the disk, nor an argument.
     fn git(&self, directory: &Path) -> Result<Command, Failed> {
-        self.git_with_token_for(&self.url, directory)
+        let mut git = self.git_with_token_for(&self.url, directory)?;
+        set_secretly(&mut git, "remote.origin.url", &self.url);
+        Ok(git)
     }
 
     /// Returns git, which sends the token to all repositories of this host: submodules may be private, too.
@@ -198,11 +206,9 @@ impl Repository {
         let Self { url, reference, .. } = self;
         let run = |directory, arguments: &[&str]| run(self.git(directory)?, arguments);
         let address = without_credentials(url);
-        // The address may contain a password, so it is not written to the disk. Submodules may have relative addresses.
-        let remote = format!("remote.origin.url={url}");
         run(directory, &["init", "--quiet"])?;
         // A tag may look like an option.
-        let fetch = ["-c", &remote, "fetch", "--depth=1", "--", "origin", reference];
+        let fetch = ["fetch", "--depth=1", "--", "origin", reference];
         if !succeeds(self.git(directory)?, &fetch)? {
             return Err(Failed::refused(format!(
                 "git cannot fetch {reference} from {address}, for the reason above. Name a branch, a tag or the whole id of \
@@ -211,11 +217,11 @@ impl Repository {
         }
         // Git LFS fetches its files during the checkout, from the remote.
         let lfs = if has_lfs() { &LFS_FILTER[..] } else { &[] };
-        let check_out = ["-c", &remote, "checkout", "--quiet", "--detach", "FETCH_HEAD"];
+        let check_out = ["checkout", "--quiet", "--detach", "FETCH_HEAD"];
         run(directory, &[lfs, &check_out].concat())?;
         if directory.join(".gitmodules").exists() {
             // Submodules inherit `-c`, and Git LFS would ask this remote for their files. So only the first step gets it.
-            run(directory, &["-c", &remote, "submodule", "--quiet", "init"])?;
+            run(directory, &["submodule", "--quiet", "init"])?;
             let update = ["submodule", "update", "--init", "--recursive", "--depth=1"];
             let update = [lfs, &update].concat();
             match command::run(self.git_for_submodules(directory)?, &update) {

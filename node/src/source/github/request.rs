@@ -1,6 +1,5 @@
 //! Requests to GitHub. Each one blocks its thread, as git and the programs that unpack archives do.
 
-use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,6 +10,7 @@ use reqwest::{Response, StatusCode, Url};
 use serde_json::Value;
 
 use super::{GithubError, Token};
+use crate::host::access::Access;
 use crate::host::http_client::{self, reason};
 use crate::wall_clock::since_1970;
 
@@ -61,7 +61,7 @@ impl Request<'_> {
         let not_written = |error: std::io::Error| GithubError::NotWritten(error.to_string());
         repeat(RETRIES, async || {
             let mut answer = self.send(None).await?;
-            let (mut file, mut size) = (File::create(to).map_err(not_written)?, 0);
+            let (mut file, mut size) = (Access::Private.file(to).map_err(not_written)?, 0);
             while let Some(piece) =
                 answer.chunk().await.map_err(|it| GithubError::Failed(reason(it)))?
             {

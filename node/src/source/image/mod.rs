@@ -17,6 +17,7 @@ use super::archive::{Archive, Format};
 use super::checksum::Checksum;
 use super::temporary_directory;
 use crate::exit::Failed;
+use crate::host::access::Access;
 use crate::host::engine::Engine;
 use crate::store::image::{config_file, layer, layer_files};
 use crate::store::read_service_file;
@@ -118,7 +119,7 @@ async fn directory_of(
             .map_err(Failed::error)?;
         saved.clone()
     };
-    std::fs::create_dir(&unpacked).map_err(Failed::error)?;
+    Access::Public.new_directory(&unpacked).map_err(Failed::error)?;
     Archive::open(&archive, Format::of(".tar")?)?.unpack(&unpacked)?;
     let _ = std::fs::remove_file(saved); // makes room early
     Ok(unpacked)
@@ -127,8 +128,8 @@ async fn directory_of(
 /// Writes the files of an image, and returns its id.
 fn write(layout: &Layout, tree: &Path, scratch: &Path) -> io::Result<Checksum> {
     let config = config_file(tree);
-    config.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-    std::fs::write(&config, std::fs::read(&layout.config)?)?;
+    config.parent().map_or(Ok(()), |it| Access::Public.directory(it))?;
+    Access::Public.write(&config, std::fs::read(&layout.config)?)?;
     for (number, (stored, digest)) in layout.layers.iter().enumerate() {
         let plain = uncompressed(stored, scratch)?;
         if Checksum::of(&plain)? != *digest {
@@ -137,7 +138,7 @@ fn write(layout: &Layout, tree: &Path, scratch: &Path) -> io::Result<Checksum> {
             )));
         }
         let [headers, contents] =
-            layer_files(tree, number).map(|path| File::create(path).map(BufWriter::new));
+            layer_files(tree, number).map(|path| Access::Public.file(path).map(BufWriter::new));
         layer::split(&mut BufReader::new(File::open(plain)?), &mut headers?, &mut contents?)?;
     }
     Checksum::of(&config)
@@ -154,7 +155,7 @@ fn uncompressed(layer: &Path, scratch: &Path) -> io::Result<PathBuf> {
     let ended = Command::new(program)
         .arg("-dc")
         .stdin(File::open(layer)?)
-        .stdout(File::create(&plain)?)
+        .stdout(Access::Public.file(&plain)?)
         .output();
     let ended = ended
         .map_err(|error| io::Error::other(format!("{program}: {error}: apt install {program}")))?;

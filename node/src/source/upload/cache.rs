@@ -1,9 +1,9 @@
 //! The server's side of an upload: chunks and lists, each in a file that has the name of its hash. All are checked when they
 //! are read, so none is synced, and anybody may delete the directory.
 
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -16,6 +16,7 @@ use baton_protocol::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX};
 use super::{GREETING, Kind, List, MISSING, RECEIVED};
 use crate::api::view::bytes;
 use crate::exit::Failed;
+use crate::host::access::{self, Access};
 use crate::source::{Source, temporary_directory};
 
 /// Place of the cache, beside those of the builds. No group has a + in its name.
@@ -47,8 +48,8 @@ impl Cache {
     }
 
     pub(super) fn open(directory: &Path) -> io::Result<Self> {
-        directory.parent().map_or(Ok(()), fs::create_dir_all)?;
-        DirBuilder::new().recursive(true).mode(0o700).create(directory.join("chunks"))?;
+        Access::Private.directory(directory)?;
+        Access::Private.directory(directory.join("chunks"))?;
         Ok(Self { directory: directory.to_owned() })
     }
 
@@ -64,7 +65,7 @@ impl Cache {
     }
 
     fn put(&self, bytes: &[u8]) -> io::Result<()> {
-        let mut file = tempfile::NamedTempFile::new_in(self.directory.join("chunks"))?;
+        let mut file = access::temporary_file(self.directory.join("chunks"), ".baton-")?;
         file.write_all(bytes)?;
         file.persist(self.path(ChunkRef::of(bytes).hash)).map(drop).map_err(Into::into)
     }
@@ -185,16 +186,16 @@ impl Cache {
         list.entries.sort_by_key(|it| {
             is_link(&it.kind).then(|| std::cmp::Reverse(it.path.components().count()))
         });
-        fs::create_dir(root)?;
+        Access::Public.new_directory(root)?;
         for entry in &list.entries {
             let path = root.join(entry.path.as_str());
             match &entry.kind {
-                EntryKind::Dir { mode } => fs::create_dir(&path).and_then(|()| {
+                EntryKind::Dir { mode } => Access::Private.new_directory(&path).and_then(|()| {
                     fs::set_permissions(&path, Permissions::from_mode(mode & 0o777))
                 })?,
                 EntryKind::Symlink { target } => symlink(target, path)?,
                 EntryKind::File { mode, chunks, .. } => {
-                    let mut file = File::create_new(path)?;
+                    let mut file = Access::Private.new_file(path)?;
                     chunks.iter().try_for_each(|chunk| file.write_all(&get(chunk.hash)?))?;
                     file.set_permissions(Permissions::from_mode(mode & 0o777))?;
                 }

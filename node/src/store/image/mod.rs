@@ -6,8 +6,10 @@
 //! image/0.contents
 //! ```
 
+pub(crate) mod files;
 pub mod layer;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read as _, Write};
@@ -47,6 +49,40 @@ pub(crate) fn processor(tree: &Path) -> Option<String> {
     let is_word =
         architecture.len() <= 16 && architecture.bytes().all(|it| it.is_ascii_alphanumeric());
     Some(architecture).filter(|it| is_word && !it.is_empty() && it != "unknown")
+}
+
+/// Places that the configuration of an image declares.
+#[derive(Debug, Default, serde::Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Places {
+    working_dir: Option<PathBuf>,
+    volumes: Option<BTreeMap<PathBuf, serde::de::IgnoredAny>>,
+}
+
+impl Places {
+    /// Reads the places of a release's image.
+    pub(crate) fn of(tree: &Path) -> Result<Self, String> {
+        #[derive(serde::Deserialize)]
+        struct Config {
+            config: Option<Places>,
+        }
+        let unreadable =
+            |why: String| format!("the configuration of its image cannot be read: {why}");
+        let file = File::open(config_file(tree)).map_err(|it| unreadable(it.to_string()))?;
+        let read = serde_json::from_reader(BufReader::new(file).take(JSON_BYTES_MAX));
+        read.map(|it: Config| it.config.unwrap_or_default())
+            .map_err(|it| unreadable(it.to_string()))
+    }
+
+    /// Returns the full path of each `VOLUME`.
+    pub(crate) fn volumes(&self) -> BTreeSet<PathBuf> {
+        self.volumes.iter().flatten().map(|(path, _)| files::absolute(path)).collect()
+    }
+
+    /// Returns the full path of one in the working directory.
+    pub(crate) fn in_working_directory(&self, path: &Path) -> PathBuf {
+        files::absolute(&self.working_dir.clone().unwrap_or_default().join(path))
+    }
 }
 
 /// Returns the paths of a layer's headers and contents.

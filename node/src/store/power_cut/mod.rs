@@ -19,8 +19,8 @@ mod tests;
 /// Change of the disk, by path.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
-    MakeDir(PathBuf),
-    MakeFile(PathBuf),
+    MakeDir(PathBuf, u32),
+    MakeFile(PathBuf, u32),
     MakeLink(PathBuf, PathBuf),
     HardLink(PathBuf, PathBuf),
     Write(PathBuf, u64, Vec<u8>),
@@ -36,8 +36,8 @@ pub(super) enum Change {
 impl Change {
     fn path(&self) -> &Path {
         match self {
-            Self::MakeDir(path)
-            | Self::MakeFile(path)
+            Self::MakeDir(path, _)
+            | Self::MakeFile(path, _)
             | Self::MakeLink(path, _)
             | Self::HardLink(path, _)
             | Self::Write(path, ..)
@@ -222,9 +222,11 @@ impl Disk {
 
     pub(super) fn apply(&mut self, change: Change) {
         match change {
-            Change::MakeDir(path) => self.make(&path, Content::Dir(BTreeMap::new())),
-            Change::MakeFile(path) => self.make(&path, Content::File(Vec::new())),
-            Change::MakeLink(path, target) => self.make(&path, Content::Link(target)),
+            Change::MakeDir(path, mode) => {
+                self.make(&path, Content::Dir(BTreeMap::new()), Some(mode))
+            }
+            Change::MakeFile(path, mode) => self.make(&path, Content::File(Vec::new()), Some(mode)),
+            Change::MakeLink(path, target) => self.make(&path, Content::Link(target), None),
             Change::HardLink(from, to) => {
                 let linked = self.find(&from).unwrap();
                 self.later(parent(&to), Late::Enter(name(&to), linked));
@@ -268,9 +270,9 @@ impl Disk {
         }
     }
 
-    fn make(&mut self, path: &Path, content: Content) {
+    fn make(&mut self, path: &Path, content: Content, mode: Option<u32>) {
         if self.find(path).is_none() {
-            self.inodes.push(Inode::new(content));
+            self.inodes.push(Inode { mode, ..Inode::new(content) });
             let made = self.inodes.len() - 1;
             self.later(parent(path), Late::Enter(name(path), made));
         }

@@ -47,6 +47,7 @@ pub(super) fn signed(sequence: u64) -> SignedHeader {
         files: 0,
         ready_path: None,
         is_grpc: false,
+        build: None,
         jobs: Vec::new(),
         has_assets: false,
         tasks: Vec::new(),

@@ -88,6 +88,7 @@ fn header_of(manifest: &Manifest) -> Header {
         files: manifest.files(),
         ready_path: None,
         is_grpc: false,
+        build: None,
         jobs: Vec::new(),
         has_assets: false,
         tasks: Vec::new(),

@@ -37,7 +37,8 @@ impl Fleet {
             JobCommand::Plan(name) => return self.plan_jobs(name, at).map(|()| Vec::new()),
             JobCommand::Decide(id, _) | JobCommand::Report(id, ..) => id,
         };
-        let timetable = &mut self.group_mut(&id.group)?.timetable;
+        let group = self.group_mut(&id.group)?;
+        let (is_member, timetable) = (group.members.contains_key(&by), &mut group.timetable);
         let job = timetable.jobs.get_mut(&id.job).ok_or_else(|| decided(id))?;
         let before = job.run.map(|run| run.node);
         let is_applied = match command {
@@ -50,6 +51,17 @@ impl Fleet {
             JobCommand::Decide(_, RunDecision::Miss(missed)) => job.miss(entry, id.due, missed),
             JobCommand::Decide(_, RunDecision::GiveUp(reason)) => {
                 job.end(entry, id.due, &TaskOutcome::Unknown { reason: reason.clone() })
+            }
+            JobCommand::Report(_, _, RunReport::Killed((release, reason))) => {
+                let run = OpenRun {
+                    due: id.due,
+                    node: by,
+                    release: *release,
+                    timeout: job.title.timeout,
+                    begun: None,
+                };
+                let is_applied = is_member && job.interrupt(entry, run, reason);
+                return is_applied.then(|| vec![Event::RunChanged(by)]).ok_or_else(|| decided(id));
             }
             JobCommand::Report(_, nonce, report) => job.report(entry, id.due, (by, *nonce), report),
             JobCommand::Plan(_) => false,
@@ -165,6 +177,18 @@ impl Job {
             .is_some()
     }
 
+    /// Records that what a run has left behind was killed. Later runs may have pushed its first result out of the history.
+    fn interrupt(&mut self, entry: Entry, run: OpenRun, reason: &str) -> bool {
+        let is_over = run.due <= self.until && self.run.is_none_or(|open| open.due != run.due);
+        if !is_over || self.interrupted_on(run.node).any(|due| due == run.due) {
+            return false;
+        }
+        self.past.retain(|it| !matches!(&it.result, RunResult::Ended(own, TaskOutcome::Succeeded) if (own.due, own.node) == (run.due, run.node)));
+        let outcome = TaskOutcome::Unknown { reason: reason.to_owned() };
+        self.record(entry, run.due, RunResult::Ended(run, outcome.shortened()));
+        true
+    }
+
     fn record(&mut self, Entry { index, at }: Entry, due: UnixTime, result: RunResult) {
         self.past.push_back(PastRun { index, at, due, result });
         if self.past.len() > JOB_HISTORY {
@@ -200,5 +224,37 @@ mod tests {
         assert_eq!(job.past.len(), JOB_HISTORY);
         assert_eq!(job.past[0].result, missed);
         assert_eq!(job.past[JOB_HISTORY - 1].due, UnixTime(30));
+    }
+
+    #[test]
+    fn a_run_whose_background_processes_are_killed_is_interrupted_once_and_no_longer_a_success() {
+        let (timeout, due) = (Duration::from_secs(1), UnixTime(60));
+        let title = JobTitle {
+            name: "report".parse().unwrap(),
+            schedule: "* * * * *".parse().unwrap(),
+            timeout,
+        };
+        let run = OpenRun {
+            due,
+            node: NodeId([1; 32]),
+            release: crate::id::ReleaseId([2; 32]),
+            timeout,
+            begun: Some(Nonce(1)),
+        };
+        let mut job =
+            Job { title, is_planned: true, until: due, run: Some(run), past: VecDeque::new() };
+        let entry = Entry { index: LogIndex::default(), at: due };
+        assert!(!job.interrupt(entry, run, "killed"), "the run is still open");
+        assert!(job.end(entry, due, &TaskOutcome::Succeeded));
+        assert!(
+            !job.interrupt(entry, OpenRun { due: UnixTime(120), ..run }, "killed"),
+            "there was no such run"
+        );
+        assert!(job.interrupt(entry, run, "killed") && !job.interrupt(entry, run, "killed"));
+        let results = Vec::from_iter(job.past.iter().map(|it| &it.result));
+        assert_eq!(
+            results,
+            [&RunResult::Ended(run, TaskOutcome::Unknown { reason: "killed".to_owned() })]
+        );
     }
 }

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::artifact::job::JobTitle;
+use crate::codec::Variant;
 use crate::fleet::Fleet;
 use crate::fleet::freeze::TimeZone;
 use crate::fleet::group::Group;
@@ -148,6 +149,8 @@ pub enum RunReport {
     Return,
     /// The job has ended.
     End(TaskOutcome),
+    /// Processes that the run has left behind, from this release, were killed for this reason. The nonce does not count.
+    Killed(#[serde(with = "Variant::<5>")] (ReleaseId, String)),
 }
 
 /// Jobs that a group should run.
@@ -218,6 +221,12 @@ impl Fleet {
 }
 
 impl Job {
+    /// Returns the times of the last runs that were interrupted on `node`.
+    pub fn interrupted_on(&self, node: NodeId) -> impl Iterator<Item = UnixTime> {
+        let is_meant = move |it: &&PastRun| matches!(&it.result, RunResult::Ended(run, TaskOutcome::Unknown { .. }) if run.node == node);
+        self.past.iter().filter(is_meant).map(|it| it.due)
+    }
+
     /// Returns the id of the run at `due`.
     pub fn id(&self, group: &GroupName, due: UnixTime) -> RunId {
         RunId { group: group.clone(), job: self.title.name.clone(), due }

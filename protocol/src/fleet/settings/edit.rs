@@ -1,15 +1,27 @@
 //! Change of settings as a person gives it, and its encryption.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::keys::{COPIES_MAX, KeyCopies, Secret, Vault};
-use super::revision::{Activation, Change, check_name};
+use super::revision::{Activation, Change, check_name, too_large};
 use crate::fleet::Fleet;
 use crate::fleet::event::Refusal;
 use crate::id::{GroupName, KeyId};
-use crate::limits::VARIABLE_BYTES_MAX;
+use crate::limits::{SETTINGS_BYTES_MAX, VARIABLE_BYTES_MAX, VARIABLES_MAX};
 use crate::time::UnixTime;
 use crate::trust::key::SecretKey;
+
+/// Processes that get a variable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reach {
+    /// The service, with its workers, tasks and jobs.
+    #[default]
+    Service,
+    /// The service and the builds.
+    Both,
+    /// Only the builds.
+    Builds,
+}
 
 /// Change of `vars` and variables, in plain text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,12 +32,32 @@ pub struct Edit {
     pub vars: BTreeMap<String, Option<String>>,
     /// New variables; `None` removes one.
     pub variables: BTreeMap<String, Option<Secret>>,
-    /// Whether builds get the new variables; with `None`, each one stays as it is.
-    pub for_builds: Option<bool>,
+    /// Receivers of the new variables; with `None`, each one stays as it is.
+    pub reach: Option<Reach>,
     /// Moment at which the services get the change.
     pub activation: Activation,
     /// Person who gives the order.
     pub person: String,
+}
+
+/// Refuses a change that no group has room for. This comes before any encryption, which would hold up the node for seconds.
+///
+/// # Errors
+/// The change has too many names or bytes, or one value is too long or no text.
+pub fn check_size(
+    vars: &BTreeMap<String, Option<String>>,
+    variables: &BTreeMap<String, Option<Secret>>,
+) -> Result<(), Refusal> {
+    if vars.len().max(variables.len()) > VARIABLES_MAX {
+        return Err(too_large());
+    }
+    let mut bytes: usize = vars.values().flatten().map(String::len).sum();
+    for (name, value) in variables {
+        check_name(name).map_err(Refusal::Order)?;
+        value.iter().try_for_each(|value| check_value(name, value)).map_err(Refusal::Order)?;
+        bytes += value.as_ref().map_or(0, |it| it.0.len());
+    }
+    if bytes > SETTINGS_BYTES_MAX { Err(too_large()) } else { Ok(()) }
 }
 
 /// Refuses a value that a process cannot get as it is. systemd drops one with a character that Unicode reserves.
@@ -52,14 +84,14 @@ impl Fleet {
         let Some((vault, group)) = self.vault(&edit.group).zip(self.groups.get(&edit.group)) else {
             return;
         };
-        let present = group.settings.revision(group.settings.newest);
+        let present = group.settings.all();
         let values = vault.open(group.settings.keys(), &present, holders);
         edit.vars.retain(|name, new| present.vars.get(name) != new.as_ref());
-        edit.variables.retain(|name, new| match present.variables.get(name) {
+        edit.variables.retain(|name, new| match group.settings.reach_of(name) {
             Some(old) => {
                 new.is_none()
                     || values.get(name) != new.as_ref()
-                    || edit.for_builds == Some(!old.for_builds)
+                    || edit.reach.is_some_and(|it| it != old)
             }
             None => new.is_some(),
         });
@@ -70,25 +102,19 @@ impl Fleet {
     /// # Errors
     /// The log would refuse the change, or a value is no text.
     pub fn seal(&self, edit: &Edit, key: &SecretKey) -> Result<Change, Refusal> {
+        check_size(&edit.vars, &edit.variables)?;
         let settings = &self.group(&edit.group)?.settings;
-        let (vault, present) = (
-            self.vault(&edit.group).ok_or(Refusal::NotMember)?,
-            settings.revision(settings.newest),
-        );
+        let vault = self.vault(&edit.group).ok_or(Refusal::NotMember)?;
         let unusable = || Refusal::Untrusted("nothing can be encrypted to this key".to_owned());
-        let mut variables = BTreeMap::new();
+        let (mut variables, mut build_only) = (BTreeMap::new(), BTreeSet::new());
         for (name, value) in &edit.variables {
-            check_name(name).map_err(Refusal::Order)?;
-            let for_builds =
-                edit.for_builds.or(present.variables.get(name).map(|it| it.for_builds));
-            let seal = |value| {
-                check_value(name, value).map_err(Refusal::Order)?;
-                Ok::<_, Refusal>((
-                    vault.seal(key, name, value).ok_or_else(unusable)?,
-                    for_builds.unwrap_or(false),
-                ))
-            };
-            variables.insert(name.clone(), value.as_ref().map(seal).transpose()?);
+            let reach = edit.reach.or(settings.reach_of(name)).unwrap_or_default();
+            let sealed = value
+                .as_ref()
+                .map(|it| vault.seal(key, name, it).ok_or_else(unusable))
+                .transpose()?;
+            build_only.extend((reach == Reach::Builds && sealed.is_some()).then(|| name.clone()));
+            variables.insert(name.clone(), sealed.map(|it| (it, reach != Reach::Service)));
         }
         let readers = self.readers(&edit.group).into_iter().take(COPIES_MAX);
         let copies = KeyCopies {
@@ -103,9 +129,10 @@ impl Fleet {
             key: (KeyId(key.public()), copies),
             activation,
             person,
+            build_only,
         };
         // A command that is too large would get no answer.
-        present.after(&change, UnixTime::default())?;
+        settings.all().after(&change, UnixTime::default())?;
         Ok(change)
     }
 }

@@ -3,8 +3,10 @@
 //! * [`definition`]: servers, ports and `persist`, which hold at once
 //! * [`revision`]: `vars` and variables, which a rollout brings to the servers; `activation`: that rollout
 //! * [`keys`]: who can read the variables; [`edit`]: a person's change, before it is encrypted
+//! * `builds`: the variables of a build, and whether an earlier build had the same values
 
 mod activation;
+mod builds;
 pub mod definition;
 pub mod edit;
 pub mod keys;
@@ -17,15 +19,18 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::Field;
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::signed_command::VerifiedCommand;
 use crate::id::{GroupName, KeyId, LogIndex, RevisionId};
 
 pub use activation::{SettingsStep, WantedSettings};
+pub use builds::{BuildComparison, BuildVariables};
 use definition::{Definition, DefinitionOrder};
+use edit::Reach;
 use keys::{KeyCopies, SharedKey};
-use revision::{Change, Revision};
+use revision::{Change, Revision, Variable};
 
 impl RevisionId {
     /// Stands for the settings of a process about which nothing is known. They differ from all others.
@@ -45,6 +50,9 @@ pub struct Settings {
     revisions: BTreeMap<RevisionId, Arc<Revision>>,
     /// Keys of the variables in these revisions.
     keys: Arc<BTreeMap<KeyId, KeyCopies>>,
+    /// Variables that no service gets. They are in no revision, so their changes hold at once, and restart nothing.
+    #[serde(with = "Field::<5>")]
+    build_only: BTreeMap<String, Variable>,
 }
 
 /// Command about the settings of a group.
@@ -64,6 +72,22 @@ impl Settings {
         self.revisions.get(&id).cloned().unwrap_or_default()
     }
 
+    /// Returns the newest revision, together with the variables for builds only.
+    pub fn all(&self) -> Revision {
+        let mut all = Arc::unwrap_or_clone(self.revision(self.newest));
+        all.variables.extend(self.build_only.clone());
+        all
+    }
+
+    /// Returns who gets a variable after all changes; `None` if there is no such variable.
+    pub fn reach_of(&self, name: &str) -> Option<Reach> {
+        if self.build_only.contains_key(name) {
+            return Some(Reach::Builds);
+        }
+        let for_builds = self.revision(self.newest).variables.get(name)?.for_builds;
+        Some(if for_builds { Reach::Both } else { Reach::Service })
+    }
+
     /// Returns the keys of the variables.
     pub fn keys(&self) -> &BTreeMap<KeyId, KeyCopies> {
         &self.keys
@@ -78,7 +102,8 @@ impl Settings {
     fn tidy(&mut self, on_trial: RevisionId) {
         let kept = [self.in_force, self.newest, on_trial];
         self.revisions.retain(|id, _| kept.contains(id));
-        let variables = || self.revisions.values().flat_map(|it| it.variables.values());
+        let of_revisions = || self.revisions.values().flat_map(|it| it.variables.values());
+        let variables = || of_revisions().chain(self.build_only.values());
         Arc::make_mut(&mut self.keys).retain(|key, _| variables().any(|it| it.key == *key));
     }
 
@@ -95,6 +120,7 @@ impl Settings {
                 .into_iter()
                 .collect(),
             keys: Arc::default(),
+            build_only: BTreeMap::new(),
         }
     }
 }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::Settings;
 use super::keys::KeyCopies;
+use crate::codec::Field;
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
@@ -64,6 +66,9 @@ pub struct Change {
     pub activation: Activation,
     /// Person who gave the order.
     pub person: String,
+    /// Names of the new variables that only builds get.
+    #[serde(with = "Field::<5>")]
+    pub build_only: BTreeSet<String>,
 }
 
 /// Checks the name of a variable.
@@ -77,6 +82,14 @@ pub fn check_name(name: &str) -> Result<(), String> {
     is_valid.then_some(()).ok_or_else(|| {
         format!("the name of a variable has up to {VARIABLE_NAME_BYTES_MAX} letters, digits and _, and does not begin with a digit")
     })
+}
+
+/// Returns the refusal of settings that exceed their limits.
+pub(super) fn too_large() -> Refusal {
+    Refusal::Limit(format!(
+        "a group has at most {VARIABLES_MAX} variables, with {} KiB in all",
+        SETTINGS_BYTES_MAX / 1024
+    ))
 }
 
 /// Returns names as a text of bounded length.
@@ -133,10 +146,7 @@ impl Revision {
         let counts =
             [next.vars.len(), next.variables.len(), change.vars.len(), change.variables.len()];
         if bytes > SETTINGS_BYTES_MAX || counts.iter().any(|it| *it > VARIABLES_MAX) {
-            return Err(Refusal::Limit(format!(
-                "a group has at most {VARIABLES_MAX} variables, with {} KiB in all",
-                SETTINGS_BYTES_MAX / 1024
-            )));
+            return Err(too_large());
         }
         Ok(next)
     }
@@ -175,10 +185,12 @@ impl Fleet {
         {
             return Err(active.conflict());
         }
-        let next = before.settings.revision(before.settings.newest).after(change, verified.at)?;
+        let all = before.settings.all().after(change, verified.at)?;
         let copies = self.checked_copies(name, &change.key)?;
-        self.check_all_can_read(name, &next)?;
-        self.group_mut(name)?.add_revision(RevisionId(index.0), next, (change.key.0, copies));
+        self.check_all_can_read(name, &all)?;
+        let group = self.group_mut(name)?;
+        let next = group.settings.set_aside_build_only(all, change, &copies);
+        group.add_revision(RevisionId(index.0), next, (change.key.0, copies));
         let mut events = vec![Event::GroupChanged(name.clone())];
         if self.group(name)?.needs_new_settings() && change.activation != Activation::Deferred {
             match self.activate(index, verified, change) {
@@ -191,6 +203,29 @@ impl Fleet {
         }
         self.group_mut(name)?.tidy_settings();
         Ok(events)
+    }
+}
+
+impl Settings {
+    /// Takes the variables for builds only out of `all`, and keeps them. Returns the rest, which the services get.
+    fn set_aside_build_only(
+        &mut self,
+        mut all: Revision,
+        change: &Change,
+        copies: &KeyCopies,
+    ) -> Revision {
+        let is_build_only = |name: &String| match change.variables.contains_key(name) {
+            true => change.build_only.contains(name),
+            false => self.build_only.contains_key(name),
+        };
+        let aside: BTreeMap<_, _>;
+        (aside, all.variables) =
+            all.variables.into_iter().partition(|(name, _)| is_build_only(name));
+        self.build_only = aside;
+        if !change.build_only.is_empty() {
+            Arc::make_mut(&mut self.keys).insert(change.key.0, copies.clone());
+        }
+        all
     }
 }
 

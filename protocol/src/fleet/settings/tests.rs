@@ -1,5 +1,7 @@
 //! Tests of the settings in the log.
 
+mod builds;
+
 use std::collections::BTreeMap;
 
 use super::SettingsCommand;
@@ -52,7 +54,7 @@ impl Mesh {
         let variables = [("KEY".to_owned(), Some(Secret(value.to_owned())))].into();
         let (group, person) = (self.group.clone(), String::new());
         let edit =
-            Edit { group, vars: BTreeMap::new(), variables, for_builds: None, activation, person };
+            Edit { group, vars: BTreeMap::new(), variables, reach: None, activation, person };
         let seed = blake3::hash(&self.fleet.applied().0.to_le_bytes());
         Command::Settings(SettingsCommand::Change(
             self.fleet.seal(&edit, &SecretKey::from_seed(*seed.as_bytes())).unwrap(),

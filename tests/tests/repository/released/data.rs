@@ -22,7 +22,7 @@ use baton_protocol::trust;
 use baton_protocol::trust::credential::Signer;
 use baton_protocol::trust::token::{JoinToken, TokenError};
 use baton_tests::programs::{Ended, baton, run};
-use baton_tests::released::{FIRST, Frozen, SECOND, THIRD};
+use baton_tests::released::{FIRST, FOURTH, Frozen, SECOND, THIRD};
 
 fn text(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap()
@@ -104,8 +104,33 @@ fn assert_whole(frozen: &Frozen, fleet: &Fleet) {
 }
 
 #[test]
-fn data_of_the_second_and_third_format_opens_whole() {
-    [SECOND, THIRD].map(Frozen::of).iter().for_each(opens_whole);
+fn data_from_the_second_format_on_opens_whole() {
+    [SECOND, THIRD, FOURTH].map(Frozen::of).iter().for_each(opens_whole);
+}
+
+#[test]
+fn a_group_of_the_fourth_format_has_its_definition_its_secrets_and_its_job() {
+    let (frozen, name) = (Frozen::of(FOURTH), "api".parse().unwrap());
+    for server in ["web1", "web2"] {
+        let dir = frozen.data_dir(server);
+        let (fleet, key) = (stored_fleet(&dir), keys::load(&dir, KeyFile::Node).unwrap().unwrap());
+        let api = &fleet.groups()[&name];
+        let (settings, revision) = (&api.settings, api.settings.revision(api.settings.in_force));
+        let values = fleet.vault(&name).unwrap().open(settings.keys(), &revision, &[&key]);
+        assert_eq!(
+            [&values["TOKEN"].0, &values["GREETING"].0],
+            ["hunter2-of-api", "greeting-of-api"]
+        );
+        assert!(
+            revision.variables["GREETING"].for_builds && !revision.variables["TOKEN"].for_builds
+        );
+        let definition = settings.definition.as_ref().unwrap();
+        assert_eq!(
+            (definition.layout.port, definition.servers.len(), definition.balancers.len()),
+            (Some(8100), 2, 1)
+        );
+        assert!(!api.timetable.jobs[&"report".parse().unwrap()].past.is_empty());
+    }
 }
 
 fn opens_whole(frozen: &Frozen) {
@@ -133,6 +158,7 @@ fn opens_whole(frozen: &Frozen) {
 fn the_log_of_each_released_level_gives_the_same_state_byte_for_byte() {
     replay(&Frozen::of(SECOND), Level::LOWEST);
     replay(&Frozen::of(THIRD), Level::THIRD);
+    replay(&Frozen::of(FOURTH), Level::FOURTH);
 }
 
 fn replay(frozen: &Frozen, level: Level) {
@@ -199,7 +225,9 @@ fn an_interrupted_migration_can_be_repeated() {
 
 #[test]
 fn a_damaged_or_newer_state_is_named_and_left_as_it_is() {
-    for (commit, command) in [(FIRST, "migrate"), (SECOND, "node"), (THIRD, "node")] {
+    for (commit, command) in
+        [(FIRST, "migrate"), (SECOND, "node"), (THIRD, "node"), (FOURTH, "node")]
+    {
         let frozen = Frozen::of(commit);
         let dir = frozen.data_dir("web1");
         let (path, disk) = (dir.join(STATE_FILE), read_state(&dir.join(STATE_FILE)).unwrap());

@@ -3,6 +3,7 @@
 mod adoption;
 mod gitlab;
 mod images;
+pub(crate) mod volumes;
 mod workers;
 
 use baton_tests::lab::{Lab, Server};

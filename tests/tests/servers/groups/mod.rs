@@ -1,5 +1,6 @@
 //! Groups, variables and secrets that are set once for all servers.
 
+mod data;
 mod growth;
 mod kinds;
 

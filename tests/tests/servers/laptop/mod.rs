@@ -1,5 +1,6 @@
 //! Work from a machine outside the mesh, as a user who is not root.
 
+mod builds;
 mod commands;
 mod cuts;
 mod readme;

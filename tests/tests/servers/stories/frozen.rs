@@ -3,7 +3,7 @@
 use baton_tests::guide::command;
 use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
-use baton_tests::released::{FIRST, Frozen, SECOND, THIRD, assert_kept};
+use baton_tests::released::{FIRST, FOURTH, Frozen, SECOND, THIRD, assert_kept};
 use serde_json::Value;
 
 use super::{UPGRADES, json};
@@ -81,6 +81,25 @@ fn servers_of_the_third_format_go_on_with_their_uploads() {
         );
         server.output("grep before /var/www/site.baton-data/before-*/index.html && grep notes /var/www/site/site.db");
     }
+}
+
+#[test]
+fn servers_of_the_fourth_format_go_on_with_their_group_behind_nginx() {
+    let Some(lab) = restore(FOURTH) else { return };
+    let (web, lb) = (&lab["web1"], &lab["lb1"]);
+    lb.output("systemctl start nginx");
+    lab.servers().iter().for_each(|it| _ = it.output("systemctl start baton"));
+    for server in &lab.servers()[..2] {
+        server.output("useradd --system baton-api && chown -R baton-api: /var/lib/baton-groups/api/uploads && systemctl start shop baton-api");
+    }
+    go_on(&lab, &Frozen::of(FOURTH));
+    assert_eq!(json(web, "level")["mesh"], 4);
+    assert_eq!(web.output("baton run -g api -- printenv TOKEN"), "hunter2-of-api");
+    lb.wait_for("curl -sf 127.0.0.1 | grep -qx greeting-of-api");
+    let reports =
+        lab.servers()[..2].iter().map(|it| it.output("ls /var/lib/baton-groups/api/uploads"));
+    assert!(reports.collect::<String>().contains("report"));
+    assert!(web.output("baton job show report -g api").contains("succeeded"));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Uploads and databases from the last released package go through an upgrade, the ways back, and the end of baton.
 
+use crate::containers::volumes;
 use baton_tests::lab::{Lab, Server, System};
 use baton_tests::package::debian_package;
 use baton_tests::released;
@@ -93,12 +94,7 @@ fn a_site_keeps_its_data_through_an_upgrade_a_downgrade_the_new_level_and_the_en
     shop.visit("v1");
     shop.deploy("v2");
     shop.visit("v2");
-    assert_eq!(
-        stored().matches("site.sqlite").count(),
-        1,
-        "only the old package has changed a release: {}",
-        stored()
-    );
+    assert!(!stored().contains("site.sqlite"), "a stored release was changed: {}", stored());
     assert_eq!(server.output("stat -c '%a %G' /srv/app"), "755 root");
     let paths = server.output("baton group show site; baton group show app");
     assert!(
@@ -132,4 +128,31 @@ fn a_site_keeps_its_data_through_an_upgrade_a_downgrade_the_new_level_and_the_en
     server.output("baton unadopt -g site && ! test -L /var/www/site -o -e /var/www/.site.baton");
     shop.visit("v3");
     server.output("grep old /var/www/site.baton-data/before-*/old.html && grep hand /var/www/site.baton-data/edited-*/hotfix.txt");
+}
+
+#[test]
+fn the_data_of_a_container_from_the_last_released_package_is_carried_into_its_volume() {
+    let (package, names) = (debian_package(), ["web1", "web2"]);
+    let Some(lab) = Lab::start(names) else { return };
+    // Each server is a mesh of its own, with one of the engines.
+    for (server, engine) in lab.servers().iter().zip(["docker", "podman"]) {
+        server.copy_file(&package, "/root/new.deb");
+        server.install_package(&released::package());
+        let shop = volumes::Shop::found(server, engine);
+        shop.deploy("v1");
+        shop.write("data");
+        server.output("baton upgrade new.deb");
+        server.wait_for("baton status | grep '^All is well'");
+        let plan = server.shell("baton plan shop --image shop:v1 --version next").stdout;
+        assert!(
+            plan.contains("loses the data at /www/data") && plan.contains("baton level raise"),
+            "{plan}"
+        );
+        server.output("baton level raise");
+        // The old container goes on writing after a command has taken the volume into use.
+        assert_eq!(server.output("baton run -- /busybox cat /www/data/file"), "kept");
+        shop.write("data/later");
+        shop.deploy("v2");
+        shop.assert_has("v2", &["data", "data/later"]);
+    }
 }

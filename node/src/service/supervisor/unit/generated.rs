@@ -1,7 +1,5 @@
 //! Units that baton writes, for programs and for containers.
 
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::artifact::service::Run;
@@ -9,6 +7,7 @@ use baton_protocol::id::ReleaseId;
 
 use super::UnitSupervisor;
 use crate::config::UnitConfig;
+use crate::host::access::Access;
 use crate::service::container::Container;
 use crate::service::kind::Stop;
 use crate::service::launch::Launch;
@@ -115,6 +114,7 @@ impl UnitSupervisor {
             title,
             tree: &self.launcher.mountable(launch)?,
             writable: self.launcher.writable_mounts(launch),
+            former_directory: self.launcher.config.former_directory.as_deref(),
             run,
             user: &self.launcher.user().unwrap_or_default(),
             home: self.launcher.home(),
@@ -122,7 +122,7 @@ impl UnitSupervisor {
             variables,
         };
         let before =
-            if *unit == self.unit { self.launcher.pid_deletion(launch) } else { String::new() };
+            if *unit == self.unit { self.launcher.stale_deletion(launch) } else { String::new() };
         Ok(container.map_or_else(
             || unit_file::text(unit, &program, &before),
             |it| container::text(unit, &program, it),
@@ -183,9 +183,8 @@ impl UnitSupervisor {
 
     /// Writes a file that other users must not read.
     fn write_private(&self, file: &Path, text: &str) -> Result<(), String> {
-        std::fs::create_dir_all(&self.dir).map_err(failed_at(&self.dir))?;
-        std::fs::set_permissions(&self.dir, Permissions::from_mode(0o700))
-            .map_err(failed_at(&self.dir))?;
+        Access::Private.directory(&self.dir).map_err(failed_at(&self.dir))?;
+        Access::Private.restrict_directory(&self.dir).map_err(failed_at(&self.dir))?;
         write_atomically(file, text.as_bytes()).map_err(|error| error.to_string())
     }
 

@@ -71,7 +71,7 @@ impl UnitSupervisor {
         let lines = reading.await.unwrap_or_default().join("\n");
         self.reading = None;
         let text = format!("{text}\n{}", self.launcher.secrets.hide(&lines));
-        // `persist` does not work with images. A text that is too long keeps its end, and so the hint.
+        // The hint is about `writable`, which images lack. A text that is too long keeps its end, and so the hint.
         let hint =
             logs::read_only_hint(&lines).filter(|_| self.launcher.config.container.is_none());
         let text = format!("{text}\n{}", hint.unwrap_or_default());

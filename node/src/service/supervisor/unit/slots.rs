@@ -5,6 +5,7 @@ use std::io;
 use baton_protocol::slot::Slot;
 
 use super::UnitSupervisor;
+use crate::host::access::Access;
 use crate::service::attempts::Attempts;
 use crate::service::launch::{Audience, slot_link};
 use crate::service::settings::SETTINGS_FILE;
@@ -27,7 +28,8 @@ impl UnitSupervisor {
             self.empty_slot().await;
         }
         if audience == Audience::Probes {
-            std::fs::create_dir_all(&self.dir)
+            Access::Private
+                .directory(&self.dir)
                 .map_err(|error| format!("{}: {error}", self.dir.display()))?;
             write_atomically(&self.dir.join(TRIAL), b"").map_err(|error| error.to_string())?;
         }

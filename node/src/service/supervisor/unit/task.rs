@@ -7,13 +7,16 @@ use baton_protocol::fleet::task::TaskOutcome;
 use tokio::time::sleep;
 
 use super::{LOOK_EVERY, UnitSupervisor};
-use crate::service::container::Container;
+use crate::service::container::{Container, User};
 use crate::service::environment::{ServiceEnvironment, lines};
 use crate::service::launch::{Launch, Occasion, TaskLaunch};
+use crate::service::leftovers;
 use crate::service::supervisor::blocking;
 use crate::service::systemd::environment::Exports;
 use crate::service::systemd::standard_error;
-use crate::service::systemd::task::{TaskState, is_task, put, text, unit_name};
+use crate::service::systemd::task::{
+    TaskState, free_unit_name, is_task, put, sparing_others, text,
+};
 use crate::service::systemd::{container, drop_in, environment, unit_file};
 use crate::service::tasks::{self, lost};
 
@@ -23,7 +26,8 @@ const TASK_VARIABLES: &str = "task-variables";
 impl UnitSupervisor {
     /// Starts a task, and returns how it has ended.
     pub(crate) async fn run_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
-        let name = unit_name(&task.occasion);
+        let held = self.mark_of(task).map(|mark| leftovers::held_units(&mark)).unwrap_or_default();
+        let name = free_unit_name(&task.occasion, &held);
         if let Err(reason) = self.prepare_task(task, &name).await {
             return TaskOutcome::Failed { reason };
         }
@@ -40,7 +44,8 @@ impl UnitSupervisor {
 
     /// Waits for the end of a task that may have been started, and returns how it has ended.
     pub(crate) async fn find_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
-        let name = unit_name(&task.occasion);
+        let name = self.mark_of(task).and_then(|mark| leftovers::unit_in(&mark));
+        let name = name.unwrap_or_else(|| free_unit_name(&task.occasion, &[]));
         if self.mark_of(task).is_some_and(|mark| !mark.exists()) {
             return TaskOutcome::Unknown { reason: lost() };
         }
@@ -73,7 +78,7 @@ impl UnitSupervisor {
         }
     }
 
-    /// Returns the directory that exists once the unit of a job is set up for this run. All runs of a job share the unit, so
+    /// Returns the directory that exists once the unit of a job is set up for this run. The runs of a job share its units, so
     /// without it the unit's result is that of an earlier run.
     fn mark_of(&self, task: &TaskLaunch) -> Option<PathBuf> {
         let run_dir = self.dir.parent().filter(|_| matches!(task.occasion, Occasion::Job(_)))?;
@@ -93,13 +98,23 @@ impl UnitSupervisor {
         blocking(move || launcher.admit(&admitted)).await?;
         self.prepare_files(launch).await?;
         let (settings, command) = if let Some(service) = &launch.container {
-            self.task_in_container((name, &variables), launch, service, &run)?
+            let waiting = self.launcher.provide_volumes(launch, User::Beside).await?;
+            // A migration would change a copy that nobody uses. A job goes on as before `persist`.
+            if !waiting.is_empty() && matches!(occasion, Occasion::Task(..)) {
+                return Err(format!(
+                    "the data at {} is still in the running container, and only a start moves it into its volume. First: baton rollout abort \
+                     -g {group}, and baton restart -g {group}. Then deploy again",
+                    crate::text::named(&waiting),
+                    group = self.launcher.group
+                ));
+            }
+            self.task_in_container((name, &variables), launch, &service.without(&waiting), &run)?
         } else {
             unit_file::check(&self.unit, &run)?;
             let command = unit_file::command(&launch.tree, &self.unit.directory, &run.command);
             let command = match occasion {
                 Occasion::Task(..) => standard_error::marked(command),
-                Occasion::Job(_) => command,
+                Occasion::Job(_) => sparing_others(&command),
             };
             (self.settings_of(name, Some(launch), &variables).await?, command)
         };
@@ -115,9 +130,7 @@ impl UnitSupervisor {
         if has_changed || self.systemd.needs_reload(name).await.unwrap_or(true) {
             self.systemd.reload().await.map_err(|it| it.to_string())?;
         }
-        let Some(mark) = self.mark_of(task) else { return Ok(()) };
-        tasks::clear_earlier(&mark);
-        std::fs::create_dir_all(&mark).map_err(|error| format!("{}: {error}", mark.display()))
+        self.mark_of(task).map_or(Ok(()), |mark| tasks::begin(&mark, task, Some(name)))
     }
 
     /// Returns the settings and the command of a unit that runs a task beside the container of the `service`.
@@ -194,6 +207,7 @@ impl UnitSupervisor {
             title: String::new(),
             tree: &self.launcher.mountable(launch)?,
             writable: self.launcher.writable_mounts(launch),
+            former_directory: self.launcher.config.former_directory.as_deref(),
             run: &launch.spec.run,
             user: &self.launcher.user().unwrap_or_default(),
             home: self.launcher.home(),

@@ -12,6 +12,7 @@ use baton_protocol::id::RevisionId;
 use super::UnitSupervisor;
 use super::generated::{Process, failed_at};
 use crate::config::UnitConfig;
+use crate::host::access::Access;
 use crate::service::adopted::{OwnFiles, WORKERS_LINK};
 use crate::service::launch::Launch;
 use crate::service::offer::started_with;
@@ -96,7 +97,10 @@ impl UnitSupervisor {
         units: &[UnitConfig],
         record: &Path,
     ) -> Result<(), String> {
-        record.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(failed_at(record))?;
+        record
+            .parent()
+            .map_or(Ok(()), |it| Access::Private.directory(it))
+            .map_err(failed_at(record))?;
         write_atomically(record, b"").map_err(|it| it.to_string())?;
         if self.has_drop_in() {
             self.write_drop_ins(launch, units)?

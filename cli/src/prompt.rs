@@ -1,0 +1,223 @@
+//! Question for a secret at the terminal. The answer arrives whole or is refused, because nobody sees what was read.
+//!
+//! The terminal's own line editing would end the answer at the first line of a pasted key, and cut a line at 4,095 bytes.
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::time::Duration;
+
+use baton_node::exit::Failed;
+use baton_protocol::limits::VARIABLE_BYTES_MAX;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::termios::{
+    InputModes, LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
+};
+
+/// Silence after a line break that ends the answer. It is for terminals that do not mark what is pasted.
+const ENDS_AFTER: Duration = Duration::from_millis(400);
+
+/// Codes that turn these marks on and off, and the marks.
+const MARKS_ON: &str = "\x1b[?2004h";
+const MARKS_OFF: &str = "\x1b[?2004l";
+const PASTE_BEGINS: &[u8] = b"\x1b[200~";
+const PASTE_ENDS: &[u8] = b"\x1b[201~";
+
+const CTRL_C: u8 = 3;
+const CTRL_D: u8 = 4;
+const CTRL_U: u8 = 21;
+const BACKSPACES: [u8; 2] = [8, 127];
+
+/// Bytes that are kept: enough to see that an answer is too long, with a mark after it.
+const KEPT_MAX: usize = VARIABLE_BYTES_MAX + 2 + PASTE_ENDS.len();
+
+/// Keys that were pressed so far.
+#[derive(Default)]
+struct Answer {
+    bytes: Vec<u8>,
+    state: State,
+    is_too_long: bool,
+    last_key: u8,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Typing,
+    Pasting,
+    /// The last key was Enter, or an unmarked paste has reached the end of a line.
+    LineEnded,
+    Ended,
+    Canceled,
+}
+
+impl Answer {
+    fn take(&mut self, key: u8) {
+        let follows_return = std::mem::replace(&mut self.last_key, key) == b'\r';
+        let is_pasted = self.state == State::Pasting;
+        match key {
+            _ if matches!(self.state, State::Ended | State::Canceled) => {}
+            CTRL_C => self.state = State::Canceled,
+            b'\n' if follows_return => {}
+            b'\r' | b'\n' if is_pasted => self.push(b'\n'),
+            b'\r' | b'\n' => {
+                self.push(b'\n');
+                self.state = State::LineEnded;
+            }
+            _ if is_pasted => self.push(key),
+            CTRL_D => self.state = State::Ended,
+            CTRL_U => *self = Self::default(),
+            _ if BACKSPACES.contains(&key) => {
+                // The further bytes of a character begin with the bits 10.
+                while self.bytes.pop().is_some_and(|it| it & 0xc0 == 0x80) {}
+                self.state = State::Typing;
+            }
+            _ => {
+                self.state = State::Typing;
+                self.push(key);
+            }
+        }
+    }
+
+    fn push(&mut self, byte: u8) {
+        // The rest is still read, or the shell would run it.
+        if self.bytes.len() >= KEPT_MAX {
+            self.is_too_long = true;
+            self.bytes.drain(..KEPT_MAX / 2);
+        }
+        self.bytes.push(byte);
+        for (mark, state) in [(PASTE_BEGINS, State::Pasting), (PASTE_ENDS, State::Typing)] {
+            if let Some(before) = self.bytes.strip_suffix(mark) {
+                self.bytes.truncate(before.len());
+                self.state = state;
+            }
+        }
+    }
+
+    fn text(self) -> Result<String, String> {
+        if self.state == State::Canceled {
+            return Err("canceled".to_owned());
+        }
+        let text = String::from_utf8(self.bytes);
+        match text.as_deref().map(|it| it.trim_end_matches('\n')) {
+            read if self.is_too_long || read.is_ok_and(|it| it.len() > VARIABLE_BYTES_MAX) => {
+                Err(format!("the answer has more than {} KiB", VARIABLE_BYTES_MAX / 1024))
+            }
+            Err(_) => Err("the answer is not text in UTF-8".to_owned()),
+            Ok("") => Err("the answer is empty".to_owned()),
+            Ok(text) if text.contains(|it: char| it.is_control() && !matches!(it, '\n' | '\t')) => {
+                Err("the answer has a control character, such as that of an arrow key. Only Backspace and Ctrl-U edit it".to_owned())
+            }
+            Ok(text) => Ok(text.to_owned()),
+        }
+    }
+}
+
+/// Terminal that hands over each key at once, and shows none. It gets its settings back when this is dropped.
+struct Hidden {
+    input: File,
+    before: Termios,
+    has_marks: bool,
+}
+
+impl Hidden {
+    fn begin(question: &str) -> io::Result<Self> {
+        // A script may have given a file as standard input to a command that asks for the password of sudo.
+        let input = match io::stdin().is_terminal() {
+            true => io::stdin().as_fd().try_clone_to_owned()?.into(),
+            false => File::open("/dev/tty")?,
+        };
+        let before = tcgetattr(&input)?;
+        let mut hidden = before.clone();
+        hidden.local_modes -=
+            LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG | LocalModes::IEXTEN;
+        hidden.input_modes -= InputModes::ICRNL | InputModes::IXON;
+        hidden.special_codes[SpecialCodeIndex::VMIN] = 1;
+        hidden.special_codes[SpecialCodeIndex::VTIME] = 0;
+        // What was typed ahead stays: without its beginning, the rest of a paste would pass for the answer.
+        tcsetattr(&input, OptionalActions::Now, &hidden)?;
+        let has_marks = std::env::var("TERM").is_ok_and(|it| it != "dumb");
+        let terminal = Self { input, before, has_marks };
+        write!(
+            io::stderr(),
+            "{}",
+            [if has_marks { MARKS_ON } else { "" }, question, ": "].concat()
+        )?;
+        Ok(terminal)
+    }
+
+    fn read(&mut self) -> io::Result<Answer> {
+        let (mut answer, mut keys) = (Answer::default(), [0; 4096]);
+        while !matches!(answer.state, State::Ended | State::Canceled) {
+            let silence =
+                Timespec::try_from(ENDS_AFTER).ok().filter(|_| answer.state == State::LineEnded);
+            match poll(&mut [PollFd::new(&self.input, PollFlags::IN)], silence.as_ref()) {
+                Ok(0) => break,
+                Err(rustix::io::Errno::INTR) => continue,
+                ready => _ = ready?,
+            }
+            match self.input.read(&mut keys)? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                count => keys.iter().take(count).for_each(|key| answer.take(*key)),
+            }
+        }
+        Ok(answer)
+    }
+}
+
+impl Drop for Hidden {
+    fn drop(&mut self) {
+        let _ = writeln!(io::stderr(), "{}", if self.has_marks { MARKS_OFF } else { "" });
+        let _ = tcsetattr(&self.input, OptionalActions::Flush, &self.before);
+    }
+}
+
+/// Asks at the terminal, which does not show the answer. The answer has no line break at its end.
+pub fn ask_secret(question: &str) -> Result<String, Failed> {
+    if !io::stderr().is_terminal() {
+        return Err(Failed::refused(
+            "standard error is no terminal, so nothing can be asked: give the value on standard input",
+        ));
+    }
+    let answer = Hidden::begin(question).and_then(|mut terminal| terminal.read());
+    let answer = answer.map_err(|error| Failed::error(format!("the terminal: {error}")))?;
+    answer.text().map_err(|why| Failed::refused(format!("{why}. Nothing was changed")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(keys: &str) -> Answer {
+        let mut answer = Answer::default();
+        keys.bytes().for_each(|key| answer.take(key));
+        answer
+    }
+
+    #[test]
+    fn what_is_typed_or_pasted_arrives_whole() {
+        let longest = "x".repeat(VARIABLE_BYTES_MAX);
+        for (keys, value) in [
+            ("one\rtwo\r\nthree\n", "one\ntwo\nthree"),
+            ("\x1b[200~{\r\t\"a\": 1\r}\r\x1b[201~\r", "{\n\t\"a\": 1\n}"),
+            ("wrong\x15~Vä\x7fx\r", "~Vx"),
+            (&format!("\x1b[200~{longest}\x1b[201~\r"), &longest),
+        ] {
+            assert!(answer(keys).state == State::LineEnded);
+            assert_eq!(answer(keys).text().unwrap(), value);
+        }
+        assert!(answer("\x1b[200~one\r").state == State::Pasting, "a slow paste is waited for");
+    }
+
+    #[test]
+    fn an_answer_in_doubt_is_refused() {
+        let too_long =
+            [1, 20, VARIABLE_BYTES_MAX].map(|more| "x".repeat(VARIABLE_BYTES_MAX + more) + "\r");
+        for keys in ["\x04", "\r", "secret\x03", "sec\x1b[Dret\r"]
+            .into_iter()
+            .chain(too_long.iter().map(String::as_str))
+        {
+            assert!(answer(keys).text().is_err(), "{} keys", keys.len());
+        }
+    }
+}

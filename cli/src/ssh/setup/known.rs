@@ -1,0 +1,100 @@
+//! Mesh that a laptop knows for the present directory. `baton init` adds servers to it, and never puts another one in its place.
+
+use std::sync::Arc;
+
+use baton_node::exit::Failed;
+use baton_protocol::id::MeshName;
+use baton_protocol::trust::certificate::MemberRole;
+
+use super::Connected;
+use super::host::Host;
+use crate::laptop::projects;
+use crate::ssh::{Input, Remote};
+
+/// Mesh that a server is in.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize)]
+pub(super) struct MeshOfServer {
+    mesh: String,
+    name: String,
+}
+
+impl MeshOfServer {
+    /// Reads the file of a server, whose daemon need not run. Returns `None` if the server is in no mesh.
+    pub(super) fn of(server: &Remote) -> Result<Option<Self>, Failed> {
+        let lines =
+            server.run("grep -sE '^(mesh|name) = ' /var/lib/baton/mesh", Input::Nothing)?.stdout;
+        let read = (!lines.is_empty()).then(|| toml::from_str(&lines)).transpose();
+        read.map_err(|error| {
+            Failed::error(format!("{}: /var/lib/baton/mesh: {error}", server.host))
+        })
+    }
+}
+
+/// Returns the refusal to put another mesh in the place of the known one.
+pub(super) fn refusal(why: &str) -> Failed {
+    Failed::refused(format!(
+        "{why}. Nothing was changed. To found another mesh, go to another directory, or first forget the known one: baton connect --forget"
+    ))
+}
+
+impl Connected {
+    /// Puts the servers through which this directory reaches a mesh before the named ones. Returns that mesh; `None` if none is known,
+    /// or if all these servers were installed anew.
+    pub(super) fn lead_with_known(
+        &mut self,
+        name: &MeshName,
+    ) -> Result<Option<MeshOfServer>, Failed> {
+        let Some((directory, project)) = projects::find()? else { return Ok(None) };
+        let (mut known, mut leaders, mut silent) = (None, Vec::new(), Vec::new());
+        for login in &project.entries {
+            let named = self
+                .servers
+                .iter()
+                .find(|(host, _)| host.login.destination == login.destination)
+                .map(|(_, it)| Arc::clone(it));
+            let remote = match named.map_or_else(|| Remote::open(login.clone()).map(Arc::new), Ok) {
+                Ok(remote) => remote,
+                Err(failed) => {
+                    silent.push(failed.message);
+                    continue;
+                }
+            };
+            if let Some(mesh) = MeshOfServer::of(&remote)?
+                .filter(|it| known.as_ref().is_none_or(|known| known == it))
+            {
+                known = Some(mesh);
+                leaders.push((login, remote));
+            }
+        }
+        let hosts = project.describe(&directory);
+        match &known {
+            // A directory below a project may have a mesh of its own, and the project keeps its one.
+            Some(other)
+                if other.name != name.as_str() && directory != projects::present_directory()? =>
+            {
+                return Ok(None);
+            }
+            Some(other) if other.name != name.as_str() => {
+                return Err(refusal(&format!(
+                    "{hosts}, in the mesh {0}. To add servers to it: baton init {0} …",
+                    other.name
+                )));
+            }
+            None if !silent.is_empty() => {
+                return Err(refusal(&format!(
+                    "{}\n{hosts}, and that mesh may still exist",
+                    silent.join("\n")
+                )));
+            }
+            _ => {}
+        }
+        for (login, remote) in leaders.into_iter().rev() {
+            let named = self.servers.iter().position(|(_, it)| Arc::ptr_eq(it, &remote));
+            let unnamed =
+                || (Host { login: login.clone(), role: MemberRole::Member, config: None }, remote);
+            let server = named.map_or_else(unnamed, |at| self.servers.remove(at));
+            self.servers.insert(0, server);
+        }
+        Ok(known)
+    }
+}

@@ -1,0 +1,14 @@
+//! Data of users on a server that is taken out of the mesh.
+
+use baton_node::api::view::ServerData;
+
+use crate::output::printable;
+
+/// Returns the lines that name the data, after a line break. Returns `None` if the server has none.
+pub fn left_on(server: &str, ServerData { has_answered, places }: &ServerData) -> Option<String> {
+    let holds = if *has_answered { "holds" } else { "does not answer, and may hold" };
+    let lines = String::from_iter(places.iter().map(|it| format!("\n  {}", printable(it))));
+    (!places.is_empty()).then(|| {
+        format!("\n{server} {holds} data of users that baton has copied to no other server. Save it before you delete the machine:{lines}")
+    })
+}

@@ -1,0 +1,13 @@
+//! Data of users that one server holds.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Data of users on a server. baton copies none of it to other servers.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ServerData {
+    /// Whether the server has answered. Otherwise the places are those that its groups keep, and may be empty.
+    pub has_answered: bool,
+    /// Paths and volumes that hold files, each with its group.
+    pub places: Vec<String>,
+}

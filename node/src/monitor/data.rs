@@ -1,0 +1,58 @@
+//! Question which data of users a server holds, before that server is taken out of the mesh.
+
+use std::time::Duration;
+
+use baton_protocol::id::{NodeId, NodeName};
+
+use crate::api::view::ServerData;
+use crate::driver::NodeHandle;
+use crate::store::image::Places;
+
+/// Bytes of the question.
+pub(super) const QUESTION: &[u8] = b"data of users";
+
+/// Time limit for an answer, which may need one of an engine.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+
+/// Places of an answer that are kept. The server may be removed because somebody has broken into it.
+const PLACES_MAX: usize = 100;
+
+/// Asks a server. For one that is silent, or has an older baton, returns the paths that its groups keep. `None` if there is no such server.
+pub(crate) async fn of(node: &NodeHandle, name: NodeName) -> Option<ServerData> {
+    let found = node.look(move |this, _| {
+        this.fleet().members().iter().find(|(_, it)| it.name == name).map(|(id, _)| *id)
+    });
+    let id = found.await??;
+    let answer = node.ask(id, QUESTION.to_vec(), ANSWERS_WITHIN).await;
+    Some(match answer.and_then(|it| serde_json::from_slice::<Vec<String>>(&it).ok()) {
+        Some(places) => {
+            ServerData { has_answered: true, places: places.into_iter().take(PLACES_MAX).collect() }
+        }
+        None => ServerData { has_answered: false, places: expected(node, id).await? },
+    })
+}
+
+async fn expected(node: &NodeHandle, id: NodeId) -> Option<Vec<String>> {
+    let groups = node.look(move |this, _| {
+        let own = this.fleet().groups().iter().filter(|(_, it)| it.members.contains_key(&id));
+        Vec::from_iter(own.map(|(name, it)| {
+            (
+                name.clone(),
+                it.settings.definition.clone().unwrap_or_default().layout.persist,
+                it.stable,
+            )
+        }))
+    });
+    let (groups, store) = (groups.await?, node.store());
+    let places = tokio::task::spawn_blocking(move || {
+        let mut places = Vec::new();
+        for (group, persist, release) in groups {
+            let image =
+                release.and_then(|it| Places::of(&store.tree(it).ok()?).ok()).unwrap_or_default();
+            let volumes = image.volumes().into_iter().map(|it| it.display().to_string());
+            places.extend(persist.into_iter().chain(volumes).map(|it| format!("{it} ({group})")));
+        }
+        places
+    });
+    places.await.ok()
+}

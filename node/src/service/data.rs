@@ -1,0 +1,114 @@
+//! Data of a group's users on this server: its way into the volumes of a container, and the places that hold some.
+
+use std::path::{Path, PathBuf};
+
+use baton_protocol::id::GroupName;
+use baton_protocol::slot::Slot;
+
+use super::container::{User, volumes};
+use super::directory::Directory;
+use super::launch::{Launch, Launcher};
+use super::supervisor::blocking;
+use crate::config::{Config, ContainerConfig};
+use crate::text::named;
+
+impl Launcher {
+    /// Makes the volumes of a release, if it is an image. Returns the paths whose volumes must not be used yet.
+    pub(crate) async fn provide_volumes(
+        &self,
+        launch: &Launch,
+        user: User,
+    ) -> Result<Vec<PathBuf>, String> {
+        let Some(container) = &launch.container else { return Ok(Vec::new()) };
+        let provided =
+            container.provide_volumes(&Slot::BOTH.map(|it| self.container_name(it)), user).await?;
+        for volume in provided.filled {
+            self.notes.add(format!(
+                "the data at {} is now in the volume {}",
+                volume.path.display(),
+                volume.name
+            ));
+        }
+        Ok(provided.waiting)
+    }
+
+    /// Notes what the volumes will keep from the service. Must be called before the group's link points at the release.
+    pub(crate) async fn note_surprises(&self, launch: &Launch) {
+        let Some(container) = launch.container.clone() else { return };
+        if !container.volumes.unkept.is_empty() {
+            self.notes.add(format!(
+                "each start loses {}, because a container can keep only directories, without a colon in their names. Move the data into \
+                 one, and name that in --persist",
+                named(&container.volumes.unkept)
+            ));
+        }
+        let (launcher, launch) = (self.clone(), launch.clone());
+        let compared = blocking(move || {
+            let current =
+                launcher.store.current(launcher.group.as_str()).map_err(|it| it.to_string())?;
+            let old = current
+                .filter(|it| *it != launch.release)
+                .map(|it| launcher.load(it))
+                .transpose()?;
+            let Some(Launch { container: Some(before), tree, .. }) = old else {
+                return Ok(Vec::new());
+            };
+            Ok(container.volumes.surprises(&before.volumes, (&tree, &launch.tree)))
+        });
+        match compared.await {
+            Ok(notes) => notes.into_iter().for_each(|note| self.notes.add(note)),
+            Err(error) => self.notes.add(format!(
+                "the volumes cannot be compared with those of the release before: {error}"
+            )),
+        }
+    }
+}
+
+/// Describes each place of this server that holds data of users.
+pub(crate) async fn places(config: &Config) -> Vec<String> {
+    let mut places = Vec::new();
+    for (group, settings) in &config.groups {
+        let directory = Directory::new(&settings.unit.directory, &settings.unit.persist);
+        let paths = settings
+            .unit
+            .persist
+            .iter()
+            .filter_map(|it| directory.own().join(it).canonicalize().ok());
+        places.extend(
+            paths.filter(|it| holds_data(it)).map(|it| format!("{} ({group})", it.display())),
+        );
+        if let Some(container) = &settings.container {
+            places.extend(
+                in_volumes(group, container).await.into_iter().map(|it| format!("{it} ({group})")),
+            );
+        }
+    }
+    places
+}
+
+async fn in_volumes(group: &GroupName, config: &ContainerConfig) -> Vec<String> {
+    let engine = config.engine;
+    let sources =
+        Vec::from_iter(config.volumes.iter().filter_map(|it| Some(it.split_once(':')?.0)));
+    let directories = sources
+        .iter()
+        .filter(|it| it.starts_with('/') && holds_data(Path::new(it)))
+        .map(|it| (*it).to_owned());
+    let Ok(listed) = engine.ask(&["volume", "ls", "--format={{.Name}} {{.Mountpoint}}"]).await
+    else {
+        return directories
+            .chain([format!("the volumes of {engine}, which does not answer")])
+            .collect();
+    };
+    let is_own = |name: &str| name.starts_with(&volumes::prefix(group)) || sources.contains(&name);
+    let own = listed
+        .lines()
+        .filter_map(|it| it.split_once(' '))
+        .filter(|(name, place)| is_own(name) && holds_data(Path::new(place)));
+    directories.chain(own.map(|(name, _)| format!("the volume {name} of {engine}"))).collect()
+}
+
+fn holds_data(path: &Path) -> bool {
+    path.read_dir()
+        .map_or_else(|_| path.metadata().is_ok_and(|it| it.len() > 0), |mut it| it.next().is_some())
+}

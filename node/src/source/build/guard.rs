@@ -1,0 +1,77 @@
+//! Process that stops a build and deletes its files when the command that has started it ends, in whatever way. A build may have
+//! written its secrets into these files.
+
+use std::fs::{File, TryLockError};
+use std::path::Path;
+use std::process::Stdio;
+
+use baton_protocol::id::GroupName;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::{Child, Command};
+
+use crate::exit::{Exit, Failed};
+use crate::host::access::Access;
+use crate::host::systemctl::systemctl;
+use crate::service::systemd::environment;
+
+/// Script of the guard. At the first line or the end of its input, it stops the unit `$0`, deletes the variables in `$2` if nobody has
+/// taken them, and closes its outputs. At the end of its input, it deletes the files in `$1`.
+const SCRIPT: &str = r#"trap '' HUP INT TERM PIPE; read -r ended; systemctl stop "$0"; systemctl reset-failed "$0"; rm -f -- "$2"
+exec >/dev/null 2>&1; read -r never; rm -rf -- "$1""#;
+
+/// Returns the unit of a group's builds. No group has an @ in its name, so no service has this unit.
+pub(super) fn unit_of(group: &GroupName) -> String {
+    format!("baton-build@{group}.service")
+}
+
+fn lock_of(unit: &str) -> String {
+    format!("/run/{unit}.lock")
+}
+
+/// Returns whether a build for a group runs on this server, or is being stopped.
+pub(crate) fn is_under_way(group: &GroupName) -> bool {
+    File::open(lock_of(&unit_of(group)))
+        .is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
+}
+
+/// Guard of one build. Until it has stopped that build, no other build of the group can run.
+pub(super) struct Guard(Child);
+
+impl Guard {
+    pub(super) fn start(group: &GroupName, checkout: &Path) -> Result<Self, Failed> {
+        let unit = &unit_of(group);
+        let path = lock_of(unit);
+        let lock = Access::Private.file(&path);
+        let lock = lock.map_err(|error| Failed::error(format!("{path}: {error}")))?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => Failed {
+                message:
+                    "another build for this group is under way on this server; wait for its end"
+                        .to_owned(),
+                exit: Exit::Conflict,
+            },
+            TryLockError::Error(error) => Failed::error(format!("{path}: {error}")),
+        })?;
+        // An earlier command may have been killed together with its guard. These fail if there is no such unit.
+        let _ = systemctl(&["stop", unit]).and_then(|()| systemctl(&["reset-failed", unit]));
+        let guard = Command::new("sh")
+            .args(["-c", SCRIPT, unit])
+            .args([checkout, &environment::of_builds(group.as_str())])
+            .stdin(Stdio::piped())
+            // The lock is held as long as any process has the file open.
+            .stdout(lock)
+            .stderr(Stdio::piped())
+            .process_group(0)
+            .spawn();
+        guard.map(Self).map_err(|error| Failed::error(format!("sh: {error}")))
+    }
+
+    /// Returns once no process of the build is left. Its files stay until the guard is dropped.
+    pub(super) async fn stop_build(&mut self) {
+        // These fail only if somebody has killed the guard. The command of the build has ended in any case.
+        if let Some((input, errors)) = self.0.stdin.as_mut().zip(self.0.stderr.as_mut()) {
+            let _ = input.write_all(b"ended\n").await;
+            let _ = errors.read_to_end(&mut Vec::new()).await;
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Hash of the files that a build gets.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use baton_protocol::id::ChunkHash;
+use ignore::WalkBuilder;
+
+use crate::exit::Failed;
+use crate::store::{HISTORY, parallel};
+
+/// Bits of a mode that count: the kind of the file, and the rights that a release can have.
+const MODE_BITS: u32 = libc::S_IFMT | 0o755;
+
+/// Hashes the path, kind, mode and content of everything in a directory. Times and owners differ in each checkout, and do not count.
+/// Unlike packing, this takes any name, because the release may have only the output of the build. Blocks.
+pub(super) fn hash(directory: &Path) -> Result<ChunkHash, Failed> {
+    let mut walk = WalkBuilder::new(directory);
+    walk.standard_filters(false)
+        .filter_entry(|it| it.file_name() != HISTORY)
+        .sort_by_file_name(Ord::cmp);
+    let paths: Result<Vec<_>, _> =
+        walk.build().skip(1).map(|it| it.map(ignore::DirEntry::into_path)).collect();
+    let hashes = parallel::map_items(&paths.map_err(Failed::refused)?, |path| {
+        hash_one(directory, path)
+            .map_err(|error| Failed::refused(format!("{}: {error}", path.display())))
+    })?;
+    Ok(ChunkHash(*blake3::hash(hashes.as_flattened()).as_bytes()))
+}
+
+fn hash_one(directory: &Path, path: &Path) -> io::Result<[u8; 32]> {
+    let (found, mut hasher) = (path.symlink_metadata()?, blake3::Hasher::new());
+    hasher.update(&(found.mode() & MODE_BITS).to_le_bytes());
+    // No path has a zero byte, so that ends it.
+    hasher
+        .update(path.strip_prefix(directory).unwrap_or(path).as_os_str().as_encoded_bytes())
+        .update(&[0]);
+    if found.is_file() {
+        hasher.update_reader(File::open(path)?)?;
+    } else if found.is_symlink() {
+        hasher.update(fs::read_link(path)?.as_os_str().as_encoded_bytes());
+    }
+    Ok(*hasher.finalize().as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+
+    const PROJECT: &str = "mkdir -p src/lib; echo \"$1\" >src/app; echo lib >src/lib/a; ln -s app src/link; echo 'command = [\"make\"]' >baton.toml";
+
+    const CHANGES: [&str; 10] = [
+        "echo >>src/app",
+        "sed -i s/make/mare/ baton.toml",
+        "mv src/lib/a src/lib/b",
+        "mv src/lib/a src/a",
+        "rm src/lib/a",
+        "touch .env",
+        "mkdir empty",
+        "chmod +x src/app",
+        "ln -sfn lib src/link",
+        "rm src/link; printf app >src/link",
+    ];
+
+    const NO_CHANGES: [&str; 4] =
+        ["true", "touch -d 2001-01-01 src/app", "chmod -R g+w .", "mkdir .git; touch .git/HEAD"];
+
+    fn hash_after(content: &str, change: &str) -> ChunkHash {
+        let (directory, script) =
+            (tempfile::tempdir().unwrap(), format!("umask 022; {PROJECT}; {change}"));
+        assert!(
+            Command::new("sh")
+                .args(["-ec", &script, "sh", content])
+                .current_dir(&directory)
+                .status()
+                .unwrap()
+                .success()
+        );
+        hash(directory.path()).unwrap()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(48))]
+
+        #[test]
+        fn each_change_of_the_files_or_the_command_changes_the_hash_and_nothing_else_does(
+            content in "[a-z]{0,40}",
+            change in select(&CHANGES[..]),
+            no_change in select(&NO_CHANGES[..]),
+        ) {
+            let before = hash_after(&content, "true");
+            prop_assert_eq!(hash_after(&content, no_change), before);
+            prop_assert_ne!(hash_after(&content, change), before);
+        }
+    }
+}

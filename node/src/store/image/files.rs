@@ -1,0 +1,206 @@
+//! Files that a container of a stored image would see. This reads only the headers of the layers, and the contents that are compared.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Component, Path, PathBuf};
+
+use tar::{EntryType, Header, PaxExtensions};
+
+use super::layer::BLOCK_BYTES;
+use super::{LAYERS_MAX, layer_files};
+
+/// Bytes of a long name, or of the extended attributes of one file.
+const EXTENSION_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Beginning of the name by which a layer deletes a file of the layers below it, and the name by which it empties a directory.
+const DELETED: &[u8] = b".wh.";
+const EMPTIED: &[u8] = b".wh..wh..opq";
+
+/// Entry of an image.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Entry {
+    Directory,
+    /// File, with the file that has the contents of its layer, and its offset and size there.
+    File(PathBuf, u64, u64),
+    /// Link with its target, or a device.
+    Other(Vec<u8>),
+}
+
+/// Returns a path as an engine understands it: from the root, and without `.` and `..`.
+pub(crate) fn absolute(path: &Path) -> PathBuf {
+    path.components().fold(PathBuf::from("/"), |mut whole, part| {
+        match part {
+            Component::Normal(name) => whole.push(name),
+            Component::ParentDir => _ = whole.pop(),
+            _ => {}
+        }
+        whole
+    })
+}
+
+/// Returns the entries of a release's image that are `wanted`. Blocks.
+pub(crate) fn list(
+    tree: &Path,
+    wanted: impl Fn(&Path) -> bool,
+) -> io::Result<BTreeMap<PathBuf, Entry>> {
+    let mut all = BTreeMap::<PathBuf, Entry>::new();
+    for [headers, contents] in
+        (0..LAYERS_MAX).map(|at| layer_files(tree, at)).take_while(|[it, _]| it.exists())
+    {
+        let mut added = Vec::new();
+        read_layer(&headers, &contents, |path, entry| {
+            let (parent, name) =
+                (path.parent().unwrap_or(&path), path.file_name().unwrap_or_default().as_bytes());
+            match name.strip_prefix(DELETED) {
+                _ if name == EMPTIED => all.retain(|it, _| it == parent || !it.starts_with(parent)),
+                Some(name) => {
+                    let deleted = parent.join(OsStr::from_bytes(name));
+                    all.retain(|it, _| !it.starts_with(&deleted));
+                }
+                None if wanted(&path) => added.push((path, entry)),
+                None => {}
+            }
+        })?;
+        all.extend(added);
+    }
+    Ok(all)
+}
+
+fn read_layer(
+    headers: &Path,
+    contents: &Path,
+    mut take: impl FnMut(PathBuf, Entry),
+) -> io::Result<()> {
+    let mut headers = BufReader::new(File::open(headers)?);
+    let (mut header, mut offset, mut long_name) = (Header::new_old(), 0u64, None);
+    // An archive ends with blocks of zeros.
+    while headers.read_exact(header.as_mut_bytes()).is_ok()
+        && header.as_bytes().iter().any(|it| *it != 0)
+    {
+        let size = header.entry_size()?;
+        let padded =
+            size.checked_next_multiple_of(BLOCK_BYTES).ok_or(io::ErrorKind::InvalidData)?;
+        let entry = match header.entry_type() {
+            kind @ (EntryType::GNULongName
+            | EntryType::GNULongLink
+            | EntryType::XHeader
+            | EntryType::XGlobalHeader) => {
+                let mut bytes = Vec::new();
+                (&mut headers).take(padded.min(EXTENSION_BYTES_MAX)).read_to_end(&mut bytes)?;
+                bytes.truncate(usize::try_from(size).unwrap_or(usize::MAX));
+                long_name = name_in(kind, &bytes).or(long_name);
+                continue;
+            }
+            EntryType::Directory => Entry::Directory,
+            kind if kind.is_file() => {
+                let at = offset;
+                offset = offset.saturating_add(padded);
+                Entry::File(contents.to_owned(), at, size)
+            }
+            _ => Entry::Other(header.link_name_bytes().unwrap_or_default().into_owned()),
+        };
+        let name = long_name.take().unwrap_or_else(|| header.path_bytes().into_owned());
+        take(absolute(Path::new(OsStr::from_bytes(&name))), entry);
+    }
+    Ok(())
+}
+
+/// Returns the name that an extension gives to the next entry.
+fn name_in(kind: EntryType, bytes: &[u8]) -> Option<Vec<u8>> {
+    match kind {
+        EntryType::GNULongName => bytes.split(|it| *it == 0).next().map(<[u8]>::to_vec),
+        EntryType::XHeader => {
+            let path = PaxExtensions::new(bytes).flatten().find(|it| it.key_bytes() == b"path")?;
+            Some(path.value_bytes().to_vec())
+        }
+        _ => None,
+    }
+}
+
+/// Returns the files below `directory` that the image in `new` has added, changed or deleted since that in `old`. Blocks.
+pub(crate) fn changed(old: &Path, new: &Path, directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let hashes = |tree| {
+        let mut hashes = BTreeMap::new();
+        for (path, entry) in list(tree, |it| it.starts_with(directory))? {
+            let hash = match entry {
+                Entry::Directory => continue,
+                Entry::Other(target) => blake3::hash(&target),
+                Entry::File(contents, offset, size) => {
+                    let mut file = File::open(contents)?;
+                    file.seek(SeekFrom::Start(offset))?;
+                    blake3::Hasher::new().update_reader(file.take(size))?.finalize()
+                }
+            };
+            hashes.insert(path, hash);
+        }
+        io::Result::Ok(hashes)
+    };
+    let (old, new) = (hashes(old)?, hashes(new)?);
+    let deleted = old.keys().filter(|path| !new.contains_key(*path));
+    Ok(new.keys().filter(|path| old.get(*path) != new.get(*path)).chain(deleted).cloned().collect())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::store::image::{config_file, layer};
+
+    /// Returns the files of a release with these layers. A name that ends with a slash is a directory.
+    pub(crate) fn image(config: &str, layers: &[&[(&str, &str)]]) -> tempfile::TempDir {
+        let tree = tempfile::tempdir().unwrap();
+        std::fs::create_dir(tree.path().join("image")).unwrap();
+        std::fs::write(config_file(tree.path()), format!(r#"{{"config": {config}}}"#)).unwrap();
+        for (number, files) in layers.iter().enumerate() {
+            let mut archive = tar::Builder::new(Vec::new());
+            for (name, text) in *files {
+                let mut header = Header::new_gnu();
+                header.set_entry_type(if name.ends_with('/') {
+                    EntryType::Directory
+                } else {
+                    EntryType::Regular
+                });
+                header.set_size(text.len() as u64);
+                archive.append_data(&mut header, name, text.as_bytes()).unwrap();
+            }
+            let [mut headers, mut contents] =
+                layer_files(tree.path(), number).map(|it| File::create(it).unwrap());
+            layer::split(
+                &mut archive.into_inner().unwrap().as_slice(),
+                &mut headers,
+                &mut contents,
+            )
+            .unwrap();
+        }
+        tree
+    }
+
+    #[test]
+    fn only_what_a_container_would_see_in_another_way_has_changed() {
+        let long = format!("data/{}", "long".repeat(40));
+        let base: &[_] = &[
+            ("data/", ""),
+            ("data/same", "1"),
+            ("data/gone", "2"),
+            (&long, "3"),
+            ("data/old/a", "4"),
+            ("app", "5"),
+        ];
+        let top: &[_] = &[
+            ("app", "6"),
+            ("data/same", "1"),
+            ("data/.wh.gone", ""),
+            (&long, "7"),
+            ("data/old/.wh..wh..opq", ""),
+            ("./data/new", ""),
+        ];
+        let (old, new) = (image("{}", &[base]), image("{}", &[base, top]));
+        let found = changed(old.path(), new.path(), Path::new("/data")).unwrap();
+        assert_eq!(
+            found,
+            [&format!("/{long}"), "/data/new", "/data/gone", "/data/old/a"].map(PathBuf::from)
+        );
+    }
+}

@@ -1,0 +1,103 @@
+//! Data in containers: the `VOLUME`s of an image, and the paths of `persist`.
+
+use baton_tests::lab::{Lab, Server};
+
+const DOCKERFILE: &str = r#"FROM scratch
+COPY busybox /
+COPY www /www
+WORKDIR /www
+VOLUME /www/data
+CMD ["/busybox", "httpd", "-f", "-p", "8000"]
+"#;
+
+/// Service whose image has a `VOLUME`, on one server.
+pub(crate) struct Shop<'a> {
+    server: &'a Server,
+    engine: &'a str,
+}
+
+impl<'a> Shop<'a> {
+    /// Founds a mesh with the baton that the server has.
+    pub(crate) fn found(server: &'a Server, engine: &'a str) -> Self {
+        server.start_engine(engine, false);
+        server.put_file(
+            "/etc/baton/node.toml",
+            format!("[groups.web.container]\nengine = '{engine}'\nnetwork = 'host'\n"),
+        );
+        server.put_file("/root/shop/Dockerfile", DOCKERFILE);
+        server.put_file("/root/shop/baton.toml", "service = 'shop'\n[container]\n[run]\nstop_timeout = '1s'\n[ready]\nhttp = 'http://127.0.0.1:8000/'\n");
+        server.output("mkdir -p shop/www/data && cp /bin/busybox shop && baton init acme");
+        let create = format!("baton group create web --servers {} --port 8000", server.name);
+        server.wait_for(&format!(
+            "{create} && baton group set web --min-healthy 1s --allow-downtime"
+        ));
+        Self { server, engine }
+    }
+
+    /// Deploys an image that has its version in its page, and in a file of its volume. Returns all output.
+    pub(crate) fn deploy(&self, version: &str) -> String {
+        let engine = self.engine;
+        self.server.output(&format!("cd shop && echo {version} | tee www/index.html >www/data/theme && {engine} build -q --network host -t shop:{version} ."));
+        self.server.output(&format!("baton deploy shop --image shop:{version} 2>&1"))
+    }
+
+    pub(crate) fn write(&self, path: &str) {
+        let script = format!(
+            "/busybox mkdir -p {0} && echo kept >{0}/file && /busybox chown 123 {0}/file",
+            format_args!("/www/{path}")
+        );
+        self.server.output(&format!("{} exec baton-web /busybox sh -c '{script}'", self.engine));
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_has(&self, version: &str, paths: &[&str]) {
+        assert_eq!(self.server.output("curl -sf localhost:8000"), version);
+        for path in paths {
+            assert_eq!(self.server.output(&format!("curl -sf localhost:8000/{path}/file")), "kept");
+            assert_eq!(
+                self.server.output(&format!(
+                    "{} exec baton-web /busybox stat -c %u /www/{path}/file",
+                    self.engine
+                )),
+                "123"
+            );
+        }
+    }
+}
+
+fn data_outlives_deployments(engine: &str) {
+    let Some(lab) = Lab::start(["web1"]) else { return };
+    lab.install_baton();
+    let (web, shop) = (&lab["web1"], Shop::found(&lab["web1"], engine));
+    shop.deploy("v1");
+    shop.write("data");
+    shop.write("uploads");
+    web.output("baton group set web --persist uploads,shop.db");
+    web.shell("baton run -- /busybox ls /www/uploads").code(1);
+
+    let said = shop.deploy("v2");
+    shop.assert_has("v2", &["data", "uploads"]);
+    for words in [
+        "hides files that this image has changed: /www/data/theme",
+        "each start loses /www/shop.db",
+        "/www/uploads is now in the volume",
+    ] {
+        assert!(said.contains(words), "{words}: {said}");
+    }
+    assert_eq!(web.output("baton run -- /busybox cat /www/uploads/file"), "kept");
+    web.output("baton rollback");
+    shop.assert_has("v1", &["data", "uploads"]);
+    let data =
+        web.output("curl -s --unix-socket /var/lib/baton/baton.sock localhost/v1/nodes/web1/data");
+    assert_eq!(data.matches("the volume baton-web__www-").count(), 2, "{data}");
+}
+
+#[test]
+fn data_in_a_container_of_docker_outlives_deployments() {
+    data_outlives_deployments("docker");
+}
+
+#[test]
+fn data_in_a_container_of_podman_outlives_deployments() {
+    data_outlives_deployments("podman");
+}

@@ -1,0 +1,127 @@
+//! Data of users in the paths of `persist`, and what the processes of a group leave behind.
+
+use baton_tests::lab::Lab;
+
+use super::say;
+
+const SERVICE: &str = r#"
+service = "shop"
+[run]
+command = ["python3", "-m", "http.server", "${port}"]
+[ready]
+http = "http://127.0.0.1:${port}/"
+"#;
+
+/// Forms a mesh whose servers are all in the group `web`.
+fn start(names: &[&str], options: &str) -> Option<Lab> {
+    let lab = Lab::start(names.iter().copied())?;
+    lab.install_baton();
+    lab.form_mesh();
+    let servers = names.join(",");
+    say(
+        &lab["web1"],
+        &format!("baton group create web --servers {servers} --port 8000 {options}"),
+        0,
+    );
+    say(&lab["web1"], "baton group set web --min-healthy 1s --allow-downtime", 0);
+    Some(lab)
+}
+
+#[test]
+fn a_build_still_starts_after_the_first_persist_and_servers_that_go_name_their_data() {
+    let Some(lab) = start(&["web1", "web2", "web3"], "") else { return };
+    let web = &lab["web1"];
+    // Like a script of pip, this one has the full path of its build.
+    web.put_file("/root/shop/build.sh", r#"printf '#!/bin/sh\ncd %s\necho hello >uploads/greeting\nexec python3 -m http.server $1\n' "$PWD" >real; printf '#!/bin/sh\nexec sh %s/real $1\n' "$PWD" >serve; chmod +x serve"#);
+    let release = SERVICE.replace(r#""python3", "-m", "http.server""#, r#""./serve""#);
+    web.put_file(
+        "/root/shop/baton.toml",
+        format!("{release}[build]\ncommand = ['sh', 'build.sh']\n"),
+    );
+    say(web, "baton deploy ./shop --build -g web --version v1", 0);
+    say(web, "baton group set web --persist uploads,empty && baton restart -g web", 0);
+    for server in lab.servers() {
+        assert_eq!(server.output("curl -sf localhost:8000/uploads/greeting && cat /var/lib/baton-groups/web/uploads/greeting"), "hello\nhello");
+    }
+
+    let left = say(&lab["web3"], "baton leave", 0);
+    assert!(
+        left.contains("/var/lib/baton-groups/web/uploads (web)")
+            && !left.contains("empty")
+            && !left.contains("can be deleted"),
+        "{left}"
+    );
+    let removed = say(web, "baton server remove web2", 0);
+    assert!(
+        removed.contains("web2 holds data") && removed.contains("/web/uploads (web)"),
+        "{removed}"
+    );
+
+    web.output("printf '[groups.wiki]\\ndirectory = \"/srv/wiki\"\\n' >>/etc/baton/node.toml && systemctl restart baton");
+    web.wait_for("baton group list | grep -q wiki");
+    let created =
+        say(web, "baton group create wiki --servers web1 --port 8100 --persist images", 0);
+    assert!(created.contains("warning: on web1: persist has no effect for images"), "{created}");
+}
+
+/// The first run of `mail` leaves a process that waits for the second run, and then fails. That of `stuck` never ends.
+const JOBS: &str = r#"
+[[job]]
+name = "mail"
+schedule = "* * * * *"
+command = ["sh", "-c", "mkdir out/first || exec touch out/second; (until test -e out/second; do sleep 0.2; done; sleep 2; cp baton.toml out/sent) & exit 3"]
+[[job]]
+name = "stuck"
+schedule = "* * * * *"
+timeout = "5s"
+command = ["sh", "-c", "sleep 987 &"]
+"#;
+
+#[test]
+fn what_a_job_has_started_finishes_beside_the_next_run_or_its_death_is_reported() {
+    let Some(lab) = start(&["web1"], "--persist out") else { return };
+    let web = &lab["web1"];
+    web.put_file("/root/shop/baton.toml", format!("{SERVICE}{JOBS}"));
+    say(web, "baton deploy ./shop -g web", 0);
+    let within_two_minutes =
+        |line: &str| web.output(&format!("timeout 130 sh -c 'until {line}; do sleep 0.5; done'"));
+    within_two_minutes("baton job show mail | grep -q \"failed: exit code 3\"");
+    web.output("systemctl restart baton");
+    web.wait_for("baton job show stuck | grep -q 'interrupted: .*killed after the job.s timeout'");
+    web.wait_for("! pgrep -fx 'sleep 987'");
+    within_two_minutes("test -e /var/lib/baton-groups/web/out/sent");
+    let shown = say(web, "baton job show mail", 0);
+    assert!(
+        shown.contains("succeeded") && !shown.contains("skipped") && !shown.contains("interrupted"),
+        "{shown}"
+    );
+}
+
+const ON_SOCKET: &str = r#"
+import socket
+server = socket.socket(socket.AF_UNIX); server.bind("shared/app.sock"); server.listen()
+while True:
+    client, _ = server.accept(); client.recv(4096); client.sendall(b"HTTP/1.0 200 OK\r\n\r\n" + open("VERSION", "rb").read()); client.close()
+"#;
+
+#[test]
+fn the_socket_of_an_ended_process_stops_neither_a_deployment_nor_a_restart_after_a_crash() {
+    let Some(lab) = start(&["web1"], "--persist shared") else { return };
+    let web = &lab["web1"];
+    let release = "service = 'shop'\n[run]\ncommand = ['python3', 'app.py']\n[ready]\nhttp = 'http://localhost/'\nsocket = 'shared/app.sock'\n";
+    web.put_file("/root/shop/baton.toml", release);
+    web.put_file("/root/shop/app.py", ON_SOCKET);
+    for version in ["v1", "v2"] {
+        say(
+            web,
+            &format!(
+                "echo {version} >shop/VERSION && baton deploy ./shop -g web --version {version}"
+            ),
+            0,
+        );
+    }
+    web.output("systemctl kill --signal KILL baton-web");
+    web.wait_for(
+        "curl -s --unix-socket /var/lib/baton-groups/web/shared/app.sock localhost | grep -qx v2",
+    );
+}

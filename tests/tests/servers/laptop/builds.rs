@@ -1,0 +1,138 @@
+//! Builds and secrets on their way from a laptop: each group gets its own build, and nobody else gets anything.
+
+use std::process::Stdio;
+
+use baton_tests::lab::laptop::LAPTOP;
+use baton_tests::lab::{Lab, Server};
+use baton_tests::package::debian_package;
+
+use super::{assert_has, say};
+
+/// Project whose build writes a variable into its page and a token into a file, and waits while the server has `/srv/hold`.
+const RELEASE: &str = r#"
+service = "shop"
+[build]
+command = ["sh", "-ec", "echo $TOKEN >.npmrc; for i in $(seq 1200); do test -e /srv/hold || break; sleep 0.1; done; rm .npmrc; echo $API $BATON_VERSION $BATON_COMMIT >index.html"]
+[run]
+command = ["python3", "-m", "http.server", "${port}"]
+[ready]
+http = "http://127.0.0.1:${port}/"
+"#;
+
+const COMMIT: &str =
+    "git add . && git -c user.name=ann -c user.email=ann@shop.example commit -qm next";
+
+/// Founds a mesh of `web1` with these groups, at the ports from 8000 on. `web2` stays outside.
+fn start(groups: &[&str]) -> Option<Lab> {
+    let (package, lab) = (debian_package(), Lab::start(["web1", "web2", LAPTOP])?);
+    let laptop = lab.set_up_laptop(&package);
+    laptop.put_in_project("baton.toml", RELEASE);
+    laptop.put_in_project("settings.py", "canary-in-source");
+    say(laptop, &format!("git init -qb main && {COMMIT} && baton init acme --with dev@web1"), 0);
+    for (port, group) in (8000..).zip(groups) {
+        say(
+            laptop,
+            &format!(
+                "baton group create {group} --servers web1 --port {port} && baton group set {group} --min-healthy 1s --allow-downtime"
+            ),
+            0,
+        );
+    }
+    Some(lab)
+}
+
+#[test]
+fn a_build_is_reused_only_with_the_same_variables() {
+    let Some(lab) = start(&["web", "staging"]) else { return };
+    let (laptop, web) = (&lab[LAPTOP], &lab["web1"]);
+    let commit = say(laptop, "git rev-parse HEAD", 0).trim().to_owned();
+    let version = &commit[..12];
+    let page = |port: u16| web.output(&format!("curl -sf 127.0.0.1:{port}"));
+    say(
+        laptop,
+        "for g in web staging; do printf api-of-$g | baton env set API -g $g --build; printf same-token | baton env set TOKEN -g $g --build=only; done",
+        0,
+    );
+    say(laptop, "baton deploy -g staging", 0);
+    assert_eq!(page(8001), format!("api-of-staging {version} {commit}"));
+    say(laptop, "baton run -g staging -- printenv TOKEN", 1);
+
+    assert_has(
+        &say(laptop, &format!("baton plan {version} -g web"), 0),
+        &["the values that staging has for API,"],
+    );
+    assert_has(&say(laptop, "baton deploy -g web", 0), &["other values for API, so"]);
+    assert_eq!(page(8000), format!("api-of-web {version}-build2 {commit}"));
+
+    assert_has(
+        &say(laptop, "printf api-of-web | baton env set API -g staging", 0),
+        &["To build it anew"],
+    );
+    assert_has(&say(laptop, "baton deploy -g staging", 0), &["-build2 was built before"]);
+    assert_eq!(page(8001), page(8000));
+
+    let sparse = "git sparse-checkout set --no-cone /baton.toml && baton plan -g web";
+    assert_has(&say(laptop, sparse, 0), &["lacks parts of its commit", "settings.py"]);
+}
+
+fn found_by_others(server: &Server) -> String {
+    let search = "grep -rs canary- /var/tmp /tmp /run/baton-env /var/cache/baton /var/lib/baton";
+    server.shell(&format!("setpriv --reuid=nobody --regid=nogroup --clear-groups {search}")).stdout
+}
+
+#[test]
+fn sources_and_secrets_reach_no_other_user_and_no_journal_and_end_with_their_build() {
+    let Some(lab) = start(&["web"]) else { return };
+    let (laptop, web) = (&lab[LAPTOP], &lab["web1"]);
+    say(laptop, "baton env set KEY=canary-argument", 2);
+    say(laptop, "baton env set KEY canary_argument </dev/null", 2);
+    say(
+        laptop,
+        "baton --ssh dev@web1 follow git+https://ann:canary-password@127.0.0.1/shop -g web",
+        2,
+    );
+    say(laptop, "printf canary-of-build | baton env set TOKEN --build=only", 0);
+    say(
+        laptop,
+        "git config --global url.file://$PWD.insteadOf https://ann:canary-password@127.0.0.1/shop",
+        0,
+    );
+
+    web.output("touch /srv/hold");
+    let deploy = "baton deploy git+https://ann:canary-password@127.0.0.1/shop#main";
+    let mut deploying = laptop.typing(deploy).stdin(Stdio::null()).spawn().unwrap();
+    web.wait_for("grep -qs canary-of-build /var/tmp/baton-checkout-*/files/.npmrc");
+    assert_eq!(found_by_others(web), "");
+    // This process is the one that has started the build.
+    web.output("kill -9 $(ps -o ppid= -C systemd-run)");
+    assert!(!deploying.wait().unwrap().success());
+    web.wait_for("! grep -rqs canary-of-build /var/tmp /run/baton-env");
+    assert_eq!(web.shell("journalctl --sync; journalctl -o cat | grep canary").stdout, "");
+
+    // `script` gives the command a terminal, and ssh would take ~V for a key of its own.
+    let typed = r#"shown() { timeout 50 sh -c "until grep -qs '$1' ~/screen; do sleep 0.1; done"; }
+        (shown 'Value of'; printf '~Vx9\npass\n'; shown 'KEY for') | timeout 60 script -qefc 'baton env set KEY' ~/screen"#;
+    say(laptop, typed, 0);
+    web.output("rm /srv/hold");
+    say(laptop, "baton deploy", 0);
+    assert_eq!(say(laptop, "baton run -- printenv KEY", 0), "~Vx9\npass\n");
+}
+
+#[test]
+fn init_adds_servers_to_the_mesh_that_the_directory_knows() {
+    let Some(lab) = start(&[]) else { return };
+    let laptop = &lab[LAPTOP];
+    assert_has(
+        &say(laptop, "baton init other --with dev@web2", 2),
+        &["in the mesh acme", "baton connect --forget"],
+    );
+    lab["web1"].output("systemctl stop ssh");
+    assert_has(&say(laptop, "baton init acme --with dev@web2", 2), &["may still exist"]);
+    lab["web2"].output("! test -e /usr/bin/baton");
+    lab["web1"].output("systemctl start ssh");
+    assert!(!say(laptop, "baton init acme --with dev@web2", 0).contains("has founded"));
+    assert_has(
+        &say(laptop, "baton server list; baton connect", 0),
+        &["\nweb1 ", "\nweb2 ", "dev@web1, or else dev@web2"],
+    );
+}
