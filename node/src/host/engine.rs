@@ -88,15 +88,9 @@ impl Engine {
         saved.map(drop)
     }
 
-    /// Writes a path of a container to a pipe, as a tar archive.
-    pub(crate) async fn copy_out(
-        self,
-        container: &str,
-        path: &Path,
-        archive: Stdio,
-    ) -> Result<(), String> {
-        let source = format!("{container}:{}", path.display());
-        self.run(&["cp", &source, "-"], (Stdio::null(), archive), COPIES_WITHIN).await.map(drop)
+    /// Runs a command that writes a tar archive to a pipe.
+    pub(crate) async fn send(self, arguments: &[&str], archive: Stdio) -> Result<(), String> {
+        self.run(arguments, (Stdio::null(), archive), COPIES_WITHIN).await.map(drop)
     }
 
     pub(crate) async fn load(self, archive: Stdio) -> Result<(), String> {

@@ -29,7 +29,36 @@ impl Launcher {
                 volume.name
             ));
         }
+        for volume in provided.older {
+            self.notes.add(format!(
+                "the volume {} has data from an earlier release, and hides what the last container had at {}",
+                volume.name,
+                volume.path.display()
+            ));
+        }
         Ok(provided.waiting)
+    }
+
+    /// Returns the refusal of a task whose data is still in the running container, at the paths that are `waiting`.
+    pub(crate) fn task_must_wait(&self, waiting: &[PathBuf]) -> String {
+        // A restart keeps only the volumes of the release in service, and would delete the other paths.
+        let current = self
+            .store
+            .current(self.group.as_str())
+            .ok()
+            .flatten()
+            .and_then(|it| self.load(it).ok()?.container);
+        let restart_keeps = current.is_some_and(|it| {
+            waiting.iter().all(|path| it.volumes.kept.iter().any(|it| it.path == *path))
+        });
+        let remedy = match restart_keeps {
+            true => format!("First: baton rollout abort -g {0}, and baton restart -g {0}", self.group),
+            false => "First deploy this image once without its tasks. Do not restart the old one, which loses that data".to_owned(),
+        };
+        format!(
+            "the data at {} is still in the running container, and only a start moves it into its volume. {remedy}. Then deploy again",
+            named(waiting)
+        )
     }
 
     /// Notes what the volumes will keep from the service. Must be called before the group's link points at the release.
@@ -37,8 +66,8 @@ impl Launcher {
         let Some(container) = launch.container.clone() else { return };
         if !container.volumes.unkept.is_empty() {
             self.notes.add(format!(
-                "each start loses {}, because a container can keep only directories, without a colon in their names. Move the data into \
-                 one, and name that in --persist",
+                "each start loses {}, because a container keeps only directories. A name with an ending counts as a file, unless the image \
+                 has such a directory, and none may have a colon",
                 named(&container.volumes.unkept)
             ));
         }

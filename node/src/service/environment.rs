@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::container::User;
 use super::launch::{Launch, Launcher, state_dir};
+use super::supervisor::blocking;
 use super::systemd::environment::RUN_PREFIX;
 use super::tasks::TaskRunner;
 use crate::host::file::replace_private;
@@ -34,6 +35,17 @@ pub(crate) async fn environment(
                     &service.without(&waiting),
                     RUN_VARIABLES,
                 );
+            }
+            if let Some(launch) =
+                launch.clone().filter(|_| launcher.config.former_directory.is_some())
+            {
+                // The paths that the mesh has added since the last start do not exist yet.
+                let (launcher, kept) = (launcher.clone(), launcher.config.unit.persist.clone());
+                blocking(move || match kept.iter().all(|it| launcher.directory().has(it)) {
+                    true => Ok(()),
+                    false => launcher.admit(&launch).and_then(|()| launcher.provide(&launch)),
+                })
+                .await?;
             }
             let settings = unit.settings_of(&name, launch.as_ref(), RUN_VARIABLES).await?;
             Ok(ServiceEnvironment::Systemd { unit: name, settings: lines(&settings) })

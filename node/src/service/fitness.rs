@@ -58,8 +58,8 @@ pub(crate) struct Needs {
     processor: Option<String>,
     /// Variable whose name systemd would drop.
     odd_name: Option<String>,
-    /// Whether the release is known to be no image.
-    has_no_image: bool,
+    /// Whether the release is an image; `None` if that is not known.
+    is_image: Option<bool>,
     /// Each `VOLUME` of the image.
     volumes: Vec<PathBuf>,
 }
@@ -70,13 +70,18 @@ impl Needs {
         if let Some(container) = &spec.container {
             let mut volumes = Vec::from_iter(image::Places::of(tree).unwrap_or_default().volumes());
             volumes.retain(|it| !volumes::in_arguments(&container.arguments).contains(it));
-            return Self { processor: image::processor(tree), volumes, ..Self::default() };
+            return Self {
+                processor: image::processor(tree),
+                is_image: Some(true),
+                volumes,
+                ..Self::default()
+            };
         }
         let mut names =
             [&spec.run].into_iter().chain(spec.workers.values()).flat_map(|run| run.env.keys());
         Self {
             odd_name: names.find(|name| !is_plain_name(name)).cloned(),
-            has_no_image: true,
+            is_image: Some(false),
             ..Self::default()
         }
     }
@@ -109,16 +114,25 @@ impl Fitness {
     pub(crate) fn lost_data(&self, needs: &Needs, group: &str, level: Level) -> Option<String> {
         let volumes = needs.volumes.iter().filter(|it| !self.mounted.contains(it));
         let in_containers = Vec::from_iter(volumes.chain(&self.kept_in_containers).cloned());
+        let files = Vec::from_iter(
+            self.kept_in_containers.iter().filter(|it| volumes::looks_like_file(it)).cloned(),
+        );
         if !self.unkept.is_empty() {
             Some(format!(
                 "persist has no effect for {}, because node.toml there has a `directory` of its own. To consent, add these paths to `persist` \
                  under [groups.{group}] in that file, and run there: baton config reload",
                 named(&self.unkept)
             ))
-        } else if needs.has_no_image && !self.kept_in_containers.is_empty() {
+        } else if needs.is_image == Some(false) && !self.kept_in_containers.is_empty() {
             Some(format!(
                 "persist keeps {} only for images, because node.toml there has [groups.{group}.container], and this release is no image",
                 named(&self.kept_in_containers)
+            ))
+        } else if level >= Level::FIFTH && needs.is_image.is_none() && !files.is_empty() {
+            Some(format!(
+                "a container keeps only directories, and {} counts as a file unless the image has such a directory. Each start would \
+                 lose it, so move that data into a path of persist without an ending",
+                named(&files)
             ))
         } else {
             (level < Level::FIFTH && !in_containers.is_empty()).then(|| {

@@ -98,6 +98,10 @@ pub async fn run(
         ..options.definition()
     };
     client.define_group(&group, &request).await?;
+    if before.is_some() && !options.persist.is_empty() {
+        // Servers that are in the group already start again, and only then know the new paths.
+        tokio::time::sleep(super::RELOADED_AFTER).await;
+    }
     await_joined(shared, &group, &servers).await?;
     if !options.vars.is_empty() {
         // The command creates, and restarts no service that runs.

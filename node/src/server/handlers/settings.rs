@@ -97,7 +97,17 @@ pub(crate) async fn change(
         let refused = |it: baton_protocol::fleet::event::Refusal| Problem::refused(it.to_string());
         // Otherwise a key without the right could try out values.
         this.check_may_change(&edit.group).map_err(refused)?;
-        let edit = this.without_unchanged(edit);
+        let is_for_builds = |name: &String| {
+            let present = group.settings.reach_of(name);
+            edit.reach.or(present) == Some(Reach::Builds)
+                && present.is_none_or(|it| it == Reach::Builds)
+        };
+        // No service gets these, so changes that wait for a deployment go on waiting.
+        let restarts_nothing = edit.vars.is_empty()
+            && !edit.variables.is_empty()
+            && edit.variables.keys().all(is_for_builds);
+        let activation = if restarts_nothing { Activation::Deferred } else { activation };
+        let edit = this.without_unchanged(Edit { activation, ..edit });
         let applies = group.needs_new_settings() && activation != Activation::Deferred;
         let is_needed = applies || !edit.vars.is_empty() || !edit.variables.is_empty();
         is_needed.then(|| this.fleet().seal(&edit, &key).map_err(refused)).transpose()

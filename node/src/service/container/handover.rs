@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -65,6 +66,8 @@ pub(crate) struct Provided {
     pub(crate) waiting: Vec<PathBuf>,
     /// Volumes that have got their data just now.
     pub(crate) filled: Vec<Volume>,
+    /// Volumes with data from an earlier time, at whose paths the service's container has other files.
+    pub(crate) older: Vec<Volume>,
 }
 
 impl Container {
@@ -93,10 +96,19 @@ impl Container {
                 )
             };
             let place = place_of(engine, volume).await.map_err(failed)?;
+            let holder = present.iter().min_by_key(|it| it.state.pid == 0);
             if place.read_dir().map_err(|it| failed(it.to_string()))?.next().is_some() {
+                // So it is if an image without this volume has run in between, as after a rollback.
+                let elsewhere = holder.filter(|it| {
+                    user == User::Service && it.mounts().all(|it| it.destination != volume.path)
+                });
+                if let Some(holder) = elsewhere
+                    && holder.has_data(engine, volume).await?
+                {
+                    provided.older.push(volume.clone());
+                }
                 continue;
             }
-            let holder = present.iter().min_by_key(|it| it.state.pid == 0);
             let is_filled = match holder.map(|it| (it, it.mount_around(&volume.path))) {
                 Some((holder, Some(mount)))
                     if mount.destination == volume.path && mount.is_unnamed() =>
@@ -115,9 +127,9 @@ impl Container {
                 }
                 _ => false,
             };
-            if is_filled {
-                provided.filled.push(volume.clone());
-            } else if volume.is_new_path {
+            provided.filled.extend(is_filled.then(|| volume.clone()));
+            // A path that the engine has made for an inner volume belongs to root, too.
+            if volume.is_new_path && place.metadata().is_ok_and(|it| it.uid() == 0) {
                 // The user of the service is known only inside its container.
                 Access::Shared.set_on_directory(&place).map_err(|it| failed(it.to_string()))?;
             }
@@ -212,13 +224,23 @@ async fn copy(
     let (archive, pipe) = io::pipe().map_err(failed)?;
     let mut tar = tokio::process::Command::new("tar");
     tar.args(["--extract", "--numeric-owner", "--same-permissions", "--directory"]).arg(&staging);
+    // `podman cp` gives all files to the user of the container. An export keeps their owners, but lacks what is in volumes.
+    let is_in_layer = from
+        .mounts()
+        .all(|it| !it.destination.starts_with(path) && !path.starts_with(&it.destination));
+    let (inside, source) =
+        (path.strip_prefix("/").unwrap_or(path), format!("{}:{}", from.id, path.display()));
+    let (question, top) = match engine == Engine::Podman && is_in_layer {
+        true => (vec!["export", &from.id], inside),
+        false => (vec!["cp", &source, "-"], Path::new(path.file_name().unwrap_or_default())),
+    };
+    tar.arg("--").arg(top);
     let running =
         tar.stdin(archive).stderr(Stdio::piped()).kill_on_drop(true).spawn().map_err(failed)?;
     drop(tar); // it holds the pipe open
     let (sent, unpacked) =
-        tokio::join!(engine.copy_out(&from.id, path, pipe.into()), running.wait_with_output());
-    let (unpacked, copied) =
-        (unpacked.map_err(failed)?, staging.join(path.file_name().unwrap_or_default()));
+        tokio::join!(engine.send(&question, pipe.into()), running.wait_with_output());
+    let (unpacked, copied) = (unpacked.map_err(failed)?, staging.join(top));
     let result = sent.and_then(|()| match copied.symlink_metadata() {
         _ if !unpacked.status.success() => {
             Err(String::from_utf8_lossy(&unpacked.stderr).trim().to_owned())

@@ -54,6 +54,11 @@ pub(crate) fn of_server(config: &ContainerConfig) -> Vec<PathBuf> {
         .collect()
 }
 
+/// Returns whether a path of `persist` that the image lacks counts as a file, as shop.db does and conf.d does not.
+pub(crate) fn looks_like_file(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it != "d")
+}
+
 fn place_of_volume(value: &str) -> &str {
     value.split(':').nth(1).unwrap_or(value)
 }
@@ -121,10 +126,9 @@ impl Volumes {
         let mut volumes = Self::default();
         for path in declared.iter().filter(|it| !mounted.contains(it)).chain(&named) {
             let is_new_path = named.contains(path) && !found.contains_key(path);
-            // As for a process, an unknown name such as shop.db is that of a file.
             let is_directory = found
                 .get(path)
-                .map_or(!is_new_path || path.extension().is_none(), |it| *it == Entry::Directory);
+                .map_or(!is_new_path || !looks_like_file(path), |it| *it == Entry::Directory);
             // After a colon, the engine would read options for the mount.
             let is_plain = path
                 .to_str()
@@ -157,7 +161,7 @@ impl Volumes {
         };
         let left = |Volume { name, path, .. }: &Volume| {
             format!(
-                "this image has no volume at {}, so the service no longer sees that data. It stays in the volume {name}",
+                "this image has no volume at {}, so the service does not get what was written there last. That data stays in the volume {name}",
                 path.display()
             )
         };

@@ -72,7 +72,10 @@ fn data_outlives_deployments(engine: &str) {
     shop.deploy("v1");
     shop.write("data");
     shop.write("uploads");
-    web.output("baton group set web --persist uploads,shop.db");
+    assert!(
+        web.output("baton group set web --persist uploads,shop.db 2>&1")
+            .contains("shop.db counts as a file")
+    );
     web.shell("baton run -- /busybox ls /www/uploads").code(1);
 
     let said = shop.deploy("v2");
@@ -90,6 +93,18 @@ fn data_outlives_deployments(engine: &str) {
     let data =
         web.output("curl -s --unix-socket /var/lib/baton/baton.sock localhost/v1/nodes/web1/data");
     assert_eq!(data.matches("the volume baton-web__www-").count(), 2, "{data}");
+
+    // A restart of the old image would delete what only the new one keeps.
+    shop.write("store");
+    web.output(
+        "echo 'VOLUME /www/store' >>shop/Dockerfile && mkdir tasks && cp shop/baton.toml tasks",
+    );
+    web.output(r#"printf '[[task]]\nname = "migrate"\ncommand = ["/busybox", "true"]\n' >>tasks/baton.toml"#);
+    web.output(&format!("{engine} build -q --network host -t shop:v3 shop"));
+    let stopped = web.shell("baton deploy tasks --image shop:v3 2>&1").code(4).stdout;
+    assert!(stopped.contains("once without its tasks"), "{stopped}");
+    shop.deploy("v4");
+    shop.assert_has("v4", &["data", "uploads", "store"]);
 }
 
 #[test]

@@ -39,7 +39,11 @@ fn a_build_still_starts_after_the_first_persist_and_servers_that_go_name_their_d
         format!("{release}[build]\ncommand = ['sh', 'build.sh']\n"),
     );
     say(web, "baton deploy ./shop --build -g web --version v1", 0);
-    say(web, "baton group set web --persist uploads,empty && baton restart -g web", 0);
+    say(
+        web,
+        "baton group set web --persist uploads,empty && baton run -g web -- test -d empty && baton restart -g web",
+        0,
+    );
     for server in lab.servers() {
         assert_eq!(server.output("curl -sf localhost:8000/uploads/greeting && cat /var/lib/baton-groups/web/uploads/greeting"), "hello\nhello");
     }

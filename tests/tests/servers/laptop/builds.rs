@@ -71,6 +71,9 @@ fn a_build_is_reused_only_with_the_same_variables() {
     assert_has(&say(laptop, "baton deploy -g staging", 0), &["-build2 was built before"]);
     assert_eq!(page(8001), page(8000));
 
+    say(laptop, "printf later | baton env set WAITS -g web --no-restart", 0);
+    assert!(!say(laptop, "printf next-token | baton env set TOKEN -g web", 0).contains("restarts"));
+
     let sparse = "git sparse-checkout set --no-cone /baton.toml && baton plan -g web";
     assert_has(&say(laptop, sparse, 0), &["lacks parts of its commit", "settings.py"]);
 }

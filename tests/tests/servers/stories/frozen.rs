@@ -39,7 +39,7 @@ fn go_on(lab: &Lab, frozen: &Frozen) {
     assert_kept(
         &frozen.shown("group"),
         &json(web, "group list"),
-        &["last_rollout", "serving", "unavailable", "states"],
+        &["last_rollout", "serving", "unavailable", "states", "job_problems"],
     );
 
     let serves = |version: &str| {

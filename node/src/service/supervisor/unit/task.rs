@@ -101,12 +101,7 @@ impl UnitSupervisor {
             let waiting = self.launcher.provide_volumes(launch, User::Beside).await?;
             // A migration would change a copy that nobody uses. A job goes on as before `persist`.
             if !waiting.is_empty() && matches!(occasion, Occasion::Task(..)) {
-                return Err(format!(
-                    "the data at {} is still in the running container, and only a start moves it into its volume. First: baton rollout abort \
-                     -g {group}, and baton restart -g {group}. Then deploy again",
-                    crate::text::named(&waiting),
-                    group = self.launcher.group
-                ));
+                return Err(self.launcher.task_must_wait(&waiting));
             }
             self.task_in_container((name, &variables), launch, &service.without(&waiting), &run)?
         } else {
