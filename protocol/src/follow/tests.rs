@@ -294,3 +294,18 @@ fn only_a_new_push_is_built_again_if_the_group_has_a_release_with_a_higher_numbe
     let in_order = [known("a", 1), known("b", 2)];
     assert_eq!(supply(watching(), &in_order), Supply::Known(in_order[1].id, Direction::Once));
 }
+
+#[test]
+fn a_build_with_other_values_is_not_taken_and_a_further_build_belongs_to_its_target() {
+    let attempt = follower().begin_attempt(push("a"), &facts("a", &[]));
+    let of_staging = KnownRelease { has_other_values: true, ..known("a", 2) };
+    assert_eq!(attempt.supply(core::slice::from_ref(&of_staging)), Supply::New(None));
+    let own = KnownRelease { version: "a-build2".to_owned(), ..known("a", 1) };
+    assert_eq!(attempt.supply(&[of_staging, own.clone()]), Supply::Known(own.id, Direction::Once));
+
+    let (tag, version, commit) = ("v1".to_owned(), "v1".parse().unwrap(), "a".to_owned());
+    let release = Target::Release { tag, version, commit };
+    let is_of_it =
+        ["v1-build2", "v1-build2-again", "v1-builder", "v10"].map(|it| release.is(it, None));
+    assert_eq!(is_of_it, [true, true, false, false]);
+}

@@ -29,7 +29,7 @@ fn start(names: &[&str], options: &str) -> Option<Lab> {
 
 #[test]
 fn a_build_still_starts_after_the_first_persist_and_servers_that_go_name_their_data() {
-    let Some(lab) = start(&["web1", "web2", "web3"], "") else { return };
+    let Some(lab) = start(&["web1", "web2", "web3", "web4"], "") else { return };
     let web = &lab["web1"];
     // Like a script of pip, this one has the full path of its build.
     web.put_file("/root/shop/build.sh", r#"printf '#!/bin/sh\ncd %s\necho hello >uploads/greeting\nexec python3 -m http.server $1\n' "$PWD" >real; printf '#!/bin/sh\nexec sh %s/real $1\n' "$PWD" >serve; chmod +x serve"#);
@@ -55,6 +55,7 @@ fn a_build_still_starts_after_the_first_persist_and_servers_that_go_name_their_d
             && !left.contains("can be deleted"),
         "{left}"
     );
+    web.wait_for("! baton nodes | grep -q web3 && baton status | grep -q 'any 1 may fail'");
     let removed = say(web, "baton server remove web2", 0);
     assert!(
         removed.contains("web2 holds data") && removed.contains("/web/uploads (web)"),

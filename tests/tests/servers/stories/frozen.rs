@@ -92,6 +92,7 @@ fn servers_of_the_fourth_format_go_on_with_their_group_behind_nginx() {
     for server in &lab.servers()[..2] {
         server.output("useradd --system baton-api && chown -R baton-api: /var/lib/baton-groups/api/uploads && systemctl start shop baton-api");
     }
+    web.wait_for("baton group list -o json >groups && grep -q '\"trouble\": *\"paused' groups && ! grep -q '\"trouble\": *\"unav' groups");
     go_on(&lab, &Frozen::of(FOURTH));
     assert_eq!(json(web, "level")["mesh"], 4);
     assert_eq!(web.output("baton run -g api -- printenv TOKEN"), "hunter2-of-api");
