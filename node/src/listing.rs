@@ -9,13 +9,16 @@ use std::time::Duration;
 use baton_protocol::agent::listing::{
     Applicant, Batch, List, Obstacle, next_list, with_second_port,
 };
+use baton_protocol::agent::reach::Claim;
 use baton_protocol::id::{GroupName, NodeId, NodeName};
+use baton_protocol::membership::Address;
 use baton_protocol::time::Instant;
 use futures::StreamExt as _;
 
 use crate::api::client::Client;
 use crate::balancer::configuration::mandate::{self, Mandate};
 use crate::balancer::configuration::relist::Relisting;
+use crate::balancer::reach::Target;
 use crate::balancer::{Balancer as _, haproxy::Reader, nginx::Steering};
 use crate::clock;
 use crate::config::BalancerKind;
@@ -33,7 +36,7 @@ const PROOFS_MAX: usize = 32;
 
 /// Starts the loop on a thread of its own, because it waits for the balancer's program and for locks.
 pub(crate) fn start(node: NodeHandle, socket: PathBuf) -> std::io::Result<()> {
-    if !node.balancer.follows || node.balancer.groups().next().is_none() {
+    if node.balancer.groups().next().is_none() {
         return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -64,6 +67,8 @@ struct Keeper {
     batch: Batch,
     /// Last attempt to find each member at its host: the time, the host, and the address at which its key has answered.
     proofs: BTreeMap<NodeId, (Instant, String, Option<IpAddr>)>,
+    /// Last choice among the addresses of each member that has several, with its time.
+    choices: BTreeMap<NodeId, (Instant, Address)>,
     /// Reason why the last change has failed.
     failure: Option<String>,
     logged: Option<String>,
@@ -76,6 +81,7 @@ impl Keeper {
             balancer,
             batch: Batch::default(),
             proofs: BTreeMap::new(),
+            choices: BTreeMap::new(),
             failure: None,
             logged: None,
         }
@@ -93,14 +99,30 @@ impl Keeper {
         let members = node.look(move |this, _| {
             let members = Applicant::all(this.fleet(), &name, &list)?;
             let ports = with_second_port(this.fleet(), this.id(), &name, ports);
-            this.agent().has_current_log().then_some((members, ports))
+            let is_shared =
+                this.fleet().groups().get(&name)?.watchers.iter().any(|it| *it != this.id());
+            this.agent().has_current_log().then_some((members, ports, is_shared))
         });
-        let Some((members, ports)) = members.await.flatten() else { return Ok(()) };
+        let Some((mut members, ports, is_shared)) = members.await.flatten() else { return Ok(()) };
+        // Only nginx's hash goes by the address.
+        let is_shared = is_shared && self.balancer == BalancerKind::Nginx;
+        if is_shared != seen.is_shared {
+            let _lock = mandate::lock(data_dir).map_err(|error| error.to_string())?;
+            let stored = load()?.map(|it| Mandate { is_shared, ..it }.store(data_dir, &group));
+            return stored.unwrap_or(Ok(())).map_err(|error| error.to_string());
+        }
+        if !node.balancer.follows {
+            return Ok(());
+        }
+        self.choose(&mut members, &seen).await;
         let proven = self.prove(&members, &seen.list).await;
         let (next, obstacles) = next_list((&seen.list, &ports), &members, &proven);
         let is_due = self.batch.is_due(clock::now(), &seen.list, &next);
         self.failure.take_if(|_| next == seen.list);
-        if !is_due && seen.untried.is_none() && seen.problems == self.problems(&seen, &obstacles) {
+        if !is_due
+            && seen.untried.is_none()
+            && seen.problems == self.problems(&seen, &members, &obstacles)
+        {
             return Ok(());
         }
         let _lock = mandate::lock(data_dir).map_err(|error| error.to_string())?;
@@ -121,12 +143,47 @@ impl Keeper {
                 Some(_) => self.batch.failed(clock::now()),
             }
         }
-        let problems = self.problems(&backend.mandate, &obstacles);
+        let problems = self.problems(&backend.mandate, &members, &obstacles);
         for (problem, fix) in problems.iter().filter(|it| !backend.mandate.problems.contains(it)) {
             tracing::warn!(%group, "{problem}; {fix}");
         }
         backend.mandate.problems = problems;
         backend.store()
+    }
+
+    /// Gives each member that has several addresses the one at which this node reaches it.
+    async fn choose(&mut self, members: &mut [Applicant], mandate: &Mandate) {
+        let (now, mut earlier) = (clock::now(), std::mem::take(&mut self.choices));
+        let claim = if mandate.is_shared { Claim::Yields } else { Claim::Stays };
+        // A member that cannot get into the list is not to make this node connect anywhere.
+        let may_be_listed = |it: &Applicant| {
+            (it.is_admitted || it.listed(&mandate.list).is_some())
+                && mandate.ports.iter().any(|known| known.service == it.ports.service)
+        };
+        let attempts = members
+            .iter_mut()
+            .filter(|it| it.announced.len() > 1 && may_be_listed(it))
+            .map(|member| {
+                let recent = earlier.remove(&member.node).filter(|(at, chosen)| {
+                    member.announced.contains(chosen) && now.since(*at) < PROVE_EVERY
+                });
+                async move {
+                    let choice = match recent {
+                        Some(choice) => choice,
+                        None => {
+                            let announced = member.announced.iter().map(Address::as_str).collect();
+                            let target =
+                                Target { node: member.node, announced, ports: member.ports };
+                            let at = target.choose(member.present(&mandate.list), claim).await;
+                            (now, member.announced.get(at)?.clone())
+                        }
+                    };
+                    member.address = Some(choice.1.clone());
+                    Some((member.node, choice))
+                }
+            });
+        let choices = futures::stream::iter(attempts).buffer_unordered(PROOFS_MAX);
+        self.choices = choices.filter_map(std::future::ready).collect().await;
     }
 
     /// Returns the addresses at which members have proved their keys. Those that the list has at their present IP address are not asked.
@@ -161,6 +218,7 @@ impl Keeper {
     fn problems(
         &self,
         mandate: &Mandate,
+        members: &[Applicant],
         obstacles: &BTreeMap<NodeName, Obstacle>,
     ) -> Vec<(String, String)> {
         let (group, balancer) = (&self.group, self.balancer.name());
@@ -180,7 +238,15 @@ impl Keeper {
             ),
             Obstacle::Unproven => (
                 format!(
-                    "{server} does not answer with its key at the address that it has announced, so {balancer} does not get that address"
+                    "{server} does not answer with its key at the address that it has announced ({}), so {balancer} does not get that address",
+                    Vec::from_iter(
+                        members
+                            .iter()
+                            .filter(|it| it.name == *server)
+                            .flat_map(|it| &it.announced)
+                            .map(Address::as_str)
+                    )
+                    .join(", ")
                 ),
                 format!(
                     "on {server}: start baton, open its port to {balancer}'s machine, or correct `advertise`"

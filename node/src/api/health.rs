@@ -40,6 +40,9 @@ pub struct NodeHealth {
     pub services: Vec<ServiceProblem>,
     /// Problems of the load balancer beside this node.
     pub balancer: Vec<BalancerProblem>,
+    /// Lines in the configuration of that balancer which work against baton.
+    #[serde(default)]
+    pub remarks: Vec<BalancerRemark>,
     /// Sources that this node follows.
     #[serde(default)]
     pub followers: Vec<FollowerState>,
@@ -106,6 +109,19 @@ pub struct BalancerProblem {
     pub fault: BalancerFault,
 }
 
+/// Line in the configuration of a load balancer that works against baton.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BalancerRemark {
+    /// Name of the group.
+    pub group: String,
+    /// Sentence that names the line.
+    pub problem: String,
+    /// Edit that helps.
+    pub fix: String,
+    /// Whether the line may be what a person wants.
+    pub may_be_meant: bool,
+}
+
 /// Mistake in the configuration of a load balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -132,6 +148,9 @@ pub enum BalancerFault {
         /// Address that HAProxy has for the server.
         #[serde(default)]
         address: Option<IpAddr>,
+        /// Ports that the balancer needs there.
+        #[serde(default)]
+        ports: Vec<u16>,
     },
     /// The node does not change the backend as the group would have it.
     NotFollowed {

@@ -127,9 +127,14 @@ fn a_node_without_the_release_knows_the_path_of_its_health_check() {
         founder.passes(1);
     }
     assert!(!founder.node.agent().library().is_staged(release));
-    let view =
-        view::balancer(&founder.node, founder.now, &web(), Default::default(), Default::default())
-            .unwrap();
+    let view = view::balancer(
+        &founder.node,
+        founder.now,
+        (&web(), &Default::default()),
+        Default::default(),
+        Default::default(),
+    )
+    .unwrap();
     assert_eq!(view.check_path.as_deref(), Some("/ready"));
 }
 

@@ -18,6 +18,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::Balancer;
+use super::Sight;
 use super::configuration::relist::Relisting;
 use super::processes::Counter;
 use super::state_file::{self, StateFile};
@@ -71,7 +72,7 @@ impl Reader {
 }
 
 impl Balancer for Reader {
-    async fn look(&mut self) -> Vec<(GroupName, BalancerStatus)> {
+    async fn look(&mut self) -> Vec<Sight> {
         let (Self { haproxy, files, old }, mut readings) = (self, Vec::new());
         let answers = haproxy.read().await;
         for ((group, backends), file) in haproxy.backends.iter().zip(files) {
@@ -88,7 +89,7 @@ impl Balancer for Reader {
                 }
                 _ => file.keep(),
             }
-            readings.push((group.clone(), status));
+            readings.push(Sight { group: group.clone(), status, remarks: Vec::new() });
         }
         readings
     }

@@ -1,7 +1,7 @@
 //! Load balancers beside this node, and the agent that answers those on other machines.
 //!
 //! * `haproxy`, `stats`, `checks`, `processes`, `state_file`: reading HAProxy; `configuration`: changing its file
-//! * `nginx`: steering and reading nginx
+//! * `nginx`: steering and reading nginx; `reach`: the address that a balancer gets for a server
 //! * `agent_check`, `check_request`, `http_check`: the agent
 
 pub mod agent_check;
@@ -14,6 +14,7 @@ pub(crate) mod invitation;
 pub mod nginx;
 pub mod processes;
 pub mod program;
+pub(crate) mod reach;
 pub mod state_file;
 mod stats;
 
@@ -22,6 +23,7 @@ use std::time::Duration;
 
 use baton_protocol::agent::balancer::BalancerStatus;
 use baton_protocol::agent::listing::List;
+use baton_protocol::agent::remark::Remark;
 use baton_protocol::id::GroupName;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
@@ -40,11 +42,18 @@ const HURRIED_FOR: Duration = Duration::from_secs(3);
 /// Least pause in multiples of a reading's own time, so that a balancer with thousands of servers is not kept busy.
 const HURRIED_PAUSE_FACTOR: u32 = 10;
 
+/// Result of one look at a balancer for one group.
+pub(crate) struct Sight {
+    pub(crate) group: GroupName,
+    pub(crate) status: BalancerStatus,
+    pub(crate) remarks: Vec<Remark>,
+}
+
 /// Load balancer on this machine.
 pub(crate) trait Balancer {
     /// Sees to it that the balancer has the weights which the agents name. Returns for each group which servers the balancer has,
     /// what it sends to each, and how many of their requests have failed.
-    async fn look(&mut self) -> Vec<(GroupName, BalancerStatus)>;
+    async fn look(&mut self) -> Vec<Sight>;
 
     /// Gives the balancer another list of servers for one group.
     ///
@@ -57,7 +66,7 @@ pub(crate) trait Balancer {
 /// balancer's program. After a signal of `hurry`, the looks follow each other closely for a while.
 pub(crate) fn watch(
     mut balancer: impl Balancer + Send + 'static,
-    tell: mpsc::Sender<(GroupName, BalancerStatus)>,
+    tell: mpsc::Sender<Sight>,
     hurry: Arc<Notify>,
 ) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

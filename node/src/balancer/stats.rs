@@ -28,6 +28,7 @@ struct Columns {
     check_code: Option<usize>,
     check_text: Option<usize>,
     cookie: usize,
+    address: Option<usize>,
     algorithm: usize,
     served: [Option<usize>; 4],
     failed: [Option<usize>; 3],
@@ -58,6 +59,7 @@ impl Columns {
             check_code: place("check_code"),
             check_text: place("check_desc"),
             cookie: place("cookie")?,
+            address: place("addr"),
             algorithm: place("algo")?,
             served: ["hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx"].map(place),
             // HAProxy's own answers 502, 503 and 504 are not among a server's 5xx, but among its errors.
@@ -119,6 +121,7 @@ impl Columns {
                 requests,
                 has_http_check,
                 waiting: 0,
+                address: self.address.and_then(field).and_then(|it| it.parse().ok()),
             },
         ))
     }

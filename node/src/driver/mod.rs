@@ -38,7 +38,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_protocol::agent::balancer::BalancerStatus;
 use baton_protocol::agent::gates::{GateResult, Measurement};
 use baton_protocol::agent::releases::{CheckScope, StoreCommand, StoreEvent};
 use baton_protocol::agent::service::ServiceEvent;
@@ -55,6 +54,7 @@ use baton_protocol::trust::credential::Signer;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::balancer::Sight;
 use crate::balancer::agent_check::AgentCheck;
 use crate::balancer::nginx::Steering;
 use crate::balancer::{self, HaProxy, haproxy, state_file};
@@ -225,7 +225,7 @@ fn read_balancer(
     data_dir: &std::path::Path,
     init: Init,
     hurry: Arc<Notify>,
-) -> std::io::Result<mpsc::Receiver<(GroupName, BalancerStatus)>> {
+) -> std::io::Result<mpsc::Receiver<Sight>> {
     let (tell, readings) = mpsc::channel(READINGS_MAX);
     let haproxy = HaProxy { socket: config.haproxy.clone(), backends: config.backends.clone() };
     for group in haproxy.backends.keys().filter(|_| init == Init::Systemd) {
@@ -252,7 +252,7 @@ struct Sources {
     services: mpsc::Receiver<(InstanceName, ServiceEvent)>,
     results: mpsc::Receiver<Input>,
     gates: mpsc::Receiver<(Measurement, GateResult)>,
-    readings: mpsc::Receiver<(GroupName, BalancerStatus)>,
+    readings: mpsc::Receiver<Sight>,
     failed_uploads: mpsc::UnboundedReceiver<u64>,
     requested: mpsc::Receiver<Request>,
 }
@@ -345,7 +345,10 @@ impl Driver {
                 Some((measurement, result)) = from.gates.recv() => {
                     self.feed(Input::Measured(measurement, result));
                 }
-                Some((group, status)) = from.readings.recv() => {
+                Some(Sight { group, status, remarks }) = from.readings.recv() => {
+                    if self.node.agent().remarks().get(&group).map_or(&[][..], Vec::as_slice) != remarks {
+                        self.feed(Input::Remarks(group.clone(), remarks));
+                    }
                     self.feed(Input::Balancer(group, status));
                 }
                 Some(event) = from.events.recv() => self.take_net_event(event),

@@ -5,14 +5,19 @@ mod prometheus;
 use std::time::Duration;
 
 use baton_protocol::agent::gates::GateResult;
+use baton_protocol::agent::listing::host_of;
+use baton_protocol::agent::reach::Claim;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::group::Ports;
 use baton_protocol::fleet::rollout::Rollout;
 use baton_protocol::id::{GroupName, NodeId, NodeName, Version};
 use baton_protocol::membership::Address;
+use futures::future::join_all;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::balancer::reach::Target;
 use crate::config::{GateCheck, GateConfig};
 use crate::host::{http_client, program};
 use crate::service::command;
@@ -29,10 +34,18 @@ pub(crate) struct Subject {
     pub(crate) updated: Vec<Server>,
     /// Servers that do not run it yet.
     pub(crate) others: Vec<Server>,
-    /// Addresses of the green instances that wait for a switch, as `host:port`.
-    pub(crate) green: Vec<String>,
+    /// Green instances that wait for a switch.
+    pub(crate) green: Vec<Green>,
     /// Age of the oldest data that says anything about the release.
     pub(crate) window: Duration,
+}
+
+/// Instance that waits for a switch.
+#[derive(Clone, Debug)]
+pub(crate) struct Green {
+    node: NodeId,
+    announced: Vec<Address>,
+    port: u16,
 }
 
 /// Server, as metrics may name it.
@@ -68,16 +81,26 @@ impl Subject {
     }
 }
 
-/// Returns the addresses of the green instances of a group.
-fn green(fleet: &Fleet, name: &GroupName) -> Vec<String> {
+/// Returns the green instances of a group.
+fn green(fleet: &Fleet, name: &GroupName) -> Vec<Green> {
     let group = fleet.groups().get(name).filter(|it| it.active().is_some_and(Rollout::prepares));
     let Some(group) = group else { return Vec::new() };
-    let address = |node: NodeId| {
+    let green = |node: NodeId| {
         let member = group.members.get(&node).filter(|member| member.prepared)?;
-        let (host, _) = fleet.members().get(&node)?.addresses.first()?.as_str().rsplit_once(':')?;
-        Some(format!("{host}:{}", member.ports.of(member.green_slot)?))
+        let announced = fleet.members().get(&node)?.addresses.clone();
+        Some(Green { node, announced, port: member.ports.of(member.green_slot)? })
     };
-    group.counted().filter_map(address).collect()
+    group.counted().filter_map(green).collect()
+}
+
+impl Green {
+    /// Returns where this node reaches the instance, as `host:port`.
+    async fn address(&self) -> Option<String> {
+        let announced = self.announced.iter().map(Address::as_str).collect();
+        let ports = Ports { service: Some(self.port), ..Ports::default() };
+        let at = Target { node: self.node, announced, ports }.choose(None, Claim::Stays).await;
+        Some(format!("{}:{}", host_of(self.announced.get(at)?.as_str()), self.port))
+    }
 }
 
 impl Server {
@@ -106,6 +129,7 @@ async fn run(words: &[String], subject: &Subject) -> GateResult {
         names.join(" ")
     };
     let (program, arguments) = words.split_first().map_or(("", words), |(it, rest)| (it, rest));
+    let green = join_all(subject.green.iter().map(Green::address)).await;
     let mut command = Command::new(program);
     command
         .args(arguments)
@@ -113,7 +137,7 @@ async fn run(words: &[String], subject: &Subject) -> GateResult {
         .envs(program::environment())
         .env("BATON_GROUP", subject.group.as_str())
         .env("BATON_VERSION", subject.version.as_ref().map_or("", Version::as_str))
-        .env("BATON_GREEN", subject.green.join(" "))
+        .env("BATON_GREEN", Vec::from_iter(green.into_iter().flatten()).join(" "))
         .env("BATON_UPDATED", names(&subject.updated))
         .env("BATON_OTHERS", names(&subject.others));
     let ended = match command::run(command).await {

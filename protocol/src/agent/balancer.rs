@@ -1,5 +1,6 @@
 //! State of the load balancers in front of a group: readings of single nodes, and the leader's summary.
 
+use core::net::SocketAddr;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -61,9 +62,17 @@ pub struct Server {
     /// Requests that the balancer is still receiving, and that it can pass on to no other server.
     #[serde(with = "Field::<4>")]
     pub waiting: u32,
+    /// Address to which the balancer sends, if it tells that.
+    #[serde(with = "Field::<5>")]
+    pub address: Option<SocketAddr>,
 }
 
 impl Server {
+    /// Returns the words that name the address after the server's name, as " at 10.0.0.2"; none if it is unknown.
+    pub fn at(&self) -> String {
+        self.address.map(|it| format!(" at {}", it.ip())).unwrap_or_default()
+    }
+
     /// Returns an idle server that is in use with its full weight.
     pub fn up() -> Self {
         Self {
@@ -77,6 +86,7 @@ impl Server {
             requests: None,
             has_http_check: false,
             waiting: 0,
+            address: None,
         }
     }
 }

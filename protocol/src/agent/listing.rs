@@ -30,7 +30,9 @@ pub struct Applicant {
     pub node: NodeId,
     /// Name of the member.
     pub name: NodeName,
-    /// First address that the member has announced.
+    /// Addresses that the member has announced.
+    pub announced: Vec<Address>,
+    /// The one of them that the list is to have. At first, that is the one which it has, or else the first.
     pub address: Option<Address>,
     /// Ports that the member has announced.
     pub ports: Ports,
@@ -77,11 +79,11 @@ impl Applicant {
         };
         let former = list.values().filter(stays).filter_map(|entry| {
             let member = fleet.members().get(&entry.node)?;
-            let (name, address) = (member.name.clone(), member.addresses.first().cloned());
             Some(Self {
                 node: entry.node,
-                name,
-                address,
+                name: member.name.clone(),
+                announced: member.addresses.clone(),
+                address: None,
                 ports: entry.ports,
                 is_admitted: false,
                 has_served: true,
@@ -92,7 +94,8 @@ impl Applicant {
             Some(Self {
                 node: *node,
                 name: member.name.clone(),
-                address: member.addresses.first().cloned(),
+                announced: member.addresses.clone(),
+                address: None,
                 // A shared socket is one server to the balancer.
                 ports: Ports {
                     side_by_side: it.ports.side_by_side.filter(|_| it.ports.has_second()),
@@ -102,12 +105,22 @@ impl Applicant {
                 has_served: it.standing != Standing::New,
             })
         });
-        Some(members.chain(former).collect())
+        let addressed = |it: Self| Self {
+            address: it.announced.get(it.present(list).unwrap_or(0)).cloned(),
+            ..it
+        };
+        Some(members.chain(former).map(addressed).collect())
+    }
+
+    /// Returns the place of the announced address that a list has for the member.
+    pub fn present(&self, list: &List) -> Option<usize> {
+        let entry = self.listed(list)?;
+        self.announced.iter().position(|it| host_of(it.as_str()) == entry.host)
     }
 
     /// Returns the host of the member's address.
     pub fn host(&self) -> Option<&str> {
-        Some(self.address.as_ref()?.as_str().rsplit_once(':')?.0)
+        Some(host_of(self.address.as_ref()?.as_str()))
     }
 
     /// Returns the entry of the member, with the address to which its host leads.
@@ -119,6 +132,11 @@ impl Applicant {
     pub fn listed<'a>(&self, list: &'a List) -> Option<&'a Entry> {
         list.get(&self.name).filter(|entry| entry.node == self.node)
     }
+}
+
+/// Returns the host of an address, with the brackets of IPv6.
+pub fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
 /// Adds the second port of a group's definition to the ports that `--apply` has found, if that definition names this `balancer`.
@@ -214,6 +232,7 @@ mod tests {
         Applicant {
             node: NodeId([number; 32]),
             name: format!("web{number}").parse().unwrap(),
+            announced: Vec::new(),
             address: Some(format!("10.0.0.{at}:7400").parse().unwrap()),
             ports: PORTS,
             is_admitted: true,

@@ -5,7 +5,8 @@
 //!   [`journal`]: its state that survives a crash
 //! * [`desired_state`]: the part of the log for this node; [`report`]: this node's evidence for the leader
 //! * [`maintenance`]: work of people on this server; [`task`]: commands of a release; `begin`: the first step of both
-//! * [`log_wait`]: the start of services after a boot; [`listing`]: the servers that the balancer beside this node is to have
+//! * [`log_wait`]: the start of services after a boot; [`listing`]: the servers that the balancer beside this node is to have,
+//!   and [`reach`] their addresses; [`remark`]: lines of its configuration that work against baton
 //! * [`jobs`]: runs of scheduled jobs; [`removed_groups`]: the end of a service
 //! * [`balancer`]: traffic that load balancers send to a service, and their [`requests`]; [`gates`]: checks that a release must pass
 //! * [`shutdown`]: the drain when the machine shuts down; [`warm_up`]: when probes on a shared socket count; [`port`]: whether
@@ -22,7 +23,9 @@ pub mod listing;
 pub mod log_wait;
 pub mod maintenance;
 pub mod port;
+pub mod reach;
 pub mod releases;
+pub mod remark;
 pub mod removed_groups;
 pub mod report;
 pub mod requests;
@@ -37,6 +40,7 @@ pub mod warm_up;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::agent::remark::{REMARKS_MAX, Remark};
 use crate::artifact::header::SignedHeader;
 use crate::assertion;
 use crate::codec;
@@ -113,6 +117,8 @@ pub enum Input {
     Cleared(GroupName, Remains),
     /// Status of the local balancer for a group.
     BalancerStatus(GroupName, BalancerStatus),
+    /// All remarks on the configuration of that balancer.
+    Remarks(GroupName, Vec<Remark>),
     /// Result of a measurement.
     Measured(Measurement, GateResult),
     /// Traffic from the balancers of a group, as reported by the leader while this node held this permit, or none.
@@ -185,6 +191,7 @@ pub struct Agent {
     told_settings: BTreeMap<InstanceName, [Option<ServiceEvent>; 2]>,
     progress: BTreeMap<ReleaseId, (u16, Instant)>,
     readings: BTreeMap<GroupName, LatestReading>,
+    remarks: BTreeMap<GroupName, Vec<Remark>>,
     gates: GateMonitor,
     round: Round,
     last_report: Option<Report>,
@@ -240,6 +247,7 @@ impl Agent {
             told_settings: BTreeMap::new(),
             progress: BTreeMap::new(),
             readings: BTreeMap::new(),
+            remarks: BTreeMap::new(),
             gates: GateMonitor::new(gates),
             round: Round::default(),
             last_report: None,
@@ -289,11 +297,25 @@ impl Agent {
             out_under: self.out_under(),
             balancers: readings.map(|(name, it)| (name.clone(), it.reading.clone())).collect(),
             gates: self.gates.readings(),
+            remarks: self
+                .remarks
+                .iter()
+                .map(|(name, all)| (name.clone(), remark::for_leader(all)))
+                .filter(|(_, it)| !it.is_empty())
+                .collect(),
         };
+        if self.desired.level < Level::FIFTH {
+            report.lower_to_fourth();
+        }
         if self.desired.level < Level::FOURTH {
             report.lower();
         }
         report
+    }
+
+    /// Returns the remarks on the balancer beside this node.
+    pub fn remarks(&self) -> &BTreeMap<GroupName, Vec<Remark>> {
+        &self.remarks
     }
 
     /// Whether a service is to go to another release, and will prepare for that once any server has had its turn.
@@ -697,6 +719,10 @@ impl Machine for Agent {
             }
             Input::Cleared(name, remains) => self.forget_service(now, name, remains),
             Input::BalancerStatus(name, status) => self.take_reading(now, name, status),
+            Input::Remarks(name, mut remarks) => {
+                remarks.truncate(REMARKS_MAX);
+                self.remarks.insert(name, remarks);
+            }
             Input::Measured(measurement, result) => self.gates.measured(now, measurement, result),
             Input::TrafficUpdate(permit, name, update) => {
                 if self.holds(permit, &name) {

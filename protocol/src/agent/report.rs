@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::balancer::{BalancerReading, BalancerStatus};
 use crate::agent::gates::GateReadings;
+use crate::agent::remark::Remark;
 use crate::codec::Field;
 use crate::id::{GroupName, Incarnation, PermitId, ReleaseId, RevisionId, RolloutId, Round};
 use crate::slot::Slot;
@@ -34,9 +35,22 @@ pub struct Report {
     /// Releases whose files the node is linking, syncing or checking. Its share in `fetching` stands still meanwhile.
     #[serde(with = "Field::<4>")]
     pub awaits_disk: BTreeSet<ReleaseId>,
+    /// Lines in the configuration of the local balancer that work against baton.
+    #[serde(with = "Field::<5>")]
+    pub remarks: BTreeMap<GroupName, Vec<Remark>>,
 }
 
 impl Report {
+    /// Removes what a mesh below the fifth level cannot carry of a balancer.
+    pub(super) fn lower_to_fourth(&mut self) {
+        self.remarks.clear();
+        for reading in self.balancers.values_mut() {
+            if let BalancerStatus::Seen(servers) = &mut reading.status {
+                servers.values_mut().for_each(|server| server.address = None);
+            }
+        }
+    }
+
     /// Removes what a mesh below the fourth level cannot carry.
     pub(super) fn lower(&mut self) {
         self.awaits_disk.clear();

@@ -1,11 +1,12 @@
 //! Choice of the servers for a balancer that can neither ask agents nor check servers, such as the free nginx. The node beside it
 //! does both, and gives the balancer the result by a reload.
 
-use std::collections::BTreeMap;
+use core::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::agent::balancer::{AgentLink, Server, Weighting};
 use crate::fleet::canary::Weight;
-use crate::slot::Slot;
+use crate::slot::{ServerName, Slot};
 
 /// Checks in a row that must fail before a server is taken out.
 const FAILURES_MAX: u32 = 3;
@@ -63,18 +64,19 @@ impl Lane {
     }
 
     /// Returns the server for a reading. `loaded` is the weight with which the balancer really sends to it.
-    pub fn seen(&self, loaded: Option<Weight>) -> Server {
+    pub fn seen(&self, at: SocketAddr, loaded: Option<Weight>) -> Server {
         let state = match (loaded, self.advised) {
-            (Some(_), _) => "UP",
-            (None, None) => "DOWN (agent)",
-            (None, Some(Weight(0))) => "UP, weight 0",
-            (None, Some(_)) => "DOWN, because its port accepts no connection from there",
+            (Some(_), _) => "UP".to_owned(),
+            (None, None) => "DOWN (agent)".to_owned(),
+            (None, Some(Weight(0))) => "UP, weight 0".to_owned(),
+            (None, Some(_)) => format!("DOWN, because {at} accepts no connection from there"),
         };
         Server {
             sends: loaded.is_some(),
             fails_check: self.fails_check(),
             weighting: Weighting::Exact(loaded.unwrap_or(Weight(0))),
-            state: state.to_owned(),
+            state,
+            address: Some(at),
             agent: self.link,
             ..Server::up()
         }
@@ -89,6 +91,20 @@ pub fn weights<'a, K: Ord>(lanes: impl Iterator<Item = (K, &'a Lane)>) -> BTreeM
         wishes.retain(|(.., lane)| !lane.fails_check());
     }
     wishes.into_iter().map(|(key, weight, _)| (key, weight)).collect()
+}
+
+/// Returns the servers that the list on the disk has while none is to get users, so that a balancer which starts without this node
+/// serves. These are the ones that had users last. If there are none, they are those with one slot: of two, one is idle.
+pub fn last_resort(
+    servers: &BTreeSet<ServerName>,
+    last_used: &BTreeSet<ServerName>,
+) -> BTreeSet<ServerName> {
+    let is_sole =
+        |it: &&ServerName| servers.iter().filter(|other| other.name == it.name).count() == 1;
+    match servers & last_used {
+        known if known.is_empty() => servers.iter().filter(is_sole).cloned().collect(),
+        known => known,
+    }
 }
 
 #[cfg(test)]
@@ -117,6 +133,19 @@ mod tests {
         {
             lanes[failing].observe(&SILENCE, false);
             assert_eq!(used(&lanes), left);
+        }
+    }
+
+    #[test]
+    fn the_last_resort_is_never_an_idle_slot_or_a_server_that_was_taken_out_earlier() {
+        let of = |names: &str| names.split_whitespace().map(|it| it.parse().unwrap()).collect();
+        for (servers, last_used, wanted) in [
+            ("a a:2", "a:2", "a:2"),
+            ("a b", "b gone", "b"),
+            ("a b", "", "a b"),
+            ("a a:2 b", "gone", "b"),
+        ] {
+            assert_eq!(last_resort(&of(servers), &of(last_used)), of(wanted));
         }
     }
 

@@ -168,7 +168,8 @@ impl Evidence {
                 }
                 // The balancer would send to a new instance as soon as it listens.
                 Some(server) if server.agent != AgentLink::Works => Some(format!(
-                    "{lb}'s balancer does not reach the agent-check of {called}; to find the cause, on {lb}: baton doctor"
+                    "{lb}'s balancer does not reach the agent-check of {called}{}; to find the cause, on {lb}: baton doctor",
+                    server.at()
                 )),
                 Some(_) => None,
             })
@@ -185,12 +186,13 @@ impl Evidence {
     ) -> Option<String> {
         let slot = self.active_slot(name, node).other();
         let called = server_name(fleet, name, node, slot)?;
-        let (lb, _) = self
+        let (lb, server) = self
             .readings(now, fleet, name)
-            .find(|(_, it)| it.get(&called).is_some_and(|it| it.fails_check))?;
+            .find_map(|(lb, it)| Some((lb, it.get(&called).filter(|it| it.fails_check)?)))?;
         let port = ports(fleet, name, node).of(slot).unwrap_or_default();
         Some(format!(
-            "the health check of {lb}'s balancer fails on {called}: open its port {port} to {lb}"
+            "the health check of {lb}'s balancer fails on {called}{}: open its port {port} to {lb}",
+            server.at()
         ))
     }
 

@@ -8,6 +8,7 @@ use super::evidence::Evidence;
 use super::outage::Outage;
 use super::traffic::server_name;
 use crate::agent::balancer::{BalancerStatus, Server};
+use crate::agent::remark::{Effect, Remark};
 use crate::agent::report::ServiceReport;
 use crate::fleet::Fleet;
 use crate::fleet::group::{Group, Ports, Standing};
@@ -79,6 +80,31 @@ impl Evidence {
     pub fn has_http_check(&self, now: Instant, fleet: &Fleet, name: &GroupName) -> bool {
         self.readings(now, fleet, name)
             .any(|(_, servers)| servers.values().any(|it| it.has_http_check))
+    }
+
+    /// Returns the remarks that matter to a group, each with the node beside whose balancer the line is.
+    pub fn remarks<'a>(
+        &'a self,
+        now: Instant,
+        fleet: &'a Fleet,
+        (name, group): (&'a GroupName, &'a Group),
+    ) -> impl Iterator<Item = (NodeId, &'a Remark)> {
+        group.watchers.iter().flat_map(move |watcher| {
+            let all = self.fresh(now, fleet, *watcher).and_then(|it| it.remarks.get(name));
+            all.into_iter().flatten().filter(|it| it.concerns(group)).map(|it| (*watcher, it))
+        })
+    }
+
+    /// Names a line because of which requests to a group are not counted.
+    pub fn uncounted(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        group: (&GroupName, &Group),
+    ) -> Option<String> {
+        let hides = |it: &Remark| matches!(it.effect, Effect::Unused | Effect::Uncounted);
+        let (watcher, remark) = self.remarks(now, fleet, group).find(|(_, it)| hides(it))?;
+        Some(format!("on {}, {}", fleet.called(watcher), remark.problem))
     }
 
     /// Returns the members that get users with another release than the group's last rollout has ended on.

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::requests::RequestCount;
+use crate::codec::Field;
 use crate::fleet::Fleet;
 use crate::fleet::group::Group;
 use crate::fleet::health::AlarmKind;
@@ -26,6 +27,9 @@ pub struct Findings {
     pub left_behind: BTreeSet<NodeId>,
     /// Whether the rollout ends with a release of files, which every server can replace by a switch.
     pub switches_files: bool,
+    /// Line of a balancer's configuration because of which the error guard does not see all requests.
+    #[serde(with = "Field::<5>")]
+    pub uncounted: Option<String>,
 }
 
 /// Requests by which the error guard judges a release.

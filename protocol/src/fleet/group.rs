@@ -15,11 +15,13 @@ use crate::fleet::command::Direction;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::health::Health;
 use crate::fleet::job::Timetable;
+use crate::fleet::policy::CapError;
 use crate::fleet::policy::{Policy, PolicyChange, Strategy};
 use crate::fleet::release::Release;
 use crate::fleet::rollout::{Rollout, RolloutPhase};
 use crate::fleet::settings::Settings;
 use crate::id::{Generation, GroupName, NodeId, ReleaseId, RolloutId, Sequence, ServiceName};
+use crate::level::Level;
 use crate::limits::{GROUPS_MAX, REASON_BYTES_MAX, WATCHERS_MAX};
 use crate::mutant::{self, Mutant};
 use crate::slot::{SideBySide, Slot};
@@ -317,7 +319,13 @@ impl Fleet {
             group.active().map_or(Ok(()), |active| Err(active.conflict()))?;
             group.take_service(service, &self.releases);
         }
-        group.planned_limit()?;
+        match group.planned_limit() {
+            // A sole server needs consent to an update, and none to a setting that leaves the cap alone.
+            Err(CapError::Alone)
+                if self.level >= Level::FIFTH
+                    && group.policy.max_unavailable == before.max_unavailable => {}
+            limit => _ = limit?,
+        }
         self.groups.get(name).map_or(Ok(()), |before| before.check_share_kept(&group))?;
         *self.group_or_new(name)? = group;
         Ok(vec![Event::GroupChanged(name.clone())])

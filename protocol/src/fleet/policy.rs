@@ -238,7 +238,8 @@ pub enum CapError {
     },
     /// Group with a single member, where any restart is downtime.
     #[error(
-        "the group has one server, so an update means downtime; to allow it: baton group set GROUP --allow-downtime"
+        "the group has one server, so an update means downtime. Behind nginx or HAProxy, a new release can start beside the old \
+         one: baton group set GROUP --second-port PORT. Or, to allow the downtime: baton group set GROUP --allow-downtime"
     )]
     Alone,
 }

@@ -5,6 +5,7 @@ use crate::agent::controller::ServiceAction;
 use crate::agent::gates::{GateResult, Measurement};
 use crate::agent::jobs::{JobAction, Leftover};
 use crate::agent::releases::{StoreCommand, StoreEvent};
+use crate::agent::remark::Remark;
 use crate::agent::removed_groups::Remains;
 use crate::agent::service::ServiceEvent;
 use crate::agent::task::TaskAction;
@@ -67,6 +68,8 @@ pub enum Input {
     Cleared(GroupName, Remains),
     /// The balancer beside this node was read, for a group that this node watches.
     Balancer(GroupName, BalancerStatus),
+    /// All remarks on the configuration of that balancer.
+    Remarks(GroupName, Vec<Remark>),
     /// The runtime has measured a gate.
     Measured(Measurement, GateResult),
     /// This machine has other addresses now.

@@ -273,6 +273,9 @@ impl Node {
             Input::Balancer(group, status) => {
                 self.agent.handle(now, agent::Input::BalancerStatus(group, status));
             }
+            Input::Remarks(group, remarks) => {
+                self.agent.handle(now, agent::Input::Remarks(group, remarks));
+            }
             Input::Measured(measurement, result) => {
                 self.agent.handle(now, agent::Input::Measured(measurement, result));
             }

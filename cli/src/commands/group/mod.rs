@@ -196,16 +196,25 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             .console
             .warn(&format!("warning: the freeze window {window} is in the past"));
     }
-    client.set_group(&group, &GroupRequest { change, person: person() }).await?;
     let mut vars = arguments.options.vars();
     vars.extend(arguments.unset_vars.into_iter().map(|name| (name, None)));
+    // The order also creates the group. Below level 5, a group of one server refuses even an empty one.
+    if change != PolicyChange::default() || view_of(shared, &group).await.is_err() {
+        client.set_group(&group, &GroupRequest { change, person: person() }).await?;
+    }
     if arguments.options.has_layout() {
-        client.define_group(&group, &arguments.options.definition()).await?;
+        let definition = arguments.options.definition();
+        client.define_group(&group, &definition).await?;
         // The daemons of the group start again within this time.
         tokio::time::sleep(RELOADED_AFTER).await;
         await_joined(shared, &group, &[]).await?;
         warn_of_lost_data(shared, &group).await;
-        shared.tell(|| format!("the services get new paths of persist at their next start: baton restart -g {group}"));
+        if !definition.persist.is_empty() {
+            shared.tell(|| format!("the services get new paths of persist at their next start: baton restart -g {group}"));
+        }
+        if let Some(port) = definition.second_port {
+            shared.tell(|| format!("a new release now starts beside the old one, and the two take turns on the port and on {port}. Open {port} to the balancer, too"));
+        }
     }
     if !vars.is_empty() {
         return arguments

@@ -174,7 +174,10 @@ async fn without_group(mesh: &Mesh, founder: &str) -> Result<Vec<String>, Failed
     }
 }
 
-fn next_step(GroupView { name, version, settings, .. }: &GroupView, idle: &str) -> String {
+fn next_step(
+    GroupView { name, version, settings, watchers, .. }: &GroupView,
+    idle: &str,
+) -> String {
     if !idle.is_empty() && settings.defined {
         return format!(
             "in no group yet: {idle}\nnext: baton server add {} -g {name}",
@@ -189,8 +192,12 @@ fn next_step(GroupView { name, version, settings, .. }: &GroupView, idle: &str) 
     }
     match version {
         None => format!("next: baton deploy DIRECTORY -g {name}"),
+        Some(_) if settings.defined => format!(
+            "new servers install the present release\nto give {name} a {}balancer: baton group create {name} --balancer SERVER",
+            if watchers.is_empty() { "" } else { "further " }
+        ),
         Some(_) => format!(
-            "new servers install the present release\nnext, on HAProxy's server: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg"
+            "new servers install the present release\nnext, beside the balancer: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg, or: baton lb nginx -g {name} --apply"
         ),
     }
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use baton_protocol::agent::balancer::BalancerStatus;
+use baton_protocol::agent::listing::{List, host_of};
 use baton_protocol::fleet::group::Ports;
 use baton_protocol::fleet::roster::Member;
 use baton_protocol::id::GroupName;
@@ -12,11 +13,11 @@ use baton_protocol::time::Instant;
 
 use super::{BalancerServer, BalancerView};
 
-/// Returns a group; `None` if there is none of that name.
+/// Returns a group, whose servers keep the addresses that `list` has for them; `None` if there is none of that name.
 pub fn balancer(
     this: &Node,
     now: Instant,
-    name: &GroupName,
+    (name, list): (&GroupName, &List),
     socket: PathBuf,
     state_file: PathBuf,
 ) -> Option<BalancerView> {
@@ -27,8 +28,9 @@ pub fn balancer(
     let members = members.filter_map(|(node, it)| Some((fleet.members().get(node)?, it.ports)));
     let slots =
         members.flat_map(|(member, ports)| ports.balanced().map(move |slot| (member, ports, slot)));
-    let mut servers: Vec<_> =
-        slots.map(|(member, ports, slot)| server(member, ports, slot, status.as_ref())).collect();
+    let mut servers: Vec<_> = slots
+        .map(|(member, ports, slot)| server((member, list), ports, slot, status.as_ref()))
+        .collect();
     servers.sort_by(|a, b| a.name.cmp(&b.name));
     let release = group.installable().and_then(|release| fleet.releases().get(&release));
     let header = release.and_then(|release| release.signed.header().ok());
@@ -50,12 +52,13 @@ pub fn balancer(
 }
 
 fn server(
-    member: &Member,
+    (member, list): (&Member, &List),
     ports: Ports,
     slot: Slot,
     status: Option<&BalancerStatus>,
 ) -> BalancerServer {
-    let host = member.addresses.first().and_then(|it| it.as_str().rsplit_once(':'));
+    let hosts = || member.addresses.iter().map(|it| host_of(it.as_str()));
+    let listed = list.get(&member.name).and_then(|entry| hosts().find(|it| *it == entry.host));
     let seen = match status {
         Some(BalancerStatus::Seen(servers)) => servers.get(&slot.of(&member.name)),
         _ => None,
@@ -63,7 +66,7 @@ fn server(
     BalancerServer {
         name: slot.of(&member.name).to_string(),
         slot,
-        host: host.map(|(host, _)| host.to_owned()),
+        host: listed.or_else(|| hosts().next()).map(str::to_owned),
         port: ports.of(slot),
         agent_port: ports.agent_check,
         state: seen.map(|server| server.state.clone()),

@@ -527,9 +527,10 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
                 .map(|it| (*it.0, fleet.describe_alarm(group_name, group, it)))
                 .collect(),
             traffic: traffic::recent(this, now, (group_name, group)),
-            blind_spot: traffic::blind_spot(fleet, group, is_counted)
-                .filter(|_| counted > 0)
-                .map(str::to_owned),
+            blind_spot: evidence
+                .and_then(|it| it.uncounted(now, fleet, (group_name, group)))
+                .or_else(|| traffic::blind_spot(fleet, group, is_counted).map(str::to_owned))
+                .filter(|_| counted > 0),
             foreign_ports: foreign_ports.collect(),
             trouble: evidence.and_then(|it| it.trouble(now, fleet, (group_name, group))),
             half_given_back: half_given_back.map(|node| fleet.called(*node)).collect(),

@@ -408,22 +408,35 @@ fn balancer_warnings(
     if let Some(unread) = coordinator.evidence().blindness(now, fleet, group_name, group) {
         return vec![unread];
     }
+    let evidence = coordinator.evidence();
     let link = |node: &NodeId| {
-        let word = coordinator.evidence().traffic(now, fleet, group_name, *node)?;
-        Some((fleet.called(*node), word.agent))
+        let word = evidence.traffic(now, fleet, group_name, *node)?;
+        let servers = group
+            .watchers
+            .iter()
+            .flat_map(|it| evidence.balanced(now, fleet, (group_name, group), *it));
+        let mut own =
+            servers.filter(|(id, server, _)| id.node == *node && server.agent == word.agent);
+        Some((
+            fleet.called(*node) + &own.next().map(|(_, it, _)| it.at()).unwrap_or_default(),
+            word.agent,
+        ))
     };
     let links = group.members.keys().filter_map(link);
     let warning = |(server, link)| match link {
         AgentLink::Works => None,
         AgentLink::Unreachable => Some(format!(
-            "the balancer cannot connect to the agent-check of {server}: open its port"
+            "the balancer cannot connect to the agent-check of {server}: open its port to the balancer"
         )),
         AgentLink::Missing => Some(format!(
             "the balancer has no agent-check for {server}, and would go on sending to it: on its machine, \
              run baton lb haproxy -g {group_name} --apply /etc/haproxy/haproxy.cfg"
         )),
     };
-    links.filter_map(warning).collect()
+    let remarks = evidence.remarks(now, fleet, (group_name, group));
+    let remarks = remarks
+        .map(|(node, it)| format!("on {}, {}\n    {}", fleet.called(node), it.problem, it.fix));
+    links.filter_map(warning).chain(remarks).collect()
 }
 
 fn memory_warning(this: &Node, now: Instant, group: &GroupName, node: NodeId) -> Option<String> {

@@ -168,6 +168,15 @@ pub(super) fn error_guard(
 ) -> Option<ErrorGuardView> {
     let record = rollout.findings.errors;
     let not_judged = |why: &str| format!("errors not judged: {why}");
+    let is_unproven = |it: &ErrorRecord| it.result != GuardResult::Failed;
+    if let Some((ErrorRecord { release, .. }, line)) =
+        record.filter(is_unproven).zip(rollout.findings.uncounted.as_ref())
+    {
+        let text = not_judged(&format!(
+            "{line}. Of the counted requests, {release} failed. For the edit that helps: baton doctor"
+        ));
+        return Some(ErrorGuardView { result: Some(GuardResult::Uncounted), text });
+    }
     let text = match record {
         Some(ErrorRecord { result: GuardResult::TooFewRequests, release, .. }) => {
             match release.failed {

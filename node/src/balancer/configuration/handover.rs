@@ -31,6 +31,8 @@ pub(super) async fn hand_over(
     let mandate = Mandate {
         balancer: BalancerKind::Haproxy,
         server_options: Vec::new(),
+        shares: Vec::new(),
+        is_shared: false,
         file: haproxy.file.clone(),
         backend: edited.backend.clone(),
         further: edited.further.clone(),

@@ -1,8 +1,12 @@
 //! Addresses of the hosts that a configuration names.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
+use std::sync::{Mutex, PoisonError};
+
+use baton_protocol::agent::listing::host_of;
+
+use crate::api::view::NodeView;
 
 /// Returns a function that looks each host up once. An address of this machine also stands for the loopback addresses, by which HAProxy
 /// may reach a service beside it.
@@ -11,7 +15,7 @@ pub fn lookup() -> impl Fn(&str) -> Vec<IpAddr> {
     let own = Vec::from_iter(
         interfaces.iter().map(if_addrs::Interface::ip).filter(|it| !it.is_loopback()),
     );
-    let known = RefCell::new(BTreeMap::new());
+    let known = Mutex::new(BTreeMap::new());
     move |host: &str| {
         let resolve = || {
             let found = (host, 0).to_socket_addrs().into_iter().flatten();
@@ -21,6 +25,32 @@ pub fn lookup() -> impl Fn(&str) -> Vec<IpAddr> {
             }
             found
         };
-        known.borrow_mut().entry(host.to_owned()).or_insert_with(resolve).clone()
+        known
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(host.to_owned())
+            .or_insert_with(resolve)
+            .clone()
+    }
+}
+
+/// Returns a [`lookup`] for which a host of a node also stands for its other addresses, if no other node has announced these.
+pub(crate) fn lookup_among(nodes: &[NodeView]) -> impl Fn(&str) -> Vec<IpAddr> + use<> {
+    let is_unique = |address: &&String| {
+        nodes
+            .iter()
+            .filter(|it| it.addresses.iter().any(|it| host_of(it) == host_of(address)))
+            .count()
+            == 1
+    };
+    let of = |node: &NodeView| {
+        let own = node.addresses.iter().filter(is_unique);
+        Vec::from_iter(own.filter_map(|it| Some(it.parse::<SocketAddr>().ok()?.ip())))
+    };
+    let (nodes, lookup) = (Vec::from_iter(nodes.iter().map(of)), lookup());
+    move |host| {
+        let found = lookup(host);
+        let others = nodes.iter().filter(|own| own.iter().any(|it| found.contains(it))).flatten();
+        found.iter().chain(others).copied().collect()
     }
 }

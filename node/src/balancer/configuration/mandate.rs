@@ -12,6 +12,7 @@ use baton_protocol::id::GroupName;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
+use crate::balancer::nginx::Shares;
 use crate::config::BalancerKind;
 use crate::host::access::Access;
 use crate::host::file;
@@ -24,6 +25,12 @@ pub(crate) struct Mandate {
     pub(crate) balancer: BalancerKind,
     /// Options that the servers had in an upstream that baton has taken over.
     pub(crate) server_options: Vec<String>,
+    /// Order and weights that they had there, if a hash goes by these.
+    #[serde(default)]
+    pub(crate) shares: Shares,
+    /// Whether the group has other balancers, too.
+    #[serde(default)]
+    pub(crate) is_shared: bool,
     /// Configuration file that has the backend.
     pub(crate) file: PathBuf,
     /// Main backend of the group.

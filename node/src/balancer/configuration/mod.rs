@@ -34,7 +34,7 @@ mod trial;
 
 use std::path::{Path, PathBuf};
 
-use super::state_file;
+use super::{reach, state_file};
 use crate::api::view::BalancerView;
 use crate::caller::Caller;
 use crate::exit::Failed;
@@ -44,6 +44,7 @@ use installation::Installation;
 pub use apply::{Applied, RELOAD, apply};
 pub use edit::{Edit, Edited, Request};
 pub use hosts::lookup;
+pub(crate) use hosts::lookup_among;
 pub use servers::Lookup;
 
 /// Returns the text of the backend.
@@ -68,6 +69,8 @@ impl Request {
     async fn view(&self, caller: &Caller) -> Result<BalancerView, Failed> {
         let mut view = caller.client.balancer(&self.group).await?;
         view.is_http2 |= self.http2;
+        let has = reach::in_view(&view);
+        reach::readdress(&mut view, &caller.client.nodes().await?, has).await;
         Ok(view)
     }
 
@@ -101,7 +104,8 @@ impl Request {
         let groups = Vec::from_iter(
             caller.client.status().await?.groups.into_iter().map(|group| group.name),
         );
-        Edit { request: self, files: &haproxy.files, view, groups: &groups, lookup: &lookup() }
+        let lookup = &lookup_among(&caller.client.nodes().await?);
+        Edit { request: self, files: &haproxy.files, view, groups: &groups, lookup }
             .of(before)
             .map_err(Failed::refused)
     }

@@ -1,21 +1,27 @@
 //! `baton lb nginx`: writes the files of a group, and gives them to the node beside nginx.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use baton_protocol::agent::listing::List;
+use baton_protocol::agent::remark::{Effect, Remark};
 use baton_protocol::id::GroupName;
 
 use super::files::{Files, Places, own_upstream, servers_in};
-use super::layout::Layout;
+use super::group::Group;
+use super::layout::{self, Layout};
 use super::probe::Lanes;
 use super::program::{self, Program};
+use super::review::{Review, UNUSED};
+use super::steering::test_or_renew;
 use super::syntax::{self, Directive, Texts};
-use super::takeover::{self, Takeover};
+use super::takeover::{self, Member, Takeover};
 use super::workers::Workers;
-use crate::api::view::BalancerView;
+use crate::api::view::{BalancerView, NodeView};
 use crate::balancer::configuration::handover::list_of;
 use crate::balancer::configuration::mandate::{self, Mandate};
-use crate::balancer::configuration::{self, Applied, lookup, reader};
+use crate::balancer::configuration::{self, Applied, Lookup, lookup, lookup_among, reader};
+use crate::balancer::reach;
 use crate::caller::Caller;
 use crate::config::{self, BalancerKind};
 use crate::exit::Failed;
@@ -39,6 +45,8 @@ struct Change {
     mandate: Mandate,
     /// Files that differ, with their old and new texts.
     files: Vec<(PathBuf, String, String)>,
+    /// Texts to write, in their order.
+    steps: Vec<(PathBuf, String)>,
     warnings: Vec<String>,
 }
 
@@ -60,8 +68,9 @@ pub async fn difference(caller: &Caller, request: &Request) -> Result<String, Fa
 pub async fn apply(caller: &Caller, request: &Request) -> Result<Applied, Failed> {
     let (group, data_dir, places) = (&request.group, &caller.data_dir, Places::of(&request.group));
     let unstored = |error| Failed::error(format!("{}: {error}", data_dir.display()));
+    let is_renewed = renew(caller, group).await?;
     let lock = mandate::lock(data_dir).map_err(unstored)?;
-    let Change { program, texts, view, mandate, files, mut warnings } =
+    let Change { program, texts, view, mandate, files, steps, mut warnings } =
         Change::of(caller, request).await?;
     if view.balancer.is_none() && !reader::can_let_node_read(caller) {
         return Err(Failed::refused(format!(
@@ -70,9 +79,13 @@ pub async fn apply(caller: &Caller, request: &Request) -> Result<Applied, Failed
         )));
     }
     let workers = Workers::find(&program.pid_file(&texts));
-    let workers = workers.map_err(|why| {
-        Failed::refused(format!("{why}, and baton does not start it. Nothing was changed"))
-    })?;
+    let done = if is_renewed {
+        "It has written its files anew, so that nginx can start"
+    } else {
+        "Nothing was changed"
+    };
+    let workers = workers
+        .map_err(|why| Failed::refused(format!("{why}, and baton does not start it. {done}")))?;
     Access::Public
         .directory(places.log.with_file_name(""))
         .map_err(|error| Failed::error(format!("{}: {error}", places.log.display())))?;
@@ -82,12 +95,12 @@ pub async fn apply(caller: &Caller, request: &Request) -> Result<Applied, Failed
         false => Err("nginx does not read baton's file. Add to the beginning of its block http: include /etc/nginx/conf.d/*.conf;".to_owned()),
     }
     };
-    let new = Vec::from_iter(files.into_iter().map(|(path, _, new)| (path, new)));
+    let changed = is_renewed || !files.is_empty();
     let texts = program
-        .change(&new, is_read)
+        .change(&steps, is_read)
         .map_err(|why| Failed::refused(format!("{why}\nNothing was changed")))?;
     mandate.store(data_dir, group).map_err(unstored)?;
-    if !new.is_empty() {
+    if changed {
         workers.reload().await.map_err(Failed::error)?;
     }
     drop(lock);
@@ -95,51 +108,80 @@ pub async fn apply(caller: &Caller, request: &Request) -> Result<Applied, Failed
     reader::wait_until_seen(&caller.client, &view).await?;
     reader::wait_until_reported(&caller.client, group).await?;
 
-    let used = Layout::of(&syntax::read(&texts), group, program.default_log()).is_logged;
-    let (backend, include) = (mandate.backend, format!("include {};", places.location.display()));
+    let (config, default_log) = (&syntax::read(&texts), program.default_log());
+    let (layout, list) = (&Layout::of(config, &places, default_log), &mandate.list);
+    let has_cookie = !request.no_cookie && program.can_set_cookies();
+    let lookup = &lookup_among(&caller.client.nodes().await?);
+    let remarks =
+        Review { config, places: &places, layout, list, lookup, default_log, has_cookie }.remarks();
+    let backend = mandate.backend;
     let mut words = format!(
         "nginx has the servers of {group} in the upstream {backend}, and this node keeps them up to date"
     );
-    if view.is_http2 {
-        words += &format!("\nFor gRPC, write in a location of your site:  grpc_pass {backend};");
-    } else if !used && backend == own_upstream(group) {
-        words += &format!("\nAdd to a location of your site, and reload nginx:  {include}");
-    } else if !used {
-        warnings.push(format!("baton sees no failed requests until your site has this line instead of its proxy_pass:  {include}"));
+    for Remark { effect, problem, fix } in remarks {
+        match effect {
+            // A first step is no warning.
+            Effect::Unused if view.is_http2 => {
+                words +=
+                    &format!("\nFor gRPC, write in a location of your site:  grpc_pass {backend};")
+            }
+            Effect::Unused if problem.starts_with(UNUSED) => words += &format!("\nnext, {fix}"),
+            _ if effect == Effect::Unused || effect.matters(view.has_process, view.strategy) => {
+                warnings.push(format!("{problem}\n    {fix}"))
+            }
+            _ => {}
+        }
     }
     words.extend(warnings.iter().map(|warning| format!("\nwarning: {warning}")));
-    Ok(Applied { backend, changed: !new.is_empty(), used, warnings, words })
+    Ok(Applied { backend, changed, used: layout.is_used, warnings, words })
+}
+
+/// Writes baton's files anew if nginx refuses its configuration, and accepts it then. Returns whether that was so.
+async fn renew(caller: &Caller, name: &GroupName) -> Result<bool, Failed> {
+    let program = Program::find().map_err(Failed::refused)?;
+    if program.test().is_ok() {
+        return Ok(false);
+    }
+    let mut group = Group::new(name);
+    group.ask(&caller.data_dir).await;
+    test_or_renew(&program, &[group], &caller.data_dir).map(|_| true).map_err(Failed::refused)
 }
 
 impl Change {
     async fn of(caller: &Caller, request: &Request) -> Result<Self, Failed> {
         let (group, places) = (&request.group, Places::of(&request.group));
-        let view = caller.client.balancer(group).await?;
+        let (mut view, nodes) =
+            (caller.client.balancer(group).await?, caller.client.nodes().await?);
         reader::check_kind(&view, BalancerKind::Nginx)?;
-        let list = list_of(&view, &caller.client.nodes().await?);
-        check_list(&view, &list).map_err(Failed::refused)?;
         let program = Program::find().map_err(Failed::refused)?;
         let texts = program.test().map_err(Failed::refused)?;
         let config = syntax::read(&texts);
-        let layout = Layout::of(&config, group, program.default_log());
+        let mut layout = Layout::of(&config, &places, program.default_log());
         let text_of = |path: &PathBuf| {
             program::read(path).map(Option::unwrap_or_default).map_err(Failed::error)
         };
-        let mut lanes = Lanes::resumed(&servers_in(&text_of(&places.servers)?));
-        lanes.ask(group, &list).await;
+        let (announced, among) = (list_of(&view, &nodes), lookup_among(&nodes));
+        let theirs =
+            choose(&config, &layout, request, &announced, &among).map_err(Failed::refused)?;
+        let members =
+            theirs.map(|it| takeover::members(it, &announced, &among)).unwrap_or_default();
+        let on_disk = servers_in(&text_of(&places.servers)?);
+        let mut lanes = Lanes::resumed(&on_disk);
+        readdress(&mut view, &nodes, &members, &mut lanes).await;
+        let list = list_of(&view, &nodes);
+        check_list(&view, &list).map_err(Failed::refused)?;
+        let earlier = Mandate::load(&caller.data_dir, group).ok().flatten();
+        let is_shared =
+            earlier.as_ref().is_some_and(|it| it.is_shared) || (view.watched && !view.read_here);
+        lanes.ask(group, &list, is_shared).await;
 
         let (mut backend, mut file, mut takeover) =
             (own_upstream(group), places.http.clone(), Takeover::default());
         if let Some(known) = &layout.upstream {
-            if request.upstream.as_ref().is_some_and(|it| it != known) {
-                return Err(Failed::refused(format!(
-                    "the upstream {known} has the servers of {group} already"
-                )));
-            }
-            let earlier = Mandate::load(&caller.data_dir, group).ok().flatten();
-            (backend, takeover.server_options) =
-                (known.clone(), earlier.map(|it| it.server_options).unwrap_or_default());
-        } else if let Some(upstream) = choose(&config, request, &list).map_err(Failed::refused)? {
+            backend.clone_from(known);
+            (takeover.server_options, takeover.shares) =
+                earlier.map(|it| (it.server_options, it.shares)).unwrap_or_default();
+        } else if let Some(upstream) = theirs {
             if lanes.wanted().values().all(|(_, weight)| weight.is_none()) {
                 return Err(Failed::refused(format!(
                     "no server of {group} says that its service is ready, so the upstream {} would serve nobody. Adopt or deploy the \
@@ -147,35 +189,33 @@ impl Change {
                     upstream.word(1)
                 )));
             }
-            takeover = takeover::of(
-                &texts,
-                upstream,
-                &takeover::members(upstream, &list, &lookup()),
-                &places.servers,
-            );
+            takeover = takeover::of(&texts, upstream, &members, &places.servers);
             (backend, file) = (upstream.word(1).to_owned(), upstream.file.to_owned());
+            layout.method = layout::method(upstream).map(|it| it.word(0).to_owned());
         }
-        let Takeover { files: theirs, server_options, warnings } = takeover;
-        let (has_cookie, servers) =
-            (!request.no_cookie && program.can_set_cookies(), &lanes.wanted());
+        let Takeover { files: theirs, server_options, shares, warnings } = takeover;
         let own = Files {
             group,
             upstream: &backend,
             server_options: &server_options,
-            has_cookie,
+            shares: &shares,
+            has_cookie: !request.no_cookie && program.can_set_cookies(),
             layout: &layout,
-            servers,
+            servers: &lanes.for_disk(&on_disk),
         };
         let mut files = Vec::new();
-        for (path, new) in own.all(&text_of(&places.http)?).into_iter().chain(theirs) {
+        for (path, new) in own.all().into_iter().chain(theirs.iter().cloned()) {
             let old = text_of(&path)?;
             files.extend((old != new).then_some((path, old, new)));
         }
+        let steps = [own.steps(&text_of(&places.http)?), theirs].concat();
         let mut ports = Vec::from_iter(list.values().map(|entry| entry.ports));
         ports.dedup();
         let mandate = Mandate {
             balancer: BalancerKind::Nginx,
             server_options,
+            shares,
+            is_shared,
             file,
             backend,
             further: Vec::new(),
@@ -186,8 +226,30 @@ impl Change {
             untried: None,
             problems: Vec::new(),
         };
-        Ok(Self { program, texts, view, mandate, files, warnings })
+        Ok(Self { program, texts, view, mandate, files, steps, warnings })
     }
+}
+
+/// Gives each server the address at which this machine reaches it. The one in a person's upstream stays if it works.
+async fn readdress(
+    view: &mut BalancerView,
+    nodes: &[NodeView],
+    members: &[Member<'_>],
+    lanes: &mut Lanes,
+) {
+    let (lookup, listed) = (lookup(), reach::in_view(view));
+    let place = |member: &Member<'_>| {
+        let (host, port) = takeover::parts(member.line.word(1))?;
+        Some((member.name.clone(), SocketAddr::new(*lookup(host).first()?, port)))
+    };
+    let places = Vec::from_iter(members.iter().filter_map(place));
+    let has = |name: &str, host: &str| {
+        let mut own = places.iter().filter(|(server, _)| server.name.as_str() == name);
+        listed(name, host)
+            || own.any(|(_, at)| lookup(host.trim_matches(['[', ']'])).first() == Some(&at.ip()))
+    };
+    reach::readdress(view, nodes, has).await;
+    places.into_iter().for_each(|(name, at)| lanes.begin_at(name, at));
 }
 
 /// Refuses a group with a server that nginx could not reach, or that could not be drained.
@@ -210,21 +272,29 @@ fn check_list(view: &BalancerView, list: &List) -> Result<(), String> {
 /// Returns the upstream that is to be taken over, if there is one.
 fn choose<'a>(
     config: &'a Directive<'a>,
+    layout: &Layout,
     request: &Request,
     list: &List,
+    lookup: Lookup<'_>,
 ) -> Result<Option<&'a Directive<'a>>, String> {
-    let (mut upstreams, lookup) = (config.all("http").flat_map(|it| it.all("upstream")), lookup());
+    if let Some(known) = &layout.upstream {
+        return match request.upstream.as_ref().is_some_and(|it| it != known) {
+            true => {
+                Err(format!("the upstream {known} has the servers of {} already", request.group))
+            }
+            false => Ok(None),
+        };
+    }
+    let mut upstreams = config.all("http").flat_map(|it| it.all("upstream"));
     if let Some(name) = &request.upstream {
         return upstreams
             .find(|it| it.word(1) == name)
             .map(Some)
             .ok_or_else(|| format!("nginx has no upstream {name}"));
     }
-    // Groups may share their servers and ports, as sites behind one web server do.
-    let is_free =
-        |it: &&Directive<'_>| !it.all("include").any(|it| it.word(1).ends_with(".servers"));
     match Vec::from_iter(
-        upstreams.filter(is_free).filter(|it| !takeover::members(it, list, &lookup).is_empty()),
+        upstreams
+            .filter(|it| takeover::is_free(it) && !takeover::members(it, list, lookup).is_empty()),
     )[..]
     {
         [] => Ok(None),

@@ -3,15 +3,43 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use baton_protocol::fleet::canary::Weight;
-use baton_protocol::id::GroupName;
-use baton_protocol::slot::ServerName;
+use baton_protocol::id::{GroupName, NodeName};
+use baton_protocol::slot::{ServerName, Slot};
 
 use super::layout::Layout;
 
 const HEAD: &str = "# baton writes this file, and replaces any edit.\n";
+
+/// Fields of baton's log. A request that its client has given up has the status 499. Version 0.4 reads up to the second `|`.
+const LOG_FORMAT: &str = "$upstream_addr|$upstream_status |$upstream_header_time|$upstream_response_time|$status|$proxy_host";
+
+/// Header that the include for a whole location sets.
+pub(super) struct Header {
+    pub(super) name: &'static str,
+    /// Value, with `@` for the beginning of the group's variables.
+    value: &'static str,
+    /// Values that mean the same to a service; none if all do.
+    pub(super) alike: &'static [&'static str],
+}
+
+const HOSTS: &[&str] = &["$host", "$http_host", "$host:$server_port"];
+
+pub(super) const HEADERS: [Header; 7] = [
+    Header { name: "Host", value: "$host$@_port", alike: HOSTS },
+    Header { name: "X-Forwarded-Host", value: "$host$@_port", alike: HOSTS },
+    Header { name: "X-Forwarded-Proto", value: "$scheme", alike: &["$scheme"] },
+    Header {
+        name: "X-Forwarded-For",
+        value: "$proxy_add_x_forwarded_for",
+        alike: &["$proxy_add_x_forwarded_for"],
+    },
+    Header { name: "X-Real-IP", value: "$remote_addr", alike: &["$remote_addr"] },
+    Header { name: "Upgrade", value: "$http_upgrade", alike: &["$http_upgrade"] },
+    Header { name: "Connection", value: "$@_upgrade", alike: &[] },
+];
 
 /// Paths of a group's files.
 pub(super) struct Places {
@@ -19,8 +47,12 @@ pub(super) struct Places {
     pub(super) http: PathBuf,
     /// File that an upstream includes.
     pub(super) servers: PathBuf,
-    /// File that a location includes.
+    /// File with all lines of a location.
     pub(super) location: PathBuf,
+    /// File with baton's log alone, which a block includes beside its own.
+    pub(super) count: PathBuf,
+    /// File with the cookie for canaries alone.
+    pub(super) cookie: PathBuf,
     /// Log with the server and the status of each request.
     pub(super) log: PathBuf,
 }
@@ -31,13 +63,29 @@ impl Places {
             http: format!("/etc/nginx/conf.d/00-baton-{group}.conf").into(),
             servers: format!("/etc/nginx/baton/{group}.servers").into(),
             location: format!("/etc/nginx/baton/{group}.conf").into(),
+            count: format!("/etc/nginx/baton/{group}.count").into(),
+            cookie: format!("/etc/nginx/baton/{group}.cookie").into(),
             log: format!("/var/log/nginx/baton-{group}.log").into(),
         }
     }
+
+    /// Whether a file is the [`Self::count`] of any group.
+    pub(super) fn is_count(file: &Path) -> bool {
+        is_batons(file) && file.extension().is_some_and(|it| it == "count")
+    }
+}
+
+/// Whether a file of the configuration is baton's, for any group.
+pub(super) fn is_batons(file: &Path) -> bool {
+    file.starts_with("/etc/nginx/baton")
+        || file.to_string_lossy().starts_with("/etc/nginx/conf.d/00-baton-")
 }
 
 /// Address of each server, and its weight if it gets users.
 pub(super) type Servers = BTreeMap<ServerName, (SocketAddr, Option<Weight>)>;
+
+/// Order and weights that the servers had in an upstream with a hash, when baton took it over.
+pub(crate) type Shares = Vec<(NodeName, u32)>;
 
 /// Returns the name of the upstream that baton writes itself.
 pub(super) fn own_upstream(group: &GroupName) -> String {
@@ -47,9 +95,13 @@ pub(super) fn own_upstream(group: &GroupName) -> String {
 /// Returns the servers in a text of [`Files::servers`].
 pub(super) fn servers_in(text: &str) -> Servers {
     let server = |line: &str| {
-        let (words, name) = line.strip_prefix("server ")?.split_once("; # ")?;
-        let weight = words.split(' ').find_map(|it| it.strip_prefix("weight=")?.parse().ok());
-        Some((name.parse().ok()?, (words.split(' ').next()?.parse().ok()?, weight.map(Weight))))
+        let (words, name) =
+            line.trim_start_matches("# ").strip_prefix("server ")?.split_once("; # ")?;
+        let weight =
+            words.split(' ').find_map(|it| it.strip_prefix("weight=")?.parse::<u32>().ok());
+        let weight =
+            weight.map(|it| u8::try_from(it).map_or(Weight::FULL, Weight).min(Weight::FULL));
+        Some((name.parse().ok()?, (words.split(' ').next()?.parse().ok()?, weight)))
     };
     text.lines().filter_map(server).collect()
 }
@@ -59,6 +111,7 @@ pub(super) struct Files<'a> {
     pub(super) group: &'a GroupName,
     pub(super) upstream: &'a str,
     pub(super) server_options: &'a [String],
+    pub(super) shares: &'a [(NodeName, u32)],
     /// Whether a cookie may keep each user on one version.
     pub(super) has_cookie: bool,
     pub(super) layout: &'a Layout,
@@ -66,19 +119,23 @@ pub(super) struct Files<'a> {
 }
 
 impl Files<'_> {
-    /// Returns the files, in an order of writing in which each step is a valid configuration. `present` is the old text for `http`.
-    pub(super) fn all(&self, present: &str) -> Vec<(PathBuf, String)> {
-        let (places, http) = (Places::of(self.group), self.http());
-        let loses_variables = http.matches("\nmap ").count() < present.matches("\nmap ").count();
-        let mut all = vec![
+    /// Returns the files with their texts.
+    pub(super) fn all(&self) -> Vec<(PathBuf, String)> {
+        let places = Places::of(self.group);
+        vec![
             (places.servers, self.servers()),
-            (places.http, http),
-            (places.location, self.location()),
-        ];
-        if loses_variables {
-            all.reverse();
-        }
-        all
+            (places.http, self.http()),
+            (places.count, format!("{HEAD}{}", self.log())),
+            (places.cookie, format!("{HEAD}{}", self.cookie())),
+            (places.location, self.location() + &self.logs_of_location()),
+        ]
+    }
+
+    /// Returns the files in an order of writing in which each step is a valid configuration. `present` is the old text for `http`.
+    pub(super) fn steps(&self, present: &str) -> Vec<(PathBuf, String)> {
+        let changes = !present.is_empty() && present != self.http();
+        let without_logs = changes.then(|| (Places::of(self.group).location, self.location()));
+        without_logs.into_iter().chain(self.all()).collect()
     }
 
     /// Returns the beginning of the group's variables.
@@ -93,12 +150,12 @@ impl Files<'_> {
     fn binds_users(&self) -> bool {
         let has_canary =
             self.servers.values().any(|(_, weight)| weight.is_some_and(|it| it < Weight::FULL));
-        has_canary && self.has_cookie && self.layout.method.is_none() && !self.layout.has_backup
+        has_canary && self.has_cookie && self.layout.method.is_none() && !self.layout.refuses_cookie
     }
 
     /// nginx's own count of failures is off: one request that fails on each server in turn would take all out for 10 s.
     /// A consistent hash moves users only towards a canary whose weight grows.
-    fn servers(&self) -> String {
+    pub(super) fn servers(&self) -> String {
         let mut text = HEAD.to_owned();
         if self.binds_users() {
             text += "hash $uid_got$uid_set consistent;\n";
@@ -110,30 +167,70 @@ impl Files<'_> {
             .map(String::as_str)
             .chain((!counts_failures).then_some("max_fails=0"));
         let options = Vec::from_iter(options).join(" ");
-        for (name, (address, weight)) in self.servers {
-            let weight = weight.map_or("down".to_owned(), |it| format!("weight={}", it.0));
-            let _ = writeln!(text, "server {address} {weight} {options}; # {name}");
+        let shares = if self.layout.has_hash() { self.shares } else { &[] };
+        let place = |name: &ServerName| shares.iter().position(|(node, _)| *node == name.name);
+        let mut servers = Vec::from_iter(self.servers);
+        servers.sort_by_key(|(name, _)| place(name).unwrap_or(usize::MAX));
+        for (name, (address, weight)) in servers {
+            let share = shares.get(place(name).unwrap_or(0)).map(|(_, share)| *share);
+            let (start, weight) = match weight {
+                Some(weight) => ("", format!("weight={}", share.unwrap_or(weight.0.into()))),
+                None if !self.layout.has_hash() => ("", "down".to_owned()),
+                // A hash also goes by the servers that are down. So each keeps its weight, and an idle slot has none. The quotes hide
+                // that weight from `servers_in`.
+                None if self.is_idle(name) => ("# ", "down".to_owned()),
+                None => ("", format!("down \"weight={}\"", share.unwrap_or(Weight::FULL.0.into()))),
+            };
+            let _ = writeln!(text, "{start}server {address} {weight} {options}; # {name}");
         }
         text
+    }
+
+    /// Whether the other slot of a server stands for it.
+    fn is_idle(&self, name: &ServerName) -> bool {
+        let other = self.servers.get(&name.slot.other().of(&name.name));
+        other.is_some_and(|(_, weight)| weight.is_some() || name.slot == Slot::Second)
+    }
+
+    fn log(&self) -> String {
+        let log = Places::of(self.group).log;
+        format!("access_log {} {} if=$upstream_addr;\n", log.display(), self.prefix())
+    }
+
+    /// `userid` sets the cookie, because an `add_header` would turn off the headers that the site adds.
+    fn cookie(&self) -> String {
+        match self.binds_users() {
+            true => format!("userid on;\nuserid_name baton-{};\nuserid_path /;\n", self.group),
+            false => String::new(),
+        }
     }
 
     /// A POST fails if its server closes the idle connection just then, and gunicorn does so after 2 s. So nginx closes it first.
     fn http(&self) -> String {
         let (name, own) = (self.prefix(), own_upstream(self.group));
         let mut text = format!(
-            "{HEAD}log_format {name} '$upstream_addr|$upstream_status';\n\
+            "{HEAD}log_format {name} '{LOG_FORMAT}';\n\
              map $http_upgrade ${name}_upgrade {{ default ''; ~*^websocket$ upgrade; }}\n\
              map $http_host ${name}_port {{ default ''; '~(?<baton_port>:[0-9]+)$' $baton_port; }}\n"
         );
-        for (number, (words, sites)) in
-            self.layout.logs.iter().filter(|(_, it)| !it.is_empty()).enumerate()
+        if self.layout.logging.is_in_http {
+            text += &self.log();
+        }
+        for (number, (log, sites)) in self.layout.logging.in_locations.iter().flatten().enumerate()
         {
-            let condition = words.iter().find_map(|it| it.strip_prefix("if=")).unwrap_or("1");
+            if let Some(format) = &log.format {
+                let _ = writeln!(text, "log_format {name}_log{number} {format};");
+            }
+            let condition = log.condition.as_deref().unwrap_or("1");
             let key = |site: &String| {
                 format!("\"~*^\\\\Q{}\\\\E$\" {condition}; ", site.replace(['"', '\n'], ""))
             };
             let keys = String::from_iter(sites.iter().map(key));
-            let _ = writeln!(text, "map $server_name ${name}_log{number} {{ default 0; {keys}}}");
+            let others = if sites.is_empty() { condition } else { "0" };
+            let _ = writeln!(
+                text,
+                "map $server_name ${name}_log{number} {{ default {others}; {keys}}}"
+            );
         }
         if self.upstream == own {
             let servers = Places::of(self.group).servers;
@@ -146,36 +243,25 @@ impl Files<'_> {
         text
     }
 
-    /// `userid` sets the cookie, because an `add_header` would turn off the headers that the site adds.
     fn location(&self) -> String {
-        let (name, upstream, log) = (self.prefix(), self.upstream, Places::of(self.group).log);
-        let mut text = format!(
-            "{HEAD}proxy_pass http://{upstream};\n\
-             proxy_http_version 1.1;\n\
-             proxy_connect_timeout 5s;\n\
-             proxy_set_header Host $host${name}_port;\n\
-             proxy_set_header X-Forwarded-Host $host${name}_port;\n\
-             proxy_set_header X-Forwarded-Proto $scheme;\n\
-             proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;\n\
-             proxy_set_header X-Real-IP $remote_addr;\n\
-             proxy_set_header Upgrade $http_upgrade;\n\
-             proxy_set_header Connection ${name}_upgrade;\n\
-             access_log {} {name};\n",
-            log.display()
-        );
-        let mut number = 0;
-        for (words, sites) in &self.layout.logs {
-            let mut words = words.clone();
-            if !sites.is_empty() {
-                words.retain(|it| !it.starts_with("if="));
-                words.extend((words.len() == 1).then(|| "combined".to_owned()));
-                words.push(format!("if=${name}_log{number}"));
-                number += 1;
-            }
-            let _ = writeln!(text, "access_log {};", words.join(" "));
-        }
-        if self.binds_users() {
-            let _ = writeln!(text, "userid on;\nuserid_name baton-{};\nuserid_path /;", self.group);
+        let (name, upstream) = (self.prefix(), self.upstream);
+        let header = |it: &Header| {
+            format!("proxy_set_header {} {};\n", it.name, it.value.replace('@', &name))
+        };
+        format!(
+            "{HEAD}proxy_pass http://{upstream};\nproxy_http_version 1.1;\nproxy_connect_timeout 5s;\n{}{}",
+            String::from_iter(HEADERS.iter().map(header)),
+            self.cookie()
+        )
+    }
+
+    fn logs_of_location(&self) -> String {
+        let Some(logs) = &self.layout.logging.in_locations else { return String::new() };
+        let mut text = self.log();
+        for (number, log) in logs.keys().enumerate() {
+            let own = format!("{}_log{number}", self.prefix());
+            let format = if log.format.is_some() { &own } else { "combined" };
+            let _ = writeln!(text, "access_log {} {format} if=${own};", log.path);
         }
         text
     }

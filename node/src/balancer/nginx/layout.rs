@@ -1,10 +1,8 @@
-//! Place of one group in a configuration: its upstream, and the locations that include its file.
+//! Place of one group in a configuration: its upstream, and the blocks that send requests to it.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use baton_protocol::id::GroupName;
-
-use super::files::Places;
+use super::blocks::Block;
+use super::files::{Places, is_batons};
+use super::site_logs::Logging;
 use super::syntax::Directive;
 
 /// Directives by which an upstream leaves the weighted round robin.
@@ -17,77 +15,71 @@ pub(super) struct Layout {
     pub(super) upstream: Option<String>,
     /// Method by which that upstream chooses servers, if it names one.
     pub(super) method: Option<String>,
-    /// Whether it has a server with `backup`, which rules out `hash`.
-    pub(super) has_backup: bool,
-    /// Whether a location includes the group's file, and writes baton's log.
+    /// Whether nginx would refuse the cookie for canaries: beside a server with `backup`, or as a block's second one.
+    pub(super) refuses_cookie: bool,
+    pub(super) logging: Logging,
+    /// Whether any block sends requests to the upstream.
+    pub(super) is_used: bool,
+    /// Whether baton's log gets any of those.
     pub(super) is_logged: bool,
-    /// Logs that such locations would have inherited, and that baton's own `access_log` would turn off. Each has the words of its
-    /// directive, and the names of the sites that it is for; none if it is for all.
-    pub(super) logs: BTreeMap<Vec<String>, BTreeSet<String>>,
 }
-
-type Logs = Vec<Vec<String>>;
 
 impl Layout {
     /// Reads the layout. `default_log` is the file to which nginx logs without any directive.
-    pub(super) fn of(config: &Directive<'_>, group: &GroupName, default_log: &str) -> Self {
-        let places = Places::of(group);
-        let Some(http) = config.all("http").next() else { return Self::default() };
-        let upstream = http.all("upstream").find(|it| it.includes(&places.servers));
-        let theirs =
-            || upstream.into_iter().flat_map(|it| &it.block).filter(|it| it.file != places.servers);
-        let of_http = own_logs(http, &places).unwrap_or_else(|| vec![vec![default_log.to_owned()]]);
-        let mut sites = Vec::new();
-        for server in http.all("server") {
-            let name = server.all("server_name").next().map_or("", |it| it.word(1));
-            let name = name.trim_start_matches('.').to_lowercase();
-            sites.extend(
-                locations(server, &of_http, &places).into_iter().map(|it| (name.clone(), it)),
-            );
-        }
-        let is_logged = !sites.is_empty();
-        if !is_logged {
-            sites.push((String::new(), of_http));
-        }
-        let mut logs = BTreeMap::<_, BTreeSet<_>>::new();
-        for (name, log) in
-            sites.iter().flat_map(|(name, logs)| logs.iter().map(move |it| (name, it)))
-        {
-            let is_for_all = sites.iter().all(|(_, logs)| logs.contains(log));
-            logs.entry(log.clone()).or_default().extend((!is_for_all).then(|| name.clone()));
-        }
+    pub(super) fn of(config: &Directive<'_>, places: &Places, default_log: &str) -> Self {
+        let mut upstreams = config.all("http").flat_map(|it| it.all("upstream"));
+        let upstream = upstreams.find(|it| it.includes(&places.servers));
+        let mut theirs = upstream.into_iter().flat_map(|it| &it.block);
+        let logging = Logging::of(config, places, default_log);
+        let users = upstream.map(|it| users(config, it.word(1))).unwrap_or_default();
         Self {
             upstream: upstream.map(|it| it.word(1).to_owned()),
-            method: theirs()
-                .map(|it| it.word(0))
-                .find(|it| METHODS.contains(it))
-                .map(str::to_owned),
-            has_backup: theirs().any(|it| it.words.contains(&"backup")),
-            is_logged,
-            logs,
+            method: upstream.and_then(method).map(|it| it.word(0).to_owned()),
+            refuses_cookie: theirs.any(|it| it.words.contains(&"backup"))
+                || Block::all(config).iter().any(|it| second_cookie(it.own, places).is_some()),
+            is_used: !users.is_empty(),
+            is_logged: users.iter().any(|it| logging.counts(it, places)),
+            logging,
         }
+    }
+
+    /// Whether a hash of the person's chooses the server, so that any change of the list moves users.
+    pub(super) fn has_hash(&self) -> bool {
+        self.method.as_deref().is_some_and(|it| it.ends_with("hash"))
     }
 }
 
-/// Returns the logs that a block names itself; `None` if it inherits them.
-fn own_logs(block: &Directive<'_>, places: &Places) -> Option<Logs> {
-    let own = Vec::from_iter(block.all("access_log").filter(|it| it.file != places.location));
-    let words =
-        |it: &&Directive<'_>| it.words.iter().skip(1).map(|word| (*word).to_owned()).collect();
-    let is_off = own.iter().any(|it| it.word(1) == "off");
-    (!own.is_empty()).then(|| own.iter().filter(|_| !is_off).map(words).collect())
+/// Returns the line by which a person has chosen the method of an upstream.
+pub(super) fn method<'a>(upstream: &'a Directive<'a>) -> Option<&'a Directive<'a>> {
+    upstream.block.iter().find(|it| METHODS.contains(&it.word(0)) && !is_batons(it.file))
 }
 
-/// Returns the logs that are to be repeated for each location below `block` that writes baton's log.
-fn locations(block: &Directive<'_>, inherited: &Logs, places: &Places) -> Vec<Logs> {
-    let own = own_logs(block, places);
-    let inner = block
-        .all("location")
-        .flat_map(|it| locations(it, own.as_ref().unwrap_or(inherited), places));
-    let repeated = match &own {
-        None => Some(inherited.clone()),
-        // `access_log off` beside the include turns baton's log off, too.
-        Some(own) => (!own.is_empty()).then(Vec::new),
+/// Returns the blocks that send requests to an upstream.
+pub(super) fn users<'a>(config: &'a Directive<'a>, upstream: &str) -> Vec<Block<'a>> {
+    let names = |it: &Directive<'_>| {
+        let value = it.word(it.words.len().saturating_sub(1));
+        value.split('/').any(|part| part.eq_ignore_ascii_case(upstream))
     };
-    inner.chain(repeated.filter(|_| block.includes(&places.location))).collect()
+    let is_named = config.below().into_iter().any(|it| match it.word(0) {
+        "set" => names(it),
+        "map" | "geo" | "split_clients" => it.block.iter().any(names),
+        _ => false,
+    });
+    let leads = |it: &Block<'_>| it.pass().is_some_and(|it| it.leads_to(upstream, is_named));
+    Block::all(config).into_iter().filter(leads).collect()
+}
+
+/// Returns a line that would set the cookie of the module `userid` a second time in a block.
+pub(super) fn second_cookie<'a>(
+    block: &'a Directive<'a>,
+    places: &Places,
+) -> Option<&'a Directive<'a>> {
+    let is_cookie = |it: &&Directive<'_>| {
+        matches!(it.word(0), "userid" | "userid_name" | "userid_path") && !is_batons(it.file)
+    };
+    match [&places.location, &places.cookie].map(|it| block.include_of(it)) {
+        [None, None] => None,
+        [Some(_), Some(second)] => Some(second),
+        _ => block.block.iter().find(is_cookie),
+    }
 }

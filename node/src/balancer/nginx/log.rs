@@ -26,7 +26,11 @@ pub(super) struct Log {
 
 impl Log {
     /// Returns the requests that have ended since the last call. The first call finds none.
-    pub(super) fn read(&mut self, path: &Path) -> io::Result<BTreeMap<SocketAddr, RequestCount>> {
+    pub(super) fn read(
+        &mut self,
+        path: &Path,
+        upstream: &str,
+    ) -> io::Result<BTreeMap<SocketAddr, RequestCount>> {
         // nginx's user may own the directory.
         let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let mut file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
@@ -46,21 +50,30 @@ impl Log {
         let end = start + bytes.len() as u64;
         let is_emptied = about.len() >= BYTES_MAX && file.set_len(0).is_ok();
         self.position = Some((about.ino(), if is_emptied { 0 } else { end }));
-        Ok(counts(&String::from_utf8_lossy(&bytes)))
+        Ok(counts(&String::from_utf8_lossy(&bytes), upstream))
     }
 }
 
-/// Counts lines such as `10.0.0.1:80, 10.0.0.2:80|502, 200`. Each attempt counts for its server. One that the client has given up
-/// has no status.
-pub(super) fn counts(lines: &str) -> BTreeMap<SocketAddr, RequestCount> {
+/// Counts lines such as `10.0.0.1:80, 10.0.0.2:80|502, 200 |0.1, 0.1|0.1, 0.2|200|shop`. Each attempt counts for its server. One that
+/// the client has given up has no status. The log has the requests of all upstreams, and those may share their servers.
+pub(super) fn counts(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, RequestCount> {
     fn items(list: &str) -> impl Iterator<Item = &str> {
         list.split(' ').filter(|it| *it != ":").map(|it| it.trim_end_matches(','))
     }
+    let attempts = lines.lines().filter_map(|line| {
+        let mut fields = line.splitn(6, '|');
+        let (addresses, statuses) = (fields.next()?, fields.next()?);
+        // A colon separates the upstreams of a request that nginx has redirected. It names only that of the last location.
+        let addresses = match fields.nth(3) {
+            Some(last) if !matches!(last, "-" | "") && !last.eq_ignore_ascii_case(upstream) => {
+                addresses.rsplit_once(" : ")?.0
+            }
+            _ => addresses,
+        };
+        Some(items(addresses).zip(items(statuses)))
+    });
     let mut counts = BTreeMap::<_, RequestCount>::new();
-    let lines = lines.lines().filter_map(|line| line.split_once('|'));
-    for (address, status) in
-        lines.flat_map(|(addresses, statuses)| items(addresses).zip(items(statuses)))
-    {
+    for (address, status) in attempts.flatten() {
         let (Ok(address), Ok(status)) = (address.parse(), status.parse::<u16>()) else { continue };
         *counts.entry(address).or_default() += match status {
             500.. => RequestCount::new(0, 1),

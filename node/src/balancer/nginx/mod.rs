@@ -1,16 +1,21 @@
 //! nginx on this machine. Its free version can neither check servers nor change them while it runs. So the node asks the agents,
 //! writes the servers into a file, and reloads nginx.
 //!
-//! * `syntax`: what a configuration says; `layout`: what it does with one group; `takeover`: upstreams of other people
+//! * `syntax`: what a configuration says; `blocks`: what its blocks inherit; `layout`: what it does with one group
+//! * `site_logs`: where requests are counted; `review`: lines that work against baton; `takeover`: upstreams of other people
 //! * `files`: texts that baton writes; `program`: nginx's test and reload; `workers`: its processes; `log`: its counts
-//! * `probe`: questions to the servers; `steering`: the node's loop; `apply`: the command
+//! * `probe`: questions to the servers; `steering`: the node's loop; `group`: its state for one group; `apply`: the command
 
 mod apply;
+mod blocks;
 mod files;
+mod group;
 mod layout;
 mod log;
 mod probe;
 mod program;
+mod review;
+mod site_logs;
 mod steering;
 mod syntax;
 mod takeover;
@@ -19,4 +24,5 @@ mod tests;
 mod workers;
 
 pub use apply::{Request, apply, difference};
+pub(crate) use files::Shares;
 pub(crate) use steering::Steering;

@@ -1,12 +1,12 @@
 //! Questions to the servers of a group that HAProxy would ask itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use baton_protocol::agent::balancer::AgentLink;
 use baton_protocol::agent::listing::List;
-use baton_protocol::agent::steering::{Answer, Lane, weights};
+use baton_protocol::agent::steering::{Answer, Lane, last_resort, weights};
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::ServerName;
@@ -40,8 +40,14 @@ impl Lanes {
         )
     }
 
-    /// Asks each server of the list once, and forgets the others.
-    pub(super) async fn ask(&mut self, group: &GroupName, list: &List) {
+    /// Adds a server that is to be tried first at the address that a person's upstream has for it.
+    pub(super) fn begin_at(&mut self, name: ServerName, at: SocketAddr) {
+        let lane = Lane::new(name.slot);
+        self.0.insert(name, (at, lane));
+    }
+
+    /// Asks each server of the list once, and forgets the others. `is_shared` says whether the group has other balancers, too.
+    pub(super) async fn ask(&mut self, group: &GroupName, list: &List, is_shared: bool) {
         let own = Vec::from_iter(
             if_addrs::get_if_addrs().unwrap_or_default().iter().map(if_addrs::Interface::ip),
         );
@@ -63,13 +69,17 @@ impl Lanes {
             let (old, lane) =
                 self.0.remove(&name).map_or((None, Lane::new(slot)), |(at, lane)| (Some(at), lane));
             places.sort_by_key(|it| Some(*it) != old);
+            let usual = places.first().copied().unwrap_or(SocketAddr::new(ip, port));
+            // The hash for canaries goes by the address, so all balancers need the same.
+            if is_shared {
+                places.sort_by_key(|it| it.ip() != ip);
+            }
             let agent = entry.ports.agent_check.map(|port| SocketAddr::new(ip, port));
             questions.push(async move {
                 let (mut lane, instance) = (lane, slot.of(group).to_string());
                 let (answer, open) = tokio::join!(ask_agent(agent, &instance), first_open(&places));
                 lane.observe(&answer, open.is_some());
-                let place = open.or(places.first().copied()).unwrap_or(SocketAddr::new(ip, port));
-                (name, (place, lane))
+                (name, (open.unwrap_or(usual), lane))
             });
         }
         self.0 = futures::stream::iter(questions).buffer_unordered(AT_ONCE_MAX).collect().await;
@@ -83,6 +93,26 @@ impl Lanes {
             .map(|(name, (at, _))| (name.clone(), (*at, weights.get(name).copied())))
             .collect()
     }
+
+    /// Returns the servers as the disk is to have them, where it had `before`: never without one that gets users.
+    pub(super) fn for_disk(&self, before: &Servers) -> Servers {
+        let mut servers = self.wanted();
+        if used(&servers).is_empty() {
+            let chosen = last_resort(&servers.keys().cloned().collect(), &used(before));
+            for (name, (_, weight)) in &mut servers {
+                *weight = chosen.contains(name).then_some(Weight::FULL);
+            }
+        }
+        servers
+    }
+}
+
+fn used(servers: &Servers) -> BTreeSet<ServerName> {
+    servers
+        .iter()
+        .filter(|(_, (_, weight))| weight.is_some())
+        .map(|(name, _)| name.clone())
+        .collect()
 }
 
 async fn first_open(places: &[SocketAddr]) -> Option<SocketAddr> {

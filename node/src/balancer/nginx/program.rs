@@ -14,6 +14,10 @@ const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Seconds that nginx gets for its test, in which it may look up names.
 const TEST_SECONDS_MAX: &str = "30";
 
+/// Advice on a line that nginx calls a duplicate, although it is the only one.
+const LATE_MAP_SETTING: &str = ". nginx takes this setting only before the first `map`, and baton's file in conf.d has one. Move the line \
+     into the block http of nginx.conf, above the include of conf.d";
+
 /// Installed nginx.
 pub(super) struct Program {
     path: PathBuf,
@@ -67,7 +71,12 @@ impl Program {
         if !ended.status.success() {
             let said = String::from_utf8_lossy(&ended.stderr);
             let cause = said.lines().find_map(|it| Some(it.split_once("[emerg] ")?.1));
-            return Err(format!("nginx -t fails: {}", cause.unwrap_or(said.trim())));
+            // nginx may begin with the ids of its process, as in `41#41: `.
+            let ids = |it: char| it.is_ascii_digit() || matches!(it, '#' | ':' | ' ');
+            let cause = cause.map_or(said.trim(), |it| it.trim_start_matches(ids));
+            let is_late = cause.starts_with("\"map_hash_") && cause.contains("is duplicate");
+            let help = if is_late { LATE_MAP_SETTING } else { "" };
+            return Err(format!("nginx -t fails: {cause}{help}"));
         }
         let mut texts = Texts::new();
         for line in String::from_utf8_lossy(&ended.stdout).lines() {

@@ -5,24 +5,19 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use baton_protocol::agent::balancer::{BalancerStatus, OF_NGINX, Server, Weighting};
+use baton_protocol::agent::balancer::BalancerStatus;
 use baton_protocol::agent::listing::List;
-use baton_protocol::agent::requests::RequestCount;
 use baton_protocol::id::GroupName;
-use baton_protocol::slot::ServerName;
 use futures::future::join_all;
 
-use super::files::{Files, Places, Servers, servers_in};
-use super::layout::Layout;
-use super::log::Log;
-use super::probe::Lanes;
-use super::program::{self, Program};
-use super::syntax::{self, Texts};
+use super::group::{EmptyList, Group};
+use super::program::Program;
+use super::syntax::Texts;
 use super::workers::{Held, Workers};
-use crate::balancer::Balancer;
-use crate::balancer::configuration::mandate::{self, Mandate};
+use crate::balancer::configuration::mandate;
 use crate::balancer::configuration::relist::Relisting;
-use crate::config::BalancerKind;
+use crate::balancer::{Balancer, Sight};
+use crate::service::shutdown;
 
 /// Pause after a test or a reload has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
@@ -42,48 +37,42 @@ pub(crate) struct Steering {
     /// Servers to which each worker sends.
     targets: BTreeMap<u32, BTreeSet<SocketAddr>>,
     failure: Option<(Instant, String)>,
+    /// Whether the machine is known to shut down.
+    is_ending: bool,
 }
 
-struct Group {
-    name: GroupName,
-    mandate: Result<Mandate, String>,
-    lanes: Lanes,
-    /// Servers in the group's file.
-    written: Servers,
-    layout: Layout,
-    /// Logs of the sites that nginx has refused to repeat.
-    refused_logs: Option<Layout>,
-    log: Log,
-    requests: Option<BTreeMap<ServerName, RequestCount>>,
+/// Lets nginx test its configuration. If that fails, baton's own files may be the cause: they are written anew if that helps.
+/// The caller has no lock.
+pub(super) fn test_or_renew(
+    program: &Program,
+    groups: &[Group],
+    data_dir: &Path,
+) -> Result<Texts, String> {
+    program.test().or_else(|why| {
+        let _lock = mandate::lock(data_dir).map_err(|error| error.to_string())?;
+        let plain = Vec::from_iter(groups.iter().flat_map(|it| it.plain_files(program)));
+        // A person's own mistake is the one to tell, also if one of baton's came before it.
+        let texts = program.change(&plain, |_| Ok(()))?;
+        tracing::warn!(
+            why,
+            "nginx has refused its configuration, and accepts it with baton's files written anew"
+        );
+        Ok(texts)
+    })
 }
 
 impl Steering {
     pub(crate) fn new(data_dir: &Path, groups: &BTreeSet<GroupName>) -> Self {
-        let group = |name: &GroupName| {
-            let written = servers_in(
-                &program::read(&Places::of(name).servers).ok().flatten().unwrap_or_default(),
-            );
-            Group {
-                name: name.clone(),
-                mandate: Err(String::new()),
-                lanes: Lanes::resumed(&written),
-                written,
-                layout: Layout::default(),
-                refused_logs: None,
-                log: Log::default(),
-                requests: None,
-            }
-        };
-        let (data_dir, groups) = (data_dir.to_owned(), groups.iter().map(group).collect());
         Self {
-            data_dir,
-            groups,
+            data_dir: data_dir.to_owned(),
+            groups: groups.iter().map(Group::new).collect(),
             nginx: None,
             tested: BTreeMap::new(),
             needs_reload: true,
             loaded_by: BTreeSet::new(),
             targets: BTreeMap::new(),
             failure: None,
+            is_ending: false,
         }
     }
 
@@ -93,16 +82,20 @@ impl Steering {
             Some(nginx) => nginx,
             none => {
                 let program = Program::find()?;
-                let pid_file = program.pid_file(&program.test()?);
+                let pid_file =
+                    program.pid_file(&test_or_renew(&program, &self.groups, &self.data_dir)?);
                 none.insert((program, pid_file))
             }
         };
         let workers = Workers::find(pid_file);
         let present = workers.as_ref().map(|it| it.present.clone()).unwrap_or_default();
-        // A person's mistake must hold up the next permit, and not only the next drain.
         let is_reloaded = present != self.loaded_by || self.tested.is_empty();
+        if is_reloaded {
+            self.groups.iter_mut().for_each(Group::was_reloaded);
+        }
+        // A person's mistake must hold up the next permit, and not only the next drain.
         if is_reloaded || self.tested.iter().any(|(path, changed)| *changed != changed_at(path)) {
-            let texts = program.test()?;
+            let texts = test_or_renew(program, &self.groups, &self.data_dir)?;
             let paths = texts.iter().flat_map(|(file, _)| [file.clone(), file.with_file_name("")]);
             self.tested = paths.map(|path| (path.clone(), changed_at(&path))).collect();
             if is_reloaded {
@@ -115,15 +108,32 @@ impl Steering {
                 .entry(*worker)
                 .or_insert_with(|| self.groups.iter().flat_map(Group::targets).collect());
         }
-        if self.groups.iter().any(|it| it.is_behind(program)) {
-            let _lock = mandate::lock(&self.data_dir).map_err(|error| error.to_string())?;
-            for group in self.groups.iter_mut().filter(|it| it.is_behind(program)) {
-                group.write(program, &self.data_dir)?;
-                self.needs_reload = true;
+        let empty = |is_ending: bool| match workers.is_ok() && !is_ending {
+            true => EmptyList::Allowed,
+            false => EmptyList::Forbidden,
+        };
+        self.needs_reload |=
+            self.groups.iter().any(|it| it.is_behind(program, empty(self.is_ending)));
+        let workers = if self.needs_reload {
+            if !self.is_ending && self.groups.iter().any(Group::differs_from_disk) {
+                self.is_ending = shutdown::has_begun().await;
             }
-        }
-        let workers =
-            if self.needs_reload { Workers::find(pid_file)?.reload().await? } else { workers? };
+            let empty = empty(self.is_ending);
+            let _lock = mandate::lock(&self.data_dir).map_err(|error| error.to_string())?;
+            let reloaded = async {
+                let is_due =
+                    |it: &&mut Group| it.differs_from_disk() || it.is_behind(program, empty);
+                for group in self.groups.iter_mut().filter(is_due) {
+                    group.write(program, &self.data_dir, empty)?;
+                }
+                Workers::find(pid_file)?.reload().await
+            };
+            let reloaded = reloaded.await;
+            self.groups.iter().try_for_each(|it| it.rest(program))?;
+            reloaded?
+        } else {
+            workers?
+        };
         self.needs_reload = false;
         self.targets.retain(|id, _| workers.present.contains(id) || workers.old.contains(id));
         self.loaded_by.clone_from(&workers.present);
@@ -136,7 +146,7 @@ fn changed_at(path: &Path) -> Option<SystemTime> {
 }
 
 impl Balancer for Steering {
-    async fn look(&mut self) -> Vec<(GroupName, BalancerStatus)> {
+    async fn look(&mut self) -> Vec<Sight> {
         join_all(self.groups.iter_mut().map(|it| it.ask(&self.data_dir))).await;
         self.groups.iter_mut().for_each(Group::count);
         let held = match &self.failure {
@@ -157,13 +167,9 @@ impl Balancer for Steering {
                 .as_ref()
                 .map_err(Clone::clone)
                 .and_then(|held| group.seen(held, &self.targets));
-            (
-                group.name.clone(),
-                servers.map_or_else(
-                    |reason| BalancerStatus::Unreadable { reason },
-                    BalancerStatus::Seen,
-                ),
-            )
+            let status = servers
+                .map_or_else(|reason| BalancerStatus::Unreadable { reason }, BalancerStatus::Seen);
+            Sight { group: group.name.clone(), status, remarks: group.remarks.clone() }
         };
         self.groups.iter().map(reading).collect()
     }
@@ -172,125 +178,5 @@ impl Balancer for Steering {
     async fn relist(backend: &mut Relisting<'_>, next: &List) -> Result<(), String> {
         backend.mandate.list.clone_from(next);
         backend.store()
-    }
-}
-
-impl Group {
-    fn load(&self, data_dir: &Path) -> Result<Mandate, String> {
-        let mandate = Mandate::load(data_dir, &self.name)
-            .map_err(|error| format!("its record of --apply: {error}"))?;
-        mandate.filter(|it| it.balancer == BalancerKind::Nginx).ok_or_else(|| self.unknown())
-    }
-
-    fn unknown(&self) -> String {
-        format!(
-            "nginx has no upstream for {0}; on its machine, run: baton lb nginx -g {0} --apply",
-            self.name
-        )
-    }
-
-    async fn ask(&mut self, data_dir: &Path) {
-        self.mandate = self.load(data_dir);
-        if let Ok(mandate) = &self.mandate {
-            self.lanes.ask(&self.name, &mandate.list).await;
-        }
-    }
-
-    fn count(&mut self) {
-        let Some(new) =
-            self.log.read(&Places::of(&self.name).log).ok().filter(|_| self.layout.is_logged)
-        else {
-            self.requests = None;
-            return;
-        };
-        let earlier = self.requests.take().unwrap_or_default();
-        let sum = |(name, (at, _)): (&ServerName, &(SocketAddr, _))| {
-            (name.clone(), earlier.get(name).into_iter().chain(new.get(at)).copied().sum())
-        };
-        self.requests = Some(self.written.iter().map(sum).collect());
-    }
-
-    fn read_layout(&mut self, program: &Program, texts: &Texts) {
-        self.layout = Layout::of(&syntax::read(texts), &self.name, program.default_log());
-        if self.refused_logs.as_ref() == Some(&self.layout) {
-            self.layout.logs.clear();
-        }
-    }
-
-    fn targets(&self) -> impl Iterator<Item = SocketAddr> {
-        self.written.values().filter(|(_, weight)| weight.is_some()).map(|(at, _)| *at)
-    }
-
-    /// Returns the wanted files; none if nginx does not have the group.
-    fn files(&self, program: &Program) -> Vec<(PathBuf, String)> {
-        let servers = self.lanes.wanted();
-        let (Ok(mandate), Some(upstream), false) =
-            (&self.mandate, &self.layout.upstream, servers.is_empty())
-        else {
-            return Vec::new();
-        };
-        let has_cookie = !mandate.no_cookie && program.can_set_cookies();
-        let (group, server_options, layout) = (&self.name, &mandate.server_options, &self.layout);
-        let present = program::read(&Places::of(group).http).ok().flatten().unwrap_or_default();
-        Files { group, upstream, server_options, has_cookie, layout, servers: &servers }
-            .all(&present)
-    }
-
-    /// Returns whether the files differ from the wanted ones, or have servers that `--apply` has written.
-    fn is_behind(&self, program: &Program) -> bool {
-        let differs = |(path, text): &(PathBuf, String)| {
-            program::read(path).ok().flatten().as_ref() != Some(text)
-        };
-        let files = self.files(program);
-        files.iter().any(differs) || (!files.is_empty() && self.written != self.lanes.wanted())
-    }
-
-    fn write(&mut self, program: &Program, data_dir: &Path) -> Result<(), String> {
-        // A person may have run `--apply` or edited a site since the last look.
-        self.mandate = self.load(data_dir);
-        self.read_layout(program, &program.test()?);
-        let files = self.files(program);
-        if let Err(error) = program.change(&files, |_| Ok(())) {
-            // A drain matters more than a log, whose format a later file may define.
-            let with_logs = self.layout.clone();
-            self.layout.logs.clear();
-            program.change(&self.files(program), |_| Ok(()))?;
-            tracing::error!(group = %self.name, error, "nginx refuses the site's own log in baton's file. Name that log beside the include");
-            self.refused_logs = Some(with_logs);
-        }
-        if !files.is_empty() {
-            self.written = self.lanes.wanted();
-        }
-        Ok(())
-    }
-
-    fn seen(
-        &self,
-        held: &BTreeMap<u32, Held>,
-        targets: &BTreeMap<u32, BTreeSet<SocketAddr>>,
-    ) -> Result<BTreeMap<ServerName, Server>, String> {
-        self.mandate.as_ref().map_err(Clone::clone)?;
-        self.layout.upstream.as_ref().ok_or_else(|| self.unknown())?;
-        let in_use = BTreeSet::from_iter(self.targets());
-        // A waiting client is sent to the next server if this one has stopped, unless its worker knows of no other.
-        let needs = |worker: u32, at: SocketAddr| {
-            targets.get(&worker).is_some_and(|it| it.contains(&at) && it.is_disjoint(&in_use))
-        };
-        let server = |(name, (at, weight)): (&ServerName, &(SocketAddr, _))| {
-            let mut server = self.lanes.0.get(name)?.1.seen(*weight);
-            server.sessions = held.values().filter_map(|it| it.servers.get(at)).sum();
-            server.waiting = held
-                .iter()
-                .filter(|(worker, _)| needs(**worker, *at))
-                .map(|(_, it)| it.waiting)
-                .sum();
-            server.requests =
-                self.requests.as_ref().map(|it| it.get(name).copied().unwrap_or_default());
-            if let Some(method) = &self.layout.method {
-                server.weighting = Weighting::Ignored { algorithm: format!("{OF_NGINX}{method}") };
-            }
-            Some((name.clone(), server))
-        };
-        Ok(self.written.iter().filter_map(server).collect())
     }
 }

@@ -1,10 +1,14 @@
 //! Reader of nginx's configuration. nginx has accepted the text before, so this finds no mistakes.
 
+use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 /// Depth of blocks and included files that is followed.
 const DEPTH_MAX: usize = 32;
+
+/// Characters of a directive that a message quotes.
+const QUOTED_CHARS_MAX: usize = 200;
 
 /// Files of one nginx with their texts, the main one first.
 pub(super) type Texts = Vec<(PathBuf, String)>;
@@ -13,6 +17,8 @@ pub(super) type Texts = Vec<(PathBuf, String)>;
 #[derive(Clone, Debug)]
 pub(super) struct Directive<'a> {
     pub(super) file: &'a Path,
+    /// Number of the line on which it begins.
+    pub(super) line: usize,
     /// Bytes from the first word to the `;` or `{`.
     pub(super) span: Range<usize>,
     /// Words as they are written.
@@ -31,17 +37,44 @@ impl<'a> Directive<'a> {
         self.block.iter().filter(move |it| it.word(0) == name)
     }
 
-    /// Returns whether the block has directives of this file.
+    /// Returns the line of the block that includes this file, itself or through another one.
+    pub(super) fn include_of(&self, file: &Path) -> Option<&Self> {
+        let mut includes = self.all("include");
+        let named = includes.find(|it| file.ends_with(it.word(1)));
+        // A pattern shows only by the directives that follow it.
+        let first = || self.block.iter().position(|it| it.file == file);
+        named.or_else(|| self.block.get(first()?.checked_sub(1)?))
+    }
+
+    /// Returns whether the block includes this file.
     pub(super) fn includes(&self, file: &Path) -> bool {
-        self.block.iter().any(|it| it.file == file)
+        self.include_of(file).is_some()
+    }
+
+    /// Returns the directive as one line.
+    pub(super) fn text(&self) -> String {
+        let end = if self.block.is_empty() { ";" } else { " {" };
+        self.words.join(" ").replace(char::is_control, " ") + end
+    }
+
+    /// Returns all directives below this one.
+    pub(super) fn below(&self) -> Vec<&Self> {
+        self.block.iter().flat_map(|it| [it].into_iter().chain(it.below())).collect()
+    }
+}
+
+/// Writes the directive with its place, as "`listen 80;` (/etc/nginx/nginx.conf:7)".
+impl fmt::Display for Directive<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "`{:.QUOTED_CHARS_MAX$}` ({}:{})", self.text(), self.file.display(), self.line)
     }
 }
 
 /// Returns the whole configuration as one block.
 pub(super) fn read(texts: &Texts) -> Directive<'_> {
     let (file, text) = texts.first().map_or((Path::new(""), ""), |(file, text)| (file, text));
-    let block = Reader { texts, file, text, at: 0 }.block(0);
-    Directive { file, span: 0..0, words: Vec::new(), block }
+    let block = Reader { texts, file, text, at: 0, counted: (0, 1) }.block(0);
+    Directive { file, line: 0, span: 0..0, words: Vec::new(), block }
 }
 
 struct Reader<'a> {
@@ -49,6 +82,8 @@ struct Reader<'a> {
     file: &'a Path,
     text: &'a str,
     at: usize,
+    /// Place up to which lines are counted, and the number of its line.
+    counted: (usize, usize),
 }
 
 impl<'a> Reader<'a> {
@@ -62,17 +97,25 @@ impl<'a> Reader<'a> {
                 words.push(token);
                 continue;
             }
-            let (span, goes_deeper) = (start..self.at, depth < DEPTH_MAX);
+            let (line, span, goes_deeper) =
+                (self.line_of(start), start..self.at, depth < DEPTH_MAX);
             let block =
                 if token == "{" && goes_deeper { self.block(depth + 1) } else { Vec::new() };
             let directive =
-                Directive { file: self.file, span, words: std::mem::take(&mut words), block };
+                Directive { file: self.file, line, span, words: std::mem::take(&mut words), block };
             let pattern =
                 (directive.word(0) == "include" && goes_deeper).then(|| directive.word(1));
             all.push(directive);
             all.extend(pattern.into_iter().flat_map(|it| self.included(it, depth + 1)));
         }
         all
+    }
+
+    fn line_of(&mut self, place: usize) -> usize {
+        let (from, line) = self.counted;
+        let passed = self.text.get(from..place).unwrap_or_default();
+        self.counted = (place.max(from), line + passed.matches('\n').count());
+        self.counted.1
     }
 
     fn included(&self, pattern: &str, depth: usize) -> Vec<Directive<'a>> {
@@ -84,7 +127,11 @@ impl<'a> Reader<'a> {
         let is_meant =
             |file: &Path| file == pattern || glob.as_ref().is_some_and(|it| it.is_match(file));
         let files = texts.iter().filter(|(file, _)| is_meant(file) && file != self.file);
-        files.flat_map(|(file, text)| Self { texts, file, text, at: 0 }.block(depth)).collect()
+        files
+            .flat_map(|(file, text)| {
+                Self { texts, file, text, at: 0, counted: (0, 1) }.block(depth)
+            })
+            .collect()
     }
 
     /// Returns the next word, or one of `;`, `{` and `}`.

@@ -1,9 +1,13 @@
 //! Upstreams that a person has written. baton replaces the lines of the group's servers by one `include`, and keeps all others.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::agent::listing::List;
+use baton_protocol::slot::ServerName;
 
+use super::files::Shares;
+use super::layout;
 use super::syntax::{Directive, Texts};
 use crate::balancer::configuration::Lookup;
 
@@ -17,7 +21,38 @@ pub(super) struct Takeover {
     pub(super) files: Vec<(PathBuf, String)>,
     /// Options of the first server of the group, which all of them get.
     pub(super) server_options: Vec<String>,
+    pub(super) shares: Shares,
     pub(super) warnings: Vec<String>,
+}
+
+/// Line of an upstream that leads to a server of the group.
+pub(super) struct Member<'a> {
+    pub(super) line: &'a Directive<'a>,
+    pub(super) name: ServerName,
+}
+
+/// Whether an upstream belongs to no group. Groups may share their servers and ports, as sites behind one web server do.
+pub(super) fn is_free(upstream: &Directive<'_>) -> bool {
+    !upstream.all("include").any(|it| it.word(1).ends_with(".servers"))
+}
+
+/// Returns the host and the port of an address as nginx has it.
+pub(super) fn parts(address: &str) -> Option<(&str, u16)> {
+    let (host, port) =
+        address.rsplit_once(':').filter(|_| !address.ends_with(']')).unwrap_or((address, "80"));
+    Some((host.trim_matches(['[', ']']), port.parse().ok()?))
+}
+
+/// Returns the server of the list at an address.
+pub(super) fn node_at(address: &str, list: &List, lookup: Lookup<'_>) -> Option<ServerName> {
+    let (host, port) = parts(address)?;
+    list.iter().find_map(|(name, entry)| {
+        let slot = entry.ports.balanced().find(|slot| entry.ports.of(*slot) == Some(port))?;
+        let of_node = lookup(entry.host.trim_matches(['[', ']']));
+        let is_it = host.eq_ignore_ascii_case(name.as_str())
+            || lookup(host).iter().any(|it| of_node.contains(it));
+        is_it.then(|| slot.of(name))
+    })
 }
 
 /// Returns the lines of an upstream that lead to servers of the list.
@@ -25,35 +60,33 @@ pub(super) fn members<'a>(
     upstream: &'a Directive<'a>,
     list: &List,
     lookup: Lookup<'_>,
-) -> Vec<&'a Directive<'a>> {
-    let is_member = |line: &&Directive<'_>| {
-        let address = line.word(1);
-        let (host, port) =
-            address.rsplit_once(':').filter(|_| !address.ends_with(']')).unwrap_or((address, "80"));
-        let host = host.trim_matches(['[', ']']);
-        let mut at_port = list.iter().filter(|(_, it)| {
-            it.ports.balanced().any(|slot| it.ports.of(slot) == port.parse().ok())
-        });
-        at_port.any(|(name, entry)| {
-            let of_node = lookup(entry.host.trim_matches(['[', ']']));
-            host.eq_ignore_ascii_case(name.as_str())
-                || lookup(host).iter().any(|it| of_node.contains(it))
-        })
-    };
-    upstream.all("server").filter(is_member).collect()
+) -> Vec<Member<'a>> {
+    let member =
+        |line: &'a Directive<'a>| Some(Member { line, name: node_at(line.word(1), list, lookup)? });
+    upstream.all("server").filter_map(member).collect()
 }
 
 /// Returns the change by which `upstream` gets its `members` from the file `servers`.
 pub(super) fn of(
     texts: &Texts,
     upstream: &Directive<'_>,
-    members: &[&Directive<'_>],
+    members: &[Member<'_>],
     servers: &Path,
 ) -> Takeover {
-    let mut takeover = Takeover::default();
+    let hash = layout::method(upstream).filter(|it| it.word(0).ends_with("hash"));
+    let shares = hash.map(|_| shares(members)).unwrap_or_default();
+    let members = &Vec::from_iter(members.iter().map(|it| it.line));
+    // A hash goes by the order of the servers.
+    let replaced = members.first().filter(|_| hash.is_some());
+    let include = format!("include {};", servers.display());
+    let mut takeover = Takeover { shares, ..Takeover::default() };
     for (file, old) in texts {
         let mut text = old.clone();
         for line in members.iter().rev().filter(|it| it.file == file) {
+            if replaced.is_some_and(|it| std::ptr::eq(*it, *line)) {
+                text.replace_range(line.span.clone(), &include);
+                continue;
+            }
             // A comment after the directive goes with it, unless the line has more.
             let start =
                 old.get(..line.span.start).map_or(0, |it| it.rfind('\n').map_or(0, |at| at + 1));
@@ -69,7 +102,8 @@ pub(super) fn of(
         if file == upstream.file {
             // It may have `hash`, which must come before `keepalive`.
             let line_end = if old.contains("\r\n") { "\r\n" } else { "\n" };
-            let mut lines = format!("{line_end}    include {};", servers.display());
+            let mut lines =
+                if replaced.is_some() { String::new() } else { format!("{line_end}    {include}") };
             // A POST fails if its server closes the idle connection just then.
             if upstream.all("keepalive").next().is_some()
                 && upstream.all("keepalive_timeout").next().is_none()
@@ -86,12 +120,46 @@ pub(super) fn of(
         options.filter(|it| !is_batons(it)).map(|it| (*it).to_owned()).collect();
     for line in upstream.all("server") {
         let (address, is_member) = (line.word(1), members.iter().any(|it| std::ptr::eq(*it, line)));
-        takeover.warnings.extend(match line.words.iter().skip(2).find(is_batons) {
+        let is_lost =
+            |word: &&&str| is_batons(word) && (hash.is_none() || !word.starts_with("weight="));
+        takeover.warnings.extend(match line.words.iter().skip(2).find(is_lost) {
             Some(word) if is_member => Some(format!("{address} loses `{word}`: baton sets the weights of the group's servers")),
             Some(word) if !word.starts_with("weight=") => None,
-            _ if is_member => None,
+            _ if is_member || hash.is_some() => None,
             _ => Some(format!("{address} is no server of the group, and stays. The group's servers have weight=100 from now on: adapt its weight")),
         });
     }
+    takeover.warnings.extend(hash.and_then(|hash| moved_users(upstream, hash, members)));
     takeover
+}
+
+/// Returns the weight of each node, in the order of the lines.
+fn shares(members: &[Member<'_>]) -> Shares {
+    let mut shares = Shares::new();
+    for Member { line, name } in members {
+        let weight = line.words.iter().find_map(|it| it.strip_prefix("weight=")?.parse().ok());
+        if shares.iter().all(|(known, _)| *known != name.name) {
+            shares.push((name.name.clone(), weight.unwrap_or(1)));
+        }
+    }
+    shares
+}
+
+/// Says why a hash will send some users to other servers than before.
+fn moved_users(
+    upstream: &Directive<'_>,
+    hash: &Directive<'_>,
+    members: &[&Directive<'_>],
+) -> Option<String> {
+    let [first, last] = [members.first()?, members.last()?].map(|it| it.span.start);
+    let between = upstream.all("server").filter(|it| (first..=last).contains(&it.span.start));
+    let has_names = members.iter().any(|it| it.word(1).parse::<SocketAddr>().is_err());
+    let why = match hash.words.contains(&"consistent") {
+        true => has_names
+            .then_some("it goes by the names of the servers, and baton writes their IP addresses"),
+        false => (between.count() > members.len()).then_some(
+            "it goes by the order of the servers, and another one stood between those of the group",
+        ),
+    };
+    why.map(|why| format!("{hash} sends some users to another server from now on: {why}"))
 }

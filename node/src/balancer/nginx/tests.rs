@@ -1,9 +1,10 @@
 //! Tests of the texts for nginx. The tests on booted servers give them to nginx itself.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use baton_protocol::agent::listing::{Entry, List};
+use baton_protocol::agent::remark::Remark;
 use baton_protocol::agent::requests::RequestCount;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::fleet::group::Ports;
@@ -12,46 +13,140 @@ use proptest::prelude::*;
 
 use super::files::{Files, Places, Servers, servers_in};
 use super::layout::Layout;
+use super::review::Review;
 use super::syntax::Texts;
 use super::{log, syntax, takeover};
 
 fn texts(site: &str) -> Texts {
+    let site = site
+        .replace("BATON", "include baton/web.conf;")
+        .replace("COUNT", "include /etc/nginx/baton/web.count;");
     [
         (
             "/etc/nginx/nginx.conf",
-            "pid /run/n.pid; # a { comment\nhttp { access_log /l/all; include sites/*; }",
+            "pid /run/n.pid; # a { comment\nhttp { access_log /var/log/nginx/all; include sites/*; }",
         ),
-        ("/etc/nginx/sites/shop", site),
-        ("/etc/nginx/baton/web.conf", "proxy_pass http://x; access_log /l/baton;"),
+        ("/etc/nginx/sites/shop", &site),
+        ("/etc/nginx/baton/web.conf", "proxy_pass http://x; proxy_connect_timeout 5s; access_log /l/baton;"),
+        ("/etc/nginx/baton/web.count", "access_log /l/baton;"),
         ("/etc/nginx/baton/web.servers", "hash $a; server 10.0.0.1:80;"),
     ]
     .map(|(path, text)| (PathBuf::from(path), text.to_owned()))
     .into()
 }
 
-fn layout(site: &str) -> Layout {
-    Layout::of(&syntax::read(&texts(site)), &"web".parse().unwrap(), "/l/default")
+fn places() -> Places {
+    Places::of(&"web".parse().unwrap())
 }
 
-fn logs(site: &str) -> Vec<String> {
-    let logs = layout(&site.replace("BATON", "include baton/web.conf;")).logs.into_iter();
-    logs.map(|(words, sites)| {
-        format!("{} for {}", words.join(" "), Vec::from_iter(sites).join(" "))
-    })
-    .collect()
+fn layout(site: &str) -> Layout {
+    Layout::of(&syntax::read(&texts(site)), &places(), "/l/default")
+}
+
+/// Returns web1 and web2, at 10.0.0.1:8000 and 10.0.0.2:8000.
+fn list() -> List {
+    let ports = Ports { service: Some(8000), ..Ports::default() };
+    let entry =
+        |it| Entry { node: NodeId([it; 32]), host: format!("10.0.0.{it}"), ip: None, ports };
+    [1, 2].map(|it| (format!("web{it}").parse().unwrap(), entry(it))).into()
+}
+
+fn lookup(host: &str) -> Vec<IpAddr> {
+    host.parse().into_iter().collect()
+}
+
+/// Returns the logs that the include repeats; `None` if it has no log at all.
+fn logs(site: &str) -> Option<Vec<String>> {
+    let logs = layout(&site.replace("LOGS", "/var/log/nginx")).logging.in_locations?.into_iter();
+    let words = |(log, sites): (super::site_logs::SiteLog, _)| {
+        let name = log.path.replace("/var/log/nginx/", "");
+        format!("{name} {} for {}", log.format.unwrap_or_default(), Vec::from_iter(sites).join(" "))
+    };
+    Some(logs.map(words).collect())
 }
 
 #[test]
-fn each_site_keeps_the_log_that_it_would_inherit() {
-    assert_eq!(logs(""), ["/l/all for "]);
-    assert_eq!(
-        logs("server { access_log '/l/a b' f; location ~ \"^/a{2}\" { BATON } }"),
-        ["'/l/a b' f for "]
+fn the_include_repeats_a_log_only_where_it_must_and_without_a_name_of_the_person() {
+    assert_eq!(logs("server { location / { BATON } }"), None);
+    assert_eq!(logs("server { access_log LOGS/a; COUNT location / { BATON } }"), None);
+    let named = "log_format f escape=json '$status'; server { access_log LOGS/a f buffer=9k; location ~ \"^/a{2}\" { BATON } }";
+    assert_eq!(logs(named).unwrap(), ["a escape=json '$status' for "]);
+    assert!(logs("server { access_log off; location / { BATON } }").unwrap().is_empty());
+    assert!(logs("server { location / { access_log /l/own; BATON } }").unwrap().is_empty());
+    let two = "server { server_name A b; access_log LOGS/a; location / { BATON } } server { server_name c; location / { BATON } }";
+    assert_eq!(logs(two).unwrap(), ["a  for a", "all  for c"]);
+    for (before, log) in [
+        ("", "/srv/shop/a"),
+        ("map $status $loud { default 1; }", "LOGS/a combined if=$loud"),
+        ("log_format f '${Tenant}x'; server { set $tenant 1; }", "LOGS/a f"),
+        ("log_format f $sub; server { server_name ~(?<sub>.*); }", "LOGS/a f"),
+    ] {
+        assert_eq!(
+            logs(&format!("{before} server {{ access_log {log}; location / {{ BATON }} }}")),
+            None,
+            "{before}"
+        );
+    }
+}
+
+/// Returns the remarks on a block `server`, without their places.
+fn remarks(site: &str) -> Vec<String> {
+    let site = format!(
+        "upstream x {{ include baton/web.servers; }} upstream old {{ server web2:8000; }}\nserver {{ {site} }}"
     );
-    assert!(logs("server { access_log off; location / { BATON } }").is_empty());
-    assert!(logs("server { location / { access_log /l/own; BATON } }").is_empty());
-    let two = "server { server_name A b; access_log /l/a; location / { BATON } } server { server_name c; location / { BATON } }";
-    assert_eq!(logs(two), ["/l/a for a", "/l/all for c"]);
+    let (texts, places, list) = (texts(&site), &places(), &list());
+    let config = &syntax::read(&texts);
+    let layout = &Layout::of(config, places, "/l/default");
+    let review = Review {
+        config,
+        places,
+        layout,
+        list,
+        lookup: &lookup,
+        default_log: "/l/default",
+        has_cookie: false,
+    };
+    let words = |it: Remark| {
+        format!("{:?}: {}", it.effect, it.fix).replace(" (/etc/nginx/sites/shop:2)", "")
+    };
+    review.remarks().into_iter().map(words).collect()
+}
+
+#[test]
+fn a_site_without_a_fault_gets_no_remark() {
+    for site in [
+        "proxy_set_header Host $http_host; error_page 502 /e; location / { BATON } location = /ico { access_log off; }",
+        "location / { proxy_set_header X-Own 1; BATON } location /other { proxy_pass http://10.0.0.1:9000; }",
+        "set $to http://x; location / { proxy_pass $to; }",
+        "error_page 404 /e; location / { proxy_pass http://x$request_uri; } location /e { access_log off; }",
+    ] {
+        assert_eq!(remarks(site), [""; 0], "{site}");
+    }
+}
+
+#[test]
+fn each_remark_has_its_edit() {
+    for (site, remark) in [
+        ("", "Unused: write into a location"),
+        (
+            "location / { BATON } location /a { proxy_pass http://old; proxy_set_header host a; }",
+            "Around: replace `proxy_pass http://old;` by:  proxy_pass http://x;",
+        ),
+        ("location / { try_files $uri =404; BATON }", "Harm: remove `try_files $uri =404;`"),
+        ("proxy_connect_timeout 60; location / { BATON }", "Overridden: if that matters"),
+        ("location / { BATON COUNT }", "Overridden: if this block is to have that log"),
+        (
+            "error_page 502 /e.html; location / { BATON } location ~* \\.HTML$ { access_log off; }",
+            "Uncounted: replace `access_log off;`",
+        ),
+        (
+            "location / { BATON } location /files/ { internal; access_log /l/f; }",
+            "Uncounted: after `access_log /l/f;`",
+        ),
+    ] {
+        let said = remarks(site);
+        assert!(said.len() == 1 && said[0].starts_with(remark), "{site}: {said:?}");
+    }
 }
 
 #[test]
@@ -61,19 +156,38 @@ fn only_a_person_s_own_method_counts() {
     };
     assert_eq!((of("").upstream.as_deref(), of("").method), (Some("shop"), None));
     assert_eq!(of("least_conn;").method.as_deref(), Some("least_conn"));
-    assert!(of("server sorry backup;").has_backup);
+    assert!(of("server sorry backup;").refuses_cookie);
+}
+
+fn take_over(site: &str) -> takeover::Takeover {
+    let texts = texts(site);
+    let config = syntax::read(&texts);
+    let upstream = config.all("http").flat_map(|it| it.all("upstream")).next().unwrap();
+    takeover::of(&texts, upstream, &takeover::members(upstream, &list(), &lookup), "/s".as_ref())
+}
+
+#[test]
+fn a_hash_keeps_the_place_of_its_servers_or_says_that_users_move() {
+    let change = take_over(
+        "upstream a { ip_hash; server other; server web2:8000 weight=3; server web1:8000; }",
+    );
+    assert_eq!(change.files[0].1, "upstream a { ip_hash; server other; include /s;  }");
+    assert_eq!(change.shares, [("web2".parse().unwrap(), 3), ("web1".parse().unwrap(), 1)]);
+    assert_eq!(change.warnings, [""; 0]);
+    for lines in [
+        "ip_hash; server web2:8000; server other; server web1:8000;",
+        "hash $a consistent; server web1:8000;",
+    ] {
+        assert!(
+            take_over(&format!("upstream a {{ {lines} }}")).warnings[0].contains("another server")
+        );
+    }
 }
 
 #[test]
 fn an_upstream_keeps_all_but_the_servers_of_the_group() {
     let site = "upstream shop {\r\n  server web1:8000 weight=2 max_conns=9; # one\r\n  server \"10.0.0.1:8000\"; keepalive 4;\r\n  server web1:9000 backup;\r\n}";
-    let ports = Ports { service: Some(8000), ..Ports::default() };
-    let entry = Entry { node: NodeId([1; 32]), host: "10.0.0.1".to_owned(), ip: None, ports };
-    let (texts, list) = (texts(site), List::from([("web1".parse().unwrap(), entry)]));
-    let config = syntax::read(&texts);
-    let upstream = config.all("http").flat_map(|it| it.all("upstream")).next().unwrap();
-    let members = takeover::members(upstream, &list, &|host| host.parse().into_iter().collect());
-    let change = takeover::of(&texts, upstream, &members, "/s".as_ref());
+    let change = take_over(site);
     assert_eq!(
         change.files[0].1,
         "upstream shop {\r\n    include /s;\r\n    keepalive_timeout 1s;\r\n   keepalive 4;\r\n  server web1:9000 backup;\r\n}"
@@ -86,29 +200,35 @@ fn a_later_daemon_reads_the_servers_back() {
     let server = |name: &str, at: &str, weight: Option<u8>| {
         (name.parse().unwrap(), (at.parse().unwrap(), weight.map(Weight)))
     };
-    let servers =
-        Servers::from([server("web1", "10.0.0.1:80", Some(11)), server("web2", "[::1]:80", None)]);
-    let (group, layout) = (&"web".parse().unwrap(), &Layout::default());
-    let files = Files {
-        group,
-        upstream: "x",
-        server_options: &[],
-        has_cookie: true,
-        layout,
-        servers: &servers,
+    let servers = Servers::from([
+        server("web1", "10.0.0.1:80", Some(11)),
+        server("web1:2", "10.0.0.1:81", None),
+        server("web2", "[::1]:80", None),
+    ]);
+    for method in [None, Some("ip_hash".to_owned())] {
+        let (group, layout) = (&"web".parse().unwrap(), &Layout { method, ..Layout::default() });
+        let files = Files {
+            group,
+            upstream: "x",
+            server_options: &[],
+            shares: &[],
+            has_cookie: true,
+            layout,
+            servers: &servers,
+        };
+        assert_eq!(servers_in(&files.servers()), servers);
     }
-    .all("");
-    let (_, text) = files.iter().find(|(path, _)| *path == Places::of(group).servers).unwrap();
-    assert_eq!(servers_in(text), servers);
 }
 
 #[test]
 fn each_attempt_counts_for_its_server() {
     let counts = log::counts(
-        "10.0.0.1:80, [::1]:80|502, 200\n10.0.0.1:80|-\n-|-\nbaton-web|502\n[::1]:80 : 10.0.0.1:80|404 : 200\n",
+        "10.0.0.1:80, [::1]:80|502, 200\n10.0.0.1:80|-\n-|-\nbaton-web|502\n[::1]:80 : 10.0.0.1:80|404 : 200\n\
+         10.0.0.1:80|- |-|3.0|499|x\n10.0.0.1:80|500 |0.1|0.1|500|other\n10.0.0.1:80 : [::1]:80|504 : 200 |- : 1|9 : 1|504|other\n",
+        "x",
     );
     let of = |at: &str| counts[&at.parse::<SocketAddr>().unwrap()];
-    assert_eq!(of("10.0.0.1:80"), RequestCount::new(1, 1));
+    assert_eq!(of("10.0.0.1:80"), RequestCount::new(1, 2));
     assert_eq!(of("[::1]:80"), RequestCount { served: 2, failed: 0, refused: 1 });
 }
 
@@ -118,7 +238,7 @@ fn a_log_is_counted_once_across_a_rotation_and_stays_small() {
     let (path, line, mut log) = (dir.path().join("log"), "10.0.0.1:80|200\n", log::Log::default());
     let mut after = |text: String| {
         std::fs::write(&path, text).unwrap();
-        log.read(&path).unwrap().into_values().sum::<RequestCount>().served
+        log.read(&path, "x").unwrap().into_values().sum::<RequestCount>().served
     };
     assert_eq!(
         [

@@ -70,6 +70,9 @@ impl Workers {
         let began = Instant::now();
         while began.elapsed() < LOADS_WITHIN {
             tokio::time::sleep(LOOK_EVERY).await;
+            if processes::name(self.master).is_none() {
+                return Err("nginx does not run".to_owned());
+            }
             let now = Self::of(self.master);
             if !now.present.is_empty() && now.present.is_disjoint(&self.present) {
                 return Ok(now);

@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_protocol::agent::balancer::{AgentLink, BalancerReading, BalancerStatus};
+use baton_protocol::agent::listing::List;
+use baton_protocol::agent::remark::{Effect, Remark};
 use baton_protocol::id::GroupName;
+use baton_protocol::node::Node;
 use baton_protocol::slot::{ServerName, Slot};
 
-use crate::api::health::{BalancerFault, BalancerProblem};
+use crate::api::health::{BalancerFault, BalancerProblem, BalancerRemark};
 use crate::balancer::checks::Checks;
 use crate::balancer::configuration::mandate::Mandate;
 use crate::balancer::{HaProxy, first_of};
@@ -24,7 +27,7 @@ pub(super) async fn problems(
 ) -> Vec<BalancerProblem> {
     let mut problems = Vec::new();
     for (group, members) in groups {
-        let (balancer, faults) = if config.balancer.nginx.contains(group) {
+        let (balancer, mut faults) = if config.balancer.nginx.contains(group) {
             let of_reading = |it: BalancerReading| faults(members, &it.status, &BTreeMap::new());
             (BalancerKind::Nginx, readings.remove(group).map(of_reading).unwrap_or_default())
         } else {
@@ -33,11 +36,12 @@ pub(super) async fn problems(
             add_addresses(haproxy, group, &mut faults).await;
             (BalancerKind::Haproxy, faults)
         };
-        let mandate = Mandate::load(&config.data_dir, group)
-            .ok()
-            .flatten()
-            .filter(|_| config.balancer.follows);
-        let unfollowed = mandate.into_iter().flat_map(|it| it.problems);
+        let mandate = Mandate::load(&config.data_dir, group).ok().flatten();
+        if let Some(mandate) = &mandate {
+            add_ports(&mandate.list, &mut faults);
+        }
+        let unfollowed =
+            mandate.into_iter().filter(|_| config.balancer.follows).flat_map(|it| it.problems);
         let faults = unfollowed
             .map(|(problem, fix)| BalancerFault::NotFollowed { problem, fix })
             .chain(faults);
@@ -50,12 +54,41 @@ pub(super) async fn problems(
     problems
 }
 
+/// Returns the remarks on the balancer that matter to their groups.
+pub(super) fn remarks(node: &Node) -> Vec<BalancerRemark> {
+    let all =
+        node.agent().remarks().iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)));
+    let matters = |(name, it): &(&GroupName, &Remark)| {
+        node.fleet().groups().get(*name).is_some_and(|group| it.concerns(group))
+    };
+    let view = |(name, it): (&GroupName, &Remark)| BalancerRemark {
+        group: name.to_string(),
+        problem: it.problem.clone(),
+        fix: it.fix.clone(),
+        may_be_meant: !matches!(it.effect, Effect::Harm | Effect::Unused),
+    };
+    all.filter(matters).map(view).collect()
+}
+
+/// Adds where the list has each agent that is not reached.
+fn add_ports(list: &List, faults: &mut [BalancerFault]) {
+    for fault in faults {
+        if let BalancerFault::AgentUnreachable { server, address, ports } = fault
+            && let Some(entry) = server.parse().ok().and_then(|name| list.get(&name))
+        {
+            let of_service = entry.ports.balanced().filter_map(|slot| entry.ports.of(slot));
+            *ports = entry.ports.agent_check.into_iter().chain(of_service).collect();
+            *address = address.or(entry.ip);
+        }
+    }
+}
+
 /// Adds the address at which HAProxy looks for each agent that it does not reach.
 async fn add_addresses(haproxy: &HaProxy, group: &GroupName, faults: &mut [BalancerFault]) {
     let Ok(checks) = Checks::read(&haproxy.socket).await else { return };
     let backend = haproxy.backends.get(group).map(|it| first_of(it));
     for fault in faults {
-        if let BalancerFault::AgentUnreachable { server, address } = fault {
+        if let BalancerFault::AgentUnreachable { server, address, .. } = fault {
             let mut own = checks.servers.iter().filter(|it| Some(&*it.backend) == backend);
             *address =
                 own.find(|it| it.name.to_string() == *server).and_then(|it| Some(it.address?.ip()));
@@ -81,8 +114,13 @@ fn faults(
         };
         match (seen.agent, weights.get(name)) {
             (AgentLink::Missing, _) => Some(BalancerFault::NoAgentCheck { server }),
-            (AgentLink::Unreachable, _) => (name.slot == Slot::First)
-                .then_some(BalancerFault::AgentUnreachable { server, address: None }),
+            (AgentLink::Unreachable, _) => {
+                (name.slot == Slot::First).then_some(BalancerFault::AgentUnreachable {
+                    server,
+                    address: None,
+                    ports: Vec::new(),
+                })
+            }
             (AgentLink::Works, Some(weight)) if *weight != WEIGHT => {
                 Some(BalancerFault::Weight { server, weight: *weight })
             }
@@ -119,7 +157,11 @@ mod tests {
             [
                 BalancerFault::Weight { server: server("web2"), weight: 1 },
                 BalancerFault::NoAgentCheck { server: server("web3") },
-                BalancerFault::AgentUnreachable { server: server("web4"), address: None },
+                BalancerFault::AgentUnreachable {
+                    server: server("web4"),
+                    address: None,
+                    ports: Vec::new()
+                },
                 BalancerFault::MissingServer { server: server("web5") },
             ]
         );

@@ -17,7 +17,7 @@ use baton_protocol::time::Instant;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::api::health::{NodeHealth, ServiceProblem};
+use crate::api::health::{BalancerRemark, NodeHealth, ServiceProblem};
 use crate::balancer::HaProxy;
 use crate::clock::wall_ms;
 use crate::config::Config;
@@ -64,6 +64,7 @@ pub(crate) struct SelfCheck {
     undelivered: Vec<String>,
     haproxy: HaProxy,
     readings: BTreeMap<GroupName, BalancerReading>,
+    remarks: Vec<BalancerRemark>,
     adopted: Vec<GroupName>,
     /// Members of the groups whose balancer the node reads.
     groups: BTreeMap<GroupName, BTreeSet<ServerName>>,
@@ -105,6 +106,7 @@ impl SelfCheck {
             all_groups: fleet.groups().keys().cloned().collect(),
             undelivered,
             adopted: adopted.map(|(name, _)| name.clone()).collect(),
+            remarks: balancer::remarks(node),
             readings: node.agent().report(now).balancers,
             haproxy: HaProxy {
                 socket: config.balancer.haproxy.clone(),
@@ -155,6 +157,7 @@ impl SelfCheck {
             unreachable: reached.into_iter().flatten().collect(),
             services: self.services,
             balancer,
+            remarks: self.remarks,
             followers: state::load(&self.config.data_dir, &self.all_groups),
             version: crate::VERSION.to_owned(),
             undelivered: self.undelivered,

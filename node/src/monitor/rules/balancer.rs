@@ -4,13 +4,26 @@ use super::{Finding, Observations};
 use crate::api::health::{BalancerFault, BalancerProblem};
 use crate::api::view::GroupView;
 use crate::balancer::FAILS_CHECK;
+use crate::config::BalancerKind;
 
 /// Names mistakes in the configuration of a balancer. `baton lb` corrects most of them.
 pub fn check(seen: &Observations) -> Vec<Finding> {
     let nodes = seen.health.nodes.iter();
     let problems = nodes.flat_map(|node| node.balancer.iter().map(|it| (node.node.as_str(), it)));
     let findings = problems.filter(|(_, it)| !is_silent(seen, it));
-    findings.map(|(node, problem)| judge(seen, node, problem)).collect()
+    findings.map(|(node, problem)| judge(seen, node, problem)).chain(remarks(seen, false)).collect()
+}
+
+/// Names the lines of a balancer's configuration that work against baton, and that may be what a person wants.
+pub fn advice(seen: &Observations) -> impl Iterator<Item = String> {
+    remarks(seen, true).map(|it| it.to_text())
+}
+
+fn remarks(seen: &Observations, may_be_meant: bool) -> impl Iterator<Item = Finding> {
+    seen.health.nodes.iter().flat_map(move |node| {
+        let own = node.remarks.iter().filter(move |it| it.may_be_meant == may_be_meant);
+        own.map(|it| Finding::of("balancer", &node.node, it.problem.clone(), it.fix.clone()))
+    })
 }
 
 /// Names servers whose service is ready, and that HAProxy's own check has taken down.
@@ -77,20 +90,32 @@ fn judge(
             ),
             write,
         ),
-        BalancerFault::AgentUnreachable { server, address } => {
+        BalancerFault::AgentUnreachable { server, address, ports } => {
             match address.and_then(|it| Some((it, seen.instead_of(server, it)?))) {
                 Some((old, new)) => (
                     format!(
-                        "{server} has changed its address: HAProxy has {old}, and the server has {new}"
+                        "{server} has changed its address: {program} has {old}, and the server has {new}"
                     ),
                     write,
                 ),
-                None => (
-                    format!("{program} cannot connect to the agent-check of {server}"),
-                    format!(
-                        "on {server}: ufw allow 7401/tcp, or the same in another firewall. With SELinux, on the balancer: setsebool -P haproxy_connect_any on"
-                    ),
-                ),
+                None => {
+                    let at = address.map(|it| format!(" at {it}")).unwrap_or_default();
+                    let ports = if ports.is_empty() {
+                        "7401".to_owned()
+                    } else {
+                        Vec::from_iter(ports.iter().map(u16::to_string)).join(",")
+                    };
+                    let selinux = match balancer {
+                        BalancerKind::Haproxy => {
+                            ". With SELinux, on the balancer: setsebool -P haproxy_connect_any on"
+                        }
+                        BalancerKind::Nginx => "",
+                    };
+                    (
+                        format!("{program} cannot connect to the agent-check of {server}{at}"),
+                        format!("{}{selinux}", seen.opening(server, *address, &ports, &[node])),
+                    )
+                }
             }
         }
         BalancerFault::NotFollowed { problem, fix } => (problem.clone(), fix.clone()),
@@ -114,6 +139,8 @@ mod tests {
         seen.health.silent = silent.iter().map(|name| (*name).to_owned()).collect();
         seen.health.nodes[1].addresses =
             ["127.0.0.1", "10.0.0.1"].map(|it| it.parse().unwrap()).into();
+        seen.health.nodes[0].addresses =
+            ["127.0.0.1", "203.0.113.7", "10.0.0.7"].map(|it| it.parse().unwrap()).into();
         seen.health.nodes[0].balancer =
             vec![BalancerProblem { balancer: Default::default(), group: "web".to_owned(), fault }];
         check(&seen).iter().map(Finding::to_text).collect()
@@ -132,8 +159,11 @@ mod tests {
         let at = |ip: &str| BalancerFault::AgentUnreachable {
             server: "web1".to_owned(),
             address: ip.parse().ok(),
+            ports: vec![7401, 8000],
         };
-        assert!(findings(at("10.0.0.1"), &[])[0].contains("ufw allow 7401"));
+        let closed = &findings(at("10.0.0.1"), &[])[0];
+        let advice = "web1 at 10.0.0.1\n    on web1: ufw allow proto tcp from 10.0.0.7 to any port 7401,8000,";
+        assert!(closed.contains(advice), "{closed}");
         let found = &findings(at("10.0.0.9"), &[])[0];
         assert!(
             found.contains(
@@ -145,7 +175,11 @@ mod tests {
 
     #[test]
     fn an_agent_check_is_only_blamed_if_its_daemon_runs() {
-        let fault = BalancerFault::AgentUnreachable { server: "web1".to_owned(), address: None };
+        let fault = BalancerFault::AgentUnreachable {
+            server: "web1".to_owned(),
+            address: None,
+            ports: Vec::new(),
+        };
         assert!(findings(fault.clone(), &[])[0].contains("7401"));
         assert_eq!(findings(fault, &["web1"]), [""; 0]);
     }

@@ -21,6 +21,11 @@ fn judge(seen: &Observations, name: &str) -> Finding {
         Some((from.node.as_str(), failed))
     });
     let attempts: Vec<_> = attempts.collect();
+    let from: Vec<_> = attempts.iter().map(|(from, _)| *from).collect();
+    let open = |failed: &Unreachable| {
+        let at = failed.address.parse::<std::net::SocketAddr>().ok().map(|it| it.ip());
+        seen.opening(name, at, failed.address.rsplit(':').next().unwrap_or_default(), &from)
+    };
     let answers = seen.health.nodes.iter().find(|node| node.node == name);
     match (answers, attempts.as_slice()) {
         (Some(own), [(_, first), ..]) => {
@@ -36,9 +41,8 @@ fn judge(seen: &Observations, name: &str) -> Finding {
                 );
                 return Finding::of(CHECK, name, problem, fix);
             }
-            let from: Vec<_> = attempts.iter().map(|(from, _)| *from).collect();
             let back = |from: &&str| own.unreachable.iter().all(|it| it.node != *from);
-            closed(name, &from, first, from.iter().any(back))
+            Finding::of(CHECK, name, closed(name, &from, first, from.iter().any(back)), open(first))
         }
         (None, attempts) if attempts.iter().any(|(_, it)| it.failure == DialFailure::Refused) => {
             let why = format!(
@@ -62,7 +66,7 @@ fn judge(seen: &Observations, name: &str) -> Finding {
                 problem,
                 format!(
                     "start {name}, or {}\n    If {name} is lost for good: first baton recover, if {name} had the mesh's key, as the founding server does. Then, in any case: baton server replace {name}",
-                    open(name, first)
+                    open(first)
                 ),
             )
         }
@@ -73,28 +77,22 @@ fn judge(seen: &Observations, name: &str) -> Finding {
     }
 }
 
-fn closed(name: &str, from: &[&str], failed: &Unreachable, one_way: bool) -> Finding {
+fn closed(name: &str, from: &[&str], failed: &Unreachable, one_way: bool) -> String {
     let (from, port) = (from.join(" and "), port(failed));
     let reason = match &failed.failure {
         DialFailure::Refused => "connection refused",
         DialFailure::NoAnswer => "no answer",
         DialFailure::Error(text) => text,
     };
-    let problem = match one_way {
+    match one_way {
         true => format!("{port} is open one way only: {from} cannot connect to {name} ({reason})"),
         false => format!("{port} is closed for {from} ({reason})"),
-    };
-    Finding::of(CHECK, name, problem, open(name, failed))
+    }
 }
 
 /// Returns the port as `tcp/7400`.
 fn port(failed: &Unreachable) -> String {
     format!("tcp/{}", failed.address.rsplit(':').next().unwrap_or_default())
-}
-
-fn open(name: &str, failed: &Unreachable) -> String {
-    let port = failed.address.rsplit(':').next().unwrap_or_default();
-    format!("on {name}: ufw allow {port}/tcp, or the same in another firewall")
 }
 
 #[cfg(test)]
@@ -110,6 +108,9 @@ mod tests {
             let (address, failure) = (format!("{to}.example:7400"), failure.clone());
             node.unreachable.push(Unreachable { node: (*to).to_owned(), address, failure });
         }
+        for (number, node) in seen.health.nodes.iter_mut().enumerate() {
+            node.addresses = vec![format!("10.0.0.{number}").parse().unwrap()];
+        }
         seen.health.nodes.retain(|node| !silent.contains(&node.node.as_str()));
         seen.health.silent = silent.iter().map(|name| (*name).to_owned()).collect();
         check(&seen).iter().map(Finding::to_text).collect()
@@ -120,7 +121,8 @@ mod tests {
         let closed = DialFailure::NoAnswer;
         let found = findings(&[("lb1", "web2", closed.clone()), ("web1", "web2", closed)], &[]);
         let expected = "web2: tcp/7400 is open one way only: lb1 and web1 cannot connect to web2 (no answer)\n    \
-                        on web2: ufw allow 7400/tcp, or the same in another firewall";
+                        on web2: ufw allow proto tcp from 10.0.0.0 to any port 7400; \
+ ufw allow proto tcp from 10.0.0.1 to any port 7400, or the same in another firewall";
         assert_eq!(found, [expected]);
     }
 

@@ -16,6 +16,7 @@ mod state;
 use std::net::IpAddr;
 use std::path::Path;
 
+use baton_protocol::agent::reach::is_private;
 use serde::Serialize;
 
 use crate::api::client::Client;
@@ -82,6 +83,33 @@ impl Observations {
         let others = Vec::from_iter(others.map(ToString::to_string));
         (!own.contains(&address) && !others.is_empty()).then(|| others.join(" and "))
     }
+
+    /// Returns the commands that open ports of a server, whose address is `at`, to the servers `from` and to nobody else.
+    fn opening(&self, server: &str, at: Option<IpAddr>, ports: &str, from: &[&str]) -> String {
+        let bits = |ip: IpAddr| match ip {
+            IpAddr::V4(ip) => ip.to_ipv6_mapped().to_bits(),
+            IpAddr::V6(ip) => ip.to_bits(),
+        };
+        let rule = |name: &&str| {
+            let own =
+                self.health.nodes.iter().filter(|it| it.node == *name).flat_map(|it| &it.addresses);
+            // A machine sends from the address that is nearest to the other one.
+            let distance = |ip: &&IpAddr| {
+                at.map(|at| (is_private(**ip) != is_private(at), bits(**ip) ^ bits(at)))
+            };
+            // Behind NAT, it does not know from which address it reaches a public one.
+            let may_be = |ip: &&IpAddr| {
+                !ip.is_loopback() && at.is_none_or(|at| is_private(at) || !is_private(**ip))
+            };
+            let source = own.filter(may_be).min_by_key(distance);
+            let source = source.map_or_else(|| format!("ADDRESS_OF_{name}"), ToString::to_string);
+            format!("ufw allow proto tcp from {source} to any port {ports}")
+        };
+        format!(
+            "on {server}: {}, or the same in another firewall",
+            Vec::from_iter(from.iter().map(rule)).join("; ")
+        )
+    }
 }
 
 /// Result of `baton doctor`.
@@ -105,6 +133,7 @@ pub async fn examine(caller: &Caller) -> Result<Examination, Failed> {
             findings.extend(judge(&seen));
             advice.extend(seen.status.caveats());
             advice.extend(balancer::http_checks(&seen));
+            advice.extend(balancer::advice(&seen));
             advice.extend(servers::unclear_variables(&seen));
             advice.extend(servers::open_pages(&seen));
         }

@@ -10,6 +10,7 @@ use crate::api::output::{OutputPage, OutputQuery};
 use crate::api::problem::Problem;
 use crate::api::request::{Accepted, ByPerson, GroupRequest, Lines};
 use crate::api::view;
+use crate::balancer::configuration::mandate::Mandate;
 use crate::balancer::state_file;
 use crate::service::environment::ServiceEnvironment;
 use crate::service::output::{LINES_MAX, USUAL_LINES};
@@ -24,7 +25,10 @@ pub(crate) async fn balancer(
         node.balancer.backends.get(&name).map(|it| crate::balancer::first_of(it).to_owned());
     let balancer = node.balancer.groups().find(|(group, _)| **group == name).map(|(_, kind)| kind);
     let state_file = state_file::path(&socket, &name);
-    let viewed = look(&node, move |this, now| view::balancer(this, now, &name, socket, state_file));
+    let list =
+        Mandate::load(&node.data_dir, &name).ok().flatten().map(|it| it.list).unwrap_or_default();
+    let viewed =
+        look(&node, move |this, now| view::balancer(this, now, (&name, &list), socket, state_file));
     let found = viewed.await?.0.map(|view| view::BalancerView {
         backend: backend.unwrap_or_default(),
         may_follow: node.balancer.follows,

@@ -128,6 +128,10 @@ impl<'a> RolloutEvaluation<'a> {
             left_behind: behind.unwrap_or_default(),
             switches_files: verdict == Some(&Verdict::Done)
                 && self.all_switch_to(self.rollout.release),
+            uncounted: self
+                .evidence
+                .uncounted(self.now, self.fleet, (self.name, self.group))
+                .filter(|_| self.fleet.level() >= Level::FIFTH),
         }
     }
 

@@ -1,7 +1,9 @@
 //! HAProxy and nginx, with a node beside them.
 
+mod addresses;
 mod conformance;
 mod nginx;
+mod sites;
 
 use baton_tests::guide::all_steps;
 use baton_tests::lab::Lab;

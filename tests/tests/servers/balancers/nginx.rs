@@ -72,7 +72,7 @@ socket.on("open", () => { fs.writeFileSync("/root/open", ""); setInterval(() => 
 socket.on("message", (text) => { fs.writeFileSync("/root/heard", text); process.exit(); });
 "#;
 
-fn mesh_of(names: &[&str], settings: &str) -> Option<Lab> {
+pub(super) fn mesh_of(names: &[&str], settings: &str) -> Option<Lab> {
     let lab = Lab::start(names.iter().copied())?;
     lab.install_baton();
     let webs = Vec::from_iter(lab.servers().iter().filter(|it| it.name != "lb1"));
@@ -91,7 +91,7 @@ fn mesh_of(names: &[&str], settings: &str) -> Option<Lab> {
     Some(lab)
 }
 
-fn deploy(server: &Server, version: &str, options: &str) -> String {
+pub(super) fn deploy(server: &Server, version: &str, options: &str) -> String {
     server.put_file("/root/build/VERSION", version);
     server.output(&format!("baton deploy ./build --version {version} --timeout 3m {options} 2>&1"))
 }
@@ -115,7 +115,10 @@ fn django_keeps_its_upstream_its_name_and_its_logs() {
     );
     lb1.output("systemctl start nginx");
     let said = lb1.output("baton lb nginx -g web --apply");
-    assert!(said.contains("upstream shop") && said.contains("instead of its proxy_pass"), "{said}");
+    assert!(
+        said.contains("upstream shop") && said.contains("include /etc/nginx/baton/web.count;"),
+        "{said}"
+    );
     assert!(!lb1.output(&format!("cat {file}")).contains("web1"));
     lb1.output(&format!("sed -i 's|proxy_pass.*;|include /etc/nginx/baton/web.conf;|' {file} && systemctl reload nginx"));
     lb1.wait_for("grep shop.log /etc/nginx/baton/web.conf && sleep 1");
@@ -174,4 +177,15 @@ fn one_server_with_two_slots_deploys_without_a_failed_request_and_waits_for_its_
     web1.output("baton rollback");
     assert_eq!(web1.output("curl -s localhost"), "v2");
     assert_none_failed(users);
+
+    // The shutdown takes the only server out. nginx must serve after the boot although the daemon does not start.
+    web1.output("systemctl enable nginx");
+    deploy(web1, "v4", "");
+    web1.output("echo 'typo = 1' >>/etc/baton/node.toml");
+    web1.reboot();
+    web1.wait_for("curl -s localhost | grep -x v4");
+    assert_eq!(
+        web1.output("curl -s 'localhost/?[1-4]'; grep -c weight= /etc/nginx/baton/web.servers"),
+        "v4v4v4v41"
+    );
 }

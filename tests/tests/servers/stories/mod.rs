@@ -7,6 +7,7 @@ mod bad_evening;
 mod frozen;
 mod growth;
 mod levels;
+mod nginx;
 mod upgrade;
 mod users_data;
 

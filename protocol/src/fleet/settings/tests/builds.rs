@@ -3,8 +3,12 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::agent::balancer::Server;
+use crate::agent::remark::{Effect, Remark};
+use crate::agent::report::Report;
 use crate::artifact::build::{BuildRecord, Choice, EarlierBuild, Wish};
 use crate::artifact::header::Header;
+use crate::fleet::findings::Findings;
 use crate::fleet::job::{JobCommand, RunId, RunReport};
 use crate::fleet::level::Rise;
 use crate::fleet::settings::edit::Reach;
@@ -148,12 +152,19 @@ fn the_forms_of_the_fifth_level_are_pinned() {
         Nonce(0),
         RunReport::Killed((mesh.new, "late".to_owned())),
     ));
+    let remark = Remark { effect: Effect::Uncounted, problem: "line".into(), fix: "edit".into() };
+    let report = Report { remarks: [(group.clone(), vec![remark])].into(), ..Report::default() };
+    let server = Server { address: "10.0.0.1:80".parse().ok(), ..Server::up() };
+    let findings = Findings { uncounted: Some("line".into()), ..Findings::default() };
     let values = [
         ("RaiseLevel", codec::encode(&RISE)),
         ("Change", codec::encode(&change)),
         ("Killed", codec::encode(&killed)),
         ("header", codec::encode(&mesh.built_for(&group, 1))),
         ("state", codec::encode(&mesh.fleet)),
+        ("report", codec::encode(&report)),
+        ("server", codec::encode(&server)),
+        ("findings", codec::encode(&findings)),
     ];
     assert!(values.iter().all(|(_, frame)| Level::of_frame(frame) == Level::FIFTH));
     crate::golden::holds("fifth.txt", include_str!("../../../../golden/fifth.txt"), &values);

@@ -1,0 +1,231 @@
+//! State of one group in the loop of the node beside nginx.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use baton_protocol::agent::balancer::{OF_NGINX, Server, Weighting};
+use baton_protocol::agent::remark::Remark;
+use baton_protocol::agent::requests::RequestCount;
+use baton_protocol::id::GroupName;
+use baton_protocol::slot::ServerName;
+
+use super::files::{Files, Places, Servers, servers_in};
+use super::layout::Layout;
+use super::log::Log;
+use super::probe::Lanes;
+use super::program::{self, Program};
+use super::review::Review;
+use super::syntax::{self, Texts};
+use super::workers::Held;
+use crate::balancer::configuration::lookup;
+use crate::balancer::configuration::mandate::Mandate;
+use crate::config::BalancerKind;
+use crate::host::file;
+
+pub(super) struct Group {
+    pub(super) name: GroupName,
+    places: Places,
+    mandate: Result<Mandate, String>,
+    lanes: Lanes,
+    /// Servers that nginx has got last.
+    loaded: Servers,
+    /// Servers in the group's file. They differ from the loaded ones while none of those gets users.
+    on_disk: Servers,
+    layout: Layout,
+    pub(super) remarks: Vec<Remark>,
+    log: Log,
+    requests: Option<BTreeMap<ServerName, RequestCount>>,
+}
+
+/// Whether nginx may get a list in which no server gets users. The file has such a list only for the moment of a reload.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum EmptyList {
+    Allowed,
+    /// nginx is stopped, or the machine shuts down: the file could stay that way.
+    Forbidden,
+}
+
+impl Group {
+    pub(super) fn new(name: &GroupName) -> Self {
+        let places = Places::of(name);
+        let on_disk =
+            servers_in(&program::read(&places.servers).ok().flatten().unwrap_or_default());
+        Self {
+            name: name.clone(),
+            places,
+            mandate: Err(String::new()),
+            lanes: Lanes::resumed(&on_disk),
+            loaded: on_disk.clone(),
+            on_disk,
+            layout: Layout::default(),
+            remarks: Vec::new(),
+            log: Log::default(),
+            requests: None,
+        }
+    }
+
+    fn load(&self, data_dir: &Path) -> Result<Mandate, String> {
+        let mandate = Mandate::load(data_dir, &self.name)
+            .map_err(|error| format!("its record of --apply: {error}"))?;
+        mandate.filter(|it| it.balancer == BalancerKind::Nginx).ok_or_else(|| self.unknown())
+    }
+
+    fn unknown(&self) -> String {
+        format!(
+            "nginx has no upstream for {0}; on its machine, run: baton lb nginx -g {0} --apply",
+            self.name
+        )
+    }
+
+    pub(super) async fn ask(&mut self, data_dir: &Path) {
+        self.mandate = self.load(data_dir);
+        if let Ok(mandate) = &self.mandate {
+            self.lanes.ask(&self.name, &mandate.list, mandate.is_shared).await;
+        }
+    }
+
+    pub(super) fn count(&mut self) {
+        let upstream = self.layout.upstream.as_deref().unwrap_or_default();
+        let Some(new) =
+            self.log.read(&self.places.log, upstream).ok().filter(|_| self.layout.is_logged)
+        else {
+            self.requests = None;
+            return;
+        };
+        let earlier = self.requests.take().unwrap_or_default();
+        let sum = |(name, (at, _)): (&ServerName, &(SocketAddr, _))| {
+            (name.clone(), earlier.get(name).into_iter().chain(new.get(at)).copied().sum())
+        };
+        self.requests = Some(self.loaded.iter().map(sum).collect());
+    }
+
+    pub(super) fn read_layout(&mut self, program: &Program, texts: &Texts) {
+        let (config, places, default_log) =
+            (&syntax::read(texts), &self.places, program.default_log());
+        self.layout = Layout::of(config, places, default_log);
+        let (layout, lookup) = (&self.layout, &lookup());
+        let remarks = |Mandate { list, no_cookie, .. }: &Mandate| {
+            let has_cookie = !no_cookie && program.can_set_cookies();
+            Review { config, places, layout, list, lookup, default_log, has_cookie }.remarks()
+        };
+        self.remarks = self.mandate.as_ref().map(remarks).unwrap_or_default();
+    }
+
+    /// Returns the servers to which nginx sends.
+    pub(super) fn targets(&self) -> impl Iterator<Item = SocketAddr> {
+        self.loaded.values().filter(|(_, weight)| weight.is_some()).map(|(at, _)| *at)
+    }
+
+    /// Returns the facts for the files; `None` if nginx is not to have the group.
+    fn files<'a>(
+        &'a self,
+        program: &Program,
+        layout: &'a Layout,
+        servers: &'a Servers,
+    ) -> Option<Files<'a>> {
+        let mandate = self.mandate.as_ref().ok().filter(|_| !servers.is_empty())?;
+        Some(Files {
+            group: &self.name,
+            upstream: layout.upstream.as_ref()?,
+            server_options: &mandate.server_options,
+            shares: &mandate.shares,
+            has_cookie: !mandate.no_cookie && program.can_set_cookies(),
+            layout,
+            servers,
+        })
+    }
+
+    /// Returns the files in a form that needs no knowledge of the configuration, for when nginx refuses to show that.
+    pub(super) fn plain_files(&self, program: &Program) -> Vec<(PathBuf, String)> {
+        let upstream = self.mandate.as_ref().ok().map(|it| it.backend.clone());
+        let layout = Layout { upstream, refuses_cookie: true, ..Layout::default() };
+        let servers = self.lanes.for_disk(&self.on_disk);
+        self.files(program, &layout, &servers).map(|it| it.all()).unwrap_or_default()
+    }
+
+    fn to_load(&self, empty: EmptyList) -> Servers {
+        match empty {
+            EmptyList::Allowed => self.lanes.wanted(),
+            EmptyList::Forbidden => self.lanes.for_disk(&self.on_disk),
+        }
+    }
+
+    /// Whether nginx is to have another list than the file.
+    pub(super) fn differs_from_disk(&self) -> bool {
+        self.to_load(EmptyList::Allowed) != self.to_load(EmptyList::Forbidden)
+    }
+
+    /// Takes note that nginx has read the files on somebody else's order.
+    pub(super) fn was_reloaded(&mut self) {
+        self.loaded.clone_from(&self.on_disk);
+    }
+
+    /// Returns whether the files or the loaded servers differ from the wanted ones.
+    pub(super) fn is_behind(&self, program: &Program, empty: EmptyList) -> bool {
+        let differs = |(path, text): &(PathBuf, String)| {
+            program::read(path).ok().flatten().as_ref() != Some(text)
+        };
+        let servers = self.to_load(EmptyList::Forbidden);
+        self.files(program, &self.layout, &servers).is_some_and(|files| {
+            files.all().iter().any(differs) || self.loaded != self.to_load(empty)
+        })
+    }
+
+    /// Writes the files that nginx is to load next. [`Self::rest`] must follow.
+    pub(super) fn write(
+        &mut self,
+        program: &Program,
+        data_dir: &Path,
+        empty: EmptyList,
+    ) -> Result<(), String> {
+        // A person may have run `--apply` or edited a site since the last look.
+        self.mandate = self.load(data_dir);
+        self.read_layout(program, &program.test()?);
+        let servers = self.to_load(empty);
+        let Some(files) = self.files(program, &self.layout, &servers) else { return Ok(()) };
+        let present = program::read(&self.places.http).ok().flatten().unwrap_or_default();
+        program.change(&files.steps(&present), |_| Ok(()))?;
+        (self.on_disk, self.loaded) = (self.to_load(EmptyList::Forbidden), servers);
+        Ok(())
+    }
+
+    /// Leaves a list in the file with which nginx serves if it starts without this node.
+    pub(super) fn rest(&self, program: &Program) -> Result<(), String> {
+        let files = self.files(program, &self.layout, &self.on_disk);
+        let Some(files) = files.filter(|_| self.on_disk != self.loaded) else { return Ok(()) };
+        let path = &self.places.servers;
+        file::replace(path, &files.servers())
+            .map_err(|error| format!("{}: {error}", path.display()))
+    }
+
+    pub(super) fn seen(
+        &self,
+        held: &BTreeMap<u32, Held>,
+        targets: &BTreeMap<u32, BTreeSet<SocketAddr>>,
+    ) -> Result<BTreeMap<ServerName, Server>, String> {
+        self.mandate.as_ref().map_err(Clone::clone)?;
+        self.layout.upstream.as_ref().ok_or_else(|| self.unknown())?;
+        let in_use = BTreeSet::from_iter(self.targets());
+        // A waiting client is sent to the next server if this one has stopped, unless its worker knows of no other.
+        let needs = |worker: u32, at: SocketAddr| {
+            targets.get(&worker).is_some_and(|it| it.contains(&at) && it.is_disjoint(&in_use))
+        };
+        let server = |(name, (at, weight)): (&ServerName, &(SocketAddr, _))| {
+            let mut server = self.lanes.0.get(name)?.1.seen(*at, *weight);
+            server.sessions = held.values().filter_map(|it| it.servers.get(at)).sum();
+            server.waiting = held
+                .iter()
+                .filter(|(worker, _)| needs(**worker, *at))
+                .map(|(_, it)| it.waiting)
+                .sum();
+            server.requests =
+                self.requests.as_ref().map(|it| it.get(name).copied().unwrap_or_default());
+            if let Some(method) = &self.layout.method {
+                server.weighting = Weighting::Ignored { algorithm: format!("{OF_NGINX}{method}") };
+            }
+            Some((name.clone(), server))
+        };
+        Ok(self.loaded.iter().filter_map(server).collect())
+    }
+}

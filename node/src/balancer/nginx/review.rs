@@ -1,0 +1,272 @@
+//! Lines of a person's configuration that work against baton, or that one of its includes doubles or cancels.
+//!
+//! Each remark has the smallest edit that helps. After it, the service gets the same paths and headers as the site meant it to.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use baton_protocol::agent::listing::List;
+use baton_protocol::agent::remark::{Effect, Remark};
+
+use super::blocks::{Block, Pass};
+use super::files::{HEADERS, Places, is_batons};
+use super::layout::{self, Layout};
+use super::site_logs::{self, is_off};
+use super::syntax::Directive;
+use super::takeover;
+use crate::balancer::configuration::Lookup;
+
+/// Beginning of the remark on a configuration that has no line for the group yet.
+pub(super) const UNUSED: &str = "no site uses the upstream";
+
+/// Lines that one remark names.
+const LINES_MAX: usize = 20;
+
+/// Configuration with one group.
+pub(super) struct Review<'a> {
+    pub(super) config: &'a Directive<'a>,
+    pub(super) places: &'a Places,
+    pub(super) layout: &'a Layout,
+    pub(super) list: &'a List,
+    pub(super) lookup: Lookup<'a>,
+    /// File to which nginx logs without any directive.
+    pub(super) default_log: &'a str,
+    /// Whether a cookie may keep each user on one version.
+    pub(super) has_cookie: bool,
+}
+
+fn remark(effect: Effect, problem: String, fix: String) -> Remark {
+    Remark { effect, problem, fix }
+}
+
+fn include(file: &Path) -> String {
+    format!("include {};", file.display())
+}
+
+fn replace(line: &Directive<'_>, new: &str) -> String {
+    format!("replace {line} by:  {new}")
+}
+
+fn add(line: &Directive<'_>, new: &str) -> String {
+    format!("after {line}, add:  {new}")
+}
+
+/// Returns the lines `proxy_set_header` that would hold in a block without baton's include.
+fn headers<'a>(block: &Block<'a>) -> Vec<&'a Directive<'a>> {
+    block.in_force("proxy_set_header", |it| !is_batons(it.file))
+}
+
+/// Returns the lines that give a block the header `Host`, and keep its other headers; none if it has that header.
+fn with_host(block: &Block<'_>, host: &str) -> Option<String> {
+    let theirs = headers(block);
+    let is_own =
+        |it: &Directive<'_>| block.location().block.iter().any(|own| std::ptr::eq(own, it));
+    let repeated = theirs.iter().filter(|it| !is_own(it)).map(|it| format!(" {}", it.text()));
+    let has_host = theirs.iter().any(|it| it.word(1).eq_ignore_ascii_case("host"));
+    (!has_host).then(|| format!("proxy_set_header Host {host};{}", String::from_iter(repeated)))
+}
+
+impl Review<'_> {
+    /// Returns the remarks, the worst first.
+    pub(super) fn remarks(&self) -> Vec<Remark> {
+        let Some(upstream) = &self.layout.upstream else { return Vec::new() };
+        let (blocks, users) = (Block::all(self.config), layout::users(self.config, upstream));
+        let mut all = Vec::from_iter(blocks.iter().filter_map(|it| self.way_around(it, upstream)));
+        if users.is_empty() && all.is_empty() {
+            let problem = format!("{UNUSED} {upstream}");
+            let fix = "write into a location of your site, in place of lines such as try_files, and reload nginx:";
+            all.push(remark(
+                Effect::Unused,
+                problem,
+                format!("{fix}  {}", include(&self.places.location)),
+            ));
+        }
+        all.extend(blocks.iter().flat_map(|it| self.beside_include(it, upstream)));
+        all.extend(blocks.iter().filter_map(|it| self.beside_small_includes(it)));
+        all.extend(users.iter().flat_map(|it| self.uncounted(it)));
+        all.extend(users.iter().filter_map(|it| self.without_cookie(it)));
+        all.sort_by_key(|it| it.effect);
+        // One edit may help many locations.
+        let mut said = BTreeSet::new();
+        all.retain(|it| said.insert(it.fix.clone()));
+        all
+    }
+
+    /// Names a line that sends requests to servers of the group, and not through its upstream.
+    fn way_around(&self, block: &Block<'_>, upstream: &str) -> Option<Remark> {
+        let Pass { directive, scheme, target, rest } = block.pass()?;
+        let mut upstreams = self.config.all("http").flat_map(|it| it.all("upstream"));
+        let is_around = match upstreams.find(|it| it.word(1).eq_ignore_ascii_case(target)) {
+            Some(other) => {
+                takeover::is_free(other)
+                    && !takeover::members(other, self.list, self.lookup).is_empty()
+            }
+            None => takeover::node_at(target, self.list, self.lookup).is_some(),
+        };
+        let is_own = block.own.block.iter().any(|it| std::ptr::eq(it, directive));
+        if !is_around || !is_own {
+            return None;
+        }
+        let new = format!("{} {scheme}{upstream}{rest};", directive.word(0));
+        // nginx takes its default `Host` from the line, and the redirects that it rewrites.
+        let kept =
+            with_host(block, target).filter(|_| directive.word(0) == "proxy_pass").map(|lines| {
+                let has_rule = !block.in_force("proxy_redirect", |_| true).is_empty();
+                match (has_rule || rest.contains('$'), rest) {
+                    (true, _) => lines,
+                    (false, "") => format!("{lines} proxy_redirect {scheme}{target}/ /;"),
+                    (false, _) => format!(
+                        "{lines} proxy_redirect {scheme}{target}{rest} {};",
+                        block.pattern().1
+                    ),
+                }
+            });
+        let fix = match kept {
+            None => replace(directive, &new),
+            Some(kept) if block.own.word(0) == "location" => {
+                replace(directive, &format!("{new} {kept}"))
+            }
+            Some(kept) => {
+                format!("{}\n    {}", replace(directive, &new), add(block.location(), &kept))
+            }
+        };
+        let effect = if self.layout.is_used { Effect::Around } else { Effect::Unused };
+        let problem = format!(
+            "{directive} goes around the upstream {upstream}, so its requests fail during a restart"
+        );
+        Some(remark(effect, problem, fix))
+    }
+
+    /// Names the lines that the include for a whole location doubles or cancels.
+    fn beside_include(&self, block: &Block<'_>, upstream: &str) -> Vec<Remark> {
+        let Some(line) = block.own.include_of(&self.places.location) else { return Vec::new() };
+        let host = with_host(block, "$host").map(|it| format!(" {it}")).unwrap_or_default();
+        let own_form = replace(line, &format!("proxy_pass http://{upstream};{host}"));
+        let theirs = headers(block);
+        let are_own = block.own.all("proxy_set_header").any(|it| !is_batons(it.file));
+        let usual = |header: &Directive<'_>| {
+            let known = HEADERS.iter().find(|it| it.name.eq_ignore_ascii_case(header.word(1)));
+            known.map(|it| it.alike.is_empty() || it.alike.contains(&header.word(2)))
+        };
+        let hidden =
+            Vec::from_iter(theirs.iter().filter(|it| usual(it).is_none()).map(|it| it.text()));
+        // Beside the include, a site can add headers, and cannot change those of baton.
+        let fix = match are_own || theirs.iter().any(|it| usual(it) == Some(false)) {
+            true => own_form.clone(),
+            false => add(line, &hidden.join(" ")),
+        };
+        let suffers = |it: &&&Directive<'_>| match are_own {
+            true => usual(it).is_some(),
+            false => usual(it) != Some(true),
+        };
+        let lines =
+            Vec::from_iter(theirs.iter().filter(suffers).take(LINES_MAX).map(ToString::to_string));
+        let verb = if are_own { "doubles" } else { "cancels" };
+        let problem = format!("baton's include {verb} {}", lines.join(", "));
+        let mut all =
+            Vec::from_iter((!lines.is_empty()).then(|| remark(Effect::Harm, problem, fix)));
+        let ends_with_status =
+            |it: &&Directive<'_>| it.words.last().is_some_and(|it| it.starts_with('='));
+        all.extend(block.own.all("try_files").filter(ends_with_status).map(|it| {
+            let problem = format!("{it} keeps all requests from the service that name no file");
+            remark(Effect::Harm, problem, format!("remove {it}"))
+        }));
+        for name in ["proxy_http_version", "proxy_connect_timeout"] {
+            let batons = block.own.all(name).next().map(|it| it.word(1));
+            let outer = block.in_force(name, |it| !is_batons(it.file));
+            all.extend(outer.iter().filter(|it| Some(it.word(1)) != batons).map(|it| {
+                let fix = format!("if that matters, {own_form}");
+                remark(Effect::Overridden, format!("baton's include cancels {it}"), fix)
+            }));
+        }
+        all
+    }
+
+    /// Names what the includes for the log and the cookie double or cancel.
+    fn beside_small_includes(&self, block: &Block<'_>) -> Option<Remark> {
+        if let Some(second) = layout::second_cookie(block.own, self.places) {
+            let problem =
+                format!("baton's cookie for canaries would double {second}, so no site gets it");
+            return Some(remark(Effect::NoCookie, problem, format!("remove {second}")));
+        }
+        let line = block.own.include_of(&self.places.count)?;
+        if self.layout.logging.in_locations.is_some() && block.own.includes(&self.places.location) {
+            let problem = format!("{line} doubles the log in baton's other include");
+            return Some(remark(Effect::Overridden, problem, format!("remove {line}")));
+        }
+        let is_alone = block.own.all("access_log").all(|it| is_batons(it.file));
+        let cancelled = *site_logs::of_person(block)?.first().filter(|_| is_alone)?;
+        let fix = format!("if this block is to have that log, {}", add(line, &cancelled.text()));
+        Some(remark(Effect::Overridden, format!("{line} cancels {cancelled}"), fix))
+    }
+
+    /// Names the lines because of which baton's log misses requests that a block sends to the group.
+    fn uncounted(&self, block: &Block<'_>) -> Vec<Remark> {
+        let kind = block.pass().map_or("", |it| it.directive.word(0).trim_end_matches("_pass"));
+        let switch = format!("{kind}_intercept_errors");
+        let mut switches =
+            block.outwards().flat_map(|it| &it.block).filter(|it| it.word(0) == switch);
+        let intercepts = switches.next().is_some_and(|it| it.word(1) == "on");
+        // nginx makes these two answers itself.
+        let applies = |it: &&Directive<'_>| {
+            intercepts || it.words.iter().any(|it| matches!(*it, "502" | "504"))
+        };
+        let mut ends = vec![(None, block.clone())];
+        for page in block.in_force("error_page", |_| true).into_iter().filter(applies) {
+            let uri = page.word(page.words.len() - 1);
+            let inner = uri.starts_with(['/', '@', '$']).then(|| block.ends_of(uri));
+            ends.extend(inner.into_iter().flatten().map(|it| (Some(page), it)));
+        }
+        // The service can send a request to these by `X-Accel-Redirect`.
+        let internal =
+            block.ends_of("$any").into_iter().filter(|it| it.own.all("internal").next().is_some());
+        ends.extend(
+            internal.filter(|it| it.pass().is_none() && it.pattern().0 != "=").map(|it| (None, it)),
+        );
+        ends.retain(|(_, end)| !self.layout.logging.counts(end, self.places));
+        let gap = |(page, end): (Option<&Directive<'_>>, Block<'_>)| {
+            let (cause, fix) = self.missing_log(&end);
+            let problem = match page {
+                Some(page) => {
+                    format!("{page} leads failed requests to where baton does not count them")
+                }
+                None => format!("baton does not count the requests that end below {cause}"),
+            };
+            remark(Effect::Uncounted, problem, fix)
+        };
+        ends.into_iter().map(gap).collect()
+    }
+
+    /// Returns the line that keeps baton's log from a block, and the edit that brings it there.
+    fn missing_log(&self, end: &Block<'_>) -> (String, String) {
+        let line = include(&self.places.count);
+        let Some(source) = self.layout.logging.source(end, self.places) else {
+            let site = end.site();
+            return (
+                site.to_string(),
+                add(site, &format!("access_log {}; {line}", self.default_log)),
+            );
+        };
+        let mut logs = source.all("access_log").filter(|it| !is_batons(it.file));
+        let cause = logs.find(|it| !is_off(source) || it.word(1) == "off").unwrap_or(source);
+        let fix = match (source.word(0), is_off(source)) {
+            ("http", _) => add(end.site(), &line),
+            (_, true) => replace(cause, &line),
+            (_, false) => add(cause, &line),
+        };
+        (cause.to_string(), fix)
+    }
+
+    /// Names a block that sends users to the group, and gives them no cookie for canaries.
+    fn without_cookie(&self, block: &Block<'_>) -> Option<Remark> {
+        let has_cookie = |it: &Directive<'_>| {
+            it.includes(&self.places.location) || it.includes(&self.places.cookie)
+        };
+        let could_have =
+            self.has_cookie && self.layout.method.is_none() && !self.layout.refuses_cookie;
+        let line =
+            block.pass().filter(|_| could_have && !block.outwards().any(has_cookie))?.directive;
+        let problem = format!("during a canary, the users of {line} see both versions");
+        Some(remark(Effect::NoCookie, problem, add(block.site(), &include(&self.places.cookie))))
+    }
+}

@@ -1,0 +1,171 @@
+//! Blocks in which nginx writes baton's log. It logs a request where that ends, and an `access_log` turns off all inherited ones.
+//!
+//! baton's line in the block `http` serves all sites that have no log of their own. Another site has a line beside that log, or gets
+//! both from the include of its location.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use super::blocks::Block;
+use super::files::{Places, is_batons};
+use super::syntax::Directive;
+
+/// Log of a site, in words that depend on no other line of the configuration.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SiteLog {
+    pub(super) path: String,
+    /// Definition of its format; `None` for nginx's own.
+    pub(super) format: Option<String>,
+    /// Value of its `if=`.
+    pub(super) condition: Option<String>,
+}
+
+/// Places of baton's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Logging {
+    /// Whether it is in the block `http`. As the only one there, it would turn off nginx's default log.
+    pub(super) is_in_http: bool,
+    /// If it is in the include for locations: the logs that it turns off there, and that the include repeats. Each has the names of
+    /// the sites that it is for; none if it is for all.
+    pub(super) in_locations: Option<BTreeMap<SiteLog, BTreeSet<String>>>,
+}
+
+impl Logging {
+    /// Chooses the places. `default_log` is the file to which nginx logs without any directive.
+    pub(super) fn of(config: &Directive<'_>, places: &Places, default_log: &str) -> Self {
+        let Some(http) = config.all("http").next() else { return Self::default() };
+        let is_in_http = http.all("access_log").any(|it| !is_batons(it.file));
+        let plain = Self { is_in_http, in_locations: None };
+        let users = Vec::from_iter(
+            Block::all(config)
+                .into_iter()
+                .filter(|it| it.own.includes(&places.location) && !is_off(it.own)),
+        );
+        if users.iter().all(|it| plain.counts(it, places)) {
+            return plain;
+        }
+        Self { is_in_http, in_locations: repeated(http, &users, places, default_log) }
+    }
+
+    /// Returns the block whose logs hold for a request that ends in `block`.
+    pub(super) fn source<'a>(
+        &self,
+        block: &Block<'a>,
+        places: &Places,
+    ) -> Option<&'a Directive<'a>> {
+        block.outwards().find(|it| {
+            let is_other =
+                |log: &Directive<'_>| log.file != places.location && log.file != places.http;
+            self.is_in(it, places) || it.all("access_log").any(is_other)
+        })
+    }
+
+    /// Whether baton's log gets a request that ends in `block`.
+    pub(super) fn counts(&self, block: &Block<'_>, places: &Places) -> bool {
+        self.source(block, places).is_some_and(|it| self.is_in(it, places) && !is_off(it))
+    }
+
+    fn is_in(&self, block: &Directive<'_>, places: &Places) -> bool {
+        (self.is_in_http && block.word(0) == "http")
+            || (self.in_locations.is_some() && block.includes(&places.location))
+            || block.includes(&places.count)
+    }
+}
+
+/// Whether a block turns off all logs, also those beside that line.
+pub(super) fn is_off(block: &Directive<'_>) -> bool {
+    block.all("access_log").any(|it| it.word(1) == "off")
+}
+
+/// Returns the logs of a person that hold in a block, or would without baton's lines; `None` if that is nginx's default.
+pub(super) fn of_person<'a>(block: &Block<'a>) -> Option<Vec<&'a Directive<'a>>> {
+    let logs = block.in_force("access_log", |it| !is_batons(it.file));
+    let is_off = logs.iter().any(|it| it.word(1) == "off");
+    (!logs.is_empty()).then(|| if is_off { Vec::new() } else { logs })
+}
+
+/// Returns the logs that `users` inherit; `None` if one of them cannot be repeated.
+fn repeated(
+    http: &Directive<'_>,
+    users: &[Block<'_>],
+    places: &Places,
+    default_log: &str,
+) -> Option<BTreeMap<SiteLog, BTreeSet<String>>> {
+    let (defined, mut sites) = (variables(http), Vec::new());
+    for block in users {
+        let name = block.site().all("server_name").next().map_or("", |it| it.word(1));
+        // A site that has replaced `access_log off` by baton's line has no log.
+        let mut with_logs = block.outwards().filter(|at| {
+            at.all("access_log").any(|it| !is_batons(it.file) || Places::is_count(it.file))
+        });
+        let is_silent =
+            with_logs.next().is_some_and(|at| at.all("access_log").all(|it| is_batons(it.file)));
+        let logs = match of_person(block) {
+            _ if is_silent || block.own.all("access_log").any(|it| !is_batons(it.file)) => {
+                Vec::new()
+            }
+            None => vec![SiteLog { path: default_log.to_owned(), format: None, condition: None }],
+            Some(logs) => logs
+                .into_iter()
+                .map(|it| independent(it, http, &defined, places))
+                .collect::<Option<_>>()?,
+        };
+        sites.push((name.trim_start_matches('.').to_lowercase(), logs));
+    }
+    let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+    for (name, log) in sites.iter().flat_map(|(name, logs)| logs.iter().map(move |it| (name, it))) {
+        let is_for_all = sites.iter().all(|(_, logs)| logs.contains(log));
+        all.entry(log.clone()).or_default().extend((!is_for_all).then(|| name.clone()));
+    }
+    Some(all)
+}
+
+/// Returns a log without the name of its format, and without its buffer, which all lines for a file share. `None` if nginx could
+/// refuse even that one day: its directory may go, and so may a variable of the person.
+fn independent(
+    log: &Directive<'_>,
+    http: &Directive<'_>,
+    defined: &BTreeSet<&str>,
+    places: &Places,
+) -> Option<SiteLog> {
+    let (path, directory) = (log.word(1), Path::new(log.word(1)).parent());
+    let stays = directory == places.log.parent()
+        || directory == Some("/dev".as_ref())
+        || path.starts_with("syslog:server=unix:");
+    let definition = http.all("log_format").find(|it| it.word(1) == log.word(2));
+    let format = definition.and_then(|it| Some(it.words.get(2..)?.join(" ")));
+    let condition = (3..log.words.len()).find_map(|at| log.word(at).strip_prefix("if="));
+    let is_free = ![Some(path), format.as_deref(), condition]
+        .into_iter()
+        .flatten()
+        .flat_map(|it| it.split('$').skip(1).map(name_at))
+        .any(|name| defined.iter().any(|it| it.eq_ignore_ascii_case(name)));
+    let path = (*log.words.get(1)?).to_owned();
+    (stays && is_free).then(|| SiteLog { path, format, condition: condition.map(str::to_owned) })
+}
+
+/// Returns the names of the variables that the configuration defines.
+fn variables<'a>(http: &'a Directive<'a>) -> BTreeSet<&'a str> {
+    let mut names = BTreeSet::new();
+    for it in http.below() {
+        let defined = match it.word(0) {
+            "map" | "geo" | "split_clients" => it.word(it.words.len() - 1),
+            name if name.split('_').any(|part| part == "set") => it.word(1),
+            // The blocks of geoip2 begin their lines with the variable.
+            name => name,
+        };
+        names.extend(defined.strip_prefix('$').map(name_at));
+        let captures = it.words.iter().flat_map(|word| word.split("(?").skip(1));
+        names.extend(
+            captures.filter_map(|it| it.trim_start_matches('P').strip_prefix('<')).map(name_at),
+        );
+    }
+    names
+}
+
+/// Returns the name of a variable from the text after its `$`.
+fn name_at(text: &str) -> &str {
+    let mut words =
+        text.trim_start_matches('{').split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
+    words.next().unwrap_or_default()
+}

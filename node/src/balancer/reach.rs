@@ -1,0 +1,116 @@
+//! Tries at the addresses of a server that has several. `protocol` chooses among them.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use baton_protocol::agent::listing::host_of;
+use baton_protocol::agent::reach::{self, Claim, Way};
+use baton_protocol::fleet::group::Ports;
+use baton_protocol::id::NodeId;
+use baton_protocol::slot::Slot;
+use futures::StreamExt as _;
+use futures::future::join_all;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::configuration::handover::list_of;
+use crate::api::view::{BalancerView, NodeView};
+use crate::connection::who_answers;
+
+/// Time in which a port accepts a connection, with one retransmission.
+const ACCEPTS_WITHIN: Duration = Duration::from_millis(1500);
+
+/// Servers that are tried at once.
+const AT_ONCE_MAX: usize = 32;
+
+/// Server as a node knows it.
+pub(crate) struct Target<'a> {
+    pub(crate) node: NodeId,
+    /// Addresses of its daemon, as `host:port`.
+    pub(crate) announced: Vec<&'a str>,
+    pub(crate) ports: Ports,
+}
+
+impl Target<'_> {
+    /// Returns the place of the announced address at which this machine is to reach the server.
+    pub(crate) async fn choose(&self, present: Option<usize>, claim: Claim) -> usize {
+        let in_use = present.and_then(|at| ip_of(self.announced.get(at)?));
+        let first_private =
+            self.announced.iter().filter_map(|it| ip_of(it)).find(|it| reach::is_private(*it));
+        let is_preferred =
+            |ip: &IpAddr| claim == Claim::Stays || first_private.is_none_or(|it| it == *ip);
+        // The usual case costs no proof.
+        let stays = match in_use.filter(is_preferred) {
+            _ if self.announced.len() < 2 => true,
+            Some(ip) => {
+                matches!(self.way(ip).await, Way { has_service: true, has_agent: true, .. })
+            }
+            None => false,
+        };
+        if stays {
+            return present.unwrap_or(0);
+        }
+        let ways = join_all(self.announced.iter().map(|address| async move {
+            // A private address may belong to another machine here.
+            let (_, at) = who_answers(address).await.filter(|(node, _)| *node == self.node)?;
+            Some(self.way(at.ip().to_canonical()).await)
+        }));
+        reach::choose(&ways.await, present, claim)
+    }
+
+    async fn way(&self, ip: IpAddr) -> Way {
+        let accepts = |port| accepts(ip, port);
+        let second = self.ports.of(Slot::Second).filter(|_| self.ports.has_second());
+        let (first, second, agent) = tokio::join!(
+            accepts(self.ports.service),
+            accepts(second),
+            accepts(self.ports.agent_check)
+        );
+        Way {
+            ip,
+            has_service: first || second,
+            has_agent: agent || self.ports.agent_check.is_none(),
+        }
+    }
+}
+
+async fn accepts(ip: IpAddr, port: Option<u16>) -> bool {
+    let Some(port) = port else { return false };
+    matches!(timeout(ACCEPTS_WITHIN, TcpStream::connect((ip, port))).await, Ok(Ok(_)))
+}
+
+fn ip_of(address: &str) -> Option<IpAddr> {
+    address.parse::<SocketAddr>().ok().map(|it| it.ip())
+}
+
+/// Gives each server of a view the address at which this machine reaches it. `has` says whether the balancer has a host already.
+pub(crate) async fn readdress(
+    view: &mut BalancerView,
+    nodes: &[NodeView],
+    has: impl Fn(&str, &str) -> bool,
+) {
+    let (list, has) = (list_of(view, nodes), &has);
+    let tries =
+        nodes.iter().filter_map(|node| {
+            let entry = list.get(&node.name.parse().ok()?)?;
+            let announced = Vec::from_iter(node.addresses.iter().map(String::as_str));
+            let present = announced.iter().position(|it| has(&node.name, host_of(it)));
+            let target = Target { node: entry.node, announced, ports: entry.ports };
+            Some(async move {
+                (&node.name, node.addresses.get(target.choose(present, Claim::Stays).await))
+            })
+        });
+    let chosen: Vec<_> =
+        futures::stream::iter(Vec::from_iter(tries)).buffer_unordered(AT_ONCE_MAX).collect().await;
+    for (name, address) in chosen {
+        for server in view.servers.iter_mut().filter(|it| it.name == it.slot.of(name).to_string()) {
+            server.host = address.map(|it| host_of(it).to_owned());
+        }
+    }
+}
+
+/// Returns whether the balancer beside this node has a server at a host, by the view that the node has given.
+pub(crate) fn in_view(view: &BalancerView) -> impl Fn(&str, &str) -> bool + use<> {
+    let servers = if view.read_here { view.servers.clone() } else { Vec::new() };
+    move |name, host| servers.iter().any(|it| it.name == name && it.host.as_deref() == Some(host))
+}
