@@ -68,11 +68,6 @@ impl Places {
             log: format!("/var/log/nginx/baton-{group}.log").into(),
         }
     }
-
-    /// Whether a file is the [`Self::count`] of any group.
-    pub(super) fn is_count(file: &Path) -> bool {
-        is_batons(file) && file.extension().is_some_and(|it| it == "count")
-    }
 }
 
 /// Whether a file of the configuration is baton's, for any group.

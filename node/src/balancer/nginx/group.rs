@@ -139,7 +139,9 @@ impl Group {
     /// Returns the files in a form that needs no knowledge of the configuration, for when nginx refuses to show that.
     pub(super) fn plain_files(&self, program: &Program) -> Vec<(PathBuf, String)> {
         let upstream = self.mandate.as_ref().ok().map(|it| it.backend.clone());
-        let layout = Layout { upstream, refuses_cookie: true, ..Layout::default() };
+        let has_hash = self.mandate.as_ref().is_ok_and(|it| !it.shares.is_empty());
+        let method = has_hash.then(|| "hash".to_owned());
+        let layout = Layout { upstream, method, refuses_cookie: true, ..Layout::default() };
         let servers = self.lanes.for_disk(&self.on_disk);
         self.files(program, &layout, &servers).map(|it| it.all()).unwrap_or_default()
     }

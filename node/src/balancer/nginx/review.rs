@@ -196,8 +196,11 @@ impl Review<'_> {
         }
         let is_alone = block.own.all("access_log").all(|it| is_batons(it.file));
         let cancelled = *site_logs::of_person(block)?.first().filter(|_| is_alone)?;
-        let fix = format!("if this block is to have that log, {}", add(line, &cancelled.text()));
-        Some(remark(Effect::Overridden, format!("{line} cancels {cancelled}"), fix))
+        Some(remark(
+            Effect::Harm,
+            format!("{line} cancels {cancelled}"),
+            add(line, &cancelled.text()),
+        ))
     }
 
     /// Names the lines because of which baton's log misses requests that a block sends to the group.
@@ -251,7 +254,8 @@ impl Review<'_> {
         let cause = logs.find(|it| !is_off(source) || it.word(1) == "off").unwrap_or(source);
         let fix = match (source.word(0), is_off(source)) {
             ("http", _) => add(end.site(), &line),
-            (_, true) => replace(cause, &line),
+            // `off` would turn off baton's log, too.
+            (_, true) => replace(cause, &format!("access_log /dev/null; {line}")),
             (_, false) => add(cause, &line),
         };
         (cause.to_string(), fix)

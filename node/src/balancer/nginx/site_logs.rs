@@ -94,16 +94,8 @@ fn repeated(
     let (defined, mut sites) = (variables(http), Vec::new());
     for block in users {
         let name = block.site().all("server_name").next().map_or("", |it| it.word(1));
-        // A site that has replaced `access_log off` by baton's line has no log.
-        let mut with_logs = block.outwards().filter(|at| {
-            at.all("access_log").any(|it| !is_batons(it.file) || Places::is_count(it.file))
-        });
-        let is_silent =
-            with_logs.next().is_some_and(|at| at.all("access_log").all(|it| is_batons(it.file)));
         let logs = match of_person(block) {
-            _ if is_silent || block.own.all("access_log").any(|it| !is_batons(it.file)) => {
-                Vec::new()
-            }
+            _ if block.own.all("access_log").any(|it| !is_batons(it.file)) => Vec::new(),
             None => vec![SiteLog { path: default_log.to_owned(), format: None, condition: None }],
             Some(logs) => logs
                 .into_iter()

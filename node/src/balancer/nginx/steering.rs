@@ -49,6 +49,10 @@ pub(super) fn test_or_renew(
     data_dir: &Path,
 ) -> Result<Texts, String> {
     program.test().or_else(|why| {
+        // nginx names the file of a mistake, except for a variable that nothing defines.
+        if !why.contains("baton") && !why.ends_with(" variable") {
+            return Err(why);
+        }
         let _lock = mandate::lock(data_dir).map_err(|error| error.to_string())?;
         let plain = Vec::from_iter(groups.iter().flat_map(|it| it.plain_files(program)));
         // A person's own mistake is the one to tell, also if one of baton's came before it.

@@ -134,7 +134,10 @@ fn each_remark_has_its_edit() {
         ),
         ("location / { try_files $uri =404; BATON }", "Harm: remove `try_files $uri =404;`"),
         ("proxy_connect_timeout 60; location / { BATON }", "Overridden: if that matters"),
-        ("location / { BATON COUNT }", "Overridden: if this block is to have that log"),
+        (
+            "location / { BATON COUNT }",
+            "Harm: after `include /etc/nginx/baton/web.count;`, add:  access_log /var/log/nginx/all;",
+        ),
         (
             "error_page 502 /e.html; location / { BATON } location ~* \\.HTML$ { access_log off; }",
             "Uncounted: replace `access_log off;`",

@@ -44,9 +44,10 @@ fn the_setup_of_the_readme_is_upgraded_and_taken_back_without_a_failed_request()
         laptop.output("chmod a+r /srv/baton.deb");
         laptop.typed("baton upgrade /srv/baton.deb").code(0);
         assert!(lb1.output("baton --version").contains(program));
-        web1.wait_for("baton status | grep -E '^All is well[.]?$'");
+        web1.wait_for("baton status | grep '^All is well (to check'");
         let said = deploy(version);
-        assert!(said.contains("failed requests: 0 of") && !said.contains("warning"), "{said}");
+        assert!(!said.contains("not judged: in") && !said.contains("warning"), "{said}");
+        web1.wait_for("baton status | grep 'last minute.* 0 of [1-9][0-9]* requests failed'");
         assert_eq!(lb1.output("curl -sf localhost"), version);
     }
     let sent = users.requests();
