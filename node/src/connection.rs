@@ -22,9 +22,6 @@ const CONNECTED_WITHIN: Duration = Duration::from_secs(10);
 /// Timeout for finding out who answers at an address. A daemon at a new address waits this long at its start.
 const PROVED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Default port for deployments from outside.
-pub const REMOTE_PORT: u16 = 7402;
-
 /// Unsent bytes that the kernel may hold for one socket. More would only delay what follows: a canceled chunk
 /// could not be taken back, and the node would answer late.
 #[cfg(target_os = "linux")]

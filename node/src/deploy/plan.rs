@@ -9,7 +9,7 @@ use crate::api::view::{Plan, ReleaseView};
 use crate::caller::Caller;
 use crate::exit::{Exit, Failed};
 use crate::service::adopted::changes;
-use crate::source::{Source, build, contents, definition};
+use crate::source::{Source, contents, definition};
 use crate::store::SERVICE_FILE;
 
 /// Returns what a deployment would do. This fetches a repository, an asset or an image as the deployment would, and builds nothing.
@@ -69,7 +69,7 @@ async fn is_complete(
     Request { what, group, .. }: &Request,
     source: &Source,
 ) -> Result<bool, Failed> {
-    if build::is_needed(source)? {
+    if definition::needs_build(source)? {
         caller.tell(|| format!("{what} has a [build], which baton deploy runs first; this plan does not know its result"));
         return Ok(false);
     }

@@ -14,12 +14,13 @@ use baton_protocol::trust::credential::{KnownCredentials, Rights, Scope, Signer}
 use baton_protocol::trust::release::{self, TrustedRelease};
 
 use crate::api::client::Client;
-use crate::api::client::remote::RemoteServer;
+use crate::api::client::remote::{RemoteServer, Stream};
 use crate::api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
 use crate::api::request::Accepted;
 use crate::api::routes;
 use crate::api::view::{Plan, SeededView, bytes};
 use crate::caller::{Caller, person};
+use crate::connection::connect;
 use crate::deploy::signed::{self, NewRelease, SignedRelease};
 use crate::deploy::{Request, omissions, plan, queue};
 use crate::exit::{Exit, Failed};
@@ -37,7 +38,12 @@ impl Outside {
     /// Reads the key from the environment, and makes `caller` talk to the first of `servers` that answers.
     pub fn connect(caller: &mut Caller, servers: &[String]) -> Result<Self, Failed> {
         let signer = signed::signer(None)?;
-        let server = Arc::new(RemoteServer::new(servers, signer.clone()));
+        let server = Arc::new(RemoteServer::new(servers, signer.clone(), |address, signer| {
+            Box::pin(async move {
+                let (node, stream) = connect(address, signer).await.map_err(Failed::error)?;
+                Ok((node, Box::new(stream) as Box<dyn Stream>))
+            })
+        }));
         caller.client = Client::Remote(Arc::clone(&server));
         Ok(Self { signer, server })
     }

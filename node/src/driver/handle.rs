@@ -20,9 +20,9 @@ use super::contact::Contact;
 use super::packing::Packing;
 use crate::config::{GateConfig, UnitConfig};
 use crate::gates::{self, Subject};
+use crate::host::shutdown;
 use crate::service::environment::ServiceEnvironment;
 use crate::service::services::Services;
-use crate::service::shutdown;
 use crate::store::{PackProgress, Store};
 
 /// Timeout for an answer of the leader that a person waits for: some round trips on a long link.

@@ -10,6 +10,7 @@ pub mod paths;
 pub(crate) mod processes;
 pub(crate) mod program;
 pub mod saved;
+pub(crate) mod shutdown;
 pub mod systemctl;
 pub(crate) mod tcp_table;
 pub mod user;

@@ -1,6 +1,8 @@
 //! Places at which an installed baton keeps the files of a node, and what a path says about its file.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use baton_protocol::id::GroupName;
 
 /// Data directory of the daemon's package.
 pub const DATA_DIR: &str = "/var/lib/baton";
@@ -10,6 +12,14 @@ pub const SOCKET: &str = "baton.sock";
 
 /// Config file that is read if no other is named.
 pub const DEFAULT_CONFIG: &str = "/etc/baton/node.toml";
+
+/// Directory in the data directory with a link for each group.
+pub const CURRENT: &str = "current";
+
+/// Returns the link to the files that a group runs. It exists from the group's first release on.
+pub fn current_link(data_dir: &Path, group: &GroupName) -> PathBuf {
+    data_dir.join(CURRENT).join(group.as_str())
+}
 
 /// Returns whether a path names a SQLite database.
 pub(crate) fn is_database(path: &Path) -> bool {

@@ -5,6 +5,7 @@ use crate::api::Question;
 use crate::api::problem::Problem;
 use crate::api::view::{self, Overview, Status};
 use crate::follow::state;
+use crate::monitor::rules::WithNotices as _;
 
 /// Returns the mesh as this node sees it, with the groups as the leader sees them.
 pub(crate) async fn status(monitor: &Monitor) -> Result<Status, Problem> {

@@ -3,9 +3,10 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::service::{self, ServiceSpec};
+use baton_protocol::artifact::service::{self, ServiceFile, ServiceSpec};
 use baton_protocol::id::GroupName;
 
+use super::Source;
 use crate::api::view::ReleaseView;
 use crate::caller::Caller;
 use crate::exit::Failed;
@@ -15,6 +16,22 @@ use crate::store::{SERVICE_FILE, current_link, read_service_file};
 /// Returns the directory with the files of a release that is staged on this node.
 pub fn files_of(data_dir: &Path, release: &ReleaseView) -> PathBuf {
     data_dir.join("releases").join(&release.service).join(&release.id).join("tree")
+}
+
+/// Returns whether the files are those of a repository that has a build.
+pub fn needs_build(source: &Source) -> Result<bool, Failed> {
+    Ok(definition_of(source)?.1.build.is_some())
+}
+
+/// Returns the `baton.toml` of a repository; empty for other files, which are never built.
+pub(crate) fn definition_of(source: &Source) -> Result<(String, ServiceFile), Failed> {
+    if !source.is_commit {
+        return Ok(Default::default());
+    }
+    let text = read_service_file(&source.path).map_err(Failed::refused)?.unwrap_or_default();
+    let file = service::parse(&text);
+    let file = file.map_err(|error| Failed::refused(format!("{SERVICE_FILE}: {error}")))?;
+    Ok((text, file))
 }
 
 /// Returns the `baton.toml` of a directory with the `output` of its build, and whether it is for files only.

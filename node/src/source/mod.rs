@@ -183,7 +183,7 @@ impl Source {
         let shown = self.path.display().to_string();
         let was_commit = self.is_commit;
         let mut source = Self { is_commit: true, ..self };
-        if !source.path.is_dir() || !build::is_needed(&source)? {
+        if !source.path.is_dir() || !definition::needs_build(&source)? {
             return Err(Failed::refused(format!(
                 "{shown} has no baton.toml with a [build]: remove --build"
             )));

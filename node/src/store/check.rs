@@ -14,12 +14,13 @@ use baton_protocol::artifact::header::ChunkRef;
 use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry, is_joined_from};
 use baton_protocol::id::ReleaseId;
 
-use super::disk::RELEASE_MODE_BITS;
 use super::error::{At, in_tree};
 use super::layout::{DAMAGED, HEADER, MANIFEST, TREE};
 use super::partial::locked;
-use super::stamps::{Stamp, has_own_ctime};
+use super::stamp::Stamp;
+use super::stamps::has_own_ctime;
 use super::tree::Tree;
+use super::walk::RELEASE_MODE_BITS;
 use super::{Store, StoreError, disk, header_of, parallel, read_header, read_manifest, readers};
 
 /// Mode of a directory while its entries are replaced.

@@ -21,10 +21,6 @@ use crate::host::access::Access;
 const PRIVATE_FILE: u32 = Access::Private.file_mode();
 const PRIVATE_DIR: u32 = Access::Private.directory_mode();
 
-/// Mode bits that the files and directories of a release may have on this host. Services run from them, often
-/// as root, so only the owner may write.
-pub(super) const RELEASE_MODE_BITS: u32 = 0o755;
-
 /// Block size. Smaller runs of zeros do not become holes.
 const BLOCK: usize = 4096;
 

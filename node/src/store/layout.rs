@@ -17,9 +17,10 @@
 //! trash/                                  what is being removed
 //! ```
 
+use crate::host::paths::CURRENT;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::{GroupName, ReleaseId, ServiceName};
+use baton_protocol::id::{ReleaseId, ServiceName};
 
 pub(super) const DAMAGED: &str = "damaged";
 pub(super) const HEADER: &str = "header";
@@ -27,11 +28,6 @@ pub(super) const MANIFEST: &str = "manifest";
 pub(super) const MANIFEST_PART: &str = "manifest.part";
 pub(super) const STAMPS: &str = "stamps";
 pub(super) const TREE: &str = "tree";
-
-/// Returns the link to the files that a group runs. It exists from the group's first release on.
-pub fn current_link(data_dir: &Path, group: &GroupName) -> PathBuf {
-    Layout { root: data_dir.to_owned() }.current(group.as_str())
-}
 
 /// Data directory.
 #[derive(Debug)]
@@ -53,7 +49,7 @@ impl Layout {
     }
 
     pub fn currents(&self) -> PathBuf {
-        self.root.join("current")
+        self.root.join(CURRENT)
     }
 
     pub fn trash(&self) -> PathBuf {

@@ -37,6 +37,7 @@ mod remove;
 mod runnable;
 mod seal;
 mod serve;
+mod stamp;
 mod stamps;
 mod tree;
 mod walk;
@@ -54,13 +55,13 @@ use baton_protocol::codec;
 use baton_protocol::id::{ReleaseId, Sequence, ServiceName, Version};
 use rustix::fs::{FlockOperation, flock};
 
+pub use crate::host::paths::current_link;
 pub use copy::copy_release;
 pub use current::release_of_tree;
 pub(crate) use current::tree_beside;
 pub(crate) use disk::{write_atomically, write_atomically_with};
 pub use error::{SourceError, StoreError};
 pub use exclusions::Exclusions;
-pub use layout::current_link;
 pub(crate) use mountable::Place;
 pub use pack::{PackProgress, PackRequest, Packed};
 pub use partial::{Begun, Prepared};
@@ -75,6 +76,7 @@ use files::Files;
 use layout::{HEADER, Layout, MANIFEST, TREE};
 use partial::Partial;
 use tree::Tree;
+use walk::entries;
 
 /// Staged releases whose manifests are kept in memory to serve from. Each takes some 30 MiB for a release of 16
 /// GiB.
@@ -305,17 +307,6 @@ pub(crate) fn header_files(data_dir: &Path) -> Result<Vec<PathBuf>, StoreError> 
     let releases: Vec<_> =
         services.iter().map(|service| entries(service)).collect::<Result<_, _>>()?;
     Ok(releases.into_iter().flatten().map(|dir| dir.join(HEADER)).collect())
-}
-
-/// Returns the paths in a directory, sorted.
-fn entries(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
-    let read = fs::read_dir(dir).at("list", dir)?;
-    let mut paths = Vec::new();
-    for entry in read {
-        paths.push(entry.at("list", dir)?.path());
-    }
-    paths.sort();
-    Ok(paths)
 }
 
 fn read_header(dir: &Path, release: ReleaseId) -> Result<SignedHeader, StoreError> {

@@ -6,8 +6,8 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
 use baton_protocol::id::{GroupName, ReleaseId};
 
-use super::disk::RELEASE_MODE_BITS;
 use super::error::{At, in_tree};
+use super::walk::RELEASE_MODE_BITS;
 use super::{Store, StoreError, readers};
 use crate::host::user;
 

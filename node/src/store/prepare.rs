@@ -21,7 +21,7 @@ use super::layout::{MANIFEST, TREE};
 use super::open_tree::OpenTree;
 use super::owner::is_restricted;
 use super::partial::{Filled, locked};
-use super::stamps::Stamp;
+use super::stamp::Stamp;
 use super::tree::Tree;
 use super::{Store, StoreError, disk, parallel, read_manifest};
 

@@ -11,8 +11,8 @@ use baton_protocol::id::ServiceName;
 use baton_protocol::limits::SERVICE_FILE_BYTES_MAX;
 
 use super::error::At;
-use super::walk::walk;
-use super::{Exclusions, HISTORY, SourceError, StoreError, entries, image};
+use super::walk::{entries, walk};
+use super::{Exclusions, HISTORY, SourceError, StoreError, image};
 use crate::host::saved;
 
 /// Name of the service definition at the root of a release.
@@ -175,8 +175,20 @@ pub fn read_service_file(source: &Path) -> Result<Option<String>, StoreError> {
 mod tests {
     use std::os::unix::fs::symlink;
 
-    use super::super::tests::{temp, write};
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
+
+    fn temp() -> tempfile::TempDir {
+        tempfile::tempdir().unwrap()
+    }
+
+    fn write(dir: &Path, path: &str, bytes: &[u8], mode: u32) {
+        let path = dir.join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, bytes).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+    }
 
     #[test]
     fn a_link_to_a_service_file_elsewhere_is_not_followed() {

@@ -10,11 +10,11 @@ use baton_protocol::artifact::manifest::{EntryKind, Manifest};
 use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::id::ReleaseId;
 
-use super::disk::RELEASE_MODE_BITS;
 use super::error::{At, in_tree};
 use super::layout::TREE;
 use super::partial::locked;
 use super::tree::Tree;
+use super::walk::RELEASE_MODE_BITS;
 use super::{Staged, Store, StoreError, disk, parallel};
 
 /// Number of files from which on the whole file system is synced at once. A sync of each file would wait for

@@ -3,62 +3,30 @@
 //! The kernel sets the ctime of a file at each change, and no program can set it back. So the stamp also shows an edit by `cp -p`.
 
 use std::collections::BTreeMap;
-use std::fs::{self, Metadata};
+use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use baton_protocol::artifact::chunker::Params;
 use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
 use baton_protocol::codec;
 use baton_protocol::id::ServiceName;
 use rustix::fs::{FileType, StatFs, StatVfsMountFlags, statfs, statvfs};
-use serde::{Deserialize, Serialize};
 
 use super::error::in_tree;
 use super::layout::STAMPS;
 use super::open_tree::OpenTree;
 use super::owner::is_restricted;
+use super::stamp::{SETTLED_AFTER, Stamp};
 use super::tree::Tree;
 use super::walk::Found;
 use super::{Store, StoreError, disk};
 
-/// Age that a file's last change must have had at the packing. A second change within one tick of the file system's clock would leave
-/// the same stamp, and an old ext4 counts whole seconds.
-const SETTLED_AFTER: Duration = Duration::from_secs(2);
-
 /// ext4, XFS, Btrfs, ZFS, F2FS, tmpfs and overlayfs (statfs(2)). Others may have no ctime, or that of another machine's clock.
 const LOCAL_FILE_SYSTEMS: [u32; 7] =
     [0xef53, 0x5846_5342, 0x9123_683e, 0x2fc1_2fc1, 0xf2f5_2010, 0x0102_1994, 0x794c_7630];
-
-/// Facts about a file of which at least one changes with its content. Times are seconds and nanoseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stamp {
-    device: u64,
-    inode: u64,
-    size: u64,
-    modified: (i64, i64),
-    changed: (i64, i64),
-}
-
-impl Stamp {
-    pub fn of(file: &Metadata) -> Self {
-        Self {
-            device: file.dev(),
-            inode: file.ino(),
-            size: file.len(),
-            modified: (file.mtime(), file.mtime_nsec()),
-            changed: (file.ctime(), file.ctime_nsec()),
-        }
-    }
-
-    /// Returns the stamp of a file that is about to be read, unless it was written so recently that a further write might not show.
-    pub fn if_settled(file: &Metadata) -> Option<Self> {
-        let age = SystemTime::now().duration_since(file.modified().ok()?).ok()?;
-        (age > SETTLED_AFTER).then(|| Self::of(file))
-    }
-}
 
 /// Stores the stamps of what was `found` in `source` from `began` on, in the directory of its release. Those that prove nothing stay out.
 pub(super) fn write(
@@ -150,6 +118,7 @@ impl Predecessor {
 #[cfg(test)]
 mod tests {
     use std::fs::File;
+    use std::time::Duration;
 
     use super::super::tests::{listing, pack, temp, write};
     use super::*;

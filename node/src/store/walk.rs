@@ -9,9 +9,8 @@ use baton_protocol::artifact::chunker::Params;
 use baton_protocol::artifact::manifest::{EntryKind, MODE_BITS, Manifest, ManifestEntry};
 use baton_protocol::artifact::path::SafePath;
 
-use super::disk::RELEASE_MODE_BITS;
 use super::error::At;
-use super::stamps::Stamp;
+use super::stamp::Stamp;
 use super::{Exclusions, SourceError, StoreError, parallel};
 
 /// Largest number of entries in one release. A directory that has more is most likely a mistake.
@@ -19,6 +18,10 @@ const ENTRIES_MAX: usize = 1_000_000;
 
 /// Directories that are listed together, on several threads.
 const DIRECTORIES_AT_ONCE: usize = 256;
+
+/// Mode bits that the files and directories of a release may have on this host. Services run from them, often
+/// as root, so only the owner may write.
+pub(super) const RELEASE_MODE_BITS: u32 = 0o755;
 
 /// Directory as it was found. Files have their sizes and no chunks yet.
 #[derive(Debug, Default)]
@@ -97,6 +100,17 @@ fn list_at_most(
     stamped.sort_by(|(a, _), (b, _)| a.path.cmp(&b.path));
     (found.entries, found.stamps) = stamped.into_iter().unzip();
     Ok(found)
+}
+
+/// Returns the paths in a directory, sorted.
+pub(super) fn entries(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
+    let read = fs::read_dir(dir).at("list", dir)?;
+    let mut paths = Vec::new();
+    for entry in read {
+        paths.push(entry.at("list", dir)?.path());
+    }
+    paths.sort();
+    Ok(paths)
 }
 
 /// Returns the admitted entries of one directory with their facts, in the order of their names.

@@ -4,9 +4,11 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
+use baton_protocol::id::NodeId;
 use baton_protocol::trust::certificate::Certificate;
 use baton_protocol::trust::chain;
 use baton_protocol::trust::credential::Signer;
+use futures::future::BoxFuture;
 use futures::{TryStreamExt as _, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::Request;
@@ -14,13 +16,12 @@ use hyper::body::{Bytes, Frame};
 use hyper::client::conn::http1::SendRequest;
 use serde::de::DeserializeOwned;
 use tokio::fs::File;
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::{Answer, Body, begin, lost, read, request};
 use crate::api::routes::{self, FileBody, Route};
-use crate::connection::{REMOTE_PORT, connect};
 use crate::exit::Failed;
 
 /// Size of the pieces in which a file is sent, in bytes.
@@ -29,20 +30,34 @@ const PIECE_BYTES: usize = 64 * 1024;
 /// Timeout for an answer. An order to a mesh without a quorum takes 15 seconds.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
 
+/// Default port for deployments from outside.
+pub const REMOTE_PORT: u16 = 7402;
+
+/// Encrypted connection.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Connects to a server (`host:port`) with a key, and returns the key that the server has proved. The caller passes it in, so that
+/// a client needs no libp2p.
+pub type Connector =
+    for<'a> fn(&'a str, &'a Signer) -> BoxFuture<'a, Result<(NodeId, Box<dyn Stream>), Failed>>;
+
 /// Server that deploys for this machine.
 pub struct RemoteServer {
     /// Servers to try, in this order.
     addresses: Vec<String>,
     signer: Signer,
+    connect: Connector,
     /// Open connection, if there is one.
     connection: Mutex<Option<SendRequest<Body>>>,
 }
 
 impl RemoteServer {
     /// Names the servers to try, as `host` or `host:port`. All connections use the key of `signer`.
-    pub fn new(servers: &[String], signer: Signer) -> Self {
+    pub fn new(servers: &[String], signer: Signer, connect: Connector) -> Self {
         let addresses = servers.iter().map(|server| with_port(server)).collect();
-        Self { addresses, signer, connection: Mutex::default() }
+        Self { addresses, signer, connect, connection: Mutex::default() }
     }
 
     /// Sends a request, on a new connection if necessary.
@@ -114,7 +129,7 @@ impl RemoteServer {
     }
 
     async fn open_to(&self, address: &str) -> Result<SendRequest<Body>, Failed> {
-        let (node, stream) = connect(address, &self.signer).await.map_err(Failed::error)?;
+        let (node, stream) = (self.connect)(address, &self.signer).await?;
         let mut sender = begin(stream).await?;
         let Route { method, path, .. } = routes::member();
         let request = request(method, path, &())?;

@@ -141,10 +141,15 @@ pub async fn examine(caller: &Caller) -> Result<Examination, Failed> {
     Ok(Examination { well: findings.is_empty(), findings, advice })
 }
 
-impl Status {
+/// Status whose notices follow from the rules here.
+pub trait WithNotices {
     /// Computes the notices from the other fields.
     #[must_use]
-    pub fn with_notices(self) -> Self {
+    fn with_notices(self) -> Self;
+}
+
+impl WithNotices for Status {
+    fn with_notices(self) -> Self {
         let notices = state::judge(&self).into_iter().map(|it| it.notice).collect();
         Self { notices, ..self }
     }

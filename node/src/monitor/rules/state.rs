@@ -351,6 +351,7 @@ impl Notices {
 mod tests {
     use serde_json::{Value, json};
 
+    use super::super::WithNotices as _;
     use super::*;
 
     /// Returns the status of three servers, with these changes to their group.

@@ -174,12 +174,26 @@ impl Volumes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::image::files::tests::image;
+    use crate::store::image::{config_file, layer, layer_files};
+
+    /// Returns the files of a release whose image has the file `app/server` and the directory `app/conf.d`.
+    fn image(config: &str) -> tempfile::TempDir {
+        let (tree, mut archive) = (tempfile::tempdir().unwrap(), tar::Builder::new(Vec::new()));
+        std::fs::create_dir(tree.path().join("image")).unwrap();
+        std::fs::write(config_file(tree.path()), format!(r#"{{"config": {config}}}"#)).unwrap();
+        archive.append_path_with_name(config_file(tree.path()), "app/server").unwrap();
+        archive.append_dir("app/conf.d", tree.path()).unwrap();
+        let [mut headers, mut contents] =
+            layer_files(tree.path(), 0).map(|it| std::fs::File::create(it).unwrap());
+        layer::split(&mut archive.into_inner().unwrap().as_slice(), &mut headers, &mut contents)
+            .unwrap();
+        tree
+    }
 
     #[test]
     fn each_directory_gets_a_volume_unless_something_keeps_it_already() {
         let config = r#"{"WorkingDir": "/app", "Volumes": {"/data/": {}, "/own": {}, "/tmp": {}, "/etc:ro,z": {}, "/x/../app/media": {}}}"#;
-        let tree = image(config, &[&[("app/server", "program"), ("app/conf.d/", "")]]);
+        let tree = image(config);
         let persist = ["uploads", "uploads/big", "media/small", "server", "shop.db", "conf.d"]
             .map(PathBuf::from);
         let mounted = in_arguments(

@@ -15,15 +15,14 @@ use std::time::Instant;
 
 use baton_protocol::artifact::build::{BuildRecord, Choice, EarlierBuild, Wish};
 use baton_protocol::artifact::path::SafePath;
-use baton_protocol::artifact::service::{self, ServiceFile};
 use baton_protocol::id::{GroupName, ServiceName, Version};
 
 use super::Source;
-use super::definition::files_of;
+use super::definition::{definition_of, files_of};
 use crate::caller::Caller;
 use crate::exit::{Exit, Failed};
 use crate::host::access::Access;
-use crate::store::{SERVICE_FILE, read_service_file};
+use crate::store::SERVICE_FILE;
 use crate::wall_clock::date_version;
 use guard::Guard;
 pub(crate) use guard::is_under_way;
@@ -192,11 +191,6 @@ async fn reuse(
     }
 }
 
-/// Returns whether the files are those of a repository that has a build.
-pub fn is_needed(source: &Source) -> Result<bool, Failed> {
-    Ok(definition_of(source)?.1.build.is_some())
-}
-
 /// Refuses a repository that needs a build, for commands that do not build.
 pub fn refuse(source: &Source) -> Result<(), Failed> {
     match definition_of(source)?.1.build {
@@ -206,17 +200,6 @@ pub fn refuse(source: &Source) -> Result<(), Failed> {
              build the files first, and name their directory",
         )),
     }
-}
-
-/// Returns the `baton.toml` of a repository; empty for other files, which are never built.
-fn definition_of(source: &Source) -> Result<(String, ServiceFile), Failed> {
-    if !source.is_commit {
-        return Ok(Default::default());
-    }
-    let text = read_service_file(&source.path).map_err(Failed::refused)?.unwrap_or_default();
-    let file = service::parse(&text);
-    let file = file.map_err(|error| Failed::refused(format!("{SERVICE_FILE}: {error}")))?;
-    Ok((text, file))
 }
 
 /// Returns the directory to release, with a `baton.toml` in it. `definition` is the text of that in the repository.

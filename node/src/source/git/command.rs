@@ -9,7 +9,6 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::exit::Failed;
 use crate::host::access;
-use crate::host::processes;
 
 /// Time limit for a question to another host.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
@@ -85,14 +84,47 @@ fn status_within(limit: Duration, git: &mut Command) -> io::Result<ExitStatus> {
         std::thread::sleep(LOOK_EVERY);
     }
     // The helper that holds the connection would outlive git. A process group of its own would keep ssh from the terminal.
-    let mut helpers = processes::all();
-    helpers.retain(|process| processes::ancestors(*process).any(|it| it == child.id()));
-    for helper in helpers.into_iter().filter_map(|it| Pid::from_raw(it.try_into().ok()?)) {
+    for helper in
+        descendants(child.id()).into_iter().filter_map(|it| Pid::from_raw(it.try_into().ok()?))
+    {
         let _ = kill_process(helper, Signal::KILL); // it may have ended
     }
     child.kill()?;
     child.wait()?;
     Err(io::Error::other(format!("no answer within {} s", limit.as_secs())))
+}
+
+/// Returns the processes below one.
+fn descendants(process: u32) -> Vec<u32> {
+    let (mut others, mut found) = (parents(), vec![process]);
+    while let Some(at) = others.iter().position(|(_, parent)| found.contains(parent)) {
+        found.push(others.swap_remove(at).0);
+    }
+    found.split_off(1)
+}
+
+/// Returns each process with its parent. A server may lack `ps`, and only Linux has these files.
+fn parents() -> Vec<(u32, u32)> {
+    let lines = match std::fs::read_dir("/proc") {
+        Ok(processes) => {
+            let line = |process: std::fs::DirEntry| {
+                let facts = std::fs::read(process.path().join("stat")).ok()?;
+                let facts = String::from_utf8_lossy(&facts);
+                let parent = facts.rsplit_once(") ")?.1.split(' ').nth(1)?;
+                Some(format!("{} {parent}\n", process.file_name().display()))
+            };
+            processes.flatten().filter_map(line).collect()
+        }
+        Err(_) => {
+            let listed = Command::new("ps").args(["-A", "-o", "pid=", "-o", "ppid="]).output();
+            listed.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default()
+        }
+    };
+    let pair = |line: &str| {
+        let mut ids = line.split_whitespace().map(str::parse);
+        Some((ids.next()?.ok()?, ids.next()?.ok()?))
+    };
+    lines.lines().filter_map(pair).collect()
 }
 
 fn failed(error: io::Error) -> Failed {

@@ -144,12 +144,12 @@ pub(crate) fn changed(old: &Path, new: &Path, directory: &Path) -> io::Result<Ve
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
     use crate::store::image::{config_file, layer};
 
     /// Returns the files of a release with these layers. A name that ends with a slash is a directory.
-    pub(crate) fn image(config: &str, layers: &[&[(&str, &str)]]) -> tempfile::TempDir {
+    fn image(config: &str, layers: &[&[(&str, &str)]]) -> tempfile::TempDir {
         let tree = tempfile::tempdir().unwrap();
         std::fs::create_dir(tree.path().join("image")).unwrap();
         std::fs::write(config_file(tree.path()), format!(r#"{{"config": {config}}}"#)).unwrap();

@@ -8,6 +8,7 @@ use std::time::Instant;
 use baton_node::api::problem::Problem;
 use baton_node::api::request::{Accepted, ActionRequest};
 use baton_node::api::view::{self, Overview};
+use baton_node::monitor::rules::WithNotices as _;
 use baton_node::server::access::Access;
 use baton_node::web::{Site, Source};
 use baton_protocol::id::GroupName;

@@ -1,0 +1,41 @@
+//! Facts of a file that change whenever the file does.
+
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+
+/// Age that a file's last change must have had at the packing. A second change within one tick of the file system's clock would leave
+/// the same stamp, and an old ext4 counts whole seconds.
+pub(super) const SETTLED_AFTER: Duration = Duration::from_secs(2);
+
+/// Facts about a file of which at least one changes with its content. Times are seconds and nanoseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Stamp {
+    /// File system of the file.
+    pub(super) device: u64,
+    inode: u64,
+    size: u64,
+    modified: (i64, i64),
+    /// Time of the last change, in seconds and nanoseconds.
+    pub(super) changed: (i64, i64),
+}
+
+impl Stamp {
+    pub fn of(file: &Metadata) -> Self {
+        Self {
+            device: file.dev(),
+            inode: file.ino(),
+            size: file.len(),
+            modified: (file.mtime(), file.mtime_nsec()),
+            changed: (file.ctime(), file.ctime_nsec()),
+        }
+    }
+
+    /// Returns the stamp of a file that is about to be read, unless it was written so recently that a further write might not show.
+    pub fn if_settled(file: &Metadata) -> Option<Self> {
+        let age = SystemTime::now().duration_since(file.modified().ok()?).ok()?;
+        (age > SETTLED_AFTER).then(|| Self::of(file))
+    }
+}
