@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use baton_files::paths::{DATA_DIR, SOCKET};
 use baton_node::api::client::Client;
 use baton_node::caller::Caller;
-use baton_node::host::paths::{DATA_DIR, SOCKET};
 use clap::Args;
 
 use crate::laptop::{Laptop, relay};

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use baton_files::engine::Engine;
 use baton_node::deploy::names_files;
-use baton_node::host::engine::Engine;
 use baton_node::source::asset::AssetChoice;
 use baton_node::source::checksum::Checksum;
 use baton_node::source::image::ImageChoice;

@@ -1,6 +1,6 @@
 //! Small durable state of the node: one table of keys and values, written in atomic batches.
 
-use crate::host::access::Access;
+use baton_files::access::Access;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::ErrorKind;

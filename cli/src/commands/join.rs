@@ -104,7 +104,7 @@ fn read_token(arguments: &Arguments) -> Result<JoinToken, Failed> {
     let failed = |from: &str, error: io::Error| Failed::refused(format!("{from}: {error}"));
     let text = match &arguments.token_file {
         Some(path) => {
-            let read = std::fs::File::open(path).and_then(baton_node::host::file::read_secret);
+            let read = std::fs::File::open(path).and_then(baton_files::file::read_secret);
             read.map_err(|error| failed(&path.display().to_string(), error))?
         }
         None => {

@@ -179,7 +179,7 @@ async fn store(shared: &Shared) -> Outcome {
     if std::io::stdin().is_terminal() {
         eprintln!("Paste the key that baton key new has printed, then press Enter and Ctrl-D:");
     }
-    let text = baton_node::host::file::read_secret(std::io::stdin())
+    let text = baton_files::file::read_secret(std::io::stdin())
         .map_err(|it| Failed::refused(format!("standard input: {it}")))?;
     let signer: Signer = text.parse().map_err(Failed::refused)?;
     if signer.credential().mesh != mesh.mesh {

@@ -6,10 +6,10 @@ use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
+use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_node::api::view::{GroupView, Level, Overview, ServiceState, local_time, span};
 use baton_node::config::Config;
 use baton_node::exit::{Exit, Failed, Outcome};
-use baton_node::host::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_node::wall_clock::since_1970;
 
 use crate::context::Shared;

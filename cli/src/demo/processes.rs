@@ -1,6 +1,6 @@
 //! Processes of a demo: starts them, and makes sure that they end.
 
-use baton_node::host::access::Access;
+use baton_files::access::Access;
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};

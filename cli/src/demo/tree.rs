@@ -1,6 +1,6 @@
 //! Trees of files that become version 1 and version 2.
 
-use baton_node::host::access::Access;
+use baton_files::access::Access;
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};

@@ -7,9 +7,9 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use baton_files::access::Access;
+use baton_files::{file, saved};
 use baton_node::exit::Failed;
-use baton_node::host::access::Access;
-use baton_node::host::{file, saved};
 use serde::{Deserialize, Serialize};
 
 use crate::ssh::login::Login;

@@ -3,8 +3,8 @@
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use baton_files::access::Access;
 use baton_node::VERSION;
-use baton_node::host::access::Access;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 

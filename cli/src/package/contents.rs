@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use baton_node::host::access::{self, Access};
+use baton_files::access::{self, Access};
 use clap_complete::Shell;
 use flate2::Compression;
 use flate2::write::GzEncoder;

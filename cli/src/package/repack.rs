@@ -1,7 +1,7 @@
 //! Debian package that is installed here, of any version. dpkg keeps no package files, so the package is built again from its
 //! files, as `dpkg-repack` does.
 
-use baton_node::host::access::{self, Access};
+use baton_files::access::{self, Access};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;

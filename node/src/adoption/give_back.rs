@@ -19,7 +19,9 @@ use crate::service::removal;
 use crate::service::supervisor::files::reload;
 use crate::service::systemd::{Systemd, drop_in, unit_file};
 use crate::source::definition;
-use crate::store::{SERVICE_FILE, current_link, release_of_tree};
+use crate::store::release_of_tree;
+use baton_files::paths::current_link;
+use baton_files::runnable::SERVICE_FILE;
 
 /// Time for which the views outlive the link to them.
 const VIEWS_STAY_FOR: Duration = Duration::from_secs(2);

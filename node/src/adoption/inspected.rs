@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::config::{ContainerConfig, PORT_VARIABLE};
-use crate::host::engine::Engine;
+use baton_files::engine::Engine;
 
 /// Fields of `HostConfig` that become options, each with the values that engines set by themselves.
 const OPTIONS: [(&str, &str, &[&str]); 35] = [

@@ -26,14 +26,14 @@ use crate::config::{Config, GroupConfig};
 use crate::deploy;
 use crate::deploy::wait::wait;
 use crate::exit::{Exit, Failed, Outcome};
-use crate::host::engine::Engine;
-use crate::host::file::replace;
-use crate::host::paths::DATA_DIR;
 use crate::service::adopted::OwnFiles;
 use crate::service::systemd::unit_file;
 use crate::source::Temporary;
 use crate::source::definition::files_of;
-use crate::store::current_link;
+use baton_files::engine::Engine;
+use baton_files::file::replace;
+use baton_files::paths::DATA_DIR;
+use baton_files::paths::current_link;
 use subject::Subject;
 
 /// Version of the files that a service had before its adoption.

@@ -15,7 +15,7 @@ use crate::service::directory::persist;
 use crate::service::systemd::drop_in;
 use crate::service::systemd::environment::Exports;
 use crate::source::image;
-use crate::store::SERVICE_FILE;
+use baton_files::runnable::SERVICE_FILE;
 
 /// Service that is to be adopted.
 pub(super) enum Subject {

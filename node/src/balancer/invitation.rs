@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::settings::BalancerSetup;
 use crate::config::Config;
-use crate::host::access::Access;
 use crate::host::systemctl::systemctl;
+use baton_files::access::Access;
 
 /// Configuration of HAProxy on Debian and on Red Hat.
 const HAPROXY_FILE: &str = "/etc/haproxy/haproxy.cfg";

@@ -3,7 +3,7 @@
 //! Without the file, HAProxy gives every server its full weight until the server's agent has answered. HAProxy 2
 //! also warns if the file is missing, and then does not start with `zero-warning`. So the file always exists, if only empty.
 
-use crate::host::access::Access;
+use baton_files::access::Access;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use crate::api::view::Status;
 use crate::caller::Caller;
 use crate::exit::Failed;
-use crate::host::paths::DATA_DIR;
 use crate::host::systemctl::{DAEMON_UNIT, systemctl};
 use crate::keys::MeshFile;
-use crate::store::StoreError;
+use baton_files::error::StoreError;
+use baton_files::paths::DATA_DIR;
 
 /// Instruction for starting the daemon where no unit is installed.
 pub const BY_HAND: &str = "baton daemon, as root, under your init system";

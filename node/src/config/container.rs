@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::host::engine::Engine;
+use baton_files::engine::Engine;
 
 /// Placeholder for the port of a slot.
 pub const PORT_VARIABLE: &str = "${port}";

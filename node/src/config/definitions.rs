@@ -10,7 +10,7 @@ use baton_protocol::id::GroupName;
 
 use super::group::{GroupConfig, GroupSettings};
 use super::{ConfigError, Source, unit};
-use crate::host::file;
+use baton_files::file;
 
 /// Name of the copy in the data directory.
 const FILE: &str = "groups.json";

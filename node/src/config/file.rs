@@ -38,7 +38,7 @@ pub(super) struct Tables {
 /// # Errors
 /// The file cannot be read, is too large, or has a value that is not in UTF-8.
 pub fn read(path: &Path) -> std::io::Result<String> {
-    crate::host::saved::read_toml(path, FILE_BYTES_MAX)
+    baton_files::saved::read_toml(path, FILE_BYTES_MAX)
 }
 
 /// Applies the file over the defaults, and returns its other tables.

@@ -246,7 +246,7 @@ impl GroupSettings {
     /// Returns the settings with their defaults. A service without a directory of its own finds its files where the
     /// administrator finds them too.
     pub(super) fn resolve(self, group: &GroupName, data_dir: &Path) -> GroupConfig {
-        let own = || crate::store::current_link(data_dir, group);
+        let own = || baton_files::paths::current_link(data_dir, group);
         let second = self.second().unwrap_or_default(); // `check` has refused errors
         let mut units = self.units.into_iter();
         let (name, origin) = match units.next() {

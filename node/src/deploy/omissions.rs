@@ -13,8 +13,8 @@ use crate::service::adopted::changes::config_here;
 use crate::service::directory::{Directory, persist};
 use crate::source::contents::{Contents, named};
 use crate::source::definition;
-use crate::store::current_link;
 use crate::text;
+use baton_files::paths::current_link;
 
 /// Names these files, and a probe that is missing. `persist` is a setting of each server, so only that of this machine is known.
 pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path) {

@@ -10,7 +10,7 @@ use crate::caller::Caller;
 use crate::exit::{Exit, Failed};
 use crate::service::adopted::changes;
 use crate::source::{Source, contents, definition};
-use crate::store::SERVICE_FILE;
+use baton_files::runnable::SERVICE_FILE;
 
 /// Returns what a deployment would do. This fetches a repository, an asset or an image as the deployment would, and builds nothing.
 pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed> {

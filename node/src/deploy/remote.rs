@@ -25,8 +25,9 @@ use crate::deploy::signed::{self, NewRelease, SignedRelease};
 use crate::deploy::{Request, omissions, plan, queue};
 use crate::exit::{Exit, Failed};
 use crate::source::{Source, build, ci, definition};
-use crate::store::{ReleaseFile, check_runnable};
+use crate::store::ReleaseFile;
 use crate::wall_clock::since_1970;
+use baton_files::runnable::check_runnable;
 
 /// Machine outside the mesh, with its key and its connection to a server.
 pub struct Outside {

@@ -10,10 +10,10 @@ use crate::api::request::{Accepted, Which};
 use crate::api::view::Plan;
 use crate::caller::Caller;
 use crate::exit::{Exit, Failed};
-use crate::host::access::Access;
-use crate::host::file::replace_private;
 use crate::source::build;
 use crate::source::upload::cache::Cache;
+use baton_files::access::Access;
+use baton_files::file::replace_private;
 
 /// Longest wait for the build of an earlier command.
 const WAITS_FOR: Duration = Duration::from_secs(3600);

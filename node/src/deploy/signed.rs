@@ -13,9 +13,10 @@ use baton_protocol::trust::release::{self, ReleaseError};
 use tempfile::TempDir;
 
 use crate::exit::Failed;
-use crate::host::access;
-use crate::store::{PackRequest, Packed, Store, check_runnable};
+use crate::store::{PackRequest, Packed, Store};
 use crate::wall_clock::since_1970;
+use baton_files::access;
+use baton_files::runnable::check_runnable;
 
 /// Environment variable with the text of the key.
 const KEY_VARIABLE: &str = "BATON_KEY";
@@ -23,7 +24,7 @@ const KEY_VARIABLE: &str = "BATON_KEY";
 /// Reads the key from the file, or from the environment.
 pub fn signer(file: Option<&Path>) -> Result<Signer, Failed> {
     let text = match file {
-        Some(path) => std::fs::File::open(path).and_then(crate::host::file::read_secret)
+        Some(path) => std::fs::File::open(path).and_then(baton_files::file::read_secret)
             .map_err(|error| Failed::refused(format!("{}: {error}", path.display())))?,
         None => std::env::var(KEY_VARIABLE).map_err(|_| {
             Failed::refused(format!(

@@ -11,8 +11,8 @@ use crate::disk::{DiskError, STATE_FILE};
 use crate::joining::JoinError;
 use crate::keys::KeyError;
 use crate::net::NetError;
-use crate::store::StoreError;
 use crate::succession::SuccessionError;
+use baton_files::error::StoreError;
 
 /// Reason why a node does not run.
 #[derive(Debug, thiserror::Error)]

@@ -21,10 +21,10 @@ use super::storage::{contents, contents_of};
 use crate::clock;
 use crate::config::UnitConfig;
 use crate::service::container::Engines;
-use crate::store::{
-    PackProgress, PackRequest, Packed, ReleaseFile, SourceError, Store, StoreError, check_runnable,
-};
+use crate::store::{PackProgress, PackRequest, Packed, ReleaseFile, Store};
 use crate::wall_clock::date_version;
+use baton_files::error::{SourceError, StoreError};
+use baton_files::runnable::check_runnable;
 
 /// How long a seed waits for the removal of an older release. Then it tries again in any case.
 const REMOVED_WITHIN: Duration = Duration::from_secs(20);

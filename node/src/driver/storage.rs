@@ -11,7 +11,8 @@ use tokio::sync::mpsc;
 
 use crate::net::{BulkEvent, BulkFrame};
 use crate::service::container::Engines;
-use crate::store::{Begun, Store, StoreError};
+use crate::store::{Begun, Store};
+use baton_files::error::StoreError;
 
 /// Results that may wait for the node's loop. Beyond that the store waits, and with it the network.
 const STORED_MAX: usize = 256;

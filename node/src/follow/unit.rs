@@ -9,10 +9,10 @@ use super::{Settings, state};
 use crate::caller::Caller;
 use crate::caller::daemon::{BY_HAND, is_installed};
 use crate::exit::Failed;
-use crate::host::access::Access;
 use crate::host::systemctl::{quoted, systemctl};
 use crate::service::systemd::UNITS;
 use crate::source::git::Repository;
+use baton_files::access::Access;
 
 /// Time after which a unit that cannot start has failed.
 const STARTED_WITHIN: Duration = Duration::from_secs(1);

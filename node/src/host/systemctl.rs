@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::paths::{DATA_DIR, SOCKET};
+use baton_files::paths::{DATA_DIR, SOCKET};
 
 /// Returns a text as one word of a command in a unit file (systemd.service(5), "Command lines").
 pub fn quoted(word: &str) -> String {

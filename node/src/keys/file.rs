@@ -12,7 +12,7 @@ use std::path::Path;
 use data_encoding::HEXLOWER;
 
 use super::{KeyError, random};
-use crate::host::access::Access;
+use baton_files::access::Access;
 
 /// Maximum number of bytes read from a file. Every such file is far smaller.
 const FILE_BYTES_MAX: u64 = 64 * 1024;

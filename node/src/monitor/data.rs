@@ -6,7 +6,7 @@ use baton_protocol::id::{NodeId, NodeName};
 
 use crate::api::view::ServerData;
 use crate::driver::NodeHandle;
-use crate::store::image::Places;
+use baton_files::image::Places;
 
 /// Bytes of the question.
 pub(super) const QUESTION: &[u8] = b"data of users";

@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::ServiceName;
 
 use crate::exit::Failed;
-use crate::host::access::Access;
 use crate::source::working_copy::WorkingCopy;
-use crate::store::SERVICE_FILE;
+use baton_files::access::Access;
+use baton_files::runnable::SERVICE_FILE;
 use files::Project;
 use knowledge::Knowledge;
 pub use proposal::Proposal;

@@ -14,8 +14,8 @@ use tokio::net::TcpListener;
 use crate::api::monitoring::Link;
 use crate::api::problem::{Problem, ProblemKind};
 use crate::disk::STATE_FILE;
-use crate::host::file::replace_private;
 use crate::{clock, keys};
+use baton_files::file::replace_private;
 
 /// Time in which a link must be opened.
 const LINK_LASTS: Duration = Duration::from_secs(5 * 60);

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::GroupName;
 
 use crate::config::GroupConfig;
-use crate::host::access::Access;
 use crate::host::systemctl::systemctl_output;
+use baton_files::access::Access;
 
 /// Directory of the marks, each named after its unit, with the name of the group in it.
 const MARKS: &str = "/run/baton-boot";

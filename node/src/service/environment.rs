@@ -7,7 +7,7 @@ use super::launch::{Launch, Launcher, state_dir};
 use super::supervisor::blocking;
 use super::systemd::environment::RUN_PREFIX;
 use super::tasks::TaskRunner;
-use crate::host::file::replace_private;
+use baton_files::file::replace_private;
 
 pub use crate::api::environment::ServiceEnvironment;
 

@@ -15,9 +15,10 @@ use super::systemd::{self, drop_in, unit_file};
 use super::variables::{Reader, Source, is_plain_name};
 use crate::api::health::{Gravity, VariablesProblem};
 use crate::config::{Config, GroupConfig};
-use crate::host::engine::Engine;
-use crate::store::{current_link, image};
 use crate::text::named;
+use baton_files::engine::Engine;
+use baton_files::image;
+use baton_files::paths::current_link;
 
 /// Processors as the kernel and qemu call them, and the images that each runs. The first is its own kind.
 const PROCESSORS: [(&str, &[&str]); 7] = [

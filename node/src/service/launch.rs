@@ -22,7 +22,7 @@ use super::preparation::Sharing;
 use super::secrets::Secrets;
 use crate::config::{GroupConfig, SecondSlot};
 use crate::store::Store;
-use crate::store::image::{self, ImageName};
+use baton_files::image::{self, ImageName};
 
 /// Source of the instructions: the releases on the disk, and this node's variables.
 #[derive(Clone)]

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::adopted::OwnFiles;
-use crate::host::access::Access;
+use baton_files::access::Access;
 
 /// Name of the mark, in the directory with the state of the service.
 const FILE: &str = "leaving";

@@ -19,8 +19,8 @@ use super::shim::exec::{ServiceHandle, ShimProgram};
 use super::systemd::Systemd;
 use super::systemd::task::TaskState;
 use crate::clock;
-use crate::host::access::Access;
 use crate::store::write_atomically;
+use baton_files::access::Access;
 
 /// Directory of the runs of jobs, beside those of the services. No group can have this name.
 pub(super) const JOBS: &str = ".jobs";

@@ -11,9 +11,9 @@ use super::directory::{Directory, Linking, persist};
 use super::kind::Start;
 use super::launch::{Launch, Launcher, slot_link};
 use crate::config::{GroupConfig, UnitOrigin};
-use crate::host::access::Access;
 use crate::host::user::{self, Owner};
 use crate::store::Place;
+use baton_files::access::Access;
 
 /// Directory of the home directories that baton gives to users. npm, Bundler and many libraries write there.
 const HOMES: &str = "/var/lib/baton-home";

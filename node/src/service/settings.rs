@@ -12,7 +12,7 @@ use baton_protocol::codec;
 use serde::{Deserialize, Serialize};
 
 use super::variables::entries;
-use crate::host::access::Access;
+use baton_files::access::Access;
 
 /// Name of the file with the settings of a running service. It is written once the service has started.
 pub(crate) const SETTINGS_FILE: &str = "settings";

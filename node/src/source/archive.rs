@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::api::view::bytes;
 use crate::exit::Failed;
-use crate::host::access::{self, Access};
+use baton_files::access::{self, Access};
 
 /// Largest size of the unpacked files. GitHub takes assets of up to 2 GiB, and programs seldom shrink to less than an eighth. An
 /// archive with more was most likely made to fill the disk.

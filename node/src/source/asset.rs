@@ -12,8 +12,8 @@ use super::github::{self, Github};
 use crate::api::view::bytes;
 use crate::caller::Caller;
 use crate::exit::Failed;
-use crate::host::access::Access;
-use crate::store::SERVICE_FILE;
+use baton_files::access::Access;
+use baton_files::runnable::SERVICE_FILE;
 
 /// Asset of a GitHub release, if one is named.
 #[derive(Clone, Debug, Default)]

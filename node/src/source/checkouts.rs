@@ -10,7 +10,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::exit::Failed;
-use crate::host::access::{self, Access};
+use baton_files::access::{self, Access};
 
 /// Place of the directories.
 pub const CHECKOUTS: &str = "/var/tmp";

@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 
 use super::git;
 use crate::exit::Failed;
-use crate::store::{Exclusions, HISTORY, parallel};
 use crate::text::{self, first_of};
+use baton_files::exclusions::Exclusions;
+use baton_files::parallel;
+use baton_files::walk::HISTORY;
 
 /// First words of a pointer, and the sizes that pointers have (git-lfs, `docs/spec.md`). Only files of such a size are opened.
 const POINTER: &[u8] = b"version https://git-lfs.github.com/spec/v1";

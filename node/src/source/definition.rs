@@ -10,8 +10,9 @@ use super::Source;
 use crate::api::view::ReleaseView;
 use crate::caller::Caller;
 use crate::exit::Failed;
-use crate::host::access::Access;
-use crate::store::{SERVICE_FILE, current_link, read_service_file};
+use baton_files::access::Access;
+use baton_files::paths::current_link;
+use baton_files::runnable::{SERVICE_FILE, read_service_file};
 
 /// Returns the directory with the files of a release that is staged on this node.
 pub fn files_of(data_dir: &Path, release: &ReleaseView) -> PathBuf {

@@ -25,9 +25,9 @@ use image::ImageChoice;
 
 use crate::caller::Caller;
 use crate::exit::Failed;
-use crate::host::access::Access;
-use crate::store::image::archive_in;
-use crate::store::{SERVICE_FILE, read_service_file};
+use baton_files::access::Access;
+use baton_files::image::archive_in;
+use baton_files::runnable::{SERVICE_FILE, read_service_file};
 
 /// Files that are to become a release.
 pub struct Source {

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use ignore::WalkBuilder;
 
 use super::git;
-use crate::host::access::Access;
-use crate::store::{HISTORY, SERVICE_FILE};
+use baton_files::access::Access;
+use baton_files::runnable::SERVICE_FILE;
+use baton_files::walk::HISTORY;
 
 /// Files of a directory that git tracks, or would add.
 pub(crate) struct WorkingCopy<'a> {

@@ -13,8 +13,9 @@ use baton_protocol::id::ReleaseId;
 use rustix::fs::{AtFlags, Mode, OFlags, fchmod, linkat, mkdirat, open, openat};
 use rustix::io::Errno;
 
-use super::error::{At, in_tree};
-use super::{Store, StoreError};
+use super::Store;
+use baton_files::error::StoreError;
+use baton_files::error::{At, in_tree};
 
 /// Flags with which a directory of a release is opened. A link in its place could lead a static file among the programs.
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);

@@ -14,14 +14,16 @@ use baton_protocol::artifact::header::ChunkRef;
 use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry, is_joined_from};
 use baton_protocol::id::ReleaseId;
 
-use super::error::{At, in_tree};
 use super::layout::{DAMAGED, HEADER, MANIFEST, TREE};
 use super::partial::locked;
-use super::stamp::Stamp;
 use super::stamps::has_own_ctime;
 use super::tree::Tree;
-use super::walk::RELEASE_MODE_BITS;
-use super::{Store, StoreError, disk, header_of, parallel, read_header, read_manifest, readers};
+use super::{Store, disk, header_of, read_header, read_manifest, readers};
+use baton_files::error::StoreError;
+use baton_files::error::{At, in_tree};
+use baton_files::parallel;
+use baton_files::stamp::Stamp;
+use baton_files::walk::RELEASE_MODE_BITS;
 
 /// Mode of a directory while its entries are replaced.
 const OPEN_MODE: u32 = 0o755;

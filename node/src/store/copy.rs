@@ -9,10 +9,12 @@ use baton_protocol::id::ReleaseId;
 use super::files::Files;
 use super::layout::TREE;
 use super::prepare::make_dirs;
+use super::read_manifest;
 use super::seal::finish;
 use super::serve::read_any;
 use super::tree::Tree;
-use super::{StoreError, parallel, read_manifest};
+use baton_files::error::StoreError;
+use baton_files::parallel;
 
 /// Writes the files of the release whose `tree` is staged into the empty directory `to`, and syncs them. Each chunk is verified.
 ///

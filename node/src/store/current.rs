@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::ReleaseId;
 
-use super::error::At;
 use super::layout::{Layout, TREE};
-use super::{Store, StoreError, disk};
+use super::{Store, disk};
+use baton_files::error::At;
+use baton_files::error::StoreError;
 
 /// Returns the release whose files lie in `tree`, which may be a path on another mount of the file system.
 pub fn release_of_tree(tree: &Path) -> Option<ReleaseId> {

@@ -12,8 +12,10 @@ use std::path::Path;
 use baton_protocol::artifact::chunker::Params;
 use baton_protocol::artifact::header::ChunkRef;
 
-use super::error::At;
-use super::{SourceError, StoreError, disk, parallel};
+use super::disk;
+use baton_files::error::At;
+use baton_files::error::{SourceError, StoreError};
+use baton_files::parallel;
 
 /// Size of a segment, in chunks of the largest size. Some of its chunks are cut twice.
 const SEGMENT_CHUNKS: u64 = if cfg!(test) { 4 } else { 128 };

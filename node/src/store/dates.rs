@@ -9,8 +9,9 @@ use std::time::{Duration, SystemTime};
 use baton_protocol::artifact::manifest::EntryKind;
 use baton_protocol::id::ReleaseId;
 
-use super::error::{At, in_tree};
-use super::{Store, StoreError};
+use super::Store;
+use baton_files::error::StoreError;
+use baton_files::error::{At, in_tree};
 
 impl Store {
     /// Makes each file of `next` that differs from the one of `served` newer than that, and no other file older.

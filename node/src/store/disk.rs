@@ -10,12 +10,12 @@ use std::path::Path;
 use baton_protocol::artifact::path::SafePath;
 use rustix::fs::{AtFlags, FallocateFlags, fallocate, linkat};
 
-use super::entries;
-use super::error::{At, StoreError};
 use super::open_tree::OpenTree;
 #[cfg(test)]
 use super::power_cut::{Change, note};
-use crate::host::access::Access;
+use baton_files::access::Access;
+use baton_files::error::{At, StoreError};
+use baton_files::walk::entries;
 
 /// Mode of everything that is not complete yet. No other user needs access to it.
 const PRIVATE_FILE: u32 = Access::Private.file_mode();

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use baton_protocol::id::ReleaseId;
 
-use super::error::StoreError;
+use baton_files::error::StoreError;
 
 /// Files that are open at the same time. The usual limit for a process is 1024, and it needs sockets as well.
 const OPEN_MAX: usize = 256;

@@ -17,7 +17,7 @@
 //! trash/                                  what is being removed
 //! ```
 
-use crate::host::paths::CURRENT;
+use baton_files::paths::CURRENT;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::id::{ReleaseId, ServiceName};

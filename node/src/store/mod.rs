@@ -20,30 +20,24 @@ mod current;
 mod cut;
 mod dates;
 mod disk;
-mod error;
-mod exclusions;
 mod files;
 mod layout;
 mod mountable;
 mod open_tree;
 mod owner;
 mod pack;
-pub(crate) mod parallel;
 mod partial;
 mod prepare;
 mod readers;
 mod release_file;
 mod remove;
-mod runnable;
 mod seal;
 mod serve;
-mod stamp;
 mod stamps;
 mod tree;
-mod walk;
 mod writeback;
 
-use crate::host::access::Access;
+use baton_files::access::Access;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -55,28 +49,22 @@ use baton_protocol::codec;
 use baton_protocol::id::{ReleaseId, Sequence, ServiceName, Version};
 use rustix::fs::{FlockOperation, flock};
 
-pub use crate::host::paths::current_link;
 pub use copy::copy_release;
 pub use current::release_of_tree;
 pub(crate) use current::tree_beside;
 pub(crate) use disk::{write_atomically, write_atomically_with};
-pub use error::{SourceError, StoreError};
-pub use exclusions::Exclusions;
 pub(crate) use mountable::Place;
 pub use pack::{PackProgress, PackRequest, Packed};
 pub use partial::{Begun, Prepared};
 pub use release_file::ReleaseFile;
 pub(crate) use release_file::write_release;
-pub use runnable::{SERVICE_FILE, check_runnable, inspect, read_service_file};
-pub use walk::HISTORY;
-pub(crate) use walk::list;
 
-use error::At;
+use baton_files::error::{At, StoreError};
+use baton_files::walk::entries;
 use files::Files;
 use layout::{HEADER, Layout, MANIFEST, TREE};
 use partial::Partial;
 use tree::Tree;
-use walk::entries;
 
 /// Staged releases whose manifests are kept in memory to serve from. Each takes some 30 MiB for a release of 16
 /// GiB.
@@ -330,7 +318,6 @@ fn header_of(release: ReleaseId, signed: &SignedHeader) -> Result<Header, StoreE
     checked.map_err(|cause| StoreError::Header { release, cause })
 }
 
-pub mod image;
 #[cfg(test)]
 mod power_cut;
 #[cfg(test)]

@@ -10,10 +10,12 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::{GroupName, ReleaseId};
 
-use super::error::At;
 use super::layout::TREE;
-use super::{Store, StoreError, disk, entries};
-use crate::host::access::Access;
+use super::{Store, disk};
+use baton_files::access::Access;
+use baton_files::error::At;
+use baton_files::error::StoreError;
+use baton_files::walk::entries;
 
 /// Beginning of the name of each such tree.
 const PREFIX: &str = "for-";

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use baton_protocol::artifact::path::SafePath;
 use rustix::fs::{AtFlags, Mode, OFlags, Stat, open, openat, statat};
 
-use super::StoreError;
-use super::error::{At, in_tree};
+use baton_files::error::StoreError;
+use baton_files::error::{At, in_tree};
 
 pub(super) struct OpenTree {
     pub top: OwnedFd,

@@ -6,10 +6,11 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
 use baton_protocol::id::{GroupName, ReleaseId};
 
-use super::error::{At, in_tree};
-use super::walk::RELEASE_MODE_BITS;
-use super::{Store, StoreError, readers};
+use super::{Store, readers};
 use crate::host::user;
+use baton_files::error::StoreError;
+use baton_files::error::{At, in_tree};
+use baton_files::walk::RELEASE_MODE_BITS;
 
 /// Mode bits with which every user can read a file, or use a directory.
 const READABLE: u32 = 0o004;

@@ -19,14 +19,16 @@ use baton_protocol::level::Level;
 use baton_protocol::time::UnixTime;
 
 use super::cut::copy_and_cut;
-use super::error::{At, in_tree};
 use super::layout::{HEADER, MANIFEST, TREE};
 use super::open_tree::OpenTree;
 use super::prepare::make_dirs;
-use super::runnable::service_file;
 use super::tree::Tree;
-use super::walk::{Found, walk};
-use super::{SourceError, Store, StoreError, disk, parallel, stamps};
+use super::{Store, disk, stamps};
+use baton_files::error::{At, in_tree};
+use baton_files::error::{SourceError, StoreError};
+use baton_files::parallel;
+use baton_files::runnable::service_file;
+use baton_files::walk::{Found, walk};
 
 /// Release to be made.
 #[derive(Clone, Debug)]

@@ -12,10 +12,11 @@ use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::id::{ChunkHash, ReleaseId};
 use baton_protocol::swarm::Bitmap;
 
-use super::error::At;
 use super::layout::{HEADER, MANIFEST, MANIFEST_PART, TREE};
 use super::tree::Tree;
-use super::{Store, StoreError, disk, header_of, read_header, read_manifest};
+use super::{Store, disk, header_of, read_header, read_manifest};
+use baton_files::error::At;
+use baton_files::error::StoreError;
 
 /// Part of an announced release that is already on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]

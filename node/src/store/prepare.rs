@@ -16,14 +16,16 @@ use baton_protocol::id::ServiceName;
 use baton_protocol::swarm::Bitmap;
 
 use super::check::{Finding, Verified, examine_open, good_offsets};
-use super::error::{At, in_tree};
 use super::layout::{MANIFEST, TREE};
 use super::open_tree::OpenTree;
 use super::owner::is_restricted;
 use super::partial::{Filled, locked};
-use super::stamp::Stamp;
 use super::tree::Tree;
-use super::{Store, StoreError, disk, parallel, read_manifest};
+use super::{Store, disk, read_manifest};
+use baton_files::error::StoreError;
+use baton_files::error::{At, in_tree};
+use baton_files::parallel;
+use baton_files::stamp::Stamp;
 
 /// Size from which a manifest is not read for the chunks of its release if fewer bytes than that are missing.
 const LARGE_MANIFEST_BYTES: u64 = 1024 * 1024;

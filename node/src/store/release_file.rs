@@ -17,7 +17,7 @@ use super::layout::MANIFEST;
 use super::read_header;
 use super::serve::read_any;
 use super::tree::Tree;
-use crate::host::access::Access;
+use baton_files::access::Access;
 use baton_protocol::artifact::dedup;
 use baton_protocol::artifact::header::{Header, SignedHeader};
 use baton_protocol::artifact::manifest::Manifest;
@@ -26,11 +26,12 @@ use baton_protocol::id::ReleaseId;
 use baton_protocol::limits::{COMMAND_BYTES_MAX, DECODE_BYTES_MAX};
 use baton_protocol::swarm::Bitmap;
 
-use super::error::At;
 use super::pack::known_as;
 use super::partial::Begun;
-use super::runnable::check_service;
-use super::{SourceError, Store, StoreError, header_of};
+use super::{Store, header_of};
+use baton_files::error::At;
+use baton_files::error::{SourceError, StoreError};
+use baton_files::runnable::check_service;
 
 /// First bytes of every release file.
 const MAGIC: &[u8; 16] = b"baton release 1\n";

@@ -8,7 +8,9 @@ use std::path::Path;
 use baton_protocol::id::ReleaseId;
 
 use super::layout::Layout;
-use super::{Store, StoreError, disk, entries};
+use super::{Store, disk};
+use baton_files::error::StoreError;
+use baton_files::walk::entries;
 
 impl Store {
     /// Removes the releases that are not in `keep`, complete or not, and returns them. This includes what an

@@ -10,12 +10,14 @@ use baton_protocol::artifact::manifest::{EntryKind, Manifest};
 use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::id::ReleaseId;
 
-use super::error::{At, in_tree};
 use super::layout::TREE;
 use super::partial::locked;
 use super::tree::Tree;
-use super::walk::RELEASE_MODE_BITS;
-use super::{Staged, Store, StoreError, disk, parallel};
+use super::{Staged, Store, disk};
+use baton_files::error::StoreError;
+use baton_files::error::{At, in_tree};
+use baton_files::parallel;
+use baton_files::walk::RELEASE_MODE_BITS;
 
 /// Number of files from which on the whole file system is synced at once. A sync of each file would wait for
 /// the journal as many times.

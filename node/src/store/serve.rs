@@ -5,12 +5,13 @@ use std::sync::PoisonError;
 
 use baton_protocol::id::ReleaseId;
 
-use super::error::At;
 use super::files::Files;
 use super::layout::MANIFEST;
 use super::partial::{locked, piece_of};
 use super::tree::Tree;
-use super::{Store, StoreError, disk, header_of, read_header};
+use super::{Store, disk, header_of, read_header};
+use baton_files::error::At;
+use baton_files::error::StoreError;
 
 impl Store {
     /// Reads and verifies a chunk of a release that is staged or offered, or already has the chunk.

@@ -15,14 +15,15 @@ use baton_protocol::codec;
 use baton_protocol::id::ServiceName;
 use rustix::fs::{FileType, StatFs, StatVfsMountFlags, statfs, statvfs};
 
-use super::error::in_tree;
 use super::layout::STAMPS;
 use super::open_tree::OpenTree;
 use super::owner::is_restricted;
-use super::stamp::{SETTLED_AFTER, Stamp};
 use super::tree::Tree;
-use super::walk::Found;
-use super::{Store, StoreError, disk};
+use super::{Store, disk};
+use baton_files::error::StoreError;
+use baton_files::error::in_tree;
+use baton_files::stamp::{SETTLED_AFTER, Stamp};
+use baton_files::walk::Found;
 
 /// ext4, XFS, Btrfs, ZFS, F2FS, tmpfs and overlayfs (statfs(2)). Others may have no ctime, or that of another machine's clock.
 const LOCAL_FILE_SYSTEMS: [u32; 7] =

@@ -4,6 +4,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 
+use baton_files::error::SourceError;
 use baton_protocol::artifact::chunker::Params;
 use baton_protocol::artifact::header::SignedHeader;
 use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry, ManifestError};

@@ -10,10 +10,11 @@ use baton_protocol::artifact::manifest::{EntryKind, Manifest};
 use baton_protocol::id::ReleaseId;
 
 use super::check::Verified;
-use super::error::{At, in_tree};
+use super::disk;
 use super::files::{Files, Use};
 use super::writeback::Writeback;
-use super::{StoreError, disk};
+use baton_files::error::StoreError;
+use baton_files::error::{At, in_tree};
 
 #[derive(Debug)]
 pub(super) struct Tree {

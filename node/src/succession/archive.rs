@@ -13,8 +13,8 @@ use serde::Deserialize;
 
 use super::{SuccessionError, failed, unreadable};
 use crate::api::export::{Export, VERSION};
-use crate::host::access::Access;
 use crate::store;
+use baton_files::access::Access;
 
 const INDEX: &str = "index.json";
 const STATE: &str = "state";

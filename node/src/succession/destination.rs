@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
-use crate::host::access;
-use crate::host::file::follow_links;
+use baton_files::access;
+use baton_files::file::follow_links;
 
 /// Destination of one archive. The archive grows in a file of its own, so an export that fails has damaged nothing.
 pub struct Destination {

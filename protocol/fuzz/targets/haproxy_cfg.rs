@@ -23,7 +23,7 @@ mod files;
 mod health_check;
 #[path = "../../../node/src/balancer/configuration/references.rs"]
 mod references;
-#[path = "../../../node/src/host/saved.rs"]
+#[path = "../../../node/files/src/saved.rs"]
 mod saved;
 #[path = "../../../node/src/balancer/configuration/section.rs"]
 mod section;

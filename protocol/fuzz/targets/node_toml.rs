@@ -7,11 +7,11 @@
 mod balancer_kind;
 #[path = "../../../node/src/config/mod.rs"]
 mod config;
-#[path = "../../../node/src/host/engine.rs"]
+#[path = "../../../node/files/src/engine.rs"]
 mod engine;
-#[path = "../../../node/src/host/file.rs"]
+#[path = "../../../node/files/src/file.rs"]
 mod file;
-#[path = "../../../node/src/host/saved.rs"]
+#[path = "../../../node/files/src/saved.rs"]
 mod saved;
 
 mod host {

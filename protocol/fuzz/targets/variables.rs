@@ -7,7 +7,7 @@
 mod entries;
 #[path = "../../../node/src/service/variables/oddities.rs"]
 mod oddities;
-#[path = "../../../node/src/host/saved.rs"]
+#[path = "../../../node/files/src/saved.rs"]
 mod saved;
 
 mod host {

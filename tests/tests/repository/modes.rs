@@ -5,7 +5,7 @@ use std::process::Command;
 
 use baton_tests::programs::run;
 
-const THE_PLACE: &str = "node/src/host/access.rs";
+const THE_PLACE: &str = "node/files/src/access.rs";
 
 /// Files that write only to control groups, whose modes the kernel sets.
 const CONTROL_GROUPS: [&str; 2] =

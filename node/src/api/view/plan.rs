@@ -23,8 +23,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::find_release;
-use crate::host::paths::is_database;
 use crate::wall_clock::since_1970;
+use baton_files::paths::is_database;
 
 /// Number of earlier rollouts whose duration is shown.
 const TIMED_MAX: usize = 3;

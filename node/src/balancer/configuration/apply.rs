@@ -15,9 +15,9 @@ use crate::balancer::state_file;
 use crate::caller::Caller;
 use crate::config::{self, BalancerKind};
 use crate::exit::Failed;
-use crate::host::paths::DEFAULT_CONFIG;
 use crate::host::systemctl::systemctl;
 use crate::keys::MeshFile;
+use baton_files::paths::DEFAULT_CONFIG;
 
 /// Default of `--reload`. It starts no HAProxy that is stopped: another program may be the balancer here.
 pub const RELOAD: &str = "systemctl try-reload-or-restart haproxy";

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use similar::{Algorithm, DiffTag, capture_diff_slices};
 
 use super::syntax::Variables;
-use crate::host::saved;
+use baton_files::saved;
 
 /// Configuration around the file that is to be changed.
 #[derive(Debug, Default)]

@@ -12,8 +12,8 @@ use std::time::SystemTime;
 use super::files::{self, Files};
 use crate::balancer::{processes, program};
 use crate::exit::Failed;
-use crate::host::file::{commit, prepare};
-use crate::host::saved;
+use baton_files::file::{commit, prepare};
+use baton_files::saved;
 
 /// Largest file in bytes. Ten thousand backends fit into it.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::balancer::nginx::Shares;
 use crate::config::BalancerKind;
-use crate::host::access::Access;
-use crate::host::file;
+use baton_files::access::Access;
+use baton_files::file;
 
 const DIRECTORY: &str = "balancer";
 

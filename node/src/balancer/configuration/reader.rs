@@ -10,8 +10,8 @@ use crate::api::view::BalancerView;
 use crate::caller::{Caller, daemon};
 use crate::config::BalancerKind;
 use crate::exit::{Exit, Failed};
-use crate::host::file::replace;
-use crate::host::paths::DEFAULT_CONFIG;
+use baton_files::file::replace;
+use baton_files::paths::DEFAULT_CONFIG;
 
 /// Time limit until HAProxy reports every server. Each one needs a check and an agent's answer, and there may be
 /// many.

@@ -25,7 +25,7 @@ use crate::balancer::reach;
 use crate::caller::Caller;
 use crate::config::{self, BalancerKind};
 use crate::exit::Failed;
-use crate::host::access::Access;
+use baton_files::access::Access;
 
 /// Wishes of a person.
 pub struct Request {

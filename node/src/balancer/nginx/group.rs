@@ -21,7 +21,7 @@ use super::workers::Held;
 use crate::balancer::configuration::lookup;
 use crate::balancer::configuration::mandate::Mandate;
 use crate::config::BalancerKind;
-use crate::host::file;
+use baton_files::file;
 
 pub(super) struct Group {
     pub(super) name: GroupName,

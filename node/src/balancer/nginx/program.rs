@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 use std::{fs, io};
 
 use super::syntax::{self, Texts};
-use crate::host::access::Access;
-use crate::host::{file, saved};
+use baton_files::access::Access;
+use baton_files::{file, saved};
 
 /// Largest file of the configuration in bytes.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;

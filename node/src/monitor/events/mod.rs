@@ -18,8 +18,8 @@ pub(crate) use watch::watch;
 
 use crate::api::monitoring::{EventId, NumberedEvent};
 use crate::clock;
-use crate::host::access::Access;
 use crate::store::write_atomically;
+use baton_files::access::Access;
 
 /// Number of events that a node keeps.
 const EVENTS_MAX: usize = 500;

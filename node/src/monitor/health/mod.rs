@@ -24,7 +24,7 @@ use crate::config::Config;
 use crate::follow::state;
 use crate::service::fitness::Fitness;
 use crate::service::systemd;
-use crate::store::current_link;
+use baton_files::paths::current_link;
 use reach::Target;
 
 /// Query by which a node asks another one for its self-check. All other queries are JSON for the leader.

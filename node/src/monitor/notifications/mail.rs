@@ -108,7 +108,7 @@ fn transport(
     let (user, password) = match (&config.login, url.password()) {
         (Some((user, path)), _) => {
             let password = std::fs::File::open(path)
-                .and_then(crate::host::file::read_secret)
+                .and_then(baton_files::file::read_secret)
                 .map_err(|error| format!("{}: {error}", path.display()))?;
             (user.clone(), password)
         }

@@ -16,7 +16,6 @@ use crate::driver::{NodeHandle, SeedError};
 use crate::monitor::fitness;
 use crate::service::fitness::Needs;
 use crate::source::definition;
-use crate::store;
 use crate::store::ReleaseFile;
 
 /// Time for an election and the first reports of the servers.
@@ -152,7 +151,7 @@ fn inspect(
     service: Option<ServiceName>,
 ) -> Result<(ServiceName, Vec<TaskTitle>), String> {
     if !source.is_file() {
-        return store::inspect(source, service).map_err(|error| error.to_string());
+        return baton_files::runnable::inspect(source, service).map_err(|error| error.to_string());
     }
     let file = ReleaseFile::open(source).map_err(|error| error.to_string())?;
     let header = file.signed.header().map_err(|error| error.to_string())?;

@@ -19,10 +19,10 @@ use crate::api::settings::{
     self, BalancerSetup, Builds, DefinitionRequest, SettingsChanged, SettingsRequest, VariableView,
 };
 use crate::balancer::invitation::Invitation;
-use crate::host::file::replace_private;
 use crate::keys;
 use crate::reload::Reloader;
 use crate::service::systemd::{environment, unit_file};
+use baton_files::file::replace_private;
 
 /// Time for the node beside a balancer to answer. It asks systemd first.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::turns::Turn;
 use crate::api::problem::Problem;
-use crate::host::access::Access;
+use baton_files::access::Access;
 
 /// Time in which an upload must bring at least [`PROGRESS_BYTES`].
 const PROGRESS_WITHIN: Duration = Duration::from_secs(60);

@@ -7,10 +7,11 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::host::access::Access;
-use crate::host::file::has_same_bytes;
 use crate::service::directory::{Anchor, Limits};
-use crate::store::{HISTORY, SERVICE_FILE};
+use baton_files::access::Access;
+use baton_files::file::has_same_bytes;
+use baton_files::runnable::SERVICE_FILE;
+use baton_files::walk::HISTORY;
 
 /// Directories that are the same for nobody: Python writes the time of its sources into them.
 const UNEQUAL: &str = "__pycache__";

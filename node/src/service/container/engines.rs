@@ -8,9 +8,10 @@ use baton_protocol::id::ReleaseId;
 use tokio::runtime::Handle;
 
 use crate::config::Config;
-use crate::host::engine::Engine;
-use crate::store::image::{self, ImageName};
-use crate::store::{Prepared, Store, StoreError};
+use crate::store::{Prepared, Store};
+use baton_files::engine::Engine;
+use baton_files::error::StoreError;
+use baton_files::image::{self, ImageName};
 
 /// Copies of an image that an engine writes: the archive, and then the unpacked layers.
 const COPIES: u64 = 2;

@@ -2,7 +2,7 @@
 //!
 //! * [`Container`]: options with which a release runs
 //! * `volumes`: the paths that outlast a release; `handover`: fills a new volume from the container that runs
-//! * `engines`: keeps the images of the engines in step with the [store](crate::store::image)
+//! * `engines`: keeps the images of the engines in step with the [store](baton_files::image)
 
 mod engines;
 mod handover;

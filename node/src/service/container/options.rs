@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::volumes::Volumes;
 use crate::config::ContainerConfig;
-use crate::store::image::ImageName;
+use baton_files::image::ImageName;
 
 /// Option that names the release of a container.
 const RELEASE_LABEL: &str = "--label=baton.release=";

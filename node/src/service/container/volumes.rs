@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::GroupName;
 
 use crate::config::ContainerConfig;
-use crate::store::image::Places;
-use crate::store::image::files::{self, Entry};
 use crate::text::named;
+use baton_files::image::Places;
+use baton_files::image::files::{self, Entry};
 
 /// Volumes of one image. Each takes a few calls of the engine before a start.
 const VOLUMES_MAX: usize = 64;
@@ -174,7 +174,7 @@ impl Volumes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::image::{config_file, layer, layer_files};
+    use baton_files::image::{config_file, layer, layer_files};
 
     /// Returns the files of a release whose image has the file `app/server` and the directory `app/conf.d`.
     fn image(config: &str) -> tempfile::TempDir {

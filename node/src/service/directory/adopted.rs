@@ -9,7 +9,7 @@ use super::anchor::Anchor;
 use super::home::{Kept, Reason, numbers_before};
 use super::site::Site;
 use super::{Directory, step};
-use crate::store::SERVICE_FILE;
+use baton_files::runnable::SERVICE_FILE;
 
 /// File among the views that exists from the first deployment until `baton unadopt` begins. Without it, the daemon makes no link.
 const ADOPTED: &str = "adopted";

@@ -15,7 +15,8 @@ use super::anchor::{Anchor, Limits};
 use super::record::{Content, Record, key};
 use super::site::{Site, View};
 use super::{Linking, NEW, step};
-use crate::store::{SERVICE_FILE, parallel};
+use baton_files::parallel;
+use baton_files::runnable::SERVICE_FILE;
 
 /// Entries of a release from which on several threads copy its directories.
 pub(super) const PARALLEL_FROM_ENTRIES: usize = 1000;

@@ -97,7 +97,7 @@ impl Site<'_> {
                     found.extend(self.in_the_way(&inner, &path, tree)?);
                 }
             } else if tree.join(&path).symlink_metadata().is_ok()
-                && path != Path::new(crate::store::SERVICE_FILE)
+                && path != Path::new(baton_files::runnable::SERVICE_FILE)
             {
                 found.push(path);
             }

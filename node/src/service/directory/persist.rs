@@ -13,10 +13,10 @@ use super::anchor::{Anchor, make_directory};
 use super::database::{self, is_database};
 use super::{Directory, Linking, step};
 use crate::config::UnitConfig;
-use crate::host::access::Access;
 use crate::host::user::Owner;
 use crate::service::adopted::changes::config_here;
 use crate::store::Place;
+use baton_files::access::Access;
 
 /// Place at which a unit sees the server's own directory, if that holds a database without a directory of its own.
 const DATABASES: &str = "/run/baton-data";

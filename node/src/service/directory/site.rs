@@ -9,7 +9,7 @@ use baton_protocol::id::ReleaseId;
 use super::anchor::Anchor;
 use super::record::{Hashes, Record};
 use super::{CURRENT, Directory, step};
-use crate::host::access::Access;
+use baton_files::access::Access;
 
 /// Name under which a record is written, before it gets its place.
 pub(super) const NEW_RECORD: &str = "new.record";
@@ -107,7 +107,7 @@ impl Site<'_> {
     pub(super) fn write_record(&self, view: View, record: &Record) -> io::Result<()> {
         let (new, bytes) = (self.views.join(NEW_RECORD), serde_json::to_vec(record)?);
         step::take()?;
-        crate::host::file::write_private(&new, &bytes)?;
+        baton_files::file::write_private(&new, &bytes)?;
         step::replace(&new, &self.views.join(view.record_name()))
     }
 

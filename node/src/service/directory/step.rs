@@ -1,6 +1,6 @@
 //! Single changes of the file system. Each takes a [step](take) first, at which a test can let it fail.
 
-use crate::host::access::{self, Access};
+use baton_files::access::{self, Access};
 use std::fs::{self};
 use std::io;
 use std::path::Path;

@@ -17,7 +17,7 @@ use super::copy::Copied;
 use super::record::{Content, Record, key, walk};
 use super::site::{Site, View};
 use super::{Linking, NEW, OWN, step, writable};
-use crate::host::access::Access;
+use baton_files::access::Access;
 
 /// Least room that a view is expected to need. It also has a record, and may have the static files of other releases.
 const ROOM_BYTES_MIN: u64 = 256 * 1024 * 1024;

@@ -35,8 +35,9 @@ use super::shutdown::Shutdown;
 use super::supervisor::{ProcessState, Supervisor, blocking};
 use crate::balancer::agent_check::AgentCheck;
 use crate::config::Hook;
-use crate::store::{Store, StoreError};
+use crate::store::Store;
 use arrivals::Arrivals;
+use baton_files::error::StoreError;
 
 /// Pause between two counts of connections while a service drains.
 const COUNT_EVERY: Duration = Duration::from_millis(100);

@@ -6,12 +6,12 @@ use baton_protocol::agent::port::{PortCheck, PortVerdict};
 use baton_protocol::agent::service::ServiceEvent;
 
 use super::Service;
-use crate::host::access::Access;
 use crate::service::kind::Start;
 use crate::service::launch::Audience;
 use crate::service::listener::{self, Family};
 use crate::service::supervisor::Supervisor;
 use crate::store::write_atomically;
+use baton_files::access::Access;
 
 /// Name of the file that marks a group whose releases must own its port. Older versions of baton did not ask that of a group.
 const PORT_REQUIRED: &str = "port-required";

@@ -23,7 +23,7 @@ use super::message::Containment;
 use super::server::{Desk, serve};
 use super::supervisor::Supervisor;
 use super::{SOCKET_FILE, launch};
-use crate::host::access::Access;
+use baton_files::access::Access;
 
 /// Name of a shim in `ps` and in systemd's messages; the kernel keeps 15 bytes.
 const PROCESS_NAME: &CStr = c"baton-shim";

@@ -10,8 +10,8 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 use tokio::net::unix::pipe;
 
 use super::message::LAST_LINES;
-use crate::host::access::Access;
 use crate::service::logs::{self, LOG_FILE, LOG_FILE_OLD};
+use baton_files::access::Access;
 
 /// Largest size of a log file in bytes. There are two files, so a service takes up to twice this on disk.
 const LOG_BYTES_MAX: u64 = 8 * 1024 * 1024;

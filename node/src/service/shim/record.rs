@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::Identity;
 use super::message::{Containment, Exited, Start};
-use crate::host::access::Access;
+use baton_files::access::Access;
 
 /// Service of a directory, as it was last known.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

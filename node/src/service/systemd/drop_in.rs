@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use super::environment::Exports;
 use super::{UNITS, environment};
 use crate::config::UnitConfig;
-use crate::host::access::Access;
 use crate::service::adopted::WORKERS_LINK;
 use crate::service::boot::UNIT_LINES;
 use crate::service::directory::persist;
 use crate::store::write_atomically_with;
+use baton_files::access::Access;
 
 /// Name of the drop-in file, and its first words.
 const FILE: &str = "baton.conf";

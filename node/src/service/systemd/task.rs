@@ -13,9 +13,9 @@ use tokio::time::sleep;
 use zbus::zvariant::OwnedObjectPath;
 
 use super::{MANAGER, MANAGER_PATH, SERVICE, Systemd, SystemdError, UNIT, environment};
-use crate::host::access::Access;
 use crate::service::launch::Occasion;
 use crate::store::write_atomically_with;
+use baton_files::access::Access;
 
 /// Directory of unit files that a boot deletes.
 const UNITS: &str = "/run/systemd/system";

@@ -12,11 +12,11 @@ use super::environment::Exports;
 use super::stop::Stop;
 use super::{UNITS, environment};
 use crate::config::UnitConfig;
-use crate::host::access::Access;
 use crate::host::systemctl::quoted;
 use crate::service::boot::UNIT_LINES;
 use crate::service::directory::persist;
 use crate::store::write_atomically_with;
+use baton_files::access::Access;
 
 /// Target that systemd reaches at boot, and whose units it starts for this.
 const WANTED_BY: &str = "multi-user.target.wants";

@@ -22,7 +22,7 @@ pub struct Variables {
 impl Variables {
     fn add(&mut self, line: usize, name: &str, value: String) -> Result<(), String> {
         check_name(name).map_err(|why| format!("line {line}: {why}"))?;
-        if value.contains(crate::host::saved::is_foreign) {
+        if value.contains(baton_files::saved::is_foreign) {
             return Err(format!("line {line}: the value of {name} is not in UTF-8"));
         }
         if self.values.insert(name.to_owned(), value).is_some() {

@@ -17,7 +17,7 @@ pub(crate) use oddities::Reader;
 use oddities::{OddLine, Oddity, odd_lines};
 
 use crate::api::health::{Gravity, VariablesProblem};
-use crate::host::saved;
+use baton_files::saved;
 
 /// Largest file in bytes. By default, the kernel gives a process at most twice as much.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

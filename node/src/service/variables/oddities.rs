@@ -1,7 +1,7 @@
 //! Lines that a service does not get as their author probably meant them, which is as libraries for `.env` read them.
 
 use super::entries::{Entry, Value, entries, is_name, is_plain_name, without_export};
-use crate::host::saved::is_foreign;
+use baton_files::saved::is_foreign;
 
 /// Program that reads the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,9 +10,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
 use crate::exit::{Exit, Failed};
-use crate::host::access::Access;
 use crate::host::systemctl::systemctl;
 use crate::service::systemd::environment;
+use baton_files::access::Access;
 
 /// Script of the guard. At the first line or the end of its input, it stops the unit `$0`, deletes the variables in `$2` if nobody has
 /// taken them, and closes its outputs. At the end of its input, it deletes the files in `$1`.

@@ -21,9 +21,9 @@ use super::Source;
 use super::definition::{definition_of, files_of};
 use crate::caller::Caller;
 use crate::exit::{Exit, Failed};
-use crate::host::access::Access;
-use crate::store::SERVICE_FILE;
 use crate::wall_clock::date_version;
+use baton_files::access::Access;
+use baton_files::runnable::SERVICE_FILE;
 use guard::Guard;
 pub(crate) use guard::is_under_way;
 

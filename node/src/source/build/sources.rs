@@ -9,7 +9,8 @@ use baton_protocol::id::ChunkHash;
 use ignore::WalkBuilder;
 
 use crate::exit::Failed;
-use crate::store::{HISTORY, parallel};
+use baton_files::parallel;
+use baton_files::walk::HISTORY;
 
 /// Bits of a mode that count: the kind of the file, and the rights that a release can have.
 const MODE_BITS: u32 = libc::S_IFMT | 0o755;

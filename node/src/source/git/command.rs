@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::exit::Failed;
-use crate::host::access;
+use baton_files::access;
 
 /// Time limit for a question to another host.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(30);

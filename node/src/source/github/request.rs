@@ -10,9 +10,9 @@ use reqwest::{Response, StatusCode, Url};
 use serde_json::Value;
 
 use super::{GithubError, Token};
-use crate::host::access::Access;
 use crate::host::http_client::{self, reason};
 use crate::wall_clock::since_1970;
+use baton_files::access::Access;
 
 /// Number of repetitions of a request for which somebody waits.
 const RETRIES: u32 = 1;

@@ -19,7 +19,7 @@ impl Token {
     pub fn read(&self) -> Result<String, Failed> {
         let refused = |why: &str| Failed::refused(format!("{}: {why}", self.0.display()));
         let text = std::fs::File::open(&self.0)
-            .and_then(crate::host::file::read_secret)
+            .and_then(baton_files::file::read_secret)
             .map_err(|error| refused(&error.to_string()))?;
         let token = text.trim();
         // Another file, such as a private key, must not be sent to GitHub.

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::source::checksum::Checksum;
-use crate::store::image::{JSON_BYTES_MAX, LAYERS_MAX};
+use baton_files::image::{JSON_BYTES_MAX, LAYERS_MAX};
 
 /// Indexes that may lie above a manifest. `docker buildx` writes two.
 const DEPTH_MAX: usize = 4;

@@ -17,10 +17,10 @@ use super::archive::{Archive, Format};
 use super::checksum::Checksum;
 use super::temporary_directory;
 use crate::exit::Failed;
-use crate::host::access::Access;
-use crate::host::engine::Engine;
-use crate::store::image::{config_file, layer, layer_files};
-use crate::store::read_service_file;
+use baton_files::access::Access;
+use baton_files::engine::Engine;
+use baton_files::image::{config_file, layer, layer_files};
+use baton_files::runnable::read_service_file;
 use layout::Layout;
 pub use layout::read_json;
 

@@ -16,8 +16,8 @@ use baton_protocol::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX};
 use super::{GREETING, Kind, List, MISSING, RECEIVED};
 use crate::api::view::bytes;
 use crate::exit::Failed;
-use crate::host::access::{self, Access};
 use crate::source::{Source, temporary_directory};
+use baton_files::access::{self, Access};
 
 /// Place of the cache, beside those of the builds. No group has a + in its name.
 const DIRECTORY: &str = "/var/cache/baton/+uploads";

@@ -15,7 +15,8 @@ use baton_protocol::id::ChunkHash;
 use super::{GREETING, Kind, List, MISSING, RECEIVED};
 use crate::exit::Failed;
 use crate::source::{Source, definition};
-use crate::store::{self, Exclusions, SERVICE_FILE};
+use baton_files::exclusions::Exclusions;
+use baton_files::runnable::SERVICE_FILE;
 
 /// Bytes that the start files of a login may print before the server's answer.
 const NOISE_BYTES_MAX: u64 = 1024 * 1024;
@@ -49,7 +50,8 @@ impl Upload {
             ))
         };
         let listed = |exclusions: &Exclusions| {
-            let entries = store::list(root, &[], exclusions).map_err(Failed::refused)?.entries;
+            let entries =
+                baton_files::walk::list(root, &[], exclusions).map_err(Failed::refused)?.entries;
             Ok::<_, Failed>(Vec::from_iter(
                 entries.into_iter().map(|it| (it.clone(), root.join(it.path.as_str()))),
             ))

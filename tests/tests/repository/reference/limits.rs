@@ -17,7 +17,7 @@ type Limit = (&'static str, &'static str, Unit, &'static str);
 const LIMITS: &[(&str, &[Limit])] = &[
     ("Releases", &[
         ("protocol/src/limits.rs", "SERVICE_FILE_BYTES_MAX", Bytes, "size of `baton.toml`"),
-        ("node/src/store/walk.rs", "ENTRIES_MAX", Count, "files and directories in a release"),
+        ("node/files/src/walk.rs", "ENTRIES_MAX", Count, "files and directories in a release"),
         ("protocol/src/limits.rs", "PATH_BYTES_MAX", Bytes, "length of a path in a release"),
         ("protocol/src/limits.rs", "PATH_COMPONENT_BYTES_MAX", Bytes, "length of a file's name"),
         ("protocol/src/limits.rs", "MANIFEST_BYTES_MAX", Bytes, "size of the list of a release's files and chunks"),
@@ -29,7 +29,7 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("protocol/src/limits.rs", "WORKERS_MAX", Count, "workers of a release"),
         ("protocol/src/limits.rs", "WRITABLE_MAX", Count, "paths in `writable`"),
         ("protocol/src/artifact/service_file/mod.rs", "SPAN_MAX", Seconds, "any duration in `baton.toml`"),
-        ("node/src/store/image/mod.rs", "LAYERS_MAX", Count, "layers of an image"),
+        ("node/files/src/image/mod.rs", "LAYERS_MAX", Count, "layers of an image"),
         ("node/src/source/archive.rs", "UNPACKED_BYTES_MAX", Bytes, "size of the files in an archive"),
         ("node/src/source/archive.rs", "ENTRIES_MAX", Count, "entries of an archive"),
         ("protocol/src/trust/release.rs", "SIGNATURES_MAX", Count, "signatures of a release"),
@@ -65,7 +65,7 @@ const LIMITS: &[(&str, &[Limit])] = &[
     ("One server", &[
         ("node/src/config/file.rs", "FILE_BYTES_MAX", Bytes, "size of `node.toml`"),
         ("node/src/service/variables/mod.rs", "FILE_BYTES_MAX", Bytes, "size of an `env_file` whose lines baton checks"),
-        ("node/src/host/file.rs", "SECRET_BYTES_MAX", Bytes, "size of a file with a token, a key or a password"),
+        ("node/files/src/file.rs", "SECRET_BYTES_MAX", Bytes, "size of a file with a token, a key or a password"),
         ("cli/src/ssh/setup/inventory/source.rs", "INVENTORY_BYTES_MAX", Bytes, "size of an inventory"),
         ("node/src/balancer/configuration/installation.rs", "FILE_BYTES_MAX", Bytes, "size of a file of HAProxy's configuration"),
         ("node/src/config/mod.rs", "SOCKET_PATH_BYTES_MAX", Bytes, "length of the path of the API's socket"),

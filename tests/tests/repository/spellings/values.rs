@@ -84,7 +84,7 @@ proptest! {
         };
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("baton.toml"), saved(&text(&port.to_string(), signal, &format!("{host}{port}")), switches)).unwrap();
-        let typed = baton_node::store::read_service_file(directory.path()).unwrap().unwrap();
+        let typed = baton_files::runnable::read_service_file(directory.path()).unwrap().unwrap();
         let clean = text(&format!("'{port}'"), "'TERM'", &format!("127.0.0.1:{port}"));
         prop_assert_eq!(service::parse(&typed).unwrap(), service::parse(&clean).unwrap());
     }

@@ -6,8 +6,8 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
+use baton_files::saved;
 use baton_node::exit::Failed;
-use baton_node::host::saved;
 
 use super::Inventory;
 use crate::ssh::{caller, quoted};

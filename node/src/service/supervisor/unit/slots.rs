@@ -5,13 +5,13 @@ use std::io;
 use baton_protocol::slot::Slot;
 
 use super::UnitSupervisor;
-use crate::host::access::Access;
 use crate::service::attempts::Attempts;
 use crate::service::launch::{Audience, slot_link};
 use crate::service::settings::SETTINGS_FILE;
 use crate::service::systemd::socket::Socket;
 use crate::service::systemd::{SystemdError, UnitState, drop_in, environment, unit_file};
 use crate::store::write_atomically;
+use baton_files::access::Access;
 
 /// Name of the file that exists while the unit may run on the socket for trials.
 const TRIAL: &str = "trial";

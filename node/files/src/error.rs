@@ -225,13 +225,15 @@ impl StoreError {
         }
     }
 
-    pub(super) fn source(path: impl Into<PathBuf>, cause: impl Into<SourceError>) -> Self {
+    /// Returns the error for a path that cannot become part of a release.
+    pub fn source(path: impl Into<PathBuf>, cause: impl Into<SourceError>) -> Self {
         Self::Source { path: path.into(), cause: cause.into() }
     }
 }
 
 /// Adds the operation and the path to an error of the operating system.
-pub(super) trait At<T> {
+pub trait At<T> {
+    /// Names the `action` that has failed on `path`.
     fn at(self, action: &'static str, path: &Path) -> Result<T, StoreError>;
 }
 
@@ -242,6 +244,6 @@ impl<T, E: Into<io::Error>> At<T> for Result<T, E> {
 }
 
 /// Returns a path in the tree of a release.
-pub(super) fn in_tree(tree: &Path, path: &SafePath) -> PathBuf {
+pub fn in_tree(tree: &Path, path: &SafePath) -> PathBuf {
     tree.join(path.as_str())
 }

@@ -1,6 +1,6 @@
 //! Docker and podman, by the commands that they have in common.
 
-use crate::host::access::Access;
+use crate::access::Access;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -54,7 +54,7 @@ impl Engine {
     }
 
     /// Returns why the engine cannot run a release, although it is installed.
-    pub(crate) fn obstacle(self) -> Option<String> {
+    pub fn obstacle(self) -> Option<String> {
         self.program().is_ok_and(|path| is_snap(&path)).then(|| {
             format!(
                 "{self} is installed as a snap, which cannot read the files with a release's variables. Install it from a package \
@@ -89,7 +89,7 @@ impl Engine {
     }
 
     /// Runs a command that writes a tar archive to a pipe.
-    pub(crate) async fn send(self, arguments: &[&str], archive: Stdio) -> Result<(), String> {
+    pub async fn send(self, arguments: &[&str], archive: Stdio) -> Result<(), String> {
         self.run(arguments, (Stdio::null(), archive), COPIES_WITHIN).await.map(drop)
     }
 
@@ -98,7 +98,7 @@ impl Engine {
     }
 
     /// Returns the directory in which the engine keeps its images.
-    pub(crate) async fn storage(self) -> Result<PathBuf, String> {
+    pub async fn storage(self) -> Result<PathBuf, String> {
         if self == Self::Podman {
             return self.ask(&["info", "--format={{.Store.GraphRoot}}"]).await.map(PathBuf::from);
         }

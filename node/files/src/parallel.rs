@@ -15,7 +15,7 @@ static THREADS: LazyLock<usize> =
     LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX));
 
 /// Does `work` for each item, like [`map`].
-pub(crate) fn map_items<I: Sync, T: Send, E: Send>(
+pub fn map_items<I: Sync, T: Send, E: Send>(
     items: &[I],
     work: impl Fn(&I) -> Result<T, E> + Sync,
 ) -> Result<Vec<T>, E> {
@@ -25,7 +25,7 @@ pub(crate) fn map_items<I: Sync, T: Send, E: Send>(
 
 /// Does `work` for each of the numbers below `count`, and returns the results in their order. Stops at the
 /// first error.
-pub(super) fn map<T: Send, E: Send>(
+pub fn map<T: Send, E: Send>(
     count: usize,
     work: impl Fn(usize) -> Result<T, E> + Sync,
 ) -> Result<Vec<T>, E> {

@@ -8,21 +8,22 @@ use serde::{Deserialize, Serialize};
 
 /// Age that a file's last change must have had at the packing. A second change within one tick of the file system's clock would leave
 /// the same stamp, and an old ext4 counts whole seconds.
-pub(super) const SETTLED_AFTER: Duration = Duration::from_secs(2);
+pub const SETTLED_AFTER: Duration = Duration::from_secs(2);
 
 /// Facts about a file of which at least one changes with its content. Times are seconds and nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stamp {
+pub struct Stamp {
     /// File system of the file.
-    pub(super) device: u64,
+    pub device: u64,
     inode: u64,
     size: u64,
     modified: (i64, i64),
     /// Time of the last change, in seconds and nanoseconds.
-    pub(super) changed: (i64, i64),
+    pub changed: (i64, i64),
 }
 
 impl Stamp {
+    /// Returns the stamp of a file.
     pub fn of(file: &Metadata) -> Self {
         Self {
             device: file.dev(),

@@ -84,7 +84,7 @@ impl Access {
     }
 
     /// Opens a file with these options, and gives it the mode. An earlier version may have made it with another one.
-    pub(crate) fn open(self, options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+    pub fn open(self, options: &mut OpenOptions, path: &Path) -> io::Result<File> {
         let file = options.mode(self.file_mode()).open(path)?;
         let found = file.metadata()?;
         // A person may have named a device, such as /dev/stdout.
@@ -103,7 +103,7 @@ impl Access {
     }
 
     /// Takes all further rights from an existing directory. Writes nothing if it has none.
-    pub(crate) fn restrict_directory(self, path: &Path) -> io::Result<()> {
+    pub fn restrict_directory(self, path: &Path) -> io::Result<()> {
         let (mode, allowed) =
             (fs::metadata(path)?.permissions().mode() & 0o7777, self.directory_mode());
         match mode & !allowed {
@@ -114,7 +114,7 @@ impl Access {
 }
 
 /// Makes a directory with the mode that a release gives to it.
-pub(crate) fn new_directory_with(path: &Path, mode: u32) -> io::Result<()> {
+pub fn new_directory_with(path: &Path, mode: u32) -> io::Result<()> {
     DirBuilder::new().mode(mode).create(path)?;
     let made = path.symlink_metadata()?.permissions().mode() & 0o7777;
     if made & mode == mode {
@@ -151,7 +151,7 @@ pub fn temporary_file(parent: impl AsRef<Path>, prefix: &str) -> io::Result<Name
 }
 
 /// Makes a file without a name, which nobody else can open.
-pub(crate) fn unnamed_file() -> io::Result<File> {
+pub fn unnamed_file() -> io::Result<File> {
     tempfile::tempfile()
 }
 

@@ -6,7 +6,7 @@
 //! image/0.contents
 //! ```
 
-pub(crate) mod files;
+pub mod files;
 pub mod layer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::id::{ReleaseId, ServiceName};
 use layer::BLOCK_BYTES;
 
-use crate::host::engine::Engine;
+use crate::engine::Engine;
 
 /// Largest manifest or configuration in bytes. Registries accept no more.
 pub const JSON_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -39,7 +39,7 @@ pub fn config_file(tree: &Path) -> PathBuf {
 }
 
 /// Returns the processor for which the image of a release is built, such as `amd64`.
-pub(crate) fn processor(tree: &Path) -> Option<String> {
+pub fn processor(tree: &Path) -> Option<String> {
     #[derive(serde::Deserialize)]
     struct Config {
         architecture: String,
@@ -54,14 +54,14 @@ pub(crate) fn processor(tree: &Path) -> Option<String> {
 /// Places that the configuration of an image declares.
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Places {
+pub struct Places {
     working_dir: Option<PathBuf>,
     volumes: Option<BTreeMap<PathBuf, serde::de::IgnoredAny>>,
 }
 
 impl Places {
     /// Reads the places of a release's image.
-    pub(crate) fn of(tree: &Path) -> Result<Self, String> {
+    pub fn of(tree: &Path) -> Result<Self, String> {
         #[derive(serde::Deserialize)]
         struct Config {
             config: Option<Places>,
@@ -75,12 +75,12 @@ impl Places {
     }
 
     /// Returns the full path of each `VOLUME`.
-    pub(crate) fn volumes(&self) -> BTreeSet<PathBuf> {
+    pub fn volumes(&self) -> BTreeSet<PathBuf> {
         self.volumes.iter().flatten().map(|(path, _)| files::absolute(path)).collect()
     }
 
     /// Returns the full path of one in the working directory.
-    pub(crate) fn in_working_directory(&self, path: &Path) -> PathBuf {
+    pub fn in_working_directory(&self, path: &Path) -> PathBuf {
         files::absolute(&self.working_dir.clone().unwrap_or_default().join(path))
     }
 }
@@ -108,13 +108,13 @@ impl fmt::Display for ImageName {
 }
 
 /// Returns the release of an image that an engine lists; `None` if baton has not loaded it.
-pub(crate) fn release_of(listed: &str) -> Option<ReleaseId> {
+pub fn release_of(listed: &str) -> Option<ReleaseId> {
     let name = listed.strip_prefix("localhost/").unwrap_or(listed); // as podman has it
     name.strip_prefix("baton/")?.split_once(':')?.1.parse().ok()
 }
 
 /// Loads the image of a release, unless the engine has it.
-pub(crate) async fn load(engine: Engine, name: &ImageName, tree: &Path) -> Result<(), String> {
+pub async fn load(engine: Engine, name: &ImageName, tree: &Path) -> Result<(), String> {
     let (name, tree) = (name.to_string(), tree.to_owned());
     if engine.ask(&["image", "inspect", "--format={{.Id}}", &name]).await.is_ok() {
         return Ok(());

@@ -21,7 +21,8 @@ const EMPTIED: &[u8] = b".wh..wh..opq";
 
 /// Entry of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Entry {
+pub enum Entry {
+    /// A directory.
     Directory,
     /// File, with the file that has the contents of its layer, and its offset and size there.
     File(PathBuf, u64, u64),
@@ -30,7 +31,7 @@ pub(crate) enum Entry {
 }
 
 /// Returns a path as an engine understands it: from the root, and without `.` and `..`.
-pub(crate) fn absolute(path: &Path) -> PathBuf {
+pub fn absolute(path: &Path) -> PathBuf {
     path.components().fold(PathBuf::from("/"), |mut whole, part| {
         match part {
             Component::Normal(name) => whole.push(name),
@@ -42,10 +43,7 @@ pub(crate) fn absolute(path: &Path) -> PathBuf {
 }
 
 /// Returns the entries of a release's image that are `wanted`. Blocks.
-pub(crate) fn list(
-    tree: &Path,
-    wanted: impl Fn(&Path) -> bool,
-) -> io::Result<BTreeMap<PathBuf, Entry>> {
+pub fn list(tree: &Path, wanted: impl Fn(&Path) -> bool) -> io::Result<BTreeMap<PathBuf, Entry>> {
     let mut all = BTreeMap::<PathBuf, Entry>::new();
     for [headers, contents] in
         (0..LAYERS_MAX).map(|at| layer_files(tree, at)).take_while(|[it, _]| it.exists())
@@ -121,7 +119,7 @@ fn name_in(kind: EntryType, bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the files below `directory` that the image in `new` has added, changed or deleted since that in `old`. Blocks.
-pub(crate) fn changed(old: &Path, new: &Path, directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub fn changed(old: &Path, new: &Path, directory: &Path) -> io::Result<Vec<PathBuf>> {
     let hashes = |tree| {
         let mut hashes = BTreeMap::new();
         for (path, entry) in list(tree, |it| it.starts_with(directory))? {
@@ -146,7 +144,7 @@ pub(crate) fn changed(old: &Path, new: &Path, directory: &Path) -> io::Result<Ve
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::image::{config_file, layer};
+    use crate::image::{config_file, layer};
 
     /// Returns the files of a release with these layers. A name that ends with a slash is a directory.
     fn image(config: &str, layers: &[&[(&str, &str)]]) -> tempfile::TempDir {

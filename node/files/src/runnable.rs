@@ -11,9 +11,12 @@ use baton_protocol::id::ServiceName;
 use baton_protocol::limits::SERVICE_FILE_BYTES_MAX;
 
 use super::error::At;
+use super::image;
 use super::walk::{entries, walk};
-use super::{Exclusions, HISTORY, SourceError, StoreError, image};
-use crate::host::saved;
+use crate::error::{SourceError, StoreError};
+use crate::exclusions::Exclusions;
+use crate::saved;
+use crate::walk::HISTORY;
 
 /// Name of the service definition at the root of a release.
 pub const SERVICE_FILE: &str = "baton.toml";
@@ -66,7 +69,7 @@ fn has_content(source: &Path, parent: &Path, exclusions: &Exclusions) -> Result<
 }
 
 /// Refuses a release that does not say how its service is run.
-pub(super) fn check_service<'a>(
+pub fn check_service<'a>(
     source: &Path,
     spec: Option<&'a ServiceSpec>,
     has_unit: bool,
@@ -143,7 +146,7 @@ pub fn inspect(
 }
 
 /// Parses the `baton.toml` of a directory. The result is empty if there is none.
-pub(super) fn service_file(source: &Path) -> Result<ServiceFile, StoreError> {
+pub fn service_file(source: &Path) -> Result<ServiceFile, StoreError> {
     let Some(text) = read_service_file(source)? else { return Ok(ServiceFile::default()) };
     service::parse(&text).map_err(|error| StoreError::source(source.join(SERVICE_FILE), error))
 }

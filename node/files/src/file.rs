@@ -1,6 +1,6 @@
 //! Comparison of files, and the replacement of a configuration file. After a crash, the file has either the old or the new text.
 
-use crate::host::access::Access;
+use crate::access::Access;
 use std::ffi::OsString;
 use std::fs::{File, Permissions};
 use std::io::{self, Read as _, Write as _};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const BLOCK_BYTES: usize = 64 * 1024;
 
 /// Links that one path may lead through, as in the kernel.
-pub(crate) const LINKS_MAX: u32 = 40;
+pub const LINKS_MAX: u32 = 40;
 
 /// Bytes of a token, a key or a password.
 const SECRET_BYTES_MAX: u64 = 64 * 1024;
@@ -31,7 +31,7 @@ pub fn read_secret(input: impl io::Read) -> io::Result<String> {
 }
 
 /// Returns whether two files have the same content.
-pub(crate) fn has_same_bytes(a: &Path, b: &Path) -> io::Result<bool> {
+pub fn has_same_bytes(a: &Path, b: &Path) -> io::Result<bool> {
     let (mut a, mut b) = (File::open(a)?, File::open(b)?);
     let (mut of_a, mut of_b) = (Vec::new(), Vec::new());
     loop {
@@ -49,7 +49,7 @@ pub(crate) fn has_same_bytes(a: &Path, b: &Path) -> io::Result<bool> {
 }
 
 /// Returns the path to which the links at `path` lead, also if no file is there yet. Another user's link could lead root to replace any file.
-pub(crate) fn follow_links(path: &Path) -> io::Result<PathBuf> {
+pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
         let Ok(target) = std::fs::read_link(&path) else { return Ok(path) };
@@ -66,7 +66,7 @@ pub(crate) fn follow_links(path: &Path) -> io::Result<PathBuf> {
 
 /// Makes a file that only its owner can read, from its first byte on, and syncs it. Whatever had its name is removed, so that no link
 /// is followed.
-pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
+pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

@@ -22,7 +22,7 @@ pub fn current_link(data_dir: &Path, group: &GroupName) -> PathBuf {
 }
 
 /// Returns whether a path names a SQLite database.
-pub(crate) fn is_database(path: &Path) -> bool {
+pub fn is_database(path: &Path) -> bool {
     path.extension()
         .is_some_and(|ending| ["sqlite", "sqlite3", "db"].iter().any(|it| ending == *it))
 }

@@ -10,8 +10,10 @@ use baton_protocol::artifact::manifest::{EntryKind, MODE_BITS, Manifest, Manifes
 use baton_protocol::artifact::path::SafePath;
 
 use super::error::At;
+use super::parallel;
 use super::stamp::Stamp;
-use super::{Exclusions, SourceError, StoreError, parallel};
+use crate::error::{SourceError, StoreError};
+use crate::exclusions::Exclusions;
 
 /// Largest number of entries in one release. A directory that has more is most likely a mistake.
 const ENTRIES_MAX: usize = 1_000_000;
@@ -21,17 +23,20 @@ const DIRECTORIES_AT_ONCE: usize = 256;
 
 /// Mode bits that the files and directories of a release may have on this host. Services run from them, often
 /// as root, so only the owner may write.
-pub(super) const RELEASE_MODE_BITS: u32 = 0o755;
+pub const RELEASE_MODE_BITS: u32 = 0o755;
 
 /// Directory as it was found. Files have their sizes and no chunks yet.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub struct Found {
+    /// Files, directories and links, in the order of their paths.
     pub entries: Vec<ManifestEntry>,
     /// Stamp of each entry.
-    pub(super) stamps: Vec<Stamp>,
+    pub stamps: Vec<Stamp>,
     /// Entries with mode bits that a release does not carry.
     pub dropped_bits: Vec<SafePath>,
+    /// Number of files.
     pub files: u64,
+    /// Sum of their sizes.
     pub size_bytes: u64,
 }
 
@@ -39,7 +44,7 @@ pub(crate) struct Found {
 pub const HISTORY: &str = ".git";
 
 /// Lists `source` without the paths in `except`, and those that its `baton.toml` excludes. If its content cannot be a release, it is refused at once, before anything is copied.
-pub(super) fn walk(source: &Path, except: &[PathBuf]) -> Result<Found, StoreError> {
+pub fn walk(source: &Path, except: &[PathBuf]) -> Result<Found, StoreError> {
     if !fs::metadata(source).at("look at", source)?.is_dir() {
         return Err(StoreError::source(source, SourceError::NotADirectory));
     }
@@ -51,7 +56,7 @@ pub(super) fn walk(source: &Path, except: &[PathBuf]) -> Result<Found, StoreErro
 }
 
 /// Lists a directory in the order of its paths, without the data of git.
-pub(crate) fn list(
+pub fn list(
     source: &Path,
     except: &[PathBuf],
     exclusions: &Exclusions,
@@ -103,7 +108,7 @@ fn list_at_most(
 }
 
 /// Returns the paths in a directory, sorted.
-pub(super) fn entries(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
+pub fn entries(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     let read = fs::read_dir(dir).at("list", dir)?;
     let mut paths = Vec::new();
     for entry in read {

@@ -5,7 +5,8 @@ use std::path::Path;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 use super::runnable::service_file;
-use super::{SERVICE_FILE, SourceError, StoreError};
+use crate::error::{SourceError, StoreError};
+use crate::runnable::SERVICE_FILE;
 
 /// Patterns of one directory, with the rules of `.gitignore`.
 #[derive(Debug)]
