@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use baton_api::caller::Caller;
+use baton_api::client::Client;
 use baton_files::paths::{DATA_DIR, SOCKET};
-use baton_node::api::client::Client;
-use baton_node::caller::Caller;
 use clap::Args;
 
 use crate::laptop::{Laptop, relay};

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use baton_node::caller::daemon;
-use baton_node::exit::Failed;
+use baton_api::exit::Failed;
+use baton_node::host::daemon;
 use baton_node::keys::{self, KeyFile, MeshFile};
 use baton_protocol::id::{MeshId, MeshName, NodeId};
 use baton_protocol::trust::credential::Signer;

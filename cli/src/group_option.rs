@@ -1,8 +1,8 @@
 //! Option `-g`, which may be left out if there is only one group.
 
-use baton_node::api::client::Client;
-use baton_node::api::view::GroupView;
-use baton_node::exit::Failed;
+use baton_api::client::Client;
+use baton_api::exit::Failed;
+use baton_api::view::GroupView;
 use baton_protocol::id::GroupName;
 
 /// Group that a command is about.

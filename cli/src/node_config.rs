@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use baton_api::exit::Failed;
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_node::config::Config;
-use baton_node::exit::Failed;
 
 use crate::context::Shared;
 

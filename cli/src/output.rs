@@ -185,7 +185,7 @@ pub fn listed(names: Option<&Vec<String>>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use baton_node::api::view::{bytes, local_time};
+    use baton_api::view::{bytes, local_time};
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::time::Duration;
 
-use baton_node::exit::Failed;
+use baton_api::exit::Failed;
 use baton_protocol::limits::VARIABLE_BYTES_MAX;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::termios::{

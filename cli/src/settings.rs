@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use baton_node::api::settings::{SettingsChanged, SettingsRequest};
-use baton_node::api::view::{GroupView, ServiceState};
-use baton_node::caller::person;
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::settings::{SettingsChanged, SettingsRequest};
+use baton_api::view::{GroupView, ServiceState};
 use baton_node::deploy::plan::planned;
 use baton_node::deploy::wait::wait;
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::id::{GroupName, NodeName};
 use serde_json::json;
 use tokio::time::sleep;

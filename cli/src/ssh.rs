@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 
-use baton_node::exit::{Exit, Failed};
+use baton_api::exit::{Exit, Failed};
 use connection::Connection;
 use login::Login;
 use serde::de::DeserializeOwned;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use baton_node::caller::{Console, Meter, RolloutReport};
+use baton_api::caller::{Console, Meter, RolloutReport};
 use indicatif::ProgressBar;
 
 use crate::output::{Format, is_confirmed, print_line, tell_line};

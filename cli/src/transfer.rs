@@ -5,9 +5,9 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use baton_node::api::request::FetchRequest;
-use baton_node::api::view::{Fetch, Transfer, bytes};
-use baton_node::exit::{Exit, Failed};
+use baton_api::exit::{Exit, Failed};
+use baton_api::request::FetchRequest;
+use baton_api::view::{Fetch, Transfer, bytes};
 use indicatif::{HumanDuration, ProgressBar};
 
 use crate::context::Shared;

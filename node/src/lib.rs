@@ -2,10 +2,7 @@
 
 pub mod admission;
 pub mod adoption;
-pub mod api;
 pub mod balancer;
-pub mod balancer_kind;
-pub mod caller;
 mod clock;
 pub mod config;
 pub mod connection;
@@ -13,7 +10,6 @@ pub mod daemon;
 pub mod deploy;
 pub mod disk;
 pub mod driver;
-pub mod exit;
 pub mod follow;
 mod gates;
 pub mod host;
@@ -31,8 +27,6 @@ pub mod service;
 pub mod source;
 pub mod store;
 pub mod succession;
-mod text;
-pub mod wall_clock;
 pub mod web;
 
 /// Version of baton.

@@ -15,7 +15,6 @@ use baton_protocol::membership::Address;
 use baton_protocol::time::Instant;
 use futures::StreamExt as _;
 
-use crate::api::client::Client;
 use crate::balancer::configuration::mandate::{self, Mandate};
 use crate::balancer::configuration::relist::Relisting;
 use crate::balancer::reach::Target;
@@ -24,6 +23,7 @@ use crate::clock;
 use crate::config::BalancerKind;
 use crate::connection::who_answers;
 use crate::driver::NodeHandle;
+use baton_api::client::Client;
 
 /// Pause between two comparisons of a list with its group.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
 //! `baton audit`: shows the audit log.
 
-use baton_node::exit::{Exit, Outcome};
+use baton_api::exit::{Exit, Outcome};
 
 use crate::context::Shared;
 use crate::output::show;

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use baton_api::exit::{Exit, Failed, Outcome};
 use baton_node::config::Config;
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::artifact::service;
 use serde_json::json;
 

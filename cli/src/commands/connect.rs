@@ -1,6 +1,6 @@
 //! `baton connect`: remembers the servers of a project.
 
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{Exit, Failed, Outcome};
 use serde_json::json;
 
 use crate::context::Shared;

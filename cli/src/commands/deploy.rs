@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use baton_node::caller::Caller;
+use baton_api::caller::Caller;
+use baton_api::exit::{Exit, Failed, Outcome};
 use baton_node::deploy::remote::Outside;
 use baton_node::deploy::{self, Request, plan};
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::service::adopted::changes;
 use baton_node::source::asset::AssetChoice;
 use baton_node::source::definition::present_project_builds;

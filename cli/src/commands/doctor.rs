@@ -1,6 +1,6 @@
 //! `baton doctor`: finds common mistakes, and names the command that corrects each.
 
-use baton_node::exit::{Exit, Outcome};
+use baton_api::exit::{Exit, Outcome};
 use baton_node::monitor::rules::{self, Examination, Finding};
 
 use crate::context::Shared;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{Exit, Failed, Outcome};
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::NodeName;
 use serde_json::json;

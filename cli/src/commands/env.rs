@@ -5,11 +5,11 @@ use std::fs::File;
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::settings::{SettingsRequest, VariableView};
+use baton_api::view::local_time;
 use baton_files::access;
 use baton_files::saved;
-use baton_node::api::settings::{SettingsRequest, VariableView};
-use baton_node::api::view::local_time;
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::service::variables::dotenv::Variables;
 use baton_node::succession::archive::Archive;
 use baton_protocol::fleet::settings::edit::{Reach, check_size};

@@ -3,10 +3,10 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use baton_node::api::monitoring::{EventId, NumberedEvent};
-use baton_node::api::request::After;
-use baton_node::api::view::{first_line, local_time};
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::monitoring::{EventId, NumberedEvent};
+use baton_api::request::After;
+use baton_api::view::{first_line, local_time};
 use http_body_util::BodyExt as _;
 
 use crate::context::Shared;

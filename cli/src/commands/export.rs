@@ -4,10 +4,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use baton_node::api::export::Export;
-use baton_node::api::request::FetchRequest;
-use baton_node::api::view::ReleaseView;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::export::Export;
+use baton_api::request::FetchRequest;
+use baton_api::view::ReleaseView;
 use baton_node::succession::archive::Writer;
 use baton_node::succession::destination::Destination;
 use serde::{Deserialize, Serialize};

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_node::api::health::FollowerState;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::health::FollowerState;
 use baton_node::follow::{self, Settings};
 use baton_node::source::{absolute, github};
 use baton_protocol::id::GroupName;

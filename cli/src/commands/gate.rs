@@ -1,7 +1,7 @@
 //! `baton gate`: measures a gate once, to try its configuration.
 
-use baton_node::api::view::GateState;
-use baton_node::exit::{Exit, Outcome};
+use baton_api::exit::{Exit, Outcome};
+use baton_api::view::GateState;
 use baton_protocol::id::GateName;
 
 use crate::context::Shared;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
+use baton_api::exit::{Exit, Failed, Outcome};
 use baton_files::access::{self, Access};
-use baton_node::caller::daemon;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::host::daemon;
 use baton_node::keys::MeshFile;
 use baton_node::store::Store;
 use baton_node::succession::archive::Archive;

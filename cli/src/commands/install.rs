@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use baton_api::exit::{Exit, Failed, Outcome};
 use baton_files::access::Access;
 use baton_node::VERSION;
-use baton_node::exit::{Exit, Failed, Outcome};
 use flate2::Compression;
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! `baton job`: shows the scheduled jobs of the releases in service.
 
-use baton_node::api::view::{JobView, RunView};
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::view::{JobView, RunView};
 use baton_protocol::id::{GroupName, JobName};
 
 use crate::context::Shared;

@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
-use baton_node::caller::daemon;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_node::host::daemon;
 use baton_node::joining::{self, JoinError};
 use baton_node::keys::MeshFile;
 use baton_node::store::Store;

@@ -3,12 +3,12 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::view::{CredentialView, local_time};
+use baton_api::wall_clock::since_1970;
 use baton_node::admission::{credential, token};
-use baton_node::api::view::{CredentialView, local_time};
-use baton_node::caller::daemon;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_node::host::daemon;
 use baton_node::keys;
-use baton_node::wall_clock::since_1970;
 use baton_protocol::id::{GroupName, KeyName, MeshId, ServiceName};
 use baton_protocol::time::UnixTime;
 use baton_protocol::trust::credential::{Credential, Rights, Scope, SignedCredential, Signer};

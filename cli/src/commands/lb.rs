@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use baton_api::exit::{Exit, Outcome};
 use baton_node::balancer::configuration::{self, Applied, RELOAD, Request};
 use baton_node::balancer::nginx;
-use baton_node::exit::{Exit, Outcome};
 use serde_json::json;
 
 use crate::context::Shared;

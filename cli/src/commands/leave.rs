@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::ByPerson;
 use baton_node::admission::token;
-use baton_node::api::request::ByPerson;
-use baton_node::caller::person;
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::level::Level;
 use serde_json::json;

@@ -1,9 +1,9 @@
 //! `baton level`: shows or raises the level of the mesh.
 
-use baton_node::api::request::ByPerson;
-use baton_node::api::view::LevelView;
-use baton_node::caller::person;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::ByPerson;
+use baton_api::view::LevelView;
 use baton_protocol::level::Level;
 
 use crate::context::Shared;

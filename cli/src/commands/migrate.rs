@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use baton_node::caller::daemon;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_node::host::daemon;
 use baton_node::succession::SuccessionError;
 use baton_node::succession::first_format::{Migrated, migrate};
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use baton_node::exit::{Exit, Outcome};
+use baton_api::exit::{Exit, Outcome};
 use baton_node::project;
 use baton_protocol::id::ServiceName;
 

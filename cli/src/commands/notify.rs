@@ -1,9 +1,9 @@
 //! `baton notify`: tries the destinations of notifications.
 
-use baton_node::api::monitoring::Trial;
-use baton_node::api::request::ByPerson;
-use baton_node::caller::person;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::monitoring::Trial;
+use baton_api::request::ByPerson;
 
 use crate::context::Shared;
 use crate::output::show;

@@ -1,7 +1,7 @@
 //! `baton permit`: lists the open permits.
 
-use baton_node::api::view::{PermitView, PurposeView};
-use baton_node::exit::{Exit, Outcome};
+use baton_api::exit::{Exit, Outcome};
+use baton_api::view::{PermitView, PurposeView};
 
 use crate::context::Shared;
 use crate::output::{or_dash, show, table, yes};

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
-use baton_node::api::request::TakeoverRequest;
-use baton_node::caller::{daemon, person};
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::TakeoverRequest;
+use baton_node::host::daemon;
 use baton_node::keys::{self, KeyFile, MeshFile};
 use baton_protocol::id::{LogIndex, MeshId, NodeId, NodeName};
 use baton_protocol::membership::FULL_MESH_MAX;

@@ -5,8 +5,8 @@ use std::io::{self, BufReader, Read};
 use std::os::fd::AsFd as _;
 use std::time::Duration;
 
+use baton_api::exit::{Exit, Failed, Outcome};
 use baton_files::file::read_secret;
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::source::upload::cache::Cache;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 

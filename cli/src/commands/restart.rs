@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use baton_api::exit::Outcome;
 use baton_node::deploy;
-use baton_node::exit::Outcome;
 use baton_protocol::id::NodeName;
 
 use crate::context::Shared;

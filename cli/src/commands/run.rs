@@ -6,8 +6,8 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
 
-use baton_node::exit::{Failed, code_of};
-use baton_node::host::systemctl::escaped;
+use baton_api::exit::{Failed, code_of};
+use baton_api::systemctl::escaped;
 use baton_node::service::environment::ServiceEnvironment;
 
 use crate::context::Shared;

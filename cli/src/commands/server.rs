@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
+use baton_api::caller::person;
+use baton_api::client::Client;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::{ByPerson, QuarantineRequest, RightsRequest};
+use baton_api::settings::DefinitionRequest;
+use baton_api::view::{NodeView, Status};
 use baton_node::admission::token;
-use baton_node::api::client::Client;
-use baton_node::api::request::{ByPerson, QuarantineRequest, RightsRequest};
-use baton_node::api::settings::DefinitionRequest;
-use baton_node::api::view::{NodeView, Status};
-use baton_node::caller::person;
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::membership::FULL_MESH_MAX;
 use baton_protocol::trust::certificate::ServerRights;

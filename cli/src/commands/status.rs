@@ -6,11 +6,11 @@ use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::view::{GroupView, Level, Overview, ServiceState, local_time, span};
+use baton_api::wall_clock::since_1970;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
-use baton_node::api::view::{GroupView, Level, Overview, ServiceState, local_time, span};
 use baton_node::config::Config;
-use baton_node::exit::{Exit, Failed, Outcome};
-use baton_node::wall_clock::since_1970;
 
 use crate::context::Shared;
 use crate::output::{Format, in_one_line, or_dash, print_line, show};

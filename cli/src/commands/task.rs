@@ -1,8 +1,8 @@
 //! `baton task`: settles a task that has failed or was interrupted.
 
-use baton_node::api::request::TaskRequest;
-use baton_node::caller::person;
-use baton_node::exit::{Exit, Outcome};
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Outcome};
+use baton_api::request::TaskRequest;
 use baton_protocol::id::TaskName;
 use serde_json::json;
 

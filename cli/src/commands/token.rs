@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::ByPerson;
+use baton_api::view::{TokenView, local_time};
+use baton_api::wall_clock::since_1970;
 use baton_node::admission::token::{self, NewToken};
-use baton_node::api::request::ByPerson;
-use baton_node::api::view::{TokenView, local_time};
-use baton_node::caller::person;
-use baton_node::exit::{Exit, Failed, Outcome};
-use baton_node::wall_clock::since_1970;
 use baton_protocol::id::GroupName;
 use baton_protocol::membership::Address;
 use serde::Serialize;

@@ -4,10 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::process::Stdio;
 
-use baton_node::api::monitoring::Link;
-use baton_node::api::request::ByPerson;
-use baton_node::caller::person;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::monitoring::Link;
+use baton_api::request::ByPerson;
 use serde_json::{Value, json};
 
 use crate::context::Shared;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use baton_api::exit::Exit;
+use baton_api::view::{GroupView, RolloutView, Transfer};
 use baton_files::access::Access;
-use baton_node::api::view::{GroupView, RolloutView, Transfer};
 use baton_node::balancer::program::find;
-use baton_node::exit::Exit;
 use baton_users::load::{Load, Served};
 use tokio::time::sleep;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use baton_node::api::client::Client;
-use baton_node::api::view::Transfer;
+use baton_api::client::Client;
+use baton_api::view::Transfer;
 use tokio::time::timeout;
 
 use super::plan::Node;

@@ -10,7 +10,7 @@ pub mod transfer;
 
 use std::path::PathBuf;
 
-use baton_node::exit::Failed;
+use baton_api::exit::Failed;
 use projects::Project;
 
 use crate::context::Shared;
@@ -71,7 +71,7 @@ impl Laptop {
             }
         }
         let lines = Vec::from_iter(failures.iter().map(|it| it.message.as_str()));
-        let exit = failures.first().map_or(baton_node::exit::Exit::Error, |it| it.exit);
+        let exit = failures.first().map_or(baton_api::exit::Exit::Error, |it| it.exit);
         stopped.ok_or_else(|| Failed { message: lines.join("\n"), exit })
     }
 

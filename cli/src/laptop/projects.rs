@@ -7,9 +7,9 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use baton_api::exit::Failed;
 use baton_files::access::Access;
 use baton_files::{file, saved};
-use baton_node::exit::Failed;
 use serde::{Deserialize, Serialize};
 
 use crate::ssh::login::Login;

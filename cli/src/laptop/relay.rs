@@ -6,8 +6,8 @@ use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, ExitStatus, Stdio};
 
+use baton_api::exit::{Exit, Failed, Outcome};
 use baton_node::deploy::Typed;
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::source::git::Repository;
 use baton_protocol::id::ChunkHash;
 use rustix::process::{Signal, getpid, kill_process};

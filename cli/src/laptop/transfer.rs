@@ -6,9 +6,9 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::Stdio;
 
-use baton_node::api::view::bytes;
+use baton_api::exit::{Failed, Outcome};
+use baton_api::view::bytes;
 use baton_node::deploy::Typed;
-use baton_node::exit::{Failed, Outcome};
 use baton_node::source::Source;
 use baton_node::source::upload::Upload;
 use baton_node::source::upload::cache::Cache;

@@ -5,10 +5,10 @@
 pub mod permit;
 pub mod wait;
 
-use baton_node::api::client::Client;
-use baton_node::api::request::{MaintenanceRequest, WorkReport};
-use baton_node::caller::person;
-use baton_node::exit::{Exit, Failed};
+use baton_api::caller::person;
+use baton_api::client::Client;
+use baton_api::exit::{Exit, Failed};
+use baton_api::request::{MaintenanceRequest, WorkReport};
 use baton_protocol::fleet::maintenance::{MaintenanceKind, UPGRADE, WorkState};
 use baton_protocol::id::{MaintenanceId, NodeName};
 

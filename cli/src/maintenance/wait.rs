@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use baton_node::api::view::{MaintenanceState, MaintenanceView};
-use baton_node::exit::Failed;
+use baton_api::exit::Failed;
+use baton_api::view::{MaintenanceState, MaintenanceView};
 use baton_protocol::id::MaintenanceId;
 
 use crate::context::Shared;

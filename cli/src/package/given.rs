@@ -5,9 +5,9 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use baton_api::exit::Failed;
 use baton_files::access::{self, Access};
 use baton_node::VERSION;
-use baton_node::exit::Failed;
 use flate2::Compression;
 use tempfile::NamedTempFile;
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use baton_api::exit::Failed;
 use baton_files::access::{self, Access};
 use baton_files::paths::DATA_DIR;
-use baton_node::caller::daemon;
-use baton_node::exit::Failed;
+use baton_node::host::daemon;
 use flate2::Compression;
 
 use super::program::RUNNING;

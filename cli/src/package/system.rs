@@ -1,6 +1,6 @@
 //! Facts about a server that decide which package it gets.
 
-use baton_node::exit::Failed;
+use baton_api::exit::Failed;
 
 use super::program::{Glibc, Processor};
 use crate::ssh::{Input, Remote, run_here};
@@ -59,7 +59,7 @@ impl System {
             Some("rpm") => Manager::Rpm,
             Some(_) => Manager::None,
             None => {
-                let by_hand = baton_node::caller::daemon::BY_HAND;
+                let by_hand = baton_node::host::daemon::BY_HAND;
                 return Err(format!(
                     "this system has no systemd. Copy the program to it, and run {by_hand}"
                 ));

@@ -8,8 +8,8 @@ use std::process::{Child, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use baton_api::exit::Failed;
 use baton_files::access::{self, Access};
-use baton_node::exit::Failed;
 use tempfile::TempDir;
 
 use super::login::Login;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use baton_api::exit::Failed;
+use baton_api::view::{NodeView, Status};
 use baton_node::admission::{credential, token};
-use baton_node::api::view::{NodeView, Status};
-use baton_node::exit::Failed;
 use baton_node::monitor::rules::{Finding, Observations, connections};
 use baton_node::succession::import;
 use baton_protocol::id::KeyName;

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use baton_node::exit::Failed;
+use baton_api::exit::Failed;
 
 use super::login::Login;
 use super::{last_line, without_user};

@@ -1,6 +1,6 @@
 //! Data of users on a server that is taken out of the mesh.
 
-use baton_node::api::view::ServerData;
+use baton_api::view::ServerData;
 
 use crate::output::printable;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use std::collections::BTreeSet;
 
-use baton_node::api::settings::SettingsView;
-use baton_node::api::view::GroupView;
+use baton_api::settings::SettingsView;
+use baton_api::view::GroupView;
 use baton_protocol::fleet::absence::AbsentAfter;
 use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::id::GateName;
@@ -146,7 +146,7 @@ fn versions(group: &GroupView) -> String {
 
 #[cfg(test)]
 mod tests {
-    use baton_node::api::view::PolicyView;
+    use baton_api::view::PolicyView;
     use baton_protocol::fleet::policy::Policy;
 
     use super::*;

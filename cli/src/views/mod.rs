@@ -6,7 +6,7 @@ pub mod rollout;
 #[cfg(test)]
 pub mod samples;
 
-use baton_node::api::view::{AuditView, GateView, PastRollout, first_line, local_time};
+use baton_api::view::{AuditView, GateView, PastRollout, first_line, local_time};
 use baton_protocol::artifact::origin::{Origin, short_commit};
 
 use crate::output::{or_dash, table};

@@ -1,6 +1,6 @@
 //! States of a mesh, for the tests of several commands.
 
-use baton_node::api::view::{Overview, Status};
+use baton_api::view::{Overview, Status};
 use baton_node::monitor::rules::WithNotices as _;
 use serde_json::{Value, json};
 

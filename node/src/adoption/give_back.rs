@@ -7,10 +7,7 @@ use baton_protocol::fleet::policy::PolicyChange;
 use baton_protocol::id::GroupName;
 
 use super::{leave, load, restart_here};
-use crate::api::request::GroupRequest;
-use crate::caller::{Caller, person};
 use crate::config::{GroupConfig, UnitConfig, edit};
-use crate::exit::{Exit, Failed, Outcome};
 use crate::service::adopted::{OwnFiles, WORKERS_LINK, changes, files};
 use crate::service::directory::{Directory, Notes, persist};
 use crate::service::kind::ServiceKind;
@@ -20,6 +17,9 @@ use crate::service::supervisor::files::reload;
 use crate::service::systemd::{Systemd, drop_in, unit_file};
 use crate::source::definition;
 use crate::store::release_of_tree;
+use baton_api::caller::{Caller, person};
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::GroupRequest;
 use baton_files::paths::current_link;
 use baton_files::runnable::SERVICE_FILE;
 

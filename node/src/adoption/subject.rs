@@ -8,13 +8,13 @@ use super::Request;
 use super::container::RunningContainer;
 use super::service::Service;
 use crate::config::edit;
-use crate::exit::Failed;
 use crate::service::adopted::changes::in_words;
 use crate::service::adopted::files;
 use crate::service::directory::persist;
 use crate::service::systemd::drop_in;
 use crate::service::systemd::environment::Exports;
 use crate::source::image;
+use baton_api::exit::Failed;
 use baton_files::runnable::SERVICE_FILE;
 
 /// Service that is to be adopted.

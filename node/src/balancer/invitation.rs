@@ -10,9 +10,9 @@ use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
 use serde::{Deserialize, Serialize};
 
-use crate::api::settings::BalancerSetup;
 use crate::config::Config;
-use crate::host::systemctl::systemctl;
+use baton_api::settings::BalancerSetup;
+use baton_api::systemctl::systemctl;
 use baton_files::access::Access;
 
 /// Configuration of HAProxy on Debian and on Red Hat.

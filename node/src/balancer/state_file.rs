@@ -52,7 +52,7 @@ pub fn create(path: &Path) -> io::Result<()> {
 /// The rule cannot be written.
 pub fn create_at_boot(path: &Path, group: &GroupName) -> io::Result<()> {
     let rules = Path::new(BOOT_RULES).join(format!("baton-{group}.conf"));
-    let path = crate::host::systemctl::quoted(&path.to_string_lossy());
+    let path = baton_api::systemctl::quoted(&path.to_string_lossy());
     let text = format!(
         "# Written by baton. With zero-warning, HAProxy does not start without its server-state file.\n\
          f {path} 0644 - - - {VERSION}\\n\n"

@@ -29,7 +29,7 @@ use baton_protocol::id::{GateName, GroupName, NodeName, ZoneName};
 use baton_protocol::swarm::Bandwidth;
 use baton_protocol::trust::token::{JoinToken, TOKEN_ADDRESS_BYTES_MAX, TokenError};
 
-pub use crate::balancer_kind::BalancerKind;
+pub use baton_api::balancer_kind::BalancerKind;
 pub use error::{ConfigError, Source};
 pub use file::read;
 pub use table::{KEYS, Key, Shape};

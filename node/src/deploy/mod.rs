@@ -19,9 +19,6 @@ use std::time::Duration;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::{ChunkHash, GroupName, NodeName, RolloutId, ServiceName, Version};
 
-use crate::api::request::{Accepted, DeployRequest, RestartRequest};
-use crate::caller::{Caller, person};
-use crate::exit::{Exit, Failed};
 use crate::service::adopted::changes;
 use crate::source::asset::AssetChoice;
 use crate::source::build::{self, Built, Wanted};
@@ -29,6 +26,9 @@ use crate::source::git::Repository;
 use crate::source::image::ImageChoice;
 use crate::source::upload::cache::Cache;
 use crate::source::{Source, definition};
+use baton_api::caller::{Caller, person};
+use baton_api::exit::{Exit, Failed};
+use baton_api::request::{Accepted, DeployRequest, RestartRequest};
 
 /// Time that a daemon gets after its start to join the groups of its `node.toml`.
 const JOINED_WITHIN: Duration = Duration::from_secs(15);

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use baton_protocol::artifact::service::Probe;
 use baton_protocol::id::GroupName;
 
-use crate::caller::Caller;
 use crate::config::UnitConfig;
 use crate::service::adopted::changes::config_here;
 use crate::service::directory::{Directory, persist};
 use crate::source::contents::{Contents, named};
 use crate::source::definition;
-use crate::text;
+use baton_api::caller::Caller;
+use baton_api::text;
 use baton_files::paths::current_link;
 
 /// Names these files, and a probe that is missing. `persist` is a setting of each server, so only that of this machine is known.

@@ -3,13 +3,13 @@
 use baton_protocol::id::{GateName, GroupName, Version};
 
 use super::{Request, omissions};
-use crate::api::client::Client;
-use crate::api::request::PlanRequest;
-use crate::api::view::{Plan, ReleaseView};
-use crate::caller::Caller;
-use crate::exit::{Exit, Failed};
 use crate::service::adopted::changes;
 use crate::source::{Source, contents, definition};
+use baton_api::caller::Caller;
+use baton_api::client::Client;
+use baton_api::exit::{Exit, Failed};
+use baton_api::request::PlanRequest;
+use baton_api::view::{Plan, ReleaseView};
 use baton_files::runnable::SERVICE_FILE;
 
 /// Returns what a deployment would do. This fetches a repository, an asset or an image as the deployment would, and builds nothing.
@@ -50,7 +50,7 @@ pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed>
         .client
         .plan(&question)
         .await?
-        .for_release(spec.as_ref().map(crate::api::view::ReleaseTraits::of));
+        .for_release(spec.as_ref().map(baton_api::view::ReleaseTraits::of));
     plan.blocked = plan.blocked.or_else(|| changes::obstacle(&caller.data_dir, group, what));
     match contents {
         Ok(warnings) => plan.warnings.extend(warnings),

@@ -6,9 +6,9 @@
 use std::time::{Duration, Instant};
 
 use super::Request;
-use crate::api::request::Accepted;
-use crate::caller::Caller;
-use crate::exit::{Exit, Failed};
+use baton_api::caller::Caller;
+use baton_api::exit::{Exit, Failed};
+use baton_api::request::Accepted;
 
 /// Pause between two attempts.
 const TRY_EVERY: Duration = Duration::from_secs(2);

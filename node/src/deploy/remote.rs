@@ -13,20 +13,20 @@ use baton_protocol::swarm::Bitmap;
 use baton_protocol::trust::credential::{KnownCredentials, Rights, Scope, Signer};
 use baton_protocol::trust::release::{self, TrustedRelease};
 
-use crate::api::client::Client;
-use crate::api::client::remote::{RemoteServer, Stream};
-use crate::api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
-use crate::api::request::Accepted;
-use crate::api::routes;
-use crate::api::view::{Plan, SeededView, bytes};
-use crate::caller::{Caller, person};
 use crate::connection::connect;
 use crate::deploy::signed::{self, NewRelease, SignedRelease};
 use crate::deploy::{Request, omissions, plan, queue};
-use crate::exit::{Exit, Failed};
 use crate::source::{Source, build, ci, definition};
 use crate::store::ReleaseFile;
-use crate::wall_clock::since_1970;
+use baton_api::caller::{Caller, person};
+use baton_api::client::Client;
+use baton_api::client::remote::{RemoteServer, Stream};
+use baton_api::exit::{Exit, Failed};
+use baton_api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
+use baton_api::request::Accepted;
+use baton_api::routes;
+use baton_api::view::{Plan, SeededView, bytes};
+use baton_api::wall_clock::since_1970;
 use baton_files::runnable::check_runnable;
 
 /// Machine outside the mesh, with its key and its connection to a server.
@@ -77,7 +77,7 @@ impl Outside {
         }
         let plan = planned(caller, &request.group, None).await?;
         Ok(plan.for_release(
-            definition::spec_of(&source.path).as_ref().map(crate::api::view::ReleaseTraits::of),
+            definition::spec_of(&source.path).as_ref().map(baton_api::view::ReleaseTraits::of),
         ))
     }
 

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::{Request, Typed};
-use crate::api::request::{Accepted, Which};
-use crate::api::view::Plan;
-use crate::caller::Caller;
-use crate::exit::{Exit, Failed};
 use crate::source::build;
 use crate::source::upload::cache::Cache;
+use baton_api::caller::Caller;
+use baton_api::exit::{Exit, Failed};
+use baton_api::request::{Accepted, Which};
+use baton_api::view::Plan;
 use baton_files::access::Access;
 use baton_files::file::replace_private;
 

@@ -12,9 +12,9 @@ use baton_protocol::trust::credential::Signer;
 use baton_protocol::trust::release::{self, ReleaseError};
 use tempfile::TempDir;
 
-use crate::exit::Failed;
 use crate::store::{PackRequest, Packed, Store};
-use crate::wall_clock::since_1970;
+use baton_api::exit::Failed;
+use baton_api::wall_clock::since_1970;
 use baton_files::access;
 use baton_files::runnable::check_runnable;
 

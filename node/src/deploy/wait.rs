@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use baton_protocol::id::GroupName;
 
-use crate::api::request::Which;
-use crate::api::view::{RolloutState, first_line};
-use crate::caller::Caller;
-use crate::exit::{Exit, Failed, Outcome};
+use baton_api::caller::Caller;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::Which;
+use baton_api::view::{RolloutState, first_line};
 
 /// Interval at which a rollout is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

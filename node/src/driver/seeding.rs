@@ -22,7 +22,7 @@ use crate::clock;
 use crate::config::UnitConfig;
 use crate::service::container::Engines;
 use crate::store::{PackProgress, PackRequest, Packed, ReleaseFile, Store};
-use crate::wall_clock::date_version;
+use baton_api::wall_clock::date_version;
 use baton_files::error::{SourceError, StoreError};
 use baton_files::runnable::check_runnable;
 

@@ -15,18 +15,18 @@ use super::report::{Reporter, State};
 use super::source::{Latest, Source};
 use super::{Settings, state};
 use crate::admission::credential::signer_here;
-use crate::api::health::FollowerState;
-use crate::api::request::Accepted;
-use crate::api::view;
-use crate::api::view::{ReleaseView, RolloutState, first_line};
-use crate::caller::Caller;
 use crate::deploy::{Request, plan};
 use crate::driver::SeedError;
-use crate::exit::{Exit, Failed};
 use crate::source::asset::AssetChoice;
 use crate::source::git::Repository;
 use crate::source::github::Github;
 use crate::{clock, deploy};
+use baton_api::caller::Caller;
+use baton_api::exit::{Exit, Failed};
+use baton_api::health::FollowerState;
+use baton_api::request::Accepted;
+use baton_api::view;
+use baton_api::view::{ReleaseView, RolloutState, first_line};
 
 /// Checks that this server may make releases and deploy them. Otherwise it would report each push as a failure, although another
 /// server may deploy it.

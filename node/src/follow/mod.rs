@@ -19,8 +19,8 @@ use std::time::Duration;
 use baton_protocol::id::GroupName;
 use tokio::sync::Notify;
 
-use crate::caller::Caller;
-use crate::exit::Failed;
+use baton_api::caller::Caller;
+use baton_api::exit::Failed;
 use follower::Follower;
 
 pub use unit::uninstall;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::GroupName;
 
-use crate::api::health::FollowerState;
 use crate::store::write_atomically;
+use baton_api::health::FollowerState;
 
 /// Replaces the file of the state's group.
 ///

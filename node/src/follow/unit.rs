@@ -6,12 +6,12 @@ use std::time::Duration;
 use baton_protocol::id::GroupName;
 
 use super::{Settings, state};
-use crate::caller::Caller;
-use crate::caller::daemon::{BY_HAND, is_installed};
-use crate::exit::Failed;
-use crate::host::systemctl::{quoted, systemctl};
+use crate::host::daemon::{BY_HAND, is_installed};
 use crate::service::systemd::UNITS;
 use crate::source::git::Repository;
+use baton_api::caller::Caller;
+use baton_api::exit::Failed;
+use baton_api::systemctl::{quoted, systemctl};
 use baton_files::access::Access;
 
 /// Time after which a unit that cannot start has failed.

@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 
-use crate::exit::Failed;
+use baton_api::exit::Failed;
 
 /// Number of webhooks that are answered at the same time. Others wait for their turn.
 const CONNECTIONS_MAX: usize = 32;

@@ -19,8 +19,9 @@ use tokio::time::timeout;
 
 use crate::balancer::reach::Target;
 use crate::config::{GateCheck, GateConfig};
-use crate::host::{http_client, program};
+use crate::host::program;
 use crate::service::command;
+use baton_api::http_client;
 
 /// Exit code of a command that has found nothing for or against the release: `EX_TEMPFAIL` of `sysexits.h`.
 const INCONCLUSIVE: i32 = 75;

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{Server, Subject};
 use crate::config::PrometheusCheck;
-use crate::host::http_client;
+use baton_api::http_client;
 
 /// Asks the server, and judges its answers.
 pub(super) async fn measure(check: &PrometheusCheck, subject: &Subject) -> GateResult {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::io;
 use std::sync::LazyLock;
 
-use super::systemctl::{escaped, systemctl_output};
+use baton_api::systemctl::{escaped, systemctl_output};
 
 /// Version of this machine's systemd. Without one, no unit runs, and nothing needs to be fitted.
 static VERSION: LazyLock<u32> = LazyLock::new(|| {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use baton_protocol::id::{NodeId, NodeName};
 
-use crate::api::view::ServerData;
 use crate::driver::NodeHandle;
+use baton_api::view::ServerData;
 use baton_files::image::Places;
 
 /// Bytes of the question.

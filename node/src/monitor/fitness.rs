@@ -6,9 +6,9 @@ use std::time::Duration;
 use baton_protocol::id::GroupName;
 use futures::future::join_all;
 
-use crate::api::view::Plan;
 use crate::driver::NodeHandle;
 use crate::service::fitness::{Fitness, Needs};
+use baton_api::view::Plan;
 
 /// Beginning of the question. The name of the group follows.
 const QUESTION: &str = "fitness ";

@@ -17,8 +17,8 @@ use prometheus::{CounterVec, GaugeVec, Opts, Registry, TEXT_FORMAT, TextEncoder}
 
 use super::notifications::Deliveries;
 use super::{Monitor, overview};
-use crate::api::problem::Problem;
-use crate::api::view::{
+use baton_api::problem::Problem;
+use baton_api::view::{
     self, GateState, GroupView, Level, MaintenanceState, RolloutState, RolloutView, ServiceState,
     Status,
 };

@@ -20,8 +20,8 @@ use std::time::Duration;
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 
-use crate::api::problem::Problem;
 use crate::driver::NodeHandle;
+use baton_api::problem::Problem;
 use events::EventLog;
 use notifications::Notifier;
 

@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::Monitor;
-use crate::api::output::{OutputPage, OutputQuery};
-use crate::api::problem::{Problem, ProblemKind};
 use crate::clock;
 use crate::config::Config;
 use crate::driver::QueryReply;
 use crate::service::output;
+use baton_api::output::{OutputPage, OutputQuery};
+use baton_api::problem::{Problem, ProblemKind};
 
 /// Pages that a server reads at once.
 pub(super) const READS_MAX: usize = 8;
@@ -55,7 +55,7 @@ impl Question {
             && let Err(refusal) =
                 this.fleet().check_output_pass(clock::wall(), from, &group, pass.as_ref())
         {
-            return QueryReply::Now(encoded(Answer::Forbidden(crate::api::with_todays_names(
+            return QueryReply::Now(encoded(Answer::Forbidden(baton_api::with_todays_names(
                 refusal,
             ))));
         }

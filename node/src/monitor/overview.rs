@@ -1,11 +1,11 @@
 //! State of the mesh for people: what the leader knows, together with what only this node knows.
 
 use super::Monitor;
-use crate::api::Question;
-use crate::api::problem::Problem;
-use crate::api::view::{self, Overview, Status};
 use crate::follow::state;
 use crate::monitor::rules::WithNotices as _;
+use baton_api::Question;
+use baton_api::problem::Problem;
+use baton_api::view::{self, Overview, Status};
 
 /// Returns the mesh as this node sees it, with the groups as the leader sees them.
 pub(crate) async fn status(monitor: &Monitor) -> Result<Status, Problem> {
@@ -38,7 +38,7 @@ async fn complete(
     };
     let failed = monitor.node.contact().unreachable();
     status.unreachable = monitor.look(|this, _| view::unreachable(this, failed)).await?;
-    status.refused = monitor.node.contact().refusal().map(crate::api::with_todays_names);
+    status.refused = monitor.node.contact().refusal().map(baton_api::with_todays_names);
     let groups: Vec<_> = status.groups.iter().filter_map(|group| group.name.parse().ok()).collect();
     status.followers = state::load(&monitor.node.data_dir, &groups);
     status.undelivered = monitor.notifier.failures();

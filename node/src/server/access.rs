@@ -11,10 +11,10 @@ use data_encoding::BASE64URL_NOPAD;
 use serde::Serialize;
 use tokio::net::TcpListener;
 
-use crate::api::monitoring::Link;
-use crate::api::problem::{Problem, ProblemKind};
 use crate::disk::STATE_FILE;
 use crate::{clock, keys};
+use baton_api::monitoring::Link;
+use baton_api::problem::{Problem, ProblemKind};
 use baton_files::file::replace_private;
 
 /// Time in which a link must be opened.

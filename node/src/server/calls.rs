@@ -5,8 +5,8 @@ use axum::handler::Handler;
 use axum::http::Method;
 use axum::routing::{MethodFilter, on};
 
-use crate::api::problem::Problem;
-use crate::api::routes::Route;
+use baton_api::problem::Problem;
+use baton_api::routes::Route;
 
 /// Method and path of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]

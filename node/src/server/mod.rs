@@ -1,4 +1,4 @@
-//! Answers of the daemon to the [API](crate::api): on a unix socket, and by TLS to machines outside the mesh ([`remote`]).
+//! Answers of the daemon to the [API](baton_api): on a unix socket, and by TLS to machines outside the mesh ([`remote`]).
 //!
 //! Anyone who can open the socket can operate the mesh, so only its owner may (mode 0600).
 //!
@@ -12,6 +12,8 @@ pub(crate) mod openapi;
 pub mod remote;
 pub(crate) mod routes;
 mod signature;
+#[cfg(test)]
+mod tests;
 
 use std::path::{Path, PathBuf};
 

@@ -13,9 +13,9 @@ use super::calls::Calls;
 use super::handlers::events::EventStream;
 use super::handlers::{Body, Query};
 use super::signature::{Returns, Takes};
-use crate::api::monitoring::NumberedEvent;
-use crate::api::problem::Problem;
-use crate::api::routes::Route;
+use baton_api::monitoring::NumberedEvent;
+use baton_api::problem::Problem;
+use baton_api::routes::Route;
 
 /// Version of the API. The first number is that of its paths. The second one grows when calls or fields are added.
 const VERSION: &str = "1.1.0";

@@ -1,4 +1,4 @@
-//! Handler of each call of the API. The compiler compares its types with those in the [table](crate::api::routes).
+//! Handler of each call of the API. The compiler compares its types with those in the [table](baton_api::routes).
 
 use axum::Json;
 use axum::extract::State;
@@ -8,9 +8,9 @@ use super::handlers::{
     settings, transfers,
 };
 use super::openapi::Api;
-use crate::api::export::Export;
-use crate::api::{routes, view};
 use crate::monitor::overview;
+use baton_api::export::Export;
+use baton_api::{routes, view};
 
 pub(super) fn all() -> Api {
     Api::new()

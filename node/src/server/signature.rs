@@ -6,8 +6,8 @@ use axum::http::HeaderMap;
 
 use super::handlers::events::EventStream;
 use super::handlers::{Body, Query};
-use crate::api::problem::Problem;
-use crate::api::routes::Events;
+use baton_api::problem::Problem;
+use baton_api::routes::Events;
 
 /// Arguments of a handler whose body or query is an `Input`.
 pub(super) trait Takes<Input> {}

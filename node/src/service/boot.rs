@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::GroupName;
 
 use crate::config::GroupConfig;
-use crate::host::systemctl::systemctl_output;
+use baton_api::systemctl::systemctl_output;
 use baton_files::access::Access;
 
 /// Directory of the marks, each named after its unit, with the name of the group in it.

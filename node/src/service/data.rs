@@ -10,7 +10,7 @@ use super::directory::Directory;
 use super::launch::{Launch, Launcher};
 use super::supervisor::blocking;
 use crate::config::{Config, ContainerConfig};
-use crate::text::named;
+use baton_api::text::named;
 
 impl Launcher {
     /// Makes the volumes of a release, if it is an image. Returns the paths whose volumes must not be used yet.

@@ -9,7 +9,7 @@ use super::systemd::environment::RUN_PREFIX;
 use super::tasks::TaskRunner;
 use baton_files::file::replace_private;
 
-pub use crate::api::environment::ServiceEnvironment;
+pub use baton_api::environment::ServiceEnvironment;
 
 /// Name of the file with the environment variables of such a command. The one of the service may have other variables
 /// already, for its next start.

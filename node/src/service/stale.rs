@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::kind::Start;
 use super::launch::{Launch, Launcher};
-use crate::host::systemctl::quoted;
+use baton_api::systemctl::quoted;
 
 /// Names of directories in which programs keep such files.
 const DIRECTORIES: [&str; 4] = ["tmp", "run", "pids", "sockets"];

@@ -6,8 +6,8 @@ use std::io::{self, BufReader, Read as _, Seek as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::api::view::bytes;
-use crate::exit::Failed;
+use baton_api::exit::Failed;
+use baton_api::view::bytes;
 use baton_files::access::{self, Access};
 
 /// Largest size of the unpacked files. GitHub takes assets of up to 2 GiB, and programs seldom shrink to less than an eighth. An

@@ -9,9 +9,9 @@ use super::checksum::Checksum;
 use super::git::{Checkout, Repository, version_of};
 use super::github::release::Asset;
 use super::github::{self, Github};
-use crate::api::view::bytes;
-use crate::caller::Caller;
-use crate::exit::Failed;
+use baton_api::caller::Caller;
+use baton_api::exit::Failed;
+use baton_api::view::bytes;
 use baton_files::access::Access;
 use baton_files::runnable::SERVICE_FILE;
 

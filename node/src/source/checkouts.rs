@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::exit::Failed;
+use baton_api::exit::Failed;
 use baton_files::access::{self, Access};
 
 /// Place of the directories.

@@ -3,7 +3,7 @@
 use baton_protocol::artifact::origin::Origin;
 
 use super::git::without_credentials;
-use crate::caller::person;
+use baton_api::caller::person;
 
 /// Variables with the commit in GitHub Actions, GitLab, CircleCI and Jenkins.
 const COMMIT: [&str; 4] = ["GITHUB_SHA", "CI_COMMIT_SHA", "CIRCLE_SHA1", "GIT_COMMIT"];

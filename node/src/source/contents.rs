@@ -6,8 +6,8 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use super::git;
-use crate::exit::Failed;
-use crate::text::{self, first_of};
+use baton_api::exit::Failed;
+use baton_api::text::{self, first_of};
 use baton_files::exclusions::Exclusions;
 use baton_files::parallel;
 use baton_files::walk::HISTORY;

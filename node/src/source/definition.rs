@@ -7,9 +7,9 @@ use baton_protocol::artifact::service::{self, ServiceFile, ServiceSpec};
 use baton_protocol::id::GroupName;
 
 use super::Source;
-use crate::api::view::ReleaseView;
-use crate::caller::Caller;
-use crate::exit::Failed;
+use baton_api::caller::Caller;
+use baton_api::exit::Failed;
+use baton_api::view::ReleaseView;
 use baton_files::access::Access;
 use baton_files::paths::current_link;
 use baton_files::runnable::{SERVICE_FILE, read_service_file};

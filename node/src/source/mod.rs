@@ -23,8 +23,8 @@ pub use checkouts::{CHECKOUTS, Temporary, temporary_directory};
 use git::{Checkout, Repository};
 use image::ImageChoice;
 
-use crate::caller::Caller;
-use crate::exit::Failed;
+use baton_api::caller::Caller;
+use baton_api::exit::Failed;
 use baton_files::access::Access;
 use baton_files::image::archive_in;
 use baton_files::runnable::{SERVICE_FILE, read_service_file};
@@ -173,7 +173,7 @@ impl Source {
             left = contents::Contents::of(&own).excluded;
         }
         if !left.is_empty() {
-            caller.tell(|| format!("not uploaded: {}", crate::text::named(&left)));
+            caller.tell(|| format!("not uploaded: {}", baton_api::text::named(&left)));
         }
         Ok(source)
     }

@@ -12,8 +12,8 @@ use data_encoding::BASE64;
 use serde::Deserialize;
 
 use super::{SuccessionError, failed, unreadable};
-use crate::api::export::{Export, VERSION};
 use crate::store;
+use baton_api::export::{Export, VERSION};
 use baton_files::access::Access;
 
 const INDEX: &str = "index.json";

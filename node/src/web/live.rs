@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep};
 
 use super::pages::Page;
 use super::{Site, Source};
-use crate::api::problem::Problem;
-use crate::api::view::Overview;
 use crate::server::handlers::Query;
+use baton_api::problem::Problem;
+use baton_api::view::Overview;
 
 /// Number of servers above which updates come less often, because each one renders and sends the table of all servers.
 const MANY_SERVERS: usize = 100;

@@ -22,13 +22,13 @@ use futures::future::BoxFuture;
 use serde::Deserialize;
 use tokio::net::TcpListener;
 
-use crate::api::problem::Problem;
-use crate::api::request::{Accepted, ActionRequest};
-use crate::api::view::Overview;
 use crate::monitor::{Monitor, overview};
 use crate::server::access::{Access, Session};
 use crate::server::handlers::rollouts::give_offered_order;
 use crate::server::handlers::{Body, Reply, parsed};
+use baton_api::problem::Problem;
+use baton_api::request::{Accepted, ActionRequest};
+use baton_api::view::Overview;
 use live::Latest;
 use pages::Page;
 

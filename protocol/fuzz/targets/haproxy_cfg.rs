@@ -7,9 +7,9 @@
 mod additions;
 #[path = "../../../node/src/balancer/configuration/backend.rs"]
 mod backend;
-#[path = "../../../node/src/api/view/balanced.rs"]
+#[path = "../../../node/api/src/view/balanced.rs"]
 mod balanced;
-#[path = "../../../node/src/balancer_kind.rs"]
+#[path = "../../../node/api/src/balancer_kind.rs"]
 mod balancer_kind;
 #[path = "../../../node/src/balancer/configuration/canary.rs"]
 mod canary;

@@ -3,7 +3,7 @@
 #![no_main]
 #![allow(dead_code, unused_imports)]
 
-#[path = "../../../node/src/balancer_kind.rs"]
+#[path = "../../../node/api/src/balancer_kind.rs"]
 mod balancer_kind;
 #[path = "../../../node/src/config/mod.rs"]
 mod config;

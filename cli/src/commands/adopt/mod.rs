@@ -4,10 +4,10 @@ mod others;
 
 use std::path::PathBuf;
 
+use baton_api::exit::{Exit, Outcome};
 use baton_files::engine::Engine;
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_node::adoption::{self, Request, give_back};
-use baton_node::exit::{Exit, Outcome};
 use baton_protocol::id::GroupName;
 
 use crate::context::Shared;

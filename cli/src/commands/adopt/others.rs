@@ -1,7 +1,7 @@
 //! Adoption on the other servers of a group, and at their balancer, over ssh.
 
+use baton_api::exit::Failed;
 use baton_node::adoption::Request;
-use baton_node::exit::Failed;
 use baton_protocol::id::GroupName;
 
 use super::Arguments;

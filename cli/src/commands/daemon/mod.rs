@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
+use baton_api::exit::{Exit, Failed, Outcome};
 use baton_node::config::Config;
 use baton_node::daemon::DaemonError;
 use baton_node::driver::NodeError;
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::keys::KeyError;
 use key_flags::KeyFlags;
 

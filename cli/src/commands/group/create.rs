@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use baton_node::api::settings::{BalancerSetup, DefinitionRequest, SettingsRequest};
-use baton_node::caller::person;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::settings::{BalancerSetup, DefinitionRequest, SettingsRequest};
 use baton_protocol::id::{GroupName, NodeName};
 use serde_json::json;
 

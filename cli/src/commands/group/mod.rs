@@ -6,12 +6,12 @@ mod remove;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use baton_node::api::request::GroupRequest;
-use baton_node::api::settings::SettingsRequest;
-use baton_node::caller::person;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::GroupRequest;
+use baton_api::settings::SettingsRequest;
+use baton_api::wall_clock::since_1970;
 use baton_node::service::directory::persist;
-use baton_node::wall_clock::since_1970;
 use baton_protocol::fleet::absence::ABSENT_AFTER_MIN;
 use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};

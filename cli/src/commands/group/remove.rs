@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use baton_node::api::client::Client;
-use baton_node::api::request::ByPerson;
-use baton_node::caller::person;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::caller::person;
+use baton_api::client::Client;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::ByPerson;
 use baton_protocol::id::GroupName;
 use serde_json::json;
 use tokio::time::{Instant, sleep};

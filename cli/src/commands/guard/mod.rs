@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
-use baton_node::exit::{Exit, Failed, code_of};
+use baton_api::exit::{Exit, Failed, code_of};
 use baton_node::service::adopted::changes;
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::GroupName;

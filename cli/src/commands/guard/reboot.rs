@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use baton_node::exit::{Exit, Failed};
+use baton_api::exit::{Exit, Failed};
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::MaintenanceId;
 use tokio::process::Command;

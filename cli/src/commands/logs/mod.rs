@@ -5,10 +5,10 @@ mod since;
 
 use std::process::Stdio;
 
-use baton_node::api::output::OutputQuery;
-use baton_node::api::request::Lines;
-use baton_node::api::view::NodeView;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::output::OutputQuery;
+use baton_api::request::Lines;
+use baton_api::view::NodeView;
 use baton_node::service::logs::read_only_hint;
 use baton_node::service::output::{self, LINES_MAX, USUAL_LINES};
 use baton_node::source::definition;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use baton_node::api::client::Client;
-use baton_node::api::output::{OutputLine, OutputPage, OutputQuery};
-use baton_node::exit::Failed;
+use baton_api::client::Client;
+use baton_api::exit::Failed;
+use baton_api::output::{OutputLine, OutputPage, OutputQuery};
 use baton_node::service::output::{LINES_MAX, USUAL_LINES};
 use baton_protocol::id::GroupName;
 use futures::stream::{self, FuturesUnordered, StreamExt as _};

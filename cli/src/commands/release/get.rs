@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::FetchRequest;
+use baton_api::view::Transfer;
 use baton_files::access::{self, Access};
 use baton_files::error::StoreError;
-use baton_node::api::request::FetchRequest;
-use baton_node::api::view::Transfer;
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::store::copy_release;
 use serde::Deserialize;
 use serde_json::json;

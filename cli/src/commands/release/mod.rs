@@ -5,8 +5,8 @@ pub mod scrub;
 pub mod seed;
 pub mod sign;
 
-use baton_node::api::view::{ReleaseView, bytes};
-use baton_node::exit::{Exit, Outcome};
+use baton_api::exit::{Exit, Outcome};
+use baton_api::view::{ReleaseView, bytes};
 
 use crate::context::Shared;
 use crate::output::{or_dash, short_id, show, table, yes};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use baton_node::api::view::Transfer;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::view::Transfer;
 
 use crate::context::Shared;
 use crate::output::{show, table};

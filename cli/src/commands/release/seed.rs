@@ -1,7 +1,7 @@
 //! `baton release seed`: makes a release, and spreads it.
 
+use baton_api::exit::{Exit, Failed, Outcome};
 use baton_node::deploy::seeding;
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::source::{Source, build};
 use baton_protocol::artifact::service;
 use baton_protocol::id::{ServiceName, Version};

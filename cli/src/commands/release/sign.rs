@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_node::api::view::bytes;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::view::bytes;
 use baton_node::deploy::signed::{NewRelease, SignedRelease, signer};
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::source::Source;
 use baton_protocol::id::{ServiceName, Version};
 use clap::builder::ArgPredicate;

@@ -4,14 +4,14 @@ pub mod rollback;
 
 use std::time::Duration;
 
-use baton_node::api::request::{OrderRequest, OverrideRequest, Which};
-use baton_node::api::view::{
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::{OrderRequest, OverrideRequest, Which};
+use baton_api::view::{
     GateView, InstanceView, PastRollout, RolloutNode, RolloutView, TaskView, first_line, span,
 };
-use baton_node::caller::person;
+use baton_api::wall_clock::since_1970;
 use baton_node::deploy::wait::wait;
-use baton_node::exit::{Exit, Failed, Outcome};
-use baton_node::wall_clock::since_1970;
 use baton_protocol::fleet::command::Order;
 use baton_protocol::id::{GroupName, PermitId};
 use serde_json::json;

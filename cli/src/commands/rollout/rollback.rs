@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use baton_node::api::request::LimitsRequest;
-use baton_node::api::view::{PastRollout, RolloutState, RolloutView};
-use baton_node::caller::person;
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::LimitsRequest;
+use baton_api::view::{PastRollout, RolloutState, RolloutView};
 use baton_node::deploy;
 use baton_node::deploy::wait::wait;
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::fleet::command::{Direction, Order};
 
 use super::{confirm, latest, order, past};

@@ -8,10 +8,10 @@ mod views;
 
 use std::time::Duration;
 
-use baton_node::api::request::ActionRequest;
-use baton_node::api::view::{Action, Overview, RolloutView};
-use baton_node::caller::person;
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::ActionRequest;
+use baton_api::view::{Action, Overview, RolloutView};
 use baton_protocol::fleet::command::Order;
 use console::{Key, style};
 

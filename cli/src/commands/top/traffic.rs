@@ -1,6 +1,6 @@
 //! Numbers of each version of a group, with small charts of text.
 
-use baton_node::api::view::{GroupView, VersionTraffic};
+use baton_api::view::{GroupView, VersionTraffic};
 use baton_protocol::agent::requests::RequestCount;
 
 use super::views::wrap;

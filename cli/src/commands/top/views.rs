@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_node::api::view::{
+use baton_api::view::{
     GroupView, Level, Overview, RolloutView, ServerView, ServiceState, ServiceView, Status,
     first_line,
 };

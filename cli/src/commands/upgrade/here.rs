@@ -4,9 +4,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::view::{MaintenanceState, MaintenanceView, Status};
 use baton_files::access;
-use baton_node::api::view::{MaintenanceState, MaintenanceView, Status};
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::MaintenanceId;
 use tempfile::NamedTempFile;

@@ -7,10 +7,10 @@ mod here;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::view::{LevelView, Status};
 use baton_files::paths::DATA_DIR;
-use baton_node::api::view::{LevelView, Status};
-use baton_node::caller::person;
-use baton_node::exit::{Exit, Failed, Outcome};
 use baton_node::source::CHECKOUTS;
 use baton_protocol::level::Level;
 use serde_json::json;

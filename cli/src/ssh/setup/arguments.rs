@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use baton_node::exit::Failed;
+use baton_api::exit::Failed;
 use baton_protocol::trust::certificate::MemberRole;
 use clap::ArgGroup;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use baton_node::exit::Failed;
+use baton_api::exit::Failed;
 use baton_protocol::id::MeshName;
 use baton_protocol::trust::certificate::MemberRole;
 

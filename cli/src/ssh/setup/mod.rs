@@ -14,8 +14,8 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use baton_node::api::view::{GroupView, Status};
-use baton_node::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::view::{GroupView, Status};
 use baton_protocol::id::NodeName;
 use baton_protocol::trust::certificate::MemberRole;
 use baton_protocol::trust::credential::{Rights, Scope};

@@ -1,7 +1,7 @@
 //! Steps on another server. Each one finds out first whether it is done already.
 
-use baton_node::api::view::Status;
-use baton_node::exit::Failed;
+use baton_api::exit::Failed;
+use baton_api::view::Status;
 use baton_protocol::trust::certificate::MemberRole;
 use baton_protocol::trust::credential::Rights;
 

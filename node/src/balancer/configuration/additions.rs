@@ -3,7 +3,7 @@
 use super::canary::MARK;
 use super::health_check::belongs_to_check;
 use super::syntax::{split_comment, words};
-use crate::api::view::BalancerView;
+use baton_api::view::BalancerView;
 
 /// Settings that baton writes, unless a person has chosen another value.
 pub const DEFAULTS: [&str; 2] = ["balance roundrobin", "option redispatch 1"];

@@ -9,14 +9,14 @@ use super::handover::hand_over;
 use super::installation::Installation;
 use super::trial::{LOADS_WITHIN, Trial, Verdict};
 use super::{Edited, Request, mandate, reader, settings, socket, syntax};
-use crate::api::view::BalancerView;
 use crate::balancer::checks::Checks;
 use crate::balancer::state_file;
-use crate::caller::Caller;
 use crate::config::{self, BalancerKind};
-use crate::exit::Failed;
-use crate::host::systemctl::systemctl;
 use crate::keys::MeshFile;
+use baton_api::caller::Caller;
+use baton_api::exit::Failed;
+use baton_api::systemctl::systemctl;
+use baton_api::view::BalancerView;
 use baton_files::paths::DEFAULT_CONFIG;
 
 /// Default of `--reload`. It starts no HAProxy that is stopped: another program may be the balancer here.

@@ -2,7 +2,7 @@
 
 use super::additions::{Additions, DEFAULTS, UNWATCHED};
 use super::health_check::HealthCheck;
-use crate::api::view::{BalancerServer, BalancerView};
+use baton_api::view::{BalancerServer, BalancerView};
 
 /// Returns the backend `name` with the group's servers, and with all that a person has added to it.
 ///

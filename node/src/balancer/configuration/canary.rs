@@ -5,7 +5,7 @@ use baton_protocol::slot::Slot;
 
 use super::settings::defaults;
 use super::syntax::{keyword, lines_of};
-use crate::api::view::BalancerView;
+use baton_api::view::BalancerView;
 
 /// Comment that marks these lines, so that they can be replaced in a backend that somebody else wrote.
 pub const MARK: &str = " # added by baton";

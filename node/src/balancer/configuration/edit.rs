@@ -10,7 +10,7 @@ use super::files::{Files, plain};
 use super::health_check::{HealthCheck, chooses_kind};
 use super::servers::{Backend, Kind, Lookup, Reading, Server};
 use super::{backend, canary, references, section, settings, syntax};
-use crate::api::view::BalancerView;
+use baton_api::view::BalancerView;
 use baton_files::saved::readable;
 
 /// Backend that a person wants for a group.

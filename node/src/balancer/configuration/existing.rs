@@ -8,7 +8,7 @@ use super::additions::AGENT_INTERVAL;
 use super::servers::{Backend, Kind, Reading, Server};
 use super::settings::defaults;
 use super::syntax::{with_word_at, with_words, words, written_words};
-use crate::api::view::BalancerServer;
+use baton_api::view::BalancerServer;
 
 /// Line that baton cannot handle.
 pub struct Refusal {

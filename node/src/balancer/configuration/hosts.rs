@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use baton_protocol::agent::listing::host_of;
 
-use crate::api::view::NodeView;
+use baton_api::view::NodeView;
 
 /// Returns a function that looks each host up once. An address of this machine also stands for the loopback addresses, by which HAProxy
 /// may reach a service beside it.

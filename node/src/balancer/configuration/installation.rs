@@ -11,7 +11,7 @@ use std::time::SystemTime;
 
 use super::files::{self, Files};
 use crate::balancer::{processes, program};
-use crate::exit::Failed;
+use baton_api::exit::Failed;
 use baton_files::file::{commit, prepare};
 use baton_files::saved;
 

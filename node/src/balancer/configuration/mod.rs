@@ -35,9 +35,9 @@ mod trial;
 use std::path::{Path, PathBuf};
 
 use super::{reach, state_file};
-use crate::api::view::BalancerView;
-use crate::caller::Caller;
-use crate::exit::Failed;
+use baton_api::caller::Caller;
+use baton_api::exit::Failed;
+use baton_api::view::BalancerView;
 use health_check::HealthCheck;
 use installation::Installation;
 

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use baton_protocol::id::GroupName;
 
-use crate::api::client::Client;
-use crate::api::view::BalancerView;
-use crate::caller::{Caller, daemon};
 use crate::config::BalancerKind;
-use crate::exit::{Exit, Failed};
+use crate::host::daemon;
+use baton_api::caller::Caller;
+use baton_api::client::Client;
+use baton_api::exit::{Exit, Failed};
+use baton_api::view::BalancerView;
 use baton_files::file::replace;
 use baton_files::paths::DEFAULT_CONFIG;
 

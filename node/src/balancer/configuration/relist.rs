@@ -10,9 +10,9 @@ use super::installation::Installation;
 use super::mandate::Mandate;
 use super::trial::{LOADS_WITHIN, Trial, Verdict};
 use super::{Edit, Request, lookup, server_list, settings};
-use crate::api::client::Client;
-use crate::api::view::BalancerView;
 use crate::balancer::checks::{Checks, loaded_by};
+use baton_api::client::Client;
+use baton_api::view::BalancerView;
 
 /// Backend of one group, while the lock is held.
 pub(crate) struct Relisting<'a> {

@@ -9,7 +9,7 @@ use baton_protocol::slot::Slot;
 use super::edit::Edit;
 use super::settings::defaults;
 use super::syntax::{keyword, lines_of, with_word_at, words};
-use crate::api::view::{BalancerServer, BalancerView};
+use baton_api::view::{BalancerServer, BalancerView};
 
 /// Returns the servers of a list, each at the address where it has proved its key.
 pub(super) fn servers(list: &List) -> Vec<BalancerServer> {

@@ -7,7 +7,7 @@ use super::settings::defaults;
 use super::syntax::{
     Variables, backend_name, depths, keyword, sections, target, words, written_words,
 };
-use crate::api::view::{BalancerServer, BalancerView};
+use baton_api::view::{BalancerServer, BalancerView};
 
 /// Function that returns the addresses of a host, the most direct one first.
 pub type Lookup<'a> = &'a dyn Fn(&str) -> Vec<IpAddr>;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use super::files::Files;
 use super::installation::Installation;
 use super::syntax::{words, written_words};
-use crate::api::view::BalancerView;
 use crate::balancer::checks::Checks;
+use baton_api::view::BalancerView;
 
 /// Returns the socket at which to read HAProxy; `None` if the configuration has none that the node could use.
 pub async fn choose(haproxy: &Installation, own: &str, view: &BalancerView) -> Option<PathBuf> {

@@ -2,7 +2,7 @@
 
 use super::files::Files;
 use super::*;
-use crate::api::view::BalancerServer;
+use baton_api::view::BalancerServer;
 
 const AGENT: &str = r#"agent-check agent-port 7401 agent-inter 500ms agent-send "web\n""#;
 

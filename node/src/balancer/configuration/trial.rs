@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use baton_protocol::agent::balancer::AgentLink;
 use baton_protocol::slot::Slot;
 
-use crate::api::client::Client;
-use crate::api::request::Which;
-use crate::api::view::{BalancerServer, BalancerView};
 use crate::balancer::FAILS_CHECK;
 use crate::balancer::checks::{CheckedServer, Checks};
-use crate::exit::Exit;
+use baton_api::client::Client;
+use baton_api::exit::Exit;
+use baton_api::request::Which;
+use baton_api::view::{BalancerServer, BalancerView};
 
 /// Time limit until a new process answers. `systemctl reload` may return before HAProxy has read its files.
 pub const LOADS_WITHIN: Duration = Duration::from_secs(10);

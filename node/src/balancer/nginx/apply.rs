@@ -17,14 +17,14 @@ use super::steering::test_or_renew;
 use super::syntax::{self, Directive, Texts};
 use super::takeover::{self, Member, Takeover};
 use super::workers::Workers;
-use crate::api::view::{BalancerView, NodeView};
 use crate::balancer::configuration::handover::list_of;
 use crate::balancer::configuration::mandate::{self, Mandate};
 use crate::balancer::configuration::{self, Applied, Lookup, lookup, lookup_among, reader};
 use crate::balancer::reach;
-use crate::caller::Caller;
 use crate::config::{self, BalancerKind};
-use crate::exit::Failed;
+use baton_api::caller::Caller;
+use baton_api::exit::Failed;
+use baton_api::view::{BalancerView, NodeView};
 use baton_files::access::Access;
 
 /// Wishes of a person.

@@ -16,9 +16,9 @@ use tokio::sync::{Mutex, watch::Sender};
 
 pub(crate) use watch::watch;
 
-use crate::api::monitoring::{EventId, NumberedEvent};
 use crate::clock;
 use crate::store::write_atomically;
+use baton_api::monitoring::{EventId, NumberedEvent};
 use baton_files::access::Access;
 
 /// Number of events that a node keeps.

@@ -9,11 +9,11 @@ use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
 use baton_protocol::slot::{ServerName, Slot};
 
-use crate::api::health::{BalancerFault, BalancerProblem, BalancerRemark};
 use crate::balancer::checks::Checks;
 use crate::balancer::configuration::mandate::Mandate;
 use crate::balancer::{HaProxy, first_of};
 use crate::config::{BalancerKind, Config};
+use baton_api::health::{BalancerFault, BalancerProblem, BalancerRemark};
 
 /// Weight that each server line needs. The agent's answer is a percentage of it.
 const WEIGHT: u32 = 100;

@@ -17,13 +17,13 @@ use baton_protocol::time::Instant;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::api::health::{BalancerRemark, NodeHealth, ServiceProblem};
 use crate::balancer::HaProxy;
 use crate::clock::wall_ms;
 use crate::config::Config;
 use crate::follow::state;
 use crate::service::fitness::Fitness;
 use crate::service::systemd;
+use baton_api::health::{BalancerRemark, NodeHealth, ServiceProblem};
 use baton_files::paths::current_link;
 use reach::Target;
 

@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::api::health::{DialFailure, Unreachable};
+use baton_api::health::{DialFailure, Unreachable};
 
 /// Timeout of an attempt: time for a name lookup and one retransmission on a long link.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(2);

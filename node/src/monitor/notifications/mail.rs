@@ -14,7 +14,7 @@ use rustls::pki_types::CertificateDer;
 use super::failure::{Kind, Undelivered};
 use super::message::Message;
 use crate::config::EmailConfig;
-use crate::host::http_client::{cause, trusted_certificates};
+use baton_api::http_client::{cause, trusted_certificates};
 
 /// Message with all that a mail server asks for.
 struct Mail {

@@ -23,9 +23,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Monitor;
-use crate::api::monitoring::Trial;
 use crate::clock;
 use crate::config::{Channel, Config, NotificationConfig};
+use baton_api::monitoring::Trial;
 use failure::{Kind, Undelivered};
 use message::Message;
 use places::Places;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::api::monitoring::EventId;
 use crate::monitor::Monitor;
+use baton_api::monitoring::EventId;
 
 /// Place before each event that is not over yet, and that before the next event. The first one is stored.
 pub(super) struct Places {

@@ -7,9 +7,9 @@ use super::failure::{Kind, Undelivered};
 use super::mail;
 use super::message::Message;
 use crate::config::{Channel, WebhookFormat};
-use crate::host::http_client;
 use crate::service::command;
 use crate::service::secrets::Secrets;
+use baton_api::http_client;
 
 /// Longest reason of a destination that is shown.
 const REASON_BYTES_MAX: usize = 64;

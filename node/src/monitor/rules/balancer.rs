@@ -1,10 +1,10 @@
 //! Check of the balancer beside a node.
 
 use super::{Finding, Observations};
-use crate::api::health::{BalancerFault, BalancerProblem};
-use crate::api::view::GroupView;
 use crate::balancer::FAILS_CHECK;
 use crate::config::BalancerKind;
+use baton_api::health::{BalancerFault, BalancerProblem};
+use baton_api::view::GroupView;
 
 /// Names mistakes in the configuration of a balancer. `baton lb` corrects most of them.
 pub fn check(seen: &Observations) -> Vec<Finding> {

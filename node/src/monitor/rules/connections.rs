@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Finding, Observations};
-use crate::api::health::{DialFailure, Unreachable};
+use baton_api::health::{DialFailure, Unreachable};
 
 const CHECK: &str = "connections";
 

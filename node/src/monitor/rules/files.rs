@@ -6,9 +6,9 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use super::Finding;
-use crate::caller::Caller;
 use crate::disk::STATE_FILE;
-use crate::exit::Failed;
+use baton_api::caller::Caller;
+use baton_api::exit::Failed;
 
 /// Files that only the daemon's user may read.
 const PRIVATE: [&str; 6] =

@@ -19,11 +19,11 @@ use std::path::Path;
 use baton_protocol::agent::reach::is_private;
 use serde::Serialize;
 
-use crate::api::client::Client;
-use crate::api::health::MeshHealth;
-use crate::api::view::Status;
-use crate::caller::Caller;
-use crate::exit::Failed;
+use baton_api::caller::Caller;
+use baton_api::client::Client;
+use baton_api::exit::Failed;
+use baton_api::health::MeshHealth;
+use baton_api::view::Status;
 
 /// Problem, and the way to correct it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -185,7 +185,7 @@ fn judge(seen: &Observations) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use crate::api::health::NodeHealth;
+    use baton_api::health::NodeHealth;
     use serde_json::json;
 
     use super::*;

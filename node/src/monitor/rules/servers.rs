@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use baton_protocol::id::GroupName;
 
 use super::{Finding, Observations};
-use crate::api::health::{FollowerState, Gravity, NodeHealth, ServiceProblem, VariablesProblem};
-use crate::api::view::{Plan, bytes};
+use baton_api::health::{FollowerState, Gravity, NodeHealth, ServiceProblem, VariablesProblem};
+use baton_api::view::{Plan, bytes};
 
 /// Free space below which a disk is nearly full. A release with its unpacked files often needs that much.
 const DISK_FREE_MIN: u64 = 1 << 30;

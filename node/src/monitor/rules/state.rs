@@ -5,8 +5,8 @@ use baton_protocol::limits::REASON_BYTES_MAX;
 use baton_protocol::text::shorten;
 
 use super::Finding;
-use crate::api::health::FollowerState;
-use crate::api::view::{
+use baton_api::health::FollowerState;
+use baton_api::view::{
     GroupView, Level, MaintenanceState, NAMED_MAX, Notice, RolloutState, RolloutView, ServiceState,
     Status, first_line, named,
 };

@@ -8,9 +8,9 @@ use axum::response::{IntoResponse, Response};
 use futures::{StreamExt as _, stream};
 
 use super::{Monitored, Query, parsed};
-use crate::api::monitoring::{EventId, NumberedEvent};
-use crate::api::problem::Problem;
-use crate::api::request::After;
+use baton_api::monitoring::{EventId, NumberedEvent};
+use baton_api::problem::Problem;
+use baton_api::request::After;
 
 /// Answer that never ends.
 pub(crate) struct EventStream(Response);

@@ -7,13 +7,13 @@ use baton_protocol::id::{KeyId, NodeName};
 use baton_protocol::node::Operation;
 
 use super::{Body, Monitored, Node, Reply, look, operate, parsed};
-use crate::api::problem::Problem;
-use crate::api::request::{
+use crate::monitor::{data, overview};
+use baton_api::problem::Problem;
+use baton_api::request::{
     Accepted, ByPerson, CredentialRequest, MaintenanceRequest, QuarantineRequest, RightsRequest,
     TakeoverRequest, TokenRequest, WorkReport,
 };
-use crate::api::{Question, view};
-use crate::monitor::{data, overview};
+use baton_api::{Question, view};
 
 pub(crate) async fn set_credential(
     State(node): Node,

@@ -15,10 +15,10 @@ use axum::extract::{FromRequest, FromRequestParts, State};
 use baton_protocol::node::{Answer, Operation};
 use baton_protocol::time::Instant;
 
-use crate::api::problem::Problem;
-use crate::api::request::Accepted;
 use crate::driver::NodeHandle;
 use crate::monitor::Monitor;
+use baton_api::problem::Problem;
+use baton_api::request::Accepted;
 
 pub(crate) type Node = State<NodeHandle>;
 pub(crate) type Monitored = State<Monitor>;

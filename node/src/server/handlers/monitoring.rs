@@ -4,9 +4,9 @@ use axum::Json;
 use axum::extract::State;
 
 use super::{Body, Monitored, Reply};
-use crate::api::monitoring::{Link, Trial};
-use crate::api::request::ByPerson;
 use crate::server::access::Access;
+use baton_api::monitoring::{Link, Trial};
+use baton_api::request::ByPerson;
 
 pub(crate) async fn make_link(
     State(access): State<Access>,

@@ -9,14 +9,14 @@ use baton_protocol::artifact::task::TaskTitle;
 use baton_protocol::id::{GroupName, ServiceName};
 
 use super::{Body, Node, Reply, look};
-use crate::api::problem::Problem;
-use crate::api::request::PlanRequest;
-use crate::api::{Question, settings, view};
 use crate::driver::{NodeHandle, SeedError};
 use crate::monitor::fitness;
 use crate::service::fitness::Needs;
 use crate::source::definition;
 use crate::store::ReleaseFile;
+use baton_api::problem::Problem;
+use baton_api::request::PlanRequest;
+use baton_api::{Question, settings, view};
 
 /// Time for an election and the first reports of the servers.
 const SETTLES_WITHIN: Duration = Duration::from_secs(5);

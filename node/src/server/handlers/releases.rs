@@ -8,12 +8,12 @@ use baton_protocol::id::GroupName;
 use baton_protocol::node::{Failure, Operation};
 
 use super::{Body, Node, Reply, look, parsed};
-use crate::api::problem::{Problem, ProblemKind};
-use crate::api::request::SeedRequest;
-use crate::api::view;
 use crate::driver::{NodeHandle, Seed, SeedError};
 use crate::service::systemd;
 use crate::store::PackProgress;
+use baton_api::problem::{Problem, ProblemKind};
+use baton_api::request::SeedRequest;
+use baton_api::view;
 
 pub(crate) async fn seed(
     State(node): Node,

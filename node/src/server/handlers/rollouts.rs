@@ -9,13 +9,13 @@ use baton_protocol::id::{GroupName, PermitId, RolloutId};
 use baton_protocol::node::Operation;
 
 use super::{Body, Node, Query, Reply, look, operate, parsed};
-use crate::api::problem::{Problem, ProblemKind};
-use crate::api::request::{
+use crate::driver::NodeHandle;
+use baton_api::problem::{Problem, ProblemKind};
+use baton_api::request::{
     Accepted, ActionRequest, DeployRequest, LimitsRequest, OrderRequest, OverrideRequest,
     RestartRequest, TaskRequest, Which,
 };
-use crate::api::{Question, view};
-use crate::driver::NodeHandle;
+use baton_api::{Question, view};
 
 /// Times that a rollout is ordered while its group keeps changing.
 const ORDERS_MAX: usize = 4;

@@ -13,15 +13,15 @@ use baton_protocol::node::Operation;
 use baton_protocol::trust::key::SecretKey;
 
 use super::{Body, Node, Reply, look, operate, parsed};
-use crate::api::problem::Problem;
-use crate::api::request::Accepted;
-use crate::api::settings::{
-    self, BalancerSetup, Builds, DefinitionRequest, SettingsChanged, SettingsRequest, VariableView,
-};
 use crate::balancer::invitation::Invitation;
 use crate::keys;
 use crate::reload::Reloader;
 use crate::service::systemd::{environment, unit_file};
+use baton_api::problem::Problem;
+use baton_api::request::Accepted;
+use baton_api::settings::{
+    self, BalancerSetup, Builds, DefinitionRequest, SettingsChanged, SettingsRequest, VariableView,
+};
 use baton_files::file::replace_private;
 
 /// Time for the node beside a balancer to answer. It asks systemd first.

@@ -7,9 +7,9 @@ use baton_protocol::id::ReleaseId;
 use baton_protocol::node::{self, Input};
 
 use super::{Body, Node, Reply, look};
-use crate::api::problem::Problem;
-use crate::api::request::FetchRequest;
-use crate::api::view::{self, Fetch, Transfer};
+use baton_api::problem::Problem;
+use baton_api::request::FetchRequest;
+use baton_api::view::{self, Fetch, Transfer};
 
 pub(crate) async fn fetch(State(node): Node, Body(body): Body<FetchRequest>) -> Reply<Fetch> {
     let release = look(&node, move |this, _| find(this, &body.release)).await?.0?;

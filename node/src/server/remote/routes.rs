@@ -16,11 +16,6 @@ use baton_protocol::trust::credential::{Credential, Rights};
 
 use super::turns::Turns;
 use super::upload::{Received, Uploads};
-use crate::api::problem::Problem;
-use crate::api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
-use crate::api::request::{Accepted, Which};
-use crate::api::routes;
-use crate::api::view::{self, Plan, Planned, RolloutView, SeededView};
 use crate::driver::{NodeHandle, Seed};
 use crate::server::calls::Calls;
 use crate::server::handlers::plans::plan_of;
@@ -28,6 +23,11 @@ use crate::server::handlers::rollouts;
 use crate::server::handlers::{Body, Node, Query, Reply, look, operate, parsed, releases};
 use crate::store::ReleaseFile;
 use crate::{clock, keys};
+use baton_api::problem::Problem;
+use baton_api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
+use baton_api::request::{Accepted, Which};
+use baton_api::routes;
+use baton_api::view::{self, Plan, Planned, RolloutView, SeededView};
 
 /// Largest offer in bytes: the header and the manifest of a release, and an empty list of chunks.
 const OFFER_BYTES_MAX: u64 = (MANIFEST_BYTES_MAX + COMMAND_BYTES_MAX + 1024) as u64;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use baton_protocol::id::KeyId;
 
-use crate::api::problem::Problem;
+use baton_api::problem::Problem;
 
 /// Number of keys that may have a turn at the same time.
 const TURNS_MAX: usize = 4;

@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::turns::Turn;
-use crate::api::problem::Problem;
+use baton_api::problem::Problem;
 use baton_files::access::Access;
 
 /// Time in which an upload must bring at least [`PROGRESS_BYTES`].

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::GroupName;
 
 use crate::config::ContainerConfig;
-use crate::text::named;
+use baton_api::text::named;
 use baton_files::image::Places;
 use baton_files::image::files::{self, Entry};
 

@@ -11,7 +11,7 @@ use super::anchor::Anchor;
 use super::record::{content_of, walk};
 use super::site::Site;
 use super::{Directory, OWN, database, step};
-use crate::text::named;
+use baton_api::text::named;
 
 /// Name of the directory with the paths of `persist`, while the group's directory is a link.
 pub(super) const FILES: &str = "files";

@@ -7,8 +7,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::{LINE_BYTES_MAX, LINES_MAX, PAGE_BYTES_MAX, Page};
-use crate::api::output::OutputPage;
 use crate::service::logs::{self, LOG_FILE, LOG_FILE_OLD};
+use baton_api::output::OutputPage;
 
 /// Inode of a file, and the bytes of it that were read.
 type Place = (u64, u64);
@@ -100,7 +100,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::api::output::OutputQuery;
+    use baton_api::output::OutputQuery;
 
     #[test]
     fn no_line_is_lost_or_split_when_the_shim_begins_a_new_file() {

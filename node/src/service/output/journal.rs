@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::Page;
-use crate::api::output::OutputPage;
+use baton_api::output::OutputPage;
 
 /// Time after which a search ends its page.
 const SEARCHED_FOR: Duration = Duration::from_secs(2);
@@ -106,7 +106,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::api::output::OutputQuery;
+    use baton_api::output::OutputQuery;
 
     /// Reads a journal whose entry `n` is from second `n`.
     fn page(messages: &[Value], query: &OutputQuery) -> OutputPage {

@@ -70,7 +70,7 @@ impl Secrets {
     pub fn hide(&self, text: &str) -> String {
         let hidden = self.replaced(text);
         if hidden.contains('\u{1b}') {
-            self.replaced(&crate::text::without_colors(&hidden))
+            self.replaced(&baton_api::text::without_colors(&hidden))
         } else {
             hidden
         }

@@ -10,8 +10,8 @@ use baton_protocol::artifact::service::Run;
 use super::environment;
 use super::unit_file::{Program, frame};
 use crate::config::UnitConfig;
-use crate::host::systemctl::quoted;
 use crate::service::container::Container;
+use baton_api::systemctl::quoted;
 use baton_files::engine::Engine;
 
 /// Script that stops and removes the container `$1` with the client `$0`, and keeps its volumes. It fails if the container

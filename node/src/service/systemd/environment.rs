@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use super::plain_copy;
 use crate::config::{Environment, UnitConfig};
-use crate::host::systemctl::quoted;
 use crate::service::variables::{SED_FOR_ENGINES, SED_FOR_SYSTEMD};
+use baton_api::systemctl::quoted;
 
 /// Directory for the output of the commands that print settings. It is in memory, and only root can open it.
 pub(crate) const PRINTED: &str = "/run/baton-env";

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use super::journal;
-use crate::host::systemctl::quoted;
+use baton_api::systemctl::quoted;
 
 const BASH: &str = "/bin/bash";
 

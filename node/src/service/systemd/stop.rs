@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use baton_protocol::artifact::service::Run;
 
-use crate::host::systemctl::quoted;
+use baton_api::systemctl::quoted;
 
 /// Script that sends the signal `$0` to the main process, and waits for its end. systemd then signals the remaining processes. The
 /// script runs as the service's user, because the variables of the release reach it.

@@ -12,10 +12,10 @@ use super::environment::Exports;
 use super::stop::Stop;
 use super::{UNITS, environment};
 use crate::config::UnitConfig;
-use crate::host::systemctl::quoted;
 use crate::service::boot::UNIT_LINES;
 use crate::service::directory::persist;
 use crate::store::write_atomically_with;
+use baton_api::systemctl::quoted;
 use baton_files::access::Access;
 
 /// Target that systemd reaches at boot, and whose units it starts for this.

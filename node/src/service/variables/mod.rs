@@ -16,7 +16,7 @@ pub(crate) use entries::{SED_FOR_ENGINES, SED_FOR_SYSTEMD, entries, is_plain_nam
 pub(crate) use oddities::Reader;
 use oddities::{OddLine, Oddity, odd_lines};
 
-use crate::api::health::{Gravity, VariablesProblem};
+use baton_api::health::{Gravity, VariablesProblem};
 use baton_files::saved;
 
 /// Largest file in bytes. By default, the kernel gives a process at most twice as much.

@@ -19,9 +19,9 @@ use baton_protocol::id::{GroupName, ServiceName, Version};
 
 use super::Source;
 use super::definition::{definition_of, files_of};
-use crate::caller::Caller;
-use crate::exit::{Exit, Failed};
-use crate::wall_clock::date_version;
+use baton_api::caller::Caller;
+use baton_api::exit::{Exit, Failed};
+use baton_api::wall_clock::date_version;
 use baton_files::access::Access;
 use baton_files::runnable::SERVICE_FILE;
 use guard::Guard;

@@ -8,7 +8,7 @@ use std::path::Path;
 use baton_protocol::id::ChunkHash;
 use ignore::WalkBuilder;
 
-use crate::exit::Failed;
+use baton_api::exit::Failed;
 use baton_files::parallel;
 use baton_files::walk::HISTORY;
 

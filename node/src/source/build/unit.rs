@@ -15,15 +15,15 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tokio::time::timeout;
 
 use super::guard::unit_of;
-use crate::caller::Caller;
-use crate::exit::Failed;
-use crate::host::systemctl::escaped;
 use crate::host::user;
 use crate::service::secrets::Secrets;
 use crate::service::systemd::Systemd;
 use crate::service::systemd::journal::last_lines;
 use crate::service::systemd::task::TaskState;
-use crate::wall_clock::since_1970;
+use baton_api::caller::Caller;
+use baton_api::exit::Failed;
+use baton_api::systemctl::escaped;
+use baton_api::wall_clock::since_1970;
 
 /// Directory of the files that stay for the next build, below `/var/cache`.
 const CACHE: &str = "baton";

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::exit::Failed;
+use baton_api::exit::Failed;
 use baton_files::access;
 
 /// Time limit for a question to another host.

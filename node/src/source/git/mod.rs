@@ -14,8 +14,8 @@ use baton_protocol::id::Version;
 
 use super::contents::{self, Contents};
 use super::github::Token;
-use crate::caller::Caller;
-use crate::exit::{Exit, Failed};
+use baton_api::caller::Caller;
+use baton_api::exit::{Exit, Failed};
 use command::{ask, git, run, set_secretly, succeeds};
 use local::has_lfs;
 

@@ -7,10 +7,10 @@ use baton_protocol::text;
 use reqwest::header::HeaderMap;
 use serde_json::Value;
 
-use crate::api::view::local_time;
-use crate::exit::Failed;
-use crate::host::http_client::retry_after;
-use crate::wall_clock::since_1970;
+use baton_api::exit::Failed;
+use baton_api::http_client::retry_after;
+use baton_api::view::local_time;
+use baton_api::wall_clock::since_1970;
 
 /// Pause that GitHub asks for after a rate limit whose end it does not name.
 const LIMITED_FOR: Duration = Duration::from_secs(60);

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::git::Repository;
-use crate::exit::Failed;
+use baton_api::exit::Failed;
 use request::Request;
 
 pub use error::GithubError;

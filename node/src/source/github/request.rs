@@ -10,8 +10,8 @@ use reqwest::{Response, StatusCode, Url};
 use serde_json::Value;
 
 use super::{GithubError, Token};
-use crate::host::http_client::{self, reason};
-use crate::wall_clock::since_1970;
+use baton_api::http_client::{self, reason};
+use baton_api::wall_clock::since_1970;
 use baton_files::access::Access;
 
 /// Number of repetitions of a request for which somebody waits.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::exit::Failed;
+use baton_api::exit::Failed;
 
 /// File with a token.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::archive::{Archive, Format};
 use super::checksum::Checksum;
 use super::temporary_directory;
-use crate::exit::Failed;
+use baton_api::exit::Failed;
 use baton_files::access::Access;
 use baton_files::engine::Engine;
 use baton_files::image::{config_file, layer, layer_files};

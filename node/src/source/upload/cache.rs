@@ -14,9 +14,9 @@ use baton_protocol::id::ChunkHash;
 use baton_protocol::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX};
 
 use super::{GREETING, Kind, List, MISSING, RECEIVED};
-use crate::api::view::bytes;
-use crate::exit::Failed;
 use crate::source::{Source, temporary_directory};
+use baton_api::exit::Failed;
+use baton_api::view::bytes;
 use baton_files::access::{self, Access};
 
 /// Place of the cache, beside those of the builds. No group has a + in its name.

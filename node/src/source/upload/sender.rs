@@ -13,8 +13,8 @@ use baton_protocol::codec;
 use baton_protocol::id::ChunkHash;
 
 use super::{GREETING, Kind, List, MISSING, RECEIVED};
-use crate::exit::Failed;
 use crate::source::{Source, definition};
+use baton_api::exit::Failed;
 use baton_files::exclusions::Exclusions;
 use baton_files::runnable::SERVICE_FILE;
 

@@ -3,7 +3,7 @@
 use baton_protocol::agent::requests::RequestCount;
 use maud::{Markup, html};
 
-use crate::api::view::{VersionTraffic, span};
+use baton_api::view::{VersionTraffic, span};
 
 /// Edges of the area between the axes, in the units of the picture. The labels are outside of it.
 const LEFT: f64 = 56.0;

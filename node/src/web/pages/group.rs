@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use super::parts::{commit, group_link};
 use super::rollout::rollout;
 use super::{Section, tables, traffic};
-use crate::api::view::{GroupView, Overview, ServerView, ServiceState, ServiceView};
+use baton_api::view::{GroupView, Overview, ServerView, ServiceState, ServiceView};
 
 /// Number of servers up to which each has a tile with its name. In a larger group, each is a small square.
 const NAMED_MAX: usize = 30;

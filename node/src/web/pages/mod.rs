@@ -12,7 +12,7 @@ mod traffic;
 
 use maud::{DOCTYPE, Markup, html};
 
-use crate::api::view::Overview;
+use baton_api::view::Overview;
 
 /// View of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use super::parts::with_commands;
-use crate::api::view::{Level, Status};
+use baton_api::view::{Level, Status};
 
 fn list<'a>(texts: impl Iterator<Item = &'a str>) -> Markup {
     html! { ul.notices { @for text in texts { li { (with_commands(text)) } } } }

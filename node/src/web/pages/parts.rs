@@ -6,7 +6,7 @@ use baton_protocol::text::shorten;
 use jiff::Timestamp;
 use maud::{Markup, html};
 
-use crate::api::view::RolloutState;
+use baton_api::view::RolloutState;
 
 /// Returns a moment in UTC. The browser turns it into local time.
 pub(super) fn time(unix: u64) -> Markup {

@@ -5,7 +5,7 @@ use baton_protocol::fleet::findings::GuardResult;
 use maud::{Markup, html};
 
 use super::parts::{approval_badge, badge, time, with_commands};
-use crate::api::view::{Action, GateState, RolloutState, RolloutView, Spread, Status, named, span};
+use baton_api::view::{Action, GateState, RolloutState, RolloutView, Spread, Status, named, span};
 
 /// Returns the releases that servers are fetching.
 pub(super) fn spreading(status: &Status) -> Markup {

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use super::group::tone;
 use super::parts::{approval_badge, badge, commit, group_link, table, time, with_commands};
-use crate::api::view::{Overview, PastRollout, RolloutState, ServerView, ServiceView, span};
+use baton_api::view::{Overview, PastRollout, RolloutState, ServerView, ServiceView, span};
 
 /// Lists the services of all servers, or those of one group.
 pub(super) fn servers(overview: &Overview, only: Option<&str>) -> Markup {

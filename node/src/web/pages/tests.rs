@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::Page;
-use crate::api::view::Overview;
+use baton_api::view::Overview;
 
 const ASKS: &str = "stage 1 awaits your approval. To go on: baton rollout promote -g web";
 

@@ -4,7 +4,7 @@ use baton_protocol::agent::requests::RequestCount;
 use maud::{Markup, html};
 
 use super::chart::{TimeAxis, chart, legend};
-use crate::api::view::{GroupView, VersionTraffic};
+use baton_api::view::{GroupView, VersionTraffic};
 
 /// Returns the traffic of the rollout under way, or else that of the last minute.
 pub(super) fn present(group: &GroupView) -> Markup {

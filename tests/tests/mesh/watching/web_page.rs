@@ -5,9 +5,9 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use baton_node::api::problem::Problem;
-use baton_node::api::request::{Accepted, ActionRequest};
-use baton_node::api::view::{self, Overview};
+use baton_api::problem::Problem;
+use baton_api::request::{Accepted, ActionRequest};
+use baton_api::view::{self, Overview};
 use baton_node::monitor::rules::WithNotices as _;
 use baton_node::server::access::Access;
 use baton_node::web::{Site, Source};

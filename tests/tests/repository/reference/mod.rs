@@ -69,7 +69,7 @@ fn the_page_of_commands_is_current() {
 
 #[test]
 fn the_page_of_exit_codes_is_current() {
-    let code = source("node/src/exit.rs");
+    let code = source("node/api/src/exit.rs");
     let variants = code.split_once("pub enum Exit {").unwrap().1.split_once("\n}").unwrap().0;
     let rows = variants.split("/// ").skip(1).map(|variant| {
         let (meaning, definition) = variant.split_once('\n').unwrap();

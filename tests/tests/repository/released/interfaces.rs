@@ -11,7 +11,7 @@ use serde_json::Value;
 
 /// The API's test makes sure that this is what the code serves.
 const API: &str = include_str!("../../../../docs/openapi.json");
-const EXITS: &str = include_str!("../../../../node/src/exit.rs");
+const EXITS: &str = include_str!("../../../../node/api/src/exit.rs");
 const METRICS: &str = include_str!("../../../../node/src/monitor/metrics.rs");
 
 struct Present {

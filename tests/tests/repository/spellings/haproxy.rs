@@ -6,8 +6,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Child, Command};
 
+use baton_api::view::{BalancerServer, BalancerView};
 use baton_files::saved;
-use baton_node::api::view::{BalancerServer, BalancerView};
 use baton_node::balancer::configuration::files::{Files, difference, in_form_of};
 use baton_node::balancer::configuration::{Edit, Request, lookup};
 use baton_tests::haproxy::find;

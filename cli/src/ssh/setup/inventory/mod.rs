@@ -6,7 +6,7 @@ mod variables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
 
-use baton_node::exit::Failed;
+use baton_api::exit::Failed;
 use baton_protocol::trust::certificate::MemberRole;
 use globset::Glob;
 use serde::Deserialize;

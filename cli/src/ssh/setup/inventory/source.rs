@@ -6,8 +6,8 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
+use baton_api::exit::Failed;
 use baton_files::saved;
-use baton_node::exit::Failed;
 
 use super::Inventory;
 use crate::ssh::{caller, quoted};

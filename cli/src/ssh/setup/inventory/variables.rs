@@ -1,6 +1,6 @@
 //! Variables of an inventory's host: the login, and those that the Ansible role of baton has.
 
-use baton_node::exit::Failed;
+use baton_api::exit::Failed;
 use baton_protocol::trust::certificate::MemberRole;
 use serde_json::{Map, Value};
 

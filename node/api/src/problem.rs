@@ -41,22 +41,22 @@ pub enum ProblemKind {
 
 impl Problem {
     /// Creates an error of this kind.
-    pub(crate) fn new(kind: ProblemKind, error: impl ToString) -> Self {
+    pub fn new(kind: ProblemKind, error: impl ToString) -> Self {
         Self { error: super::with_todays_names(error), kind }
     }
 
     /// Creates an error about a malformed or refused request.
-    pub(crate) fn refused(error: impl ToString) -> Self {
+    pub fn refused(error: impl ToString) -> Self {
         Self::new(ProblemKind::Refused, error)
     }
 
     /// Creates an error about a subject that does not exist.
-    pub(crate) fn unknown(error: impl ToString) -> Self {
+    pub fn unknown(error: impl ToString) -> Self {
         Self::new(ProblemKind::Unknown, error)
     }
 
     /// Creates an error about a node that cannot answer now.
-    pub(crate) fn busy(error: impl ToString) -> Self {
+    pub fn busy(error: impl ToString) -> Self {
         Self::new(ProblemKind::Busy, error)
     }
 }

@@ -4,12 +4,11 @@
 //! [`Caller`], so that it need not know the command line.
 
 mod console;
-pub mod daemon;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::api::client::Client;
+use crate::client::Client;
 
 pub use console::{Console, Meter, RolloutReport};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::api::view::RolloutView;
+use crate::view::RolloutView;
 
 /// Place at which a command reports and asks.
 pub trait Console: Send + Sync {

@@ -21,8 +21,8 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::{Answer, Body, begin, lost, read, request};
-use crate::api::routes::{self, FileBody, Route};
 use crate::exit::Failed;
+use crate::routes::{self, FileBody, Route};
 
 /// Size of the pieces in which a file is sent, in bytes.
 const PIECE_BYTES: usize = 64 * 1024;
@@ -85,7 +85,7 @@ impl RemoteServer {
     }
 
     /// Sends a file as the body of a POST request. `progress` gets the bytes that are sent, and the size of the file.
-    pub(crate) async fn send_file<A: DeserializeOwned>(
+    pub async fn send_file<A: DeserializeOwned>(
         &self,
         route: Route<FileBody, A>,
         file: &Path,

@@ -23,7 +23,7 @@ use super::problem::Problem;
 use super::request::After;
 use super::routes::{self, Route};
 use crate::exit::Failed;
-use crate::host::systemctl::runs_daemon_for;
+use crate::systemctl::runs_daemon_for;
 use baton_files::paths::DATA_DIR;
 
 /// Time for a daemon to read its state and open its socket, on a busy server.

@@ -129,7 +129,7 @@ pub struct Plan {
 
 impl Plan {
     /// Returns each text once, behind the names of the servers that say it.
-    pub(crate) fn by_text<'a>(said: impl Iterator<Item = (&'a String, &'a String)>) -> Vec<String> {
+    pub fn by_text<'a>(said: impl Iterator<Item = (&'a String, &'a String)>) -> Vec<String> {
         let mut texts: Vec<(&String, Vec<&str>)> = Vec::new();
         for (server, text) in said {
             match texts.iter_mut().find(|(known, _)| *known == text) {

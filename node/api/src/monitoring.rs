@@ -17,7 +17,7 @@ pub struct EventId(pub u64);
 
 impl EventId {
     /// Returns when this node has found the event.
-    pub(crate) fn found_at(self) -> UnixTime {
+    pub fn found_at(self) -> UnixTime {
         UnixTime(self.0 / 1_000)
     }
 }

@@ -11,7 +11,7 @@ use super::view::{self, AuditView, GroupView, NodeView, PastRollout, ReleaseView
 use crate::wall_clock::since_1970;
 
 /// Version of the archive's layout.
-pub(crate) const VERSION: u32 = 1;
+pub const VERSION: u32 = 1;
 
 /// Mesh at one moment, as a daemon hands it out for an archive.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -47,7 +47,7 @@ pub struct Index {
 
 impl Export {
     /// Returns the mesh as this node has it.
-    pub(crate) fn of(this: &Node, now: Instant) -> Self {
+    pub fn of(this: &Node, now: Instant) -> Self {
         let (fleet, state) = (this.fleet(), codec::encode(this.fleet()));
         let kept = fleet.groups().values().flat_map(|group| group.kept());
         let index = Index {

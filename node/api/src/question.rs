@@ -45,7 +45,7 @@ impl Question {
     }
 
     /// Answers [`Question::Silent`] if this node leads.
-    pub(crate) fn silent(this: &Node, now: Instant) -> Option<Vec<Silence>> {
+    pub fn silent(this: &Node, now: Instant) -> Option<Vec<Silence>> {
         Some(this.coordinator()?.evidence().silent(now, this.fleet()))
     }
 }

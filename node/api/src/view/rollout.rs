@@ -334,7 +334,7 @@ pub(super) fn phase_and_reason(phase: &RolloutPhase) -> (RolloutState, Option<St
         RolloutPhase::Forward => (RolloutState::Forward, None),
         RolloutPhase::Blocked { reason, .. } => (RolloutState::Blocked, Some(reason.clone())),
         RolloutPhase::Paused { reason, .. } => {
-            (RolloutState::Paused, Some(crate::api::with_todays_names(reason)))
+            (RolloutState::Paused, Some(crate::with_todays_names(reason)))
         }
         RolloutPhase::RollingBack { reason } => (RolloutState::RollingBack, Some(reason.clone())),
         RolloutPhase::Done => (RolloutState::Done, None),

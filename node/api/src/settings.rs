@@ -161,7 +161,7 @@ impl SettingsView {
 }
 
 /// Returns the variables of a group.
-pub(crate) fn variables(group: &Group) -> Vec<VariableView> {
+pub fn variables(group: &Group) -> Vec<VariableView> {
     let settings = &group.settings;
     let in_force = settings.revision(settings.in_force);
     let views = settings.all().variables.into_iter().map(|(name, it)| {
@@ -173,7 +173,8 @@ pub(crate) fn variables(group: &Group) -> Vec<VariableView> {
 }
 
 impl Builds {
-    pub(crate) fn of(node: &Node, group: &GroupName) -> Self {
+    /// Returns the builds that a node knows, compared with the variables of a group.
+    pub fn of(node: &Node, group: &GroupName) -> Self {
         let registered = node.fleet().releases().iter().map(|(id, it)| (*id, &it.header));
         let here = node.agent().library().headers().map(|(signed, header)| (signed.id(), header));
         let mut comparison = node.compare_builds(group);
@@ -193,11 +194,7 @@ impl Builds {
 }
 
 /// Returns a warning if a release was built with other values than those that a build for `group` would get.
-pub(crate) fn other_values_in_words(
-    node: &Node,
-    group: &GroupName,
-    release: ReleaseId,
-) -> Option<String> {
+pub fn other_values_in_words(node: &Node, group: &GroupName, release: ReleaseId) -> Option<String> {
     let header = &node.fleet().releases().get(&release)?.header;
     let (of, version) = (&header.build.as_ref()?.group, &header.version);
     let names = Vec::from_iter(node.compare_builds(group).other_values(header));

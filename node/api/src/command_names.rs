@@ -12,7 +12,7 @@ const RENAMED: [(&str, &str); 5] = [
 ];
 
 /// Returns the text as people get it.
-pub(crate) fn with_todays_names(text: impl ToString) -> String {
+pub fn with_todays_names(text: impl ToString) -> String {
     RENAMED.iter().fold(text.to_string(), |text, (old, new)| text.replace(old, new))
 }
 

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::api::view::Status;
-use crate::caller::Caller;
-use crate::exit::Failed;
-use crate::host::systemctl::{DAEMON_UNIT, systemctl};
 use crate::keys::MeshFile;
+use baton_api::caller::Caller;
+use baton_api::exit::Failed;
+use baton_api::systemctl::{DAEMON_UNIT, systemctl};
+use baton_api::view::Status;
 use baton_files::error::StoreError;
 use baton_files::paths::DATA_DIR;
 

@@ -28,8 +28,8 @@ use super::overview::{ServiceState, service_state};
 use super::rollout::{RolloutState, RolloutView, phase_and_reason, rollout_summary};
 use super::spread::{SpreadingRelease, spreading};
 use super::traffic::{self, VersionTraffic};
-use crate::api::health::FollowerState;
-use crate::api::settings::SettingsView;
+use crate::health::FollowerState;
+use crate::settings::SettingsView;
 use crate::wall_clock::since_1970;
 
 /// The mesh, as one node sees it.
@@ -366,7 +366,7 @@ pub fn status(this: &Node, now: Instant) -> Status {
         there_twice,
         unreachable: Vec::new(),
         refused: None,
-        refused_groups: this.refused_groups().iter().map(crate::api::with_todays_names).collect(),
+        refused_groups: this.refused_groups().iter().map(crate::with_todays_names).collect(),
         uncleared: fleet
             .uncleared_groups()
             .map(|(name, left)| {

@@ -35,7 +35,7 @@ pub struct LevelView {
 impl LevelView {
     /// Adds what the leader knows. `view` is `None` if its daemon knows nothing of levels.
     #[must_use]
-    pub(crate) fn with_leader(
+    pub fn with_leader(
         mut self,
         leader: Option<&String>,
         view: Option<Self>,

@@ -44,7 +44,7 @@ fn proxies() -> Result<Vec<Proxy>, reqwest::Error> {
 }
 
 /// Returns the certificates that this machine trusts. They are read each time, so that a new one needs no restart of the daemon.
-pub(crate) fn trusted_certificates() -> Vec<CertificateDer<'static>> {
+pub fn trusted_certificates() -> Vec<CertificateDer<'static>> {
     let found = match variable(&["CURL_CA_BUNDLE", "SSL_CERT_FILE"]) {
         Some(file) => {
             let directory = variable(&["SSL_CERT_DIR"]).unwrap_or_else(|| CERTIFICATES.to_owned());
@@ -61,7 +61,7 @@ pub(crate) fn trusted_certificates() -> Vec<CertificateDer<'static>> {
 }
 
 /// Returns the settings of a client that follows no redirect. It obeys `https_proxy`, `http_proxy` and `no_proxy`.
-pub(crate) fn builder() -> Result<ClientBuilder, String> {
+pub fn builder() -> Result<ClientBuilder, String> {
     // Without any certificates, plain HTTP must still work.
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(trusted_certificates());
@@ -80,12 +80,12 @@ pub(crate) fn builder() -> Result<ClientBuilder, String> {
 }
 
 /// Returns a client with the settings of [`builder`].
-pub(crate) fn client() -> Result<Client, String> {
+pub fn client() -> Result<Client, String> {
     builder()?.build().map_err(reason)
 }
 
 /// Reads the body of an answer.
-pub(crate) async fn text(mut answer: Response) -> Result<String, String> {
+pub async fn text(mut answer: Response) -> Result<String, String> {
     let mut body = Vec::new();
     while let Some(piece) = answer.chunk().await.map_err(reason)? {
         body.extend(piece);
@@ -97,7 +97,7 @@ pub(crate) async fn text(mut answer: Response) -> Result<String, String> {
 }
 
 /// Returns the pause that an answer asks for, in seconds or by a date.
-pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let until = || jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok();
     let left = |until: jiff::Timestamp| until.duration_since(jiff::Timestamp::now());
@@ -106,13 +106,13 @@ pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// Says why a request has failed. Of its address, this names only the host: the rest may be a secret, and the reason is public.
-pub(crate) fn reason(error: reqwest::Error) -> String {
+pub fn reason(error: reqwest::Error) -> String {
     let host = error.url().and_then(|url| url.host_str()).map(|host| format!("{host}: "));
     format!("{}{}", host.unwrap_or_default(), cause(&error.without_url()))
 }
 
 /// Returns the innermost cause of an error, with advice if it is about a certificate.
-pub(crate) fn cause(mut error: &dyn Error) -> String {
+pub fn cause(mut error: &dyn Error) -> String {
     while let Some(next) = error.source() {
         error = next;
     }

@@ -33,7 +33,7 @@ pub fn audit(this: &Node) -> Vec<AuditView> {
         person: entry.person.clone(),
         key: entry.key.as_ref().map(ToString::to_string),
         what: entry.what.clone(),
-        refused: entry.refused.as_ref().map(crate::api::with_todays_names),
+        refused: entry.refused.as_ref().map(crate::with_todays_names),
     });
     entries.collect()
 }

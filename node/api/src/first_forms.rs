@@ -61,7 +61,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::api::request::{DeployRequest, SeedRequest};
+    use crate::request::{DeployRequest, SeedRequest};
 
     #[test]
     fn settings_are_taken_in_the_spellings_of_the_options() {

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 const NAMED_MAX: usize = 10;
 
 /// Names the first paths, and counts the others. Those at the top of their directory come first.
-pub(crate) fn named(paths: &[PathBuf]) -> String {
+pub fn named(paths: &[PathBuf]) -> String {
     let mut paths = paths.to_vec();
     paths.sort_by_key(|path| (path.iter().count(), path.clone()));
     first_of(&paths, NAMED_MAX)
 }
 
 /// Names the first `most` paths, and counts the others. Anybody may have chosen a name, so its control characters are escaped.
-pub(crate) fn first_of(paths: &[PathBuf], most: usize) -> String {
+pub fn first_of(paths: &[PathBuf], most: usize) -> String {
     let escape = |sign: char| {
         if sign.is_control() { sign.escape_default().to_string() } else { sign.to_string() }
     };
@@ -26,6 +26,6 @@ pub(crate) fn first_of(paths: &[PathBuf], most: usize) -> String {
 }
 
 /// Returns the output of a program without the codes for a terminal, such as those of colors.
-pub(crate) fn without_colors(output: &str) -> String {
+pub fn without_colors(output: &str) -> String {
     anstream::adapter::strip_str(output).to_string()
 }

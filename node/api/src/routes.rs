@@ -34,11 +34,13 @@ use super::view::{
 use crate::exit::Failed;
 
 /// Call of the API. `Input` is the query of a GET request, and the body of any other.
-pub(crate) struct Route<Input, Answer> {
-    pub(crate) method: Method,
+pub struct Route<Input, Answer> {
+    /// Method of the request.
+    pub method: Method,
     /// Path, with its parameters in braces.
-    pub(crate) path: &'static str,
-    pub(crate) summary: &'static str,
+    pub path: &'static str,
+    /// Purpose of the call, for its description.
+    pub summary: &'static str,
     types: PhantomData<fn(Input) -> Answer>,
 }
 
@@ -52,8 +54,9 @@ impl<Input, Answer> Route<Input, Answer> {
 macro_rules! routes {
     ($($summary:literal $method:ident $path:literal $name:ident($($part:ident),*) $(with $input:ident)? -> $answer:ty;)*) => {
         $(
+            #[doc = $summary]
             #[allow(unused_parens)] // without an input, they are its type
-            pub(crate) fn $name() -> Route<($($input)?), $answer> {
+            pub fn $name() -> Route<($($input)?), $answer> {
                 Route::new(Method::$method, $path, $summary)
             }
         )*
@@ -205,23 +208,27 @@ routes! {
 }
 
 /// Answer that does not end, and has one [`NumberedEvent`] after the other.
-pub(crate) struct Events;
+pub struct Events;
 
 /// Body that is a release file.
-pub(crate) struct FileBody;
+pub struct FileBody;
 
-pub(crate) fn event_stream() -> Route<After, Events> {
+/// Follows the events.
+pub fn event_stream() -> Route<After, Events> {
     Route::new(Method::GET, "/v1/events/stream", "Follow the events")
 }
 
-pub(crate) fn member() -> Route<(), Certificate> {
+/// Asks a server for its certificate.
+pub fn member() -> Route<(), Certificate> {
     Route::new(Method::GET, "/v1/member", "Prove that this server belongs to the mesh")
 }
 
-pub(crate) fn offer() -> Route<FileBody, Offered> {
+/// Asks which chunks of a release are missing.
+pub fn offer() -> Route<FileBody, Offered> {
     Route::new(Method::POST, "/v1/offers", "Ask which chunks of a release are missing")
 }
 
-pub(crate) fn upload() -> Route<FileBody, SeededView> {
+/// Uploads a release.
+pub fn upload() -> Route<FileBody, SeededView> {
     Route::new(Method::POST, "/v1/releases", "Upload a release")
 }

@@ -113,10 +113,10 @@ impl RolloutView {
 }
 
 /// Number of servers that a sentence names. Further ones are counted.
-pub(crate) const NAMED_MAX: usize = 4;
+pub const NAMED_MAX: usize = 4;
 
 /// Names a few servers, and counts the others.
-pub(crate) fn named<T: std::borrow::Borrow<str>>(names: &[T]) -> String {
+pub fn named<T: std::borrow::Borrow<str>>(names: &[T]) -> String {
     match names.split_at_checked(NAMED_MAX) {
         Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
         _ => names.join(", "),

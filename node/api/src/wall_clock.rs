@@ -10,7 +10,7 @@ pub fn since_1970() -> Duration {
 }
 
 /// Returns the version of a release that nobody named: the time in seconds since 1970.
-pub(crate) fn date_version() -> Version {
+pub fn date_version() -> Version {
     let name = format!("t{}", since_1970().as_secs());
     #[allow(clippy::expect_used)]
     name.parse().expect("Invariant: a letter and digits are a name")
