@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use baton_files::engine::Engine;
 use baton_node::deploy::names_files;
-use baton_node::source::asset::AssetChoice;
-use baton_node::source::checksum::Checksum;
-use baton_node::source::image::ImageChoice;
 use baton_protocol::id::Version;
+use baton_source::asset::AssetChoice;
+use baton_source::checksum::Checksum;
+use baton_source::image::ImageChoice;
 
 /// Source of a release, as a command names it.
 pub struct Files {

@@ -70,7 +70,7 @@ pub async fn run(mut config: Config, load: Load) -> Result<(), DaemonError> {
     tokio::spawn(reloader.clone().follow_definitions());
     let served = Served { monitor, access: Access::default(), reloader };
     serve_page_and_metrics(&served, monitoring).await?;
-    tokio::task::spawn_blocking(crate::source::checkouts::delete_abandoned);
+    tokio::task::spawn_blocking(baton_source::checkouts::delete_abandoned);
     listing::start(handle.clone(), socket.clone())?;
     let api = serve_api(socket, served);
     if let Some(address) = remote_listen {

@@ -7,11 +7,11 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_node::deploy::remote::Outside;
 use baton_node::deploy::{self, Request, plan};
 use baton_node::service::adopted::changes;
-use baton_node::source::asset::AssetChoice;
-use baton_node::source::definition::present_project_builds;
-use baton_node::source::image::ImageChoice;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::{ServiceName, Version};
+use baton_source::asset::AssetChoice;
+use baton_source::definition::present_project_builds;
+use baton_source::image::ImageChoice;
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;

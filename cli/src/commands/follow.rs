@@ -7,8 +7,8 @@ use std::time::Duration;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::health::FollowerState;
 use baton_node::follow::{self, Settings};
-use baton_node::source::{absolute, github};
 use baton_protocol::id::GroupName;
+use baton_source::{absolute, github};
 use serde_json::json;
 
 use crate::context::Shared;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Outcome};
-use baton_node::project;
 use baton_protocol::id::ServiceName;
+use baton_source::project;
 
 use crate::context::Shared;
 use crate::output::done;

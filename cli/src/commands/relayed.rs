@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_files::file::read_secret;
-use baton_node::source::upload::cache::Cache;
+use baton_source::upload::cache::Cache;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::context::Shared;

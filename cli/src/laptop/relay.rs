@@ -8,8 +8,8 @@ use std::process::{Child, ExitStatus, Stdio};
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_node::deploy::Typed;
-use baton_node::source::git::Repository;
 use baton_protocol::id::ChunkHash;
+use baton_source::git::Repository;
 use rustix::process::{Signal, getpid, kill_process};
 
 use crate::signals::{Signals, unheard};

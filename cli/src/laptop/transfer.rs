@@ -9,9 +9,9 @@ use std::process::Stdio;
 use baton_api::exit::{Failed, Outcome};
 use baton_api::view::bytes;
 use baton_node::deploy::Typed;
-use baton_node::source::Source;
-use baton_node::source::upload::Upload;
-use baton_node::source::upload::cache::Cache;
+use baton_source::Source;
+use baton_source::upload::Upload;
+use baton_source::upload::cache::Cache;
 use serde_json::Value;
 
 use super::Laptop;

@@ -13,12 +13,12 @@ use super::inspected::{Inspected, text, texts};
 use super::service::{definition, only_port, ports_in, readiness, ready_in_words};
 use crate::config::{ContainerConfig, UnitConfig};
 use crate::service::systemd::{Systemd, container, unit_file};
-use crate::source::Temporary;
-use crate::source::{image, temporary_directory};
 use baton_api::exit::Failed;
 use baton_files::access::{self, Access};
 use baton_files::image::config_file;
 use baton_files::runnable::{SERVICE_FILE, read_service_file};
+use baton_source::Temporary;
+use baton_source::{image, temporary_directory};
 
 /// Directories in a container that hold nothing to keep, or that engines write themselves.
 const SCRATCH: [&str; 7] = ["/dev", "/proc", "/run", "/sys", "/tmp", "/var/cache", "/var/tmp"];

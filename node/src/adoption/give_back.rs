@@ -15,13 +15,13 @@ use crate::service::leaving::Leaving;
 use crate::service::removal;
 use crate::service::supervisor::files::reload;
 use crate::service::systemd::{Systemd, drop_in, unit_file};
-use crate::source::definition;
 use crate::store::release_of_tree;
 use baton_api::caller::{Caller, person};
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::GroupRequest;
 use baton_files::paths::current_link;
 use baton_files::runnable::SERVICE_FILE;
+use baton_source::definition;
 
 /// Time for which the views outlive the link to them.
 const VIEWS_STAY_FOR: Duration = Duration::from_secs(2);

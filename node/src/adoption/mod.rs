@@ -25,8 +25,6 @@ use crate::deploy::wait::wait;
 use crate::host::daemon;
 use crate::service::adopted::OwnFiles;
 use crate::service::systemd::unit_file;
-use crate::source::Temporary;
-use crate::source::definition::files_of;
 use baton_api::caller::{Caller, person};
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::{ByPerson, SeedRequest, Which};
@@ -35,6 +33,8 @@ use baton_files::engine::Engine;
 use baton_files::file::replace;
 use baton_files::paths::DATA_DIR;
 use baton_files::paths::current_link;
+use baton_source::Temporary;
+use baton_source::definition::files_of;
 use subject::Subject;
 
 /// Version of the files that a service had before its adoption.

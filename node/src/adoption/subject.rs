@@ -13,9 +13,9 @@ use crate::service::adopted::files;
 use crate::service::directory::persist;
 use crate::service::systemd::drop_in;
 use crate::service::systemd::environment::Exports;
-use crate::source::image;
 use baton_api::exit::Failed;
 use baton_files::runnable::SERVICE_FILE;
+use baton_source::image;
 
 /// Service that is to be adopted.
 pub(super) enum Subject {

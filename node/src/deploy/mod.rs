@@ -1,4 +1,4 @@
-//! Deployments, as the command of a person sees them: from a [source](crate::source) to the end of the rollout.
+//! Deployments, as the command of a person sees them: from a [source](baton_source) to the end of the rollout.
 //!
 //! * [`plan`]: what a deployment would do; [`seeding`]: makes the release on this server; [`wait`]: follows the rollout
 //! * `omissions`: files of the source that the service will not see; `queue`: waits for other rollouts; `repetition`: continues after a lost connection
@@ -19,16 +19,16 @@ use std::time::Duration;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::{ChunkHash, GroupName, NodeName, RolloutId, ServiceName, Version};
 
+use crate::build::{self, Built, Wanted};
 use crate::service::adopted::changes;
-use crate::source::asset::AssetChoice;
-use crate::source::build::{self, Built, Wanted};
-use crate::source::git::Repository;
-use crate::source::image::ImageChoice;
-use crate::source::upload::cache::Cache;
-use crate::source::{Source, definition};
 use baton_api::caller::{Caller, person};
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::{Accepted, DeployRequest, RestartRequest};
+use baton_source::asset::AssetChoice;
+use baton_source::git::Repository;
+use baton_source::image::ImageChoice;
+use baton_source::upload::cache::Cache;
+use baton_source::{Source, definition};
 
 /// Time that a daemon gets after its start to join the groups of its `node.toml`.
 const JOINED_WITHIN: Duration = Duration::from_secs(15);

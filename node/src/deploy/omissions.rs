@@ -10,11 +10,11 @@ use baton_protocol::id::GroupName;
 use crate::config::UnitConfig;
 use crate::service::adopted::changes::config_here;
 use crate::service::directory::{Directory, persist};
-use crate::source::contents::{Contents, named};
-use crate::source::definition;
 use baton_api::caller::Caller;
 use baton_api::text;
 use baton_files::paths::current_link;
+use baton_source::contents::{Contents, named};
+use baton_source::definition;
 
 /// Names these files, and a probe that is missing. `persist` is a setting of each server, so only that of this machine is known.
 pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path) {

@@ -13,10 +13,10 @@ use baton_protocol::swarm::Bitmap;
 use baton_protocol::trust::credential::{KnownCredentials, Rights, Scope, Signer};
 use baton_protocol::trust::release::{self, TrustedRelease};
 
+use crate::build;
 use crate::connection::connect;
 use crate::deploy::signed::{self, NewRelease, SignedRelease};
 use crate::deploy::{Request, omissions, plan, queue};
-use crate::source::{Source, build, ci, definition};
 use crate::store::ReleaseFile;
 use baton_api::caller::{Caller, person};
 use baton_api::client::Client;
@@ -28,6 +28,7 @@ use baton_api::routes;
 use baton_api::view::{Plan, SeededView, bytes};
 use baton_api::wall_clock::since_1970;
 use baton_files::runnable::check_runnable;
+use baton_source::{Source, ci, definition};
 
 /// Machine outside the mesh, with its key and its connection to a server.
 pub struct Outside {

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::{Request, Typed};
-use crate::source::build;
-use crate::source::upload::cache::Cache;
+use crate::build;
 use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::{Accepted, Which};
 use baton_api::view::Plan;
 use baton_files::access::Access;
 use baton_files::file::replace_private;
+use baton_source::upload::cache::Cache;
 
 /// Longest wait for the build of an earlier command.
 const WAITS_FOR: Duration = Duration::from_secs(3600);

@@ -7,11 +7,11 @@ use std::time::Duration;
 use baton_protocol::artifact::build::BuildRecord;
 use baton_protocol::id::{ServiceName, Version};
 
-use crate::source::Source;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::request::SeedRequest;
 use baton_api::view::{SeededView, bytes};
+use baton_source::Source;
 
 /// Interval at which the progress of packing is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

@@ -17,9 +17,6 @@ use super::{Settings, state};
 use crate::admission::credential::signer_here;
 use crate::deploy::{Request, plan};
 use crate::driver::SeedError;
-use crate::source::asset::AssetChoice;
-use crate::source::git::Repository;
-use crate::source::github::Github;
 use crate::{clock, deploy};
 use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
@@ -27,6 +24,9 @@ use baton_api::health::FollowerState;
 use baton_api::request::Accepted;
 use baton_api::view;
 use baton_api::view::{ReleaseView, RolloutState, first_line};
+use baton_source::asset::AssetChoice;
+use baton_source::git::Repository;
+use baton_source::github::Github;
 
 /// Checks that this server may make releases and deploy them. Otherwise it would report each push as a failure, although another
 /// server may deploy it.

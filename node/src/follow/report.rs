@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::source::github::{Github, GithubError};
 use baton_api::caller::Console;
+use baton_source::github::{Github, GithubError};
 
 /// Maximum length of a description, in characters. Counted in bytes here, of which there are no fewer.
 const DESCRIPTION_MAX: usize = 140;

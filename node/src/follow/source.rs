@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use baton_protocol::follow::{PAUSE, Target};
 
-use crate::source::asset::AssetChoice;
-use crate::source::git::{Repository, version_of};
-use crate::source::github::Github;
 use baton_api::exit::Failed;
+use baton_source::asset::AssetChoice;
+use baton_source::git::{Repository, version_of};
+use baton_source::github::Github;
 
 /// Shortest time between two questions to GitHub's API without a token. GitHub answers 60 an hour for each address. This leaves room
 /// for the download, and for a second server behind the same address.

@@ -8,11 +8,11 @@ use baton_protocol::id::GroupName;
 use super::{Settings, state};
 use crate::host::daemon::{BY_HAND, is_installed};
 use crate::service::systemd::UNITS;
-use crate::source::git::Repository;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::systemctl::{quoted, systemctl};
 use baton_files::access::Access;
+use baton_source::git::Repository;
 
 /// Time after which a unit that cannot start has failed.
 const STARTED_WITHIN: Duration = Duration::from_secs(1);

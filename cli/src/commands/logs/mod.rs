@@ -11,8 +11,8 @@ use baton_api::request::Lines;
 use baton_api::view::NodeView;
 use baton_node::service::logs::read_only_hint;
 use baton_node::service::output::{self, LINES_MAX, USUAL_LINES};
-use baton_node::source::definition;
 use baton_protocol::id::GroupName;
+use baton_source::definition;
 use reader::{Form, Reader};
 
 use crate::context::Shared;

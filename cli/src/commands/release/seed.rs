@@ -1,10 +1,11 @@
 //! `baton release seed`: makes a release, and spreads it.
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_node::build;
 use baton_node::deploy::seeding;
-use baton_node::source::{Source, build};
 use baton_protocol::artifact::service;
 use baton_protocol::id::{ServiceName, Version};
+use baton_source::Source;
 use clap::builder::ArgPredicate;
 
 use crate::context::Shared;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::bytes;
 use baton_node::deploy::signed::{NewRelease, SignedRelease, signer};
-use baton_node::source::Source;
 use baton_protocol::id::{ServiceName, Version};
+use baton_source::Source;
 use clap::builder::ArgPredicate;
 use serde::Serialize;
 

@@ -11,8 +11,8 @@ use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{LevelView, Status};
 use baton_files::paths::DATA_DIR;
-use baton_node::source::CHECKOUTS;
 use baton_protocol::level::Level;
+use baton_source::CHECKOUTS;
 use serde_json::json;
 
 use crate::context::Shared;

@@ -12,11 +12,11 @@ use super::{Body, Node, Reply, look};
 use crate::driver::{NodeHandle, SeedError};
 use crate::monitor::fitness;
 use crate::service::fitness::Needs;
-use crate::source::definition;
 use crate::store::ReleaseFile;
 use baton_api::problem::Problem;
 use baton_api::request::PlanRequest;
 use baton_api::{Question, settings, view};
+use baton_source::definition;
 
 /// Time for an election and the first reports of the servers.
 const SETTLES_WITHIN: Duration = Duration::from_secs(5);

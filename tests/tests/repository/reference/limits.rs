@@ -30,8 +30,8 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("protocol/src/limits.rs", "WRITABLE_MAX", Count, "paths in `writable`"),
         ("protocol/src/artifact/service_file/mod.rs", "SPAN_MAX", Seconds, "any duration in `baton.toml`"),
         ("node/files/src/image/mod.rs", "LAYERS_MAX", Count, "layers of an image"),
-        ("node/src/source/archive.rs", "UNPACKED_BYTES_MAX", Bytes, "size of the files in an archive"),
-        ("node/src/source/archive.rs", "ENTRIES_MAX", Count, "entries of an archive"),
+        ("node/source/src/archive.rs", "UNPACKED_BYTES_MAX", Bytes, "size of the files in an archive"),
+        ("node/source/src/archive.rs", "ENTRIES_MAX", Count, "entries of an archive"),
         ("protocol/src/trust/release.rs", "SIGNATURES_MAX", Count, "signatures of a release"),
     ]),
     ("What baton keeps", &[
@@ -74,7 +74,7 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("node/src/service/output/mod.rs", "LINES_MAX", Count, "past lines of one server in `baton logs`"),
         ("node/src/service/output/mod.rs", "LINE_BYTES_MAX", Bytes, "length of a line that `baton logs` sends through the mesh"),
         ("node/src/monitor/output.rs", "READS_MAX", Count, "requests of `baton logs` that a server answers at once"),
-        ("node/src/source/upload/cache.rs", "KEPT_BYTES_MAX", Bytes, "chunks of uploads from laptops that stay for more than an hour"),
+        ("node/source/src/upload/cache.rs", "KEPT_BYTES_MAX", Bytes, "chunks of uploads from laptops that stay for more than an hour"),
         ("cli/src/commands/relayed.rs", "SILENT_AT_MOST", Seconds, "silence of an upload from a laptop"),
         ("node/src/http.rs", "CONNECTIONS_MAX", Count, "connections to the web page, and to the metrics"),
         ("node/src/server/access.rs", "SECRETS_MAX", Count, "people who are signed in to the web page"),
@@ -88,8 +88,8 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("node/src/server/remote/turns.rs", "TURNS_MAX", Count, "keys from outside the mesh that upload at once"),
         ("node/src/follow/webhook.rs", "CONNECTIONS_MAX", Count, "webhooks that `baton follow` answers at once"),
         ("node/src/follow/report.rs", "WAITING_MAX", Count, "reports of `baton follow` that wait for GitHub"),
-        ("node/src/source/git/command.rs", "ANSWERS_WITHIN", Seconds, "wait of git for the latest commit of a branch"),
-        ("node/src/source/git/command.rs", "FETCHES_WITHIN", Seconds, "each step in which git fetches files"),
+        ("node/source/src/git/command.rs", "ANSWERS_WITHIN", Seconds, "wait of git for the latest commit of a branch"),
+        ("node/source/src/git/command.rs", "FETCHES_WITHIN", Seconds, "each step in which git fetches files"),
     ]),
 ];
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::source::checksum::Checksum;
+use crate::checksum::Checksum;
 use baton_files::image::{JSON_BYTES_MAX, LAYERS_MAX};
 
 /// Indexes that may lie above a manifest. `docker buildx` writes two.

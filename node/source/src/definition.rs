@@ -25,7 +25,7 @@ pub fn needs_build(source: &Source) -> Result<bool, Failed> {
 }
 
 /// Returns the `baton.toml` of a repository; empty for other files, which are never built.
-pub(crate) fn definition_of(source: &Source) -> Result<(String, ServiceFile), Failed> {
+pub fn definition_of(source: &Source) -> Result<(String, ServiceFile), Failed> {
     if !source.is_commit {
         return Ok(Default::default());
     }
@@ -85,7 +85,7 @@ pub fn present_project_builds() -> Result<bool, Failed> {
 }
 
 /// Returns whether a deployment would copy the `baton.toml` of its project into a directory, and says so. A plan writes nothing.
-pub(crate) fn would_take_from_project(caller: &Caller, directory: &Path) -> bool {
+pub fn would_take_from_project(caller: &Caller, directory: &Path) -> bool {
     let Some(source) = lacking_from_project(directory) else { return false };
     caller.tell(|| {
         format!(
@@ -98,7 +98,7 @@ pub(crate) fn would_take_from_project(caller: &Caller, directory: &Path) -> bool
 }
 
 /// Returns the service that a release of a directory would have. Packing names the errors of its `baton.toml`.
-pub(crate) fn spec_of(directory: &Path) -> Option<ServiceSpec> {
+pub fn spec_of(directory: &Path) -> Option<ServiceSpec> {
     let own = read_service_file(directory).ok()?;
     service::parse(&own.or_else(|| of_project(directory).map(|(_, text)| text))?).ok()?.spec
 }
@@ -109,7 +109,7 @@ pub fn spec_in_service(data_dir: &Path, group: &GroupName) -> Option<ServiceSpec
 }
 
 /// Gives the result of a build the `baton.toml` of its project, which names it as `output`.
-pub(crate) fn take_from_project(caller: &Caller, directory: &Path) -> Result<(), Failed> {
+pub fn take_from_project(caller: &Caller, directory: &Path) -> Result<(), Failed> {
     let Some((source, text)) = of_project(directory) else { return Ok(()) };
     let own = directory.join(SERVICE_FILE);
     if own.symlink_metadata().is_err() {

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::ServiceName;
 
-use crate::source::working_copy::WorkingCopy;
+use crate::working_copy::WorkingCopy;
 use baton_api::exit::Failed;
 use baton_files::access::Access;
 use baton_files::runnable::SERVICE_FILE;

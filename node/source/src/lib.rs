@@ -1,16 +1,17 @@
 //! Sources of releases: directories, release files, commits, assets and images, of this machine or as an [`upload`].
+//! [`project`] recognizes what they contain. This crate needs nothing that only Linux has.
 
 pub mod archive;
 pub mod asset;
-pub mod build;
-pub(crate) mod checkouts;
+pub mod checkouts;
 pub mod checksum;
-pub(crate) mod ci;
+pub mod ci;
 pub mod contents;
 pub mod definition;
 pub mod git;
 pub mod github;
 pub mod image;
+pub mod project;
 pub mod upload;
 pub(crate) mod working_copy;
 
@@ -131,7 +132,7 @@ impl Source {
     }
 
     /// Returns the files from which the release is made. With `builds`, those from which it is built.
-    pub(crate) fn with_build(
+    pub fn with_build(
         self,
         caller: &Caller,
         builds: bool,

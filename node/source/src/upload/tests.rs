@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use super::cache::Cache;
 use super::{Sent, Upload};
-use crate::source::Source;
+use crate::Source;
 
 fn shell(directory: &Path, script: &str) -> String {
     let ended = Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();

@@ -53,7 +53,7 @@ pub fn is_tracked(directory: &Path, path: &Path) -> bool {
 }
 
 /// Returns the files below `directory` that git tracks or would add, also those in submodules; `None` outside of a repository.
-pub(crate) fn files(directory: &Path) -> Option<Vec<PathBuf>> {
+pub fn files(directory: &Path) -> Option<Vec<PathBuf>> {
     let mut git = git(directory);
     git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
         .stderr(Stdio::null());
@@ -74,7 +74,7 @@ pub(crate) fn files(directory: &Path) -> Option<Vec<PathBuf>> {
 
 /// Returns the paths below `directory` that git tracks and that are not there: deleted files, those outside of a sparse checkout, and
 /// submodules that were never fetched. `git status` shows only the first kind.
-pub(crate) fn lacking(directory: &Path) -> Vec<PathBuf> {
+pub fn lacking(directory: &Path) -> Vec<PathBuf> {
     const SUBMODULE: &str = "160000 ";
     let listed = answer(directory, &["ls-files", "-z", "--stage"], None).unwrap_or_default();
     let lacking_at = |line: &str| {
@@ -95,13 +95,13 @@ pub(crate) fn lacking(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns whether `directory` has a file that git neither tracks nor ignores.
-pub(crate) fn has_untracked(directory: &Path) -> bool {
+pub fn has_untracked(directory: &Path) -> bool {
     answer(directory, &["ls-files", "--others", "--exclude-standard"], None)
         .is_some_and(|it| !it.is_empty())
 }
 
 /// Returns whether `directory` is in a repository about which git does not answer, such as that of another user.
-pub(crate) fn is_refused(directory: &Path) -> bool {
+pub fn is_refused(directory: &Path) -> bool {
     directory.ancestors().any(|it| it.join(".git").exists())
         && answer(directory, &["rev-parse"], None).is_none()
 }

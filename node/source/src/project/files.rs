@@ -42,7 +42,7 @@ impl Project {
 
     /// Returns whether git tracks a file.
     pub(super) fn tracks(&self, path: &str) -> bool {
-        crate::source::git::is_tracked(&self.0, Path::new(path))
+        crate::git::is_tracked(&self.0, Path::new(path))
     }
 
     /// Returns the sorted names in a directory that match a pattern.

@@ -14,7 +14,7 @@ use baton_protocol::id::ChunkHash;
 use baton_protocol::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX};
 
 use super::{GREETING, Kind, List, MISSING, RECEIVED};
-use crate::source::{Source, temporary_directory};
+use crate::{Source, temporary_directory};
 use baton_api::exit::Failed;
 use baton_api::view::bytes;
 use baton_files::access::{self, Access};
@@ -37,7 +37,7 @@ const BLOCK_BYTES: u64 = 4096;
 /// Cache of a server. Only its owner can read it.
 pub struct Cache {
     /// Directory of the chunks, and of notes about the deployments of uploads.
-    pub(crate) directory: PathBuf,
+    pub directory: PathBuf,
 }
 
 impl Cache {

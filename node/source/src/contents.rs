@@ -46,7 +46,7 @@ impl Contents {
     }
 
     /// Like [`Self::of`], whatever a `baton.toml` there excludes.
-    pub(crate) fn all_of(directory: &Path) -> Self {
+    pub fn all_of(directory: &Path) -> Self {
         Self::without(directory, &Exclusions::default())
     }
 

@@ -13,7 +13,7 @@ use baton_protocol::codec;
 use baton_protocol::id::ChunkHash;
 
 use super::{GREETING, Kind, List, MISSING, RECEIVED};
-use crate::source::{Source, definition};
+use crate::{Source, definition};
 use baton_api::exit::Failed;
 use baton_files::exclusions::Exclusions;
 use baton_files::runnable::SERVICE_FILE;

@@ -48,7 +48,7 @@ pub fn temporary_directory() -> Result<Temporary, Failed> {
 }
 
 /// Deletes the directories of this user that no command has any more. Blocks.
-pub(crate) fn delete_abandoned() {
+pub fn delete_abandoned() {
     for entry in fs::read_dir(CHECKOUTS).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(PREFIX) && is_abandoned(&entry.path()) {
             // Another command may do the same.

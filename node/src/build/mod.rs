@@ -17,13 +17,13 @@ use baton_protocol::artifact::build::{BuildRecord, Choice, EarlierBuild, Wish};
 use baton_protocol::artifact::path::SafePath;
 use baton_protocol::id::{GroupName, ServiceName, Version};
 
-use super::Source;
-use super::definition::{definition_of, files_of};
 use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
 use baton_api::wall_clock::date_version;
 use baton_files::access::Access;
 use baton_files::runnable::SERVICE_FILE;
+use baton_source::Source;
+use baton_source::definition::{definition_of, files_of};
 use guard::Guard;
 pub(crate) use guard::is_under_way;
 

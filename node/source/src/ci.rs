@@ -12,7 +12,7 @@ const COMMIT: [&str; 4] = ["GITHUB_SHA", "CI_COMMIT_SHA", "CIRCLE_SHA1", "GIT_CO
 const REPOSITORY: [&str; 3] = ["CI_PROJECT_URL", "CIRCLE_REPOSITORY_URL", "GIT_URL"];
 
 /// Returns the commit that this job builds; `None` outside of a CI system.
-pub(crate) fn origin() -> Option<Origin> {
+pub fn origin() -> Option<Origin> {
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let is_id =
         |it: &String| matches!(it.len(), 40 | 64) && it.bytes().all(|it| it.is_ascii_hexdigit());
