@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use baton_api::exit::Failed;
-use baton_node::host::daemon;
-use baton_node::keys::{self, KeyFile, MeshFile};
+use baton_host::daemon;
+use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_protocol::id::{MeshId, MeshName, NodeId};
 use baton_protocol::trust::credential::Signer;
 use baton_protocol::trust::key::SecretKey;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use baton_api::exit::Failed;
 use baton_files::paths::DEFAULT_CONFIG;
-use baton_node::config::Config;
+use baton_host::config::Config;
 
 use crate::context::Shared;
 

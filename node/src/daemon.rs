@@ -10,9 +10,7 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::{Config, MonitoringConfig};
 use crate::driver::{self, NodeError};
-use crate::keys::{self, KeyError, KeyFile};
 use crate::monitor::notifications::Notifier;
 use crate::monitor::{Monitor, metrics, queries};
 use crate::reload::{Load, Reloader};
@@ -22,6 +20,8 @@ use crate::server::{ApiError, Served};
 use crate::service::shim::exec::ShimProgram;
 use crate::web::Site;
 use crate::{http, listing, server};
+use baton_host::config::{Config, MonitoringConfig};
+use baton_host::keys::{self, KeyError, KeyFile};
 
 /// Pause between two attempts to make the API's socket on a full disk.
 const ROOM_SOUGHT_EVERY: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 
-use crate::quota::Places;
+use baton_host::quota::Places;
 
 /// Open connections of one port. A flood displaces only its own ones.
 const CONNECTIONS_MAX: usize = 64;

@@ -8,7 +8,7 @@ use baton_protocol::trust::certificate::MemberRole;
 use baton_protocol::trust::token::{JoinToken, TokenError};
 
 use crate::disk::STATE_FILE;
-use crate::keys::{self, KeyError, KeyFile, MeshFile};
+use baton_host::keys::{self, KeyError, KeyFile, MeshFile};
 
 /// Reason why a token was not taken. Nothing was changed.
 #[derive(Debug, thiserror::Error)]

@@ -19,11 +19,11 @@ use crate::balancer::configuration::mandate::{self, Mandate};
 use crate::balancer::configuration::relist::Relisting;
 use crate::balancer::reach::Target;
 use crate::balancer::{Balancer as _, haproxy::Reader, nginx::Steering};
-use crate::clock;
-use crate::config::BalancerKind;
-use crate::connection::who_answers;
 use crate::driver::NodeHandle;
 use baton_api::client::Client;
+use baton_host::clock;
+use baton_host::config::BalancerKind;
+use baton_host::connection::who_answers;
 
 /// Pause between two comparisons of a list with its group.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

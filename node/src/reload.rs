@@ -6,10 +6,10 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::Config;
 use crate::driver::NodeHandle;
 use crate::service::kind::Init;
 use crate::service::services::{groups_of, lost_slot};
+use baton_host::config::Config;
 
 /// Pause between two looks at the definitions in the log.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

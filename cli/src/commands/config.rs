@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_node::config::Config;
+use baton_host::config::Config;
 use baton_protocol::artifact::service;
 use serde_json::json;
 

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_files::access::{self, Access};
-use baton_node::host::daemon;
-use baton_node::keys::MeshFile;
-use baton_node::store::Store;
+use baton_host::daemon;
+use baton_host::keys::MeshFile;
+use baton_host::store::Store;
 use baton_node::succession::archive::Archive;
 use baton_node::succession::import::{self, Offer};
 use baton_protocol::fleet::Fleet;

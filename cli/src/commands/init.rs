@@ -1,10 +1,10 @@
 //! `baton init`: founds a mesh.
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_host::daemon;
+use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_node::admission::token;
 use baton_node::disk::STATE_FILE;
-use baton_node::host::daemon;
-use baton_node::keys::{self, KeyFile, MeshFile};
 use baton_node::succession;
 use baton_protocol::id::{MeshName, NodeId};
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_node::host::daemon;
+use baton_host::daemon;
 use baton_node::succession::SuccessionError;
 use baton_node::succession::first_format::{Migrated, migrate};
 use serde_json::json;

@@ -10,7 +10,7 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{GroupView, Level, Overview, ServiceState, local_time, span};
 use baton_api::wall_clock::since_1970;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
-use baton_node::config::Config;
+use baton_host::config::Config;
 
 use crate::context::Shared;
 use crate::output::{Format, in_one_line, or_dash, print_line, show};

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use baton_api::exit::Failed;
 use baton_files::access::{self, Access};
 use baton_files::paths::DATA_DIR;
-use baton_node::host::daemon;
+use baton_host::daemon;
 use flate2::Compression;
 
 use super::program::RUNNING;

@@ -59,7 +59,7 @@ impl System {
             Some("rpm") => Manager::Rpm,
             Some(_) => Manager::None,
             None => {
-                let by_hand = baton_node::host::daemon::BY_HAND;
+                let by_hand = baton_host::daemon::BY_HAND;
                 return Err(format!(
                     "this system has no systemd. Copy the program to it, and run {by_hand}"
                 ));

@@ -6,10 +6,10 @@ use baton_protocol::trust::credential::{Rights, SignedCredential, Signer};
 use baton_protocol::trust::key::SecretKey;
 
 use super::token;
-use crate::keys::{self, KeyFile, MeshFile};
 use baton_api::caller::{Caller, person};
 use baton_api::exit::Failed;
 use baton_api::request::CredentialRequest;
+use baton_host::keys::{self, KeyFile, MeshFile};
 
 /// Makes a key with these rights, and announces it to the mesh.
 pub async fn issue(

@@ -10,11 +10,11 @@ use baton_protocol::trust::credential::Scope;
 use baton_protocol::trust::key::SecretKey;
 use baton_protocol::trust::token::{Contacts, JoinToken, KnownVoters, Terms};
 
-use crate::keys::{self, KeyFile, MeshFile};
 use baton_api::caller::{Caller, person};
 use baton_api::exit::Failed;
 use baton_api::request::TokenRequest;
 use baton_api::wall_clock::since_1970;
+use baton_host::keys::{self, KeyFile, MeshFile};
 
 /// Conditions of a new token.
 #[derive(Clone, Debug)]

@@ -7,7 +7,6 @@ use baton_protocol::fleet::policy::PolicyChange;
 use baton_protocol::id::GroupName;
 
 use super::{leave, load, restart_here};
-use crate::config::{GroupConfig, UnitConfig, edit};
 use crate::service::adopted::{OwnFiles, WORKERS_LINK, changes, files};
 use crate::service::directory::{Directory, Notes, persist};
 use crate::service::kind::ServiceKind;
@@ -15,12 +14,13 @@ use crate::service::leaving::Leaving;
 use crate::service::removal;
 use crate::service::supervisor::files::reload;
 use crate::service::systemd::{Systemd, drop_in, unit_file};
-use crate::store::release_of_tree;
 use baton_api::caller::{Caller, person};
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::GroupRequest;
 use baton_files::paths::current_link;
 use baton_files::runnable::SERVICE_FILE;
+use baton_host::config::{GroupConfig, UnitConfig, edit};
+use baton_host::store::release_of_tree;
 use baton_source::definition;
 
 /// Time for which the views outlive the link to them.
@@ -99,7 +99,7 @@ pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &P
 }
 
 async fn leave_group(caller: &Caller, group: &GroupName, config_file: &Path) -> Result<(), Failed> {
-    let text = crate::config::read(config_file).map_err(Failed::error)?;
+    let text = baton_host::config::read(config_file).map_err(Failed::error)?;
     let text = edit::without_group(&text, group).map_err(Failed::error)?;
     leave(caller, group, config_file, &text).await
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::config::{ContainerConfig, PORT_VARIABLE};
 use baton_files::engine::Engine;
+use baton_host::config::{ContainerConfig, PORT_VARIABLE};
 
 /// Fields of `HostConfig` that become options, each with the values that engines set by themselves.
 const OPTIONS: [(&str, &str, &[&str]); 35] = [

@@ -19,10 +19,8 @@ use baton_protocol::id::{GroupName, ReleaseId};
 use give_back::clean_up;
 
 use crate::admission::credential::signer_here;
-use crate::config::{Config, GroupConfig};
 use crate::deploy;
 use crate::deploy::wait::wait;
-use crate::host::daemon;
 use crate::service::adopted::OwnFiles;
 use crate::service::systemd::unit_file;
 use baton_api::caller::{Caller, person};
@@ -33,6 +31,8 @@ use baton_files::engine::Engine;
 use baton_files::file::replace;
 use baton_files::paths::DATA_DIR;
 use baton_files::paths::current_link;
+use baton_host::config::{Config, GroupConfig};
+use baton_host::daemon;
 use baton_source::Temporary;
 use baton_source::definition::files_of;
 use subject::Subject;
@@ -151,7 +151,7 @@ async fn adopt(caller: &Caller, request: &Request) -> Outcome {
     let status = caller.client.status().await?;
     let known = status.group(group);
     let version = known.and_then(|group| group.version.clone());
-    let before = crate::config::read(config_file).map_err(|error| {
+    let before = baton_host::config::read(config_file).map_err(|error| {
         Failed::refused(format!("{}: {error}; name it with --config", config_file.display()))
     })?;
     let after = subject.config(&before, group);

@@ -8,14 +8,14 @@ use baton_protocol::agent::port::foreign;
 use baton_protocol::artifact::service::{Probe, Readiness};
 
 use super::{Request, kept};
-use crate::config::UnitConfig;
-use crate::host::mounts;
 use crate::service::directory::Directory;
 use crate::service::listener::{self, Family};
 use crate::service::probe::probe;
 use crate::service::secrets::Secrets;
 use crate::service::systemd::{Systemd, UnitSettings, UnitState};
 use baton_api::exit::Failed;
+use baton_host::config::UnitConfig;
+use baton_host::mounts;
 
 /// Paths at which services usually say whether they are ready.
 const READY_PATHS: [&str; 4] = ["/ready", "/health", "/healthz", "/"];

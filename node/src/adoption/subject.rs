@@ -7,7 +7,6 @@ use baton_protocol::id::GroupName;
 use super::Request;
 use super::container::RunningContainer;
 use super::service::Service;
-use crate::config::edit;
 use crate::service::adopted::changes::in_words;
 use crate::service::adopted::files;
 use crate::service::directory::persist;
@@ -15,6 +14,7 @@ use crate::service::systemd::drop_in;
 use crate::service::systemd::environment::Exports;
 use baton_api::exit::Failed;
 use baton_files::runnable::SERVICE_FILE;
+use baton_host::config::edit;
 use baton_source::image;
 
 /// Service that is to be adopted.

@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::{check_request, http_check};
-use crate::quota::Places;
+use baton_host::quota::Places;
 
 /// Connections that are answered at the same time. HAProxy asks every two seconds and hangs up at once, so even
 /// many balancers stay far below.

@@ -10,10 +10,10 @@ use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
 use serde::{Deserialize, Serialize};
 
-use crate::config::Config;
 use baton_api::settings::BalancerSetup;
 use baton_api::systemctl::systemctl;
 use baton_files::access::Access;
+use baton_host::config::Config;
 
 /// Configuration of HAProxy on Debian and on Red Hat.
 const HAPROXY_FILE: &str = "/etc/haproxy/haproxy.cfg";

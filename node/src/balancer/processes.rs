@@ -10,8 +10,8 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
-use crate::host::processes::{self, sockets, status};
-use crate::host::tcp_table;
+use baton_host::processes::{self, sockets, status};
+use baton_host::tcp_table;
 
 /// Returns the ids of all processes of HAProxy, also of those in containers.
 pub fn all() -> Vec<u32> {

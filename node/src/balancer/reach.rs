@@ -14,8 +14,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::configuration::handover::list_of;
-use crate::connection::who_answers;
 use baton_api::view::{BalancerView, NodeView};
+use baton_host::connection::who_answers;
 
 /// Time in which a port accepts a connection, with one retransmission.
 const ACCEPTS_WITHIN: Duration = Duration::from_millis(1500);

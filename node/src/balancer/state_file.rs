@@ -61,7 +61,7 @@ pub fn create_at_boot(path: &Path, group: &GroupName) -> io::Result<()> {
         return Ok(());
     }
     Access::Public.directory(BOOT_RULES)?;
-    crate::store::write_atomically_with(Access::Public, &rules, text.as_bytes())
+    baton_host::store::write_atomically_with(Access::Public, &rules, text.as_bytes())
         .map_err(io::Error::other)
 }
 

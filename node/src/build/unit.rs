@@ -15,7 +15,6 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tokio::time::timeout;
 
 use super::guard::unit_of;
-use crate::host::user;
 use crate::service::secrets::Secrets;
 use crate::service::systemd::Systemd;
 use crate::service::systemd::journal::last_lines;
@@ -24,6 +23,7 @@ use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::systemctl::escaped;
 use baton_api::wall_clock::since_1970;
+use baton_host::user;
 
 /// Directory of the files that stay for the next build, below `/var/cache`.
 const CACHE: &str = "baton";
@@ -117,7 +117,7 @@ pub(super) async fn run(caller: &Caller, job: Job<'_>) -> Result<(), Failed> {
     secrets.learn(variables.map(PathBuf::from));
     let mut command = tokio::process::Command::new("systemd-run");
     command.args(["--quiet", "--wait", "--pipe", &format!("--unit={unit}")]);
-    let known = SETTINGS.into_iter().filter(|it| crate::host::older_systemd::knows(it));
+    let known = SETTINGS.into_iter().filter(|it| baton_host::older_systemd::knows(it));
     for setting in known.chain(settings.iter().map(String::as_str)) {
         command.args(["-p", setting]);
     }

@@ -14,10 +14,8 @@ use baton_protocol::trust::credential::{KnownCredentials, Rights, Scope, Signer}
 use baton_protocol::trust::release::{self, TrustedRelease};
 
 use crate::build;
-use crate::connection::connect;
 use crate::deploy::signed::{self, NewRelease, SignedRelease};
 use crate::deploy::{Request, omissions, plan, queue};
-use crate::store::ReleaseFile;
 use baton_api::caller::{Caller, person};
 use baton_api::client::Client;
 use baton_api::client::remote::{RemoteServer, Stream};
@@ -28,6 +26,8 @@ use baton_api::routes;
 use baton_api::view::{Plan, SeededView, bytes};
 use baton_api::wall_clock::since_1970;
 use baton_files::runnable::check_runnable;
+use baton_host::connection::connect;
+use baton_host::store::ReleaseFile;
 use baton_source::{Source, ci, definition};
 
 /// Machine outside the mesh, with its key and its connection to a server.
@@ -309,7 +309,7 @@ async fn checked_source(caller: &Caller, request: &Request) -> Result<Source, Fa
 
 #[cfg(test)]
 mod tests {
-    use crate::store::{PackRequest, Store};
+    use baton_host::store::{PackRequest, Store};
     use baton_protocol::artifact::service::LEAST_FILE;
     use baton_protocol::fleet::command::{Direction, NewRollout};
     use baton_protocol::id::{Generation, LogIndex, NodeId, Sequence};

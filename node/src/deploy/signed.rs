@@ -12,11 +12,11 @@ use baton_protocol::trust::credential::Signer;
 use baton_protocol::trust::release::{self, ReleaseError};
 use tempfile::TempDir;
 
-use crate::store::{PackRequest, Packed, Store};
 use baton_api::exit::Failed;
 use baton_api::wall_clock::since_1970;
 use baton_files::access;
 use baton_files::runnable::check_runnable;
+use baton_host::store::{PackRequest, Packed, Store};
 
 /// Environment variable with the text of the key.
 const KEY_VARIABLE: &str = "BATON_KEY";

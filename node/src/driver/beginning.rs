@@ -13,11 +13,12 @@ use baton_protocol::swarm::Pace;
 
 use super::identity::Identity;
 use super::{NodeError, own_addresses, upgraded};
-use crate::config::{Config, GroupConfig};
-use crate::keys::{self, KeyFile};
 use crate::net::NetHandle;
 use crate::service::directory::persist;
-use crate::{clock, disk, succession};
+use crate::{disk, succession};
+use baton_host::clock;
+use baton_host::config::{Config, GroupConfig};
+use baton_host::keys::{self, KeyFile};
 
 /// Node that has started.
 pub(super) struct Begun {

@@ -18,12 +18,12 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::contact::Contact;
 use super::packing::Packing;
-use crate::config::{GateConfig, UnitConfig};
 use crate::gates::{self, Subject};
-use crate::host::shutdown;
 use crate::service::environment::ServiceEnvironment;
 use crate::service::services::Services;
-use crate::store::{PackProgress, Store};
+use baton_host::config::{GateConfig, UnitConfig};
+use baton_host::shutdown;
+use baton_host::store::{PackProgress, Store};
 
 /// Timeout for an answer of the leader that a person waits for: some round trips on a long link.
 pub(crate) const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
@@ -111,7 +111,7 @@ pub struct NodeHandle {
     pub(super) store: Arc<Store>,
     pub(super) gates: Arc<BTreeMap<GateName, GateConfig>>,
     /// HAProxy beside this node.
-    pub(crate) balancer: Arc<crate::config::BalancerConfig>,
+    pub(crate) balancer: Arc<baton_host::config::BalancerConfig>,
 }
 
 impl NodeHandle {

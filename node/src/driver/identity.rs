@@ -10,11 +10,11 @@ use baton_protocol::trust::credential::Signer;
 use baton_protocol::trust::key::SecretKey;
 use baton_protocol::trust::token::JoinToken;
 
-use crate::config::Config;
 use crate::driver::NodeError;
 use crate::joining;
-use crate::keys::{self, KeyFile, MeshFile};
 use crate::succession::import::former_files;
+use baton_host::config::Config;
+use baton_host::keys::{self, KeyFile, MeshFile};
 
 /// Keys and mesh of a node.
 pub(super) struct Identity {

@@ -6,8 +6,8 @@ use baton_protocol::agent::releases::StoreEvent;
 use baton_protocol::node::{Input, Note};
 
 use super::Driver;
-use crate::config::TokenFile;
-use crate::{clock, keys};
+use baton_host::config::TokenFile;
+use baton_host::{clock, keys};
 
 /// Time without a connection before the node warns, and the pause between two warnings.
 pub(super) const ALONE_FOR: Duration = Duration::from_secs(5);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::store::PackProgress;
+use baton_host::store::PackProgress;
 
 /// Directories that are being packed. Clones share the same data.
 #[derive(Clone, Default)]

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::Driver;
 use super::handle::Request;
-use crate::clock;
+use baton_host::clock;
 
 /// Largest answer to another node's query in bytes: a control frame less its header.
 const QUERY_ANSWER_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX - 64;

@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 
 use crate::net::{BulkEvent, BulkFrame};
 use crate::service::container::Engines;
-use crate::store::{Begun, Store};
 use baton_files::error::StoreError;
+use baton_host::store::{Begun, Store};
 
 /// Results that may wait for the node's loop. Beyond that the store waits, and with it the network.
 const STORED_MAX: usize = 256;
@@ -235,7 +235,7 @@ mod tests {
     use tokio::sync::Semaphore;
 
     use super::*;
-    use crate::store::PackRequest;
+    use baton_host::store::PackRequest;
 
     /// Without a receipt the sender would send the chunk again, until the release is deleted.
     #[test]

@@ -6,7 +6,7 @@ use baton_protocol::trust::token::Contacts;
 use tempfile::tempdir;
 
 use super::*;
-use crate::keys::{KeyFile, MeshFile};
+use baton_host::keys::{KeyFile, MeshFile};
 
 fn config(data_dir: &Path) -> Config {
     let flag = |key: &str| match key {

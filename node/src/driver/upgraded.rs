@@ -6,7 +6,7 @@ use std::path::Path;
 use baton_protocol::level::Level;
 use baton_protocol::time::UnixTime;
 
-use crate::{clock, store};
+use baton_host::{clock, store};
 
 /// File in the data directory with the daemon's level, and the time of its first start. Older daemons ignore it.
 const FILE: &str = "upgraded";

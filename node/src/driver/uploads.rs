@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use super::recent_chunks::RecentChunks;
 use super::storage;
 use crate::net::{BulkFrame, NetHandle};
-use crate::store::Store;
+use baton_host::store::Store;
 
 /// Waiting reads for which one more thread starts. Waking a thread costs more than reading a small chunk from the cache, but a slow
 /// disk needs several requests at once.

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::{Driver, NodeError, own_addresses};
-use crate::connection::who_answers;
-use crate::store::write_atomically;
+use baton_host::connection::who_answers;
+use baton_host::store::write_atomically;
 
 /// File in the data directory with the addresses at which this node has run last, one in a line. Older daemons ignore it.
 const FILE: &str = "addresses";

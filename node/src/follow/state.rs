@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::GroupName;
 
-use crate::store::write_atomically;
 use baton_api::health::FollowerState;
+use baton_host::store::write_atomically;
 
 /// Replaces the file of the state's group.
 ///

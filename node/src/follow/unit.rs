@@ -6,12 +6,12 @@ use std::time::Duration;
 use baton_protocol::id::GroupName;
 
 use super::{Settings, state};
-use crate::host::daemon::{BY_HAND, is_installed};
 use crate::service::systemd::UNITS;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::systemctl::{quoted, systemctl};
 use baton_files::access::Access;
+use baton_host::daemon::{BY_HAND, is_installed};
 use baton_source::git::Repository;
 
 /// Time after which a unit that cannot start has failed.
@@ -61,7 +61,7 @@ pub async fn install(
         )));
     }
     let file = path(group);
-    let written = crate::host::older_systemd::fitted(&text(settings))
+    let written = baton_host::older_systemd::fitted(&text(settings))
         .and_then(|it| Access::Public.write(&file, &*it));
     written.map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
     let unit = name(group);

@@ -5,8 +5,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{Server, Subject};
-use crate::config::PrometheusCheck;
 use baton_api::http_client;
+use baton_host::config::PrometheusCheck;
 
 /// Asks the server, and judges its answers.
 pub(super) async fn measure(check: &PrometheusCheck, subject: &Subject) -> GateResult {

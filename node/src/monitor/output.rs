@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::Monitor;
-use crate::clock;
-use crate::config::Config;
 use crate::driver::QueryReply;
 use crate::service::output;
 use baton_api::output::{OutputPage, OutputQuery};
 use baton_api::problem::{Problem, ProblemKind};
+use baton_host::clock;
+use baton_host::config::Config;
 
 /// Pages that a server reads at once.
 pub(super) const READS_MAX: usize = 8;

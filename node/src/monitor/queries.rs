@@ -12,12 +12,12 @@ use super::health::{self, SelfCheck};
 use super::notifications::Notifier;
 use super::{Monitor, data, fitness, output};
 use crate::balancer::invitation::Invitation;
-use crate::config::Config;
 use crate::driver::{AnswerQuery, LEADER_ANSWERS_WITHIN, QueryReply};
 use crate::service::fitness::Fitness;
 use baton_api::Question;
 use baton_api::health::{MeshHealth, NodeHealth};
 use baton_api::settings::BalancerSetup;
+use baton_host::config::Config;
 
 /// Self-checks that run at once: one for each person who runs `baton doctor` at the same time. Each one opens a
 /// connection to every other member.

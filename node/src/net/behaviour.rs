@@ -22,7 +22,7 @@ use libp2p::swarm::{
 };
 
 use super::transport::ip_of;
-use crate::quota::{Quota, Source};
+use baton_host::quota::{Quota, Source};
 
 /// Purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

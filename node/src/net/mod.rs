@@ -31,7 +31,7 @@ use baton_protocol::level::Level;
 use baton_protocol::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use crate::quota::Source;
+use baton_host::quota::Source;
 pub use bulk_frame::BulkFrame;
 use stream::Outlet;
 

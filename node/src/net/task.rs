@@ -22,8 +22,8 @@ use super::stream::{self, Outlet};
 use super::{
     BulkEvent, CONNECTED_ALREADY, NetConfig, NetError, NetEvent, Order, Outlets, transport,
 };
-use crate::connection::{node_of, node_of_peer};
-use crate::quota::Places;
+use baton_host::connection::{node_of, node_of_peer};
+use baton_host::quota::Places;
 
 /// Idle timeout of a connection. It never expires, because gossip uses each connection every few seconds.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);

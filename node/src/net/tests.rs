@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::behaviour::UNPROVEN_MAX;
 use super::{Net, NetConfig, NetEvent, transport};
-use crate::quota::Places;
+use baton_host::quota::Places;
 
 const SHORT: Duration = Duration::from_millis(300);
 const SOON: Duration = Duration::from_secs(20);

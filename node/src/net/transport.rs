@@ -21,8 +21,8 @@ use libp2p::{PeerId, tcp};
 use super::single_stream::Muxer;
 use super::socket;
 use super::tls::Tls;
-use crate::connection::set_options;
-use crate::quota::Places;
+use baton_host::connection::set_options;
+use baton_host::quota::Places;
 
 /// Connection whose peer is known by its key.
 type Connection = (PeerId, StreamMuxerBox);

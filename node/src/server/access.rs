@@ -12,10 +12,10 @@ use serde::Serialize;
 use tokio::net::TcpListener;
 
 use crate::disk::STATE_FILE;
-use crate::{clock, keys};
 use baton_api::monitoring::Link;
 use baton_api::problem::{Problem, ProblemKind};
 use baton_files::file::replace_private;
+use baton_host::{clock, keys};
 
 /// Time in which a link must be opened.
 const LINK_LASTS: Duration = Duration::from_secs(5 * 60);

@@ -19,8 +19,8 @@ use baton_protocol::trust::key::SecretKey;
 use baton_protocol::trust::token::KnownVoters;
 use tempfile::tempdir;
 
-use crate::store::{PackRequest, Store};
 use baton_api::view::{self, Planned};
+use baton_host::store::{PackRequest, Store};
 
 fn web() -> GroupName {
     "web".parse().unwrap()

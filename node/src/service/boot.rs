@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::GroupName;
 
-use crate::config::GroupConfig;
 use baton_api::systemctl::systemctl_output;
 use baton_files::access::Access;
+use baton_host::config::GroupConfig;
 
 /// Directory of the marks, each named after its unit, with the name of the group in it.
 const MARKS: &str = "/run/baton-boot";

@@ -9,8 +9,8 @@ use super::container::{User, volumes};
 use super::directory::Directory;
 use super::launch::{Launch, Launcher};
 use super::supervisor::blocking;
-use crate::config::{Config, ContainerConfig};
 use baton_api::text::named;
+use baton_host::config::{Config, ContainerConfig};
 
 impl Launcher {
     /// Makes the volumes of a release, if it is an image. Returns the paths whose volumes must not be used yet.

@@ -17,7 +17,7 @@ use rustix::net::sockopt::set_socket_timeout;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
 use rustix::net::{recv, send, socket_with};
 
-use crate::host::tcp_table;
+use baton_host::tcp_table;
 
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;

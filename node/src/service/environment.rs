@@ -25,7 +25,7 @@ pub(crate) async fn environment(
     match runner {
         TaskRunner::Unit(mut unit) => {
             // No two commands may share the file into which secrets are printed.
-            let name = format!("{RUN_PREFIX}{}.service", crate::clock::wall_ms());
+            let name = format!("{RUN_PREFIX}{}.service", baton_host::clock::wall_ms());
             if let Some(launch @ Launch { container: Some(service), .. }) = &launch {
                 launch.load_image().await?;
                 let waiting = launcher.provide_volumes(launch, User::Beside).await?;

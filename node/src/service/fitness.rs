@@ -13,12 +13,12 @@ use super::container::volumes;
 use super::systemd::environment::{FILE_COPY, OUTPUT_COPY, last_output};
 use super::systemd::{self, drop_in, unit_file};
 use super::variables::{Reader, Source, is_plain_name};
-use crate::config::{Config, GroupConfig};
 use baton_api::health::{Gravity, VariablesProblem};
 use baton_api::text::named;
 use baton_files::engine::Engine;
 use baton_files::image;
 use baton_files::paths::current_link;
+use baton_host::config::{Config, GroupConfig};
 
 /// Processors as the kernel and qemu call them, and the images that each runs. The first is its own kind.
 const PROCESSORS: [(&str, &[&str]); 7] = [

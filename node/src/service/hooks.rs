@@ -11,8 +11,8 @@ use tracing::Instrument as _;
 use super::command;
 use super::launch::{Audience, Launch, Launcher};
 use super::secrets::Secrets;
-use crate::config::{Hook, HooksConfig};
-use crate::host::program;
+use baton_host::config::{Hook, HooksConfig};
+use baton_host::program;
 
 /// Hooks of one service.
 pub(crate) struct Hooks {

@@ -6,7 +6,7 @@
 
 use baton_protocol::artifact::service::ServiceSpec;
 
-use crate::config::{GroupConfig, UnitOrigin};
+use baton_host::config::{GroupConfig, UnitOrigin};
 
 /// Kind of a group's service on this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,9 +20,9 @@ use super::kind::ServiceKind;
 use super::offer::SharedOffer;
 use super::preparation::Sharing;
 use super::secrets::Secrets;
-use crate::config::{GroupConfig, SecondSlot};
-use crate::store::Store;
 use baton_files::image::{self, ImageName};
+use baton_host::config::{GroupConfig, SecondSlot};
+use baton_host::store::Store;
 
 /// Source of the instructions: the releases on the disk, and this node's variables.
 #[derive(Clone)]

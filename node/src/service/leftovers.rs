@@ -18,9 +18,9 @@ use super::shim::SOCKET_FILE;
 use super::shim::exec::{ServiceHandle, ShimProgram};
 use super::systemd::Systemd;
 use super::systemd::task::TaskState;
-use crate::clock;
-use crate::store::write_atomically;
 use baton_files::access::Access;
+use baton_host::clock;
+use baton_host::store::write_atomically;
 
 /// Directory of the runs of jobs, beside those of the services. No group can have this name.
 pub(super) const JOBS: &str = ".jobs";

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use baton_protocol::agent::port::{Listener, Program};
 
-use crate::host::{processes, tcp_table};
+use baton_host::{processes, tcp_table};
 
 /// Programs with which container engines publish a port. The container's own process holds no socket of the server.
 const PUBLISHERS: [&str; 8] = [

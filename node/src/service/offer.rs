@@ -12,8 +12,8 @@ use super::launch::{Launch, Launcher};
 use super::systemd::environment::last_output;
 use super::systemd::unit_file::is_loader;
 use super::variables::names_in;
-use crate::store::write_atomically;
 use baton_files::access::Access;
+use baton_host::store::write_atomically;
 
 /// Name of the file with the revision with which an instance was last started.
 const STARTED_WITH: &str = "revision";

@@ -17,8 +17,8 @@ use super::shim::SOCKET_FILE;
 use super::shim::exec::{ServiceHandle, ShimProgram};
 use super::supervisor::shim_workers;
 use super::systemd::{self, Systemd, UNITS, environment, task, unit_file};
-use crate::config::generated_name;
-use crate::store::Store;
+use baton_host::config::generated_name;
+use baton_host::store::Store;
 
 /// Beginning of each unit file that baton writes. An administrator's unit may have the same name.
 const WRITTEN_BY_BATON: &str = "# Written by baton";

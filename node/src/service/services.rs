@@ -36,9 +36,9 @@ use super::supervisor::unit::UnitSupervisor;
 use super::tasks::{self, TaskRunner};
 use super::{instance, logs, systemd};
 use crate::balancer::agent_check::AgentCheck;
-use crate::config::{Config, GroupConfig, UnitConfig};
-use crate::store::Store;
 use baton_files::error::StoreError;
+use baton_host::config::{Config, GroupConfig, UnitConfig};
+use baton_host::store::Store;
 
 /// Purpose of the key that hides settings, for its derivation from the node's key.
 const SETTINGS_KEY_CONTEXT: &str = "baton 2026-12 hashes of a service's settings";

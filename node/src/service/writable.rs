@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use super::directory::writable::{self, PREFIX};
 use super::kind::Start;
 use super::launch::{Launch, Launcher};
-use crate::config::UnitOrigin;
-use crate::host::user::Owner;
+use baton_host::config::UnitOrigin;
+use baton_host::user::Owner;
 
 impl Launcher {
     /// Returns the paths that need a place. One inside a path of `persist` is writable already.

@@ -12,9 +12,9 @@ use data_encoding::BASE64;
 use serde::Deserialize;
 
 use super::{SuccessionError, failed, unreadable};
-use crate::store;
 use baton_api::export::{Export, VERSION};
 use baton_files::access::Access;
+use baton_host::store;
 
 const INDEX: &str = "index.json";
 const STATE: &str = "state";

@@ -13,10 +13,10 @@ use baton_protocol::trust::release;
 
 use super::archive::Archive;
 use super::{INHERITED, SuccessionError, bequeath, failed, set_aside, unreadable};
-use crate::clock;
 use crate::disk::{self, STATE_FILE};
-use crate::keys::{self, MeshFile};
-use crate::store::{self, ReleaseFile, Store};
+use baton_host::clock;
+use baton_host::keys::{self, MeshFile};
+use baton_host::store::{self, ReleaseFile, Store};
 
 /// File in the founder's data directory with the id of the mesh that was imported.
 const PREDECESSOR: &str = "imported-from";

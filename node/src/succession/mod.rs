@@ -18,10 +18,10 @@ use baton_protocol::codec;
 use baton_protocol::fleet::Fleet;
 
 use crate::disk::DiskError;
-use crate::keys::KeyError;
-use crate::store;
 use baton_files::access::Access;
 use baton_files::error::StoreError;
+use baton_host::keys::KeyError;
+use baton_host::store;
 
 /// File in the data directory with the state that the founder begins with.
 const INHERITED: &str = "inherited";

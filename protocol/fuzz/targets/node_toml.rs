@@ -5,7 +5,7 @@
 
 #[path = "../../../node/api/src/balancer_kind.rs"]
 mod balancer_kind;
-#[path = "../../../node/src/config/mod.rs"]
+#[path = "../../../node/host/src/config/mod.rs"]
 mod config;
 #[path = "../../../node/files/src/engine.rs"]
 mod engine;

@@ -173,7 +173,7 @@ impl Thief {
     /// Sends a request, and returns the kind and the text of the refusal, or the answer if there is none.
     fn call(&self, method: &str, path: &str, body: &[u8]) -> Result<Value, String> {
         let answer = self.runtime.block_on(async {
-            let (_, mut stream) = baton_node::connection::connect(&self.address, &self.signer).await.unwrap();
+            let (_, mut stream) = baton_host::connection::connect(&self.address, &self.signer).await.unwrap();
             let head = format!(
                 "{method} {path} HTTP/1.1\r\nhost: baton\r\ncontent-type: application/json\r\nconnection: close\r\n\
                  content-length: {}\r\n\r\n",

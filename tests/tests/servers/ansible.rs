@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use baton_node::config::Config;
+use baton_host::config::Config;
 use baton_tests::lab::{Lab, Server, System};
 use baton_tests::package::debian_package;
 use baton_tests::programs::{baton, run};

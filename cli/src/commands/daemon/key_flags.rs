@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_node::config::{KEYS, Key, Shape};
+use baton_host::config::{KEYS, Key, Shape};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 
 /// Keys that every command has as an option of its own.

@@ -4,7 +4,7 @@ use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal as _, Write, stderr};
 use std::os::unix::net::UnixDatagram;
 
-use baton_node::config::LogFormat;
+use baton_host::config::LogFormat;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::EnvFilter;

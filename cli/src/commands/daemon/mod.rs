@@ -9,10 +9,10 @@ use std::process::Command;
 use std::sync::Arc;
 
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_node::config::Config;
+use baton_host::config::Config;
+use baton_host::keys::KeyError;
 use baton_node::daemon::DaemonError;
 use baton_node::driver::NodeError;
-use baton_node::keys::KeyError;
 use key_flags::KeyFlags;
 
 use crate::context::Shared;

@@ -12,7 +12,7 @@ use baton_api::request::FetchRequest;
 use baton_api::view::Transfer;
 use baton_files::access::{self, Access};
 use baton_files::error::StoreError;
-use baton_node::store::copy_release;
+use baton_host::store::copy_release;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::task::spawn_blocking;

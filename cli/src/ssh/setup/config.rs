@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use baton_api::exit::Failed;
 use baton_files::access;
-use baton_node::config::Config;
+use baton_host::config::Config;
 use serde_json::Value;
 
 use crate::ssh::{Input, Remote, last_line, run_here};

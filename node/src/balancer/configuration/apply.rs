@@ -11,13 +11,13 @@ use super::trial::{LOADS_WITHIN, Trial, Verdict};
 use super::{Edited, Request, mandate, reader, settings, socket, syntax};
 use crate::balancer::checks::Checks;
 use crate::balancer::state_file;
-use crate::config::{self, BalancerKind};
-use crate::keys::MeshFile;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::systemctl::systemctl;
 use baton_api::view::BalancerView;
 use baton_files::paths::DEFAULT_CONFIG;
+use baton_host::config::{self, BalancerKind};
+use baton_host::keys::MeshFile;
 
 /// Default of `--reload`. It starts no HAProxy that is stopped: another program may be the balancer here.
 pub const RELOAD: &str = "systemctl try-reload-or-restart haproxy";

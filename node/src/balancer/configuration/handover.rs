@@ -7,10 +7,10 @@ use baton_protocol::slot::{SideBySide, Slot};
 use super::installation::Installation;
 use super::mandate::Mandate;
 use super::{Edited, RELOAD, Request, lookup, syntax};
-use crate::config::BalancerKind;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::view::{BalancerView, NodeView};
+use baton_host::config::BalancerKind;
 
 /// Writes the mandate, and returns what a person should know if it is the first one. A file that a tool manages gets none.
 pub(super) async fn hand_over(

@@ -42,7 +42,7 @@ impl Installation {
         // The command runs as root, and any user can start a process of this name.
         let own = rustix::process::geteuid().as_raw();
         let is_trusted = |id: &u32| {
-            crate::host::processes::status(*id, "Uid").iter().all(|it| [0, own].contains(it))
+            baton_host::processes::status(*id, "Uid").iter().all(|it| [0, own].contains(it))
         };
         let running = processes::all().into_iter().filter(is_trusted).filter_map(Start::of_process);
         let mut starts = running.chain(std::iter::once_with(Start::of_unit).flatten());

@@ -13,9 +13,9 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use crate::balancer::nginx::Shares;
-use crate::config::BalancerKind;
 use baton_files::access::Access;
 use baton_files::file;
+use baton_host::config::BalancerKind;
 
 const DIRECTORY: &str = "balancer";
 

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use baton_protocol::id::GroupName;
 
-use crate::config::BalancerKind;
-use crate::host::daemon;
 use baton_api::caller::Caller;
 use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed};
 use baton_api::view::BalancerView;
 use baton_files::file::replace;
 use baton_files::paths::DEFAULT_CONFIG;
+use baton_host::config::BalancerKind;
+use baton_host::daemon;
 
 /// Time limit until HAProxy reports every server. Each one needs a check and an agent's answer, and there may be
 /// many.
@@ -51,7 +51,7 @@ pub async fn let_node_read<E: std::fmt::Display>(
     if !can_let_node_read(caller) {
         return Ok(());
     }
-    let before = crate::config::read(file).map_err(|error| failed(&error))?;
+    let before = baton_host::config::read(file).map_err(|error| failed(&error))?;
     let after = edit(&before).map_err(|error| failed(&error))?;
     if before != after {
         replace(file, &after).map_err(|error| failed(&error))?;

@@ -21,11 +21,11 @@ use crate::balancer::configuration::handover::list_of;
 use crate::balancer::configuration::mandate::{self, Mandate};
 use crate::balancer::configuration::{self, Applied, Lookup, lookup, lookup_among, reader};
 use crate::balancer::reach;
-use crate::config::{self, BalancerKind};
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::view::{BalancerView, NodeView};
 use baton_files::access::Access;
+use baton_host::config::{self, BalancerKind};
 
 /// Wishes of a person.
 pub struct Request {

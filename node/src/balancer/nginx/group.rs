@@ -20,8 +20,8 @@ use super::syntax::{self, Texts};
 use super::workers::Held;
 use crate::balancer::configuration::lookup;
 use crate::balancer::configuration::mandate::Mandate;
-use crate::config::BalancerKind;
 use baton_files::file;
+use baton_host::config::BalancerKind;
 
 pub(super) struct Group {
     pub(super) name: GroupName,

@@ -17,7 +17,7 @@ use super::workers::{Held, Workers};
 use crate::balancer::configuration::mandate;
 use crate::balancer::configuration::relist::Relisting;
 use crate::balancer::{Balancer, Sight};
-use crate::host::shutdown;
+use baton_host::shutdown;
 
 /// Pause after a test or a reload has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(3);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
-use crate::host::{processes, tcp_table};
+use baton_host::{processes, tcp_table};
 
 /// Time that a reload may take.
 const LOADS_WITHIN: Duration = Duration::from_secs(30);

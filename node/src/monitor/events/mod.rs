@@ -16,10 +16,10 @@ use tokio::sync::{Mutex, watch::Sender};
 
 pub(crate) use watch::watch;
 
-use crate::clock;
-use crate::store::write_atomically;
 use baton_api::monitoring::{EventId, NumberedEvent};
 use baton_files::access::Access;
+use baton_host::clock;
+use baton_host::store::write_atomically;
 
 /// Number of events that a node keeps.
 const EVENTS_MAX: usize = 500;

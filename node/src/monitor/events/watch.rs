@@ -10,9 +10,9 @@ use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 use serde::de::IgnoredAny;
 
-use crate::clock;
 use crate::monitor::Monitor;
 use baton_api::Question;
+use baton_host::clock;
 
 /// Pause between two looks at the log.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -12,8 +12,8 @@ use baton_protocol::slot::{ServerName, Slot};
 use crate::balancer::checks::Checks;
 use crate::balancer::configuration::mandate::Mandate;
 use crate::balancer::{HaProxy, first_of};
-use crate::config::{BalancerKind, Config};
 use baton_api::health::{BalancerFault, BalancerProblem, BalancerRemark};
+use baton_host::config::{BalancerKind, Config};
 
 /// Weight that each server line needs. The agent's answer is a percentage of it.
 const WEIGHT: u32 = 100;

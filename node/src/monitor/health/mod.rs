@@ -18,13 +18,13 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::balancer::HaProxy;
-use crate::clock::wall_ms;
-use crate::config::Config;
 use crate::follow::state;
 use crate::service::fitness::Fitness;
 use crate::service::systemd;
 use baton_api::health::{BalancerRemark, NodeHealth, ServiceProblem};
 use baton_files::paths::current_link;
+use baton_host::clock::wall_ms;
+use baton_host::config::Config;
 use reach::Target;
 
 /// Query by which a node asks another one for its self-check. All other queries are JSON for the leader.

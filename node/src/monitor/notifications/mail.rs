@@ -13,8 +13,8 @@ use rustls::pki_types::CertificateDer;
 
 use super::failure::{Kind, Undelivered};
 use super::message::Message;
-use crate::config::EmailConfig;
 use baton_api::http_client::{cause, trusted_certificates};
+use baton_host::config::EmailConfig;
 
 /// Message with all that a mail server asks for.
 struct Mail {

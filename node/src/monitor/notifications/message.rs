@@ -7,7 +7,7 @@ use jiff::tz::TimeZone;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::config::{EmailConfig, WebhookFormat};
+use baton_host::config::{EmailConfig, WebhookFormat};
 
 /// Event, and where it comes from.
 #[derive(Debug, Serialize)]

@@ -23,9 +23,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Monitor;
-use crate::clock;
-use crate::config::{Channel, Config, NotificationConfig};
 use baton_api::monitoring::Trial;
+use baton_host::clock;
+use baton_host::config::{Channel, Config, NotificationConfig};
 use failure::{Kind, Undelivered};
 use message::Message;
 use places::Places;

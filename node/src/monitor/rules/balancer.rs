@@ -2,9 +2,9 @@
 
 use super::{Finding, Observations};
 use crate::balancer::FAILS_CHECK;
-use crate::config::BalancerKind;
 use baton_api::health::{BalancerFault, BalancerProblem};
 use baton_api::view::GroupView;
+use baton_host::config::BalancerKind;
 
 /// Names mistakes in the configuration of a balancer. `baton lb` corrects most of them.
 pub fn check(seen: &Observations) -> Vec<Finding> {

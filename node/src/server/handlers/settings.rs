@@ -14,7 +14,6 @@ use baton_protocol::trust::key::SecretKey;
 
 use super::{Body, Node, Reply, look, operate, parsed};
 use crate::balancer::invitation::Invitation;
-use crate::keys;
 use crate::reload::Reloader;
 use crate::service::systemd::{environment, unit_file};
 use baton_api::problem::Problem;
@@ -23,6 +22,7 @@ use baton_api::settings::{
     self, BalancerSetup, Builds, DefinitionRequest, SettingsChanged, SettingsRequest, VariableView,
 };
 use baton_files::file::replace_private;
+use baton_host::keys;
 
 /// Time for the node beside a balancer to answer. It asks systemd first.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);

@@ -16,9 +16,9 @@ use tokio::time::timeout;
 
 use super::routes::{self, Caller, Limits};
 use super::upload::Uploads;
-use crate::connection::{TlsStream, accept, config};
 use crate::driver::NodeHandle;
-use crate::quota::Places;
+use baton_host::connection::{TlsStream, accept, config};
+use baton_host::quota::Places;
 
 /// Connections that may be in the handshake, or belong to keys that the mesh does not know.
 const STRANGERS_MAX: usize = 64;

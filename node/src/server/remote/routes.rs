@@ -21,13 +21,13 @@ use crate::server::calls::Calls;
 use crate::server::handlers::plans::plan_of;
 use crate::server::handlers::rollouts;
 use crate::server::handlers::{Body, Node, Query, Reply, look, operate, parsed, releases};
-use crate::store::ReleaseFile;
-use crate::{clock, keys};
 use baton_api::problem::Problem;
 use baton_api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
 use baton_api::request::{Accepted, Which};
 use baton_api::routes;
 use baton_api::view::{self, Plan, Planned, RolloutView, SeededView};
+use baton_host::store::ReleaseFile;
+use baton_host::{clock, keys};
 
 /// Largest offer in bytes: the header and the manifest of a release, and an empty list of chunks.
 const OFFER_BYTES_MAX: u64 = (MANIFEST_BYTES_MAX + COMMAND_BYTES_MAX + 1024) as u64;

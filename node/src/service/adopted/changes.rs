@@ -7,9 +7,9 @@ use baton_protocol::id::GroupName;
 
 use super::OwnFiles;
 use super::files::Difference;
-use crate::config::Config;
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_files::paths::current_link;
+use baton_host::config::Config;
 
 /// Names the changed files of a group on this server, if there are any, and what becomes of them.
 pub fn describe(config: &Config, group: &GroupName, consequence: &str) -> Option<String> {

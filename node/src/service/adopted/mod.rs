@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::ReleaseId;
 
-use crate::config::UnitConfig;
 use crate::service::directory::{Directory, persist};
-use crate::store::write_atomically;
 use baton_files::access::Access;
+use baton_host::config::UnitConfig;
+use baton_host::store::write_atomically;
 
 /// End of the name of the link to the release that adopted workers run, after the name of their group.
 pub const WORKERS_LINK: &str = "+workers";

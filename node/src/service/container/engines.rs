@@ -7,11 +7,11 @@ use std::path::Path;
 use baton_protocol::id::ReleaseId;
 use tokio::runtime::Handle;
 
-use crate::config::Config;
-use crate::store::{Prepared, Store};
 use baton_files::engine::Engine;
 use baton_files::error::StoreError;
 use baton_files::image::{self, ImageName};
+use baton_host::config::Config;
+use baton_host::store::{Prepared, Store};
 
 /// Copies of an image that an engine writes: the archive, and then the unpacked layers.
 const COPIES: u64 = 2;

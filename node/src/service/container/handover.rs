@@ -15,9 +15,9 @@ use tokio::sync::Mutex;
 
 use super::Container;
 use super::volumes::Volume;
-use crate::host::mounts;
 use baton_files::access::Access;
 use baton_files::engine::Engine;
+use baton_host::mounts;
 
 /// Digits of the name that an engine gives to a volume without one.
 const UNNAMED_DIGITS: usize = 64;

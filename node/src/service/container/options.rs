@@ -9,8 +9,8 @@ use baton_protocol::id::ReleaseId;
 use tokio::time::timeout;
 
 use super::volumes::Volumes;
-use crate::config::ContainerConfig;
 use baton_files::image::ImageName;
+use baton_host::config::ContainerConfig;
 
 /// Option that names the release of a container.
 const RELEASE_LABEL: &str = "--label=baton.release=";

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::GroupName;
 
-use crate::config::ContainerConfig;
 use baton_api::text::named;
 use baton_files::image::Places;
 use baton_files::image::files::{self, Entry};
+use baton_host::config::ContainerConfig;
 
 /// Volumes of one image. Each takes a few calls of the engine before a start.
 const VOLUMES_MAX: usize = 64;

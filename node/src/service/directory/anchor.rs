@@ -14,8 +14,8 @@ use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
 use super::step;
-use crate::host::mounts;
 use baton_files::file::LINKS_MAX;
+use baton_host::mounts;
 
 /// Directory that stays the same one, whatever happens to its name.
 pub(crate) struct Anchor(File);

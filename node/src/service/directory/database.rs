@@ -13,8 +13,8 @@ use rustix::fs::{Mode, OFlags, open};
 
 use super::anchor::{Anchor, Limits, make_directory};
 use super::{Directory, step};
-use crate::host::user::Owner;
 pub(super) use baton_files::paths::is_database;
+use baton_host::user::Owner;
 
 /// Endings that SQLite adds for the files beside a database.
 const JOURNALS: [&str; 3] = ["-journal", "-wal", "-shm"];

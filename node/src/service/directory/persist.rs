@@ -12,11 +12,11 @@ use baton_protocol::id::GroupName;
 use super::anchor::{Anchor, make_directory};
 use super::database::{self, is_database};
 use super::{Directory, Linking, step};
-use crate::config::UnitConfig;
-use crate::host::user::Owner;
 use crate::service::adopted::changes::config_here;
-use crate::store::Place;
 use baton_files::access::Access;
+use baton_host::config::UnitConfig;
+use baton_host::store::Place;
+use baton_host::user::Owner;
 
 /// Place at which a unit sees the server's own directory, if that holds a database without a directory of its own.
 const DATABASES: &str = "/run/baton-data";

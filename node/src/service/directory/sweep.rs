@@ -12,7 +12,7 @@ use super::record::{Content, Record, content_of, key, walk};
 use super::site::{LOCK, NEW_RECORD, Site, View};
 use super::switch::{LINKING, VIEWS_KEPT};
 use super::{CURRENT, NEW, OWN, database, step};
-use crate::store::tree_beside;
+use baton_host::store::tree_beside;
 
 /// Moment of a switch at which the views are tidied.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use super::Directory;
 use super::anchor::{Anchor, Limits};
 use super::persist::{self, STAGING};
 use super::site::Site;
-use crate::host::user::Owner;
+use baton_host::user::Owner;
 
 /// Beginning of the name of each directory with the places of one release.
 pub(crate) const PREFIX: &str = "writable-";

@@ -34,10 +34,10 @@ use super::shim::message::Start;
 use super::shutdown::Shutdown;
 use super::supervisor::{ProcessState, Supervisor, blocking};
 use crate::balancer::agent_check::AgentCheck;
-use crate::config::Hook;
-use crate::store::Store;
 use arrivals::Arrivals;
 use baton_files::error::StoreError;
+use baton_host::config::Hook;
+use baton_host::store::Store;
 
 /// Pause between two counts of connections while a service drains.
 const COUNT_EVERY: Duration = Duration::from_millis(100);
@@ -512,7 +512,7 @@ mod tests {
     use super::*;
     use crate::service::shim::exec::ShimProgram;
     use crate::service::supervisor::shim::ShimSupervisor;
-    use crate::store::Store;
+    use baton_host::store::Store;
 
     #[tokio::test]
     async fn nothing_is_said_of_a_service_whose_shim_cannot_be_asked() {
@@ -527,8 +527,8 @@ mod tests {
             program,
             Default::default(),
         );
-        let unit = crate::config::UnitConfig::adopted("web.service", "/srv/web", &[]).unwrap();
-        let config = crate::config::GroupConfig {
+        let unit = baton_host::config::UnitConfig::adopted("web.service", "/srv/web", &[]).unwrap();
+        let config = baton_host::config::GroupConfig {
             vars: BTreeMap::new(),
             unit,
             hooks: Default::default(),

@@ -10,8 +10,8 @@ use crate::service::kind::Start;
 use crate::service::launch::Audience;
 use crate::service::listener::{self, Family};
 use crate::service::supervisor::Supervisor;
-use crate::store::write_atomically;
 use baton_files::access::Access;
+use baton_host::store::write_atomically;
 
 /// Name of the file that marks a group whose releases must own its port. Older versions of baton did not ask that of a group.
 const PORT_REQUIRED: &str = "port-required";

@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Service;
 use crate::balancer::agent_check::AgentState;
-use crate::config::Hook;
 use crate::service::drain;
 use crate::service::supervisor::Supervisor;
+use baton_host::config::Hook;
 
 impl<S: Supervisor> Service<S> {
     /// Tells the balancer the new state. `Up` waits for the first successful probe: a daemon that has just

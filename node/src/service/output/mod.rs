@@ -10,9 +10,9 @@ use regex_lite::{Regex, RegexBuilder};
 use super::kind::{Init, ServiceKind, Start};
 use super::launch::state_dir;
 use super::supervisor::shim_workers;
-use crate::config::Config;
 use baton_api::output::{OutputLine, OutputPage, OutputQuery};
 use baton_api::text::without_colors;
+use baton_host::config::Config;
 
 /// Lines that one request may ask for.
 pub const LINES_MAX: u32 = 10_000;

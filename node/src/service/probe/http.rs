@@ -15,10 +15,10 @@ use tokio_util::either::Either;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{connect, page, said, tls};
-use crate::host::processes;
-use crate::host::user::ProcessUser;
 use crate::service::command;
 use crate::service::secrets::Secrets;
+use baton_host::processes;
+use baton_host::user::ProcessUser;
 
 /// Bytes of a page in which its text is looked for. Error pages often begin with a long style sheet.
 const BODY_BYTES_MAX: usize = 32 * 1024;

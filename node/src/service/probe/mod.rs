@@ -19,8 +19,8 @@ use tokio::time::timeout;
 
 use super::command;
 use super::secrets::Secrets;
-use crate::host::program;
-use crate::host::user::ProcessUser;
+use baton_host::program;
+use baton_host::user::ProcessUser;
 
 /// Probes a service once. `tree` is the release's directory. A command runs there as `user`, or else as the daemon's user, and
 /// a unix socket must be one of that user. A failure quotes none of the `secrets`.

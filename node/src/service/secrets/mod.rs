@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::systemd::environment::PRINTED;
 use super::variables::readings;
-use crate::config::Environment;
+use baton_host::config::Environment;
 
 /// Length from which a value is hidden. Shorter ones, such as `true` or `8000`, are parts of ordinary text.
 const VALUE_BYTES_MIN: usize = 6;

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::containment::MARK;
 use super::message::Start;
-use crate::host::program;
+use baton_host::program;
 
 /// Exit code of a service whose program cannot be run, as in shells.
 const CANNOT_RUN: u8 = 127;

@@ -10,7 +10,6 @@ use tokio::process::Command;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
 use super::{ProcessState, Supervisor, blocking};
-use crate::host::user::ProcessUser;
 use crate::service::command;
 use crate::service::directory::{Limits, Linking, persist};
 use crate::service::kind;
@@ -19,8 +18,9 @@ use crate::service::leaving::Leaving;
 use crate::service::settings::SettingsFiles;
 use crate::service::shim::message::Start;
 use crate::service::systemd::unit_file;
-use crate::store::write_atomically;
 use baton_files::access::Access;
+use baton_host::store::write_atomically;
+use baton_host::user::ProcessUser;
 
 /// Name of the file that exists from before a switch until its units are reloaded.
 const RELOAD_DUE: &str = "reload-due";

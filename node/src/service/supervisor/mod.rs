@@ -16,7 +16,7 @@ use baton_protocol::id::ReleaseId;
 use super::launch::{Audience, Launch};
 use super::settings::SettingsFiles;
 use super::shim::message::Start;
-use crate::host::user::ProcessUser;
+use baton_host::user::ProcessUser;
 
 /// State of a service's process.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,13 +11,13 @@ use tokio::sync::mpsc;
 
 use super::shim_workers::ShimWorkers;
 use super::{ProcessState, Supervisor};
-use crate::host::user::ProcessUser;
 use crate::service::attempts::Attempts;
 use crate::service::launch::{Audience, Launch};
 use crate::service::secrets::Secrets;
 use crate::service::settings::SettingsFiles;
 use crate::service::shim::exec::{ExecError, News, ServiceHandle, ShimProgram};
 use crate::service::shim::message::{Exited, Start, State};
+use baton_host::user::ProcessUser;
 
 /// Service that a shim runs.
 pub(crate) struct ShimSupervisor {

@@ -9,10 +9,10 @@ use baton_protocol::artifact::service::Run;
 
 use super::environment;
 use super::unit_file::{Program, frame};
-use crate::config::UnitConfig;
 use crate::service::container::Container;
 use baton_api::systemctl::quoted;
 use baton_files::engine::Engine;
+use baton_host::config::UnitConfig;
 
 /// Script that stops and removes the container `$1` with the client `$0`, and keeps its volumes. It fails if the container
 /// stays, or if the engine does not answer within `$2` seconds.

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use super::environment::Exports;
 use super::{UNITS, environment};
-use crate::config::UnitConfig;
 use crate::service::adopted::WORKERS_LINK;
 use crate::service::boot::UNIT_LINES;
 use crate::service::directory::persist;
-use crate::store::write_atomically_with;
 use baton_files::access::Access;
+use baton_host::config::UnitConfig;
+use baton_host::store::write_atomically_with;
 
 /// Name of the drop-in file, and its first words.
 const FILE: &str = "baton.conf";
@@ -56,7 +56,7 @@ pub fn settings(unit: &UnitConfig, release: Option<&Path>, exports: Exports) -> 
 /// # Errors
 /// The file cannot be written or removed.
 pub fn put(unit: &UnitConfig, text: Option<&str>) -> io::Result<bool> {
-    let text = text.map(crate::host::older_systemd::fitted).transpose()?;
+    let text = text.map(baton_host::older_systemd::fitted).transpose()?;
     let text = text.as_deref();
     let path = path(unit);
     let present = std::fs::read_to_string(&path).ok();

@@ -6,9 +6,9 @@
 use std::path::{Path, PathBuf};
 
 use super::plain_copy;
-use crate::config::{Environment, UnitConfig};
 use crate::service::variables::{SED_FOR_ENGINES, SED_FOR_SYSTEMD};
 use baton_api::systemctl::quoted;
+use baton_host::config::{Environment, UnitConfig};
 
 /// Directory for the output of the commands that print settings. It is in memory, and only root can open it.
 pub(crate) const PRINTED: &str = "/run/baton-env";

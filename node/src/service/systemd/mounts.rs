@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::ReleaseId;
 
-use crate::host::mounts::{self, Mount};
-use crate::store::release_of_tree;
+use baton_host::mounts::{self, Mount};
+use baton_host::store::release_of_tree;
 
 /// Returns the release that is mounted for a process, and its place. That is `directory`, unless `node.toml` has named another one since
 /// the start of the process.

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::unit_file::write;
-use crate::config::UnitConfig;
+use baton_host::config::UnitConfig;
 
 /// Socket unit of a service.
 pub struct Socket {

@@ -14,8 +14,8 @@ use zbus::zvariant::OwnedObjectPath;
 
 use super::{MANAGER, MANAGER_PATH, SERVICE, Systemd, SystemdError, UNIT, environment};
 use crate::service::launch::Occasion;
-use crate::store::write_atomically_with;
 use baton_files::access::Access;
+use baton_host::store::write_atomically_with;
 
 /// Directory of unit files that a boot deletes.
 const UNITS: &str = "/run/systemd/system";
@@ -117,7 +117,7 @@ pub(crate) fn text(
 /// # Errors
 /// The file cannot be written.
 pub fn put(name: &str, text: &str) -> io::Result<bool> {
-    let text = &*crate::host::older_systemd::fitted(text)?;
+    let text = &*baton_host::older_systemd::fitted(text)?;
     let path = Path::new(UNITS).join(name);
     if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
         return Ok(false);

@@ -11,12 +11,12 @@ use baton_protocol::artifact::service::Run;
 use super::environment::Exports;
 use super::stop::Stop;
 use super::{UNITS, environment};
-use crate::config::UnitConfig;
 use crate::service::boot::UNIT_LINES;
 use crate::service::directory::persist;
-use crate::store::write_atomically_with;
 use baton_api::systemctl::quoted;
 use baton_files::access::Access;
+use baton_host::config::UnitConfig;
+use baton_host::store::write_atomically_with;
 
 /// Target that systemd reaches at boot, and whose units it starts for this.
 const WANTED_BY: &str = "multi-user.target.wants";
@@ -231,7 +231,7 @@ pub fn share_drop_ins(first: &UnitConfig, second: &UnitConfig) -> io::Result<()>
 
 /// Writes the file of any unit, and returns whether it has changed.
 pub(super) fn write(name: &str, text: &str) -> io::Result<bool> {
-    let text = &*crate::host::older_systemd::fitted(text)?;
+    let text = &*baton_host::older_systemd::fitted(text)?;
     let path = Path::new(UNITS).join(name);
     if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
         return Ok(false);

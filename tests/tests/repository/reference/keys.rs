@@ -1,6 +1,6 @@
 //! Pages and JSON schemas of the two configuration files. The keys come from their examples, and the types from their parsers.
 
-use baton_node::config::{Config, ConfigError};
+use baton_host::config::{Config, ConfigError};
 use baton_protocol::artifact::service;
 use serde_json::{Value, json};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
+use baton_host::keys::{self, KeyFile, MeshFile};
+use baton_host::store::{ReleaseFile, Store};
 use baton_node::disk::{STATE_FILE, read_copy as read_state};
-use baton_node::keys::{self, KeyFile, MeshFile};
-use baton_node::store::{ReleaseFile, Store};
 use baton_protocol::codec;
 use baton_protocol::consensus::{CommittedEntry, Input, LogEntry, Output, Voter, VoterConfig};
 use baton_protocol::disk::Key;

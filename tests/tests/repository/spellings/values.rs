@@ -1,6 +1,6 @@
 //! Readers of single values, and of the two files in TOML.
 
-use baton_node::config::{Config, LogFormat};
+use baton_host::config::{Config, LogFormat};
 use baton_protocol::artifact::service;
 use baton_protocol::fleet::freeze::FreezeWindow;
 use baton_protocol::fleet::policy::Cap;

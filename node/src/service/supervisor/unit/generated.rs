@@ -6,14 +6,14 @@ use baton_protocol::artifact::service::Run;
 use baton_protocol::id::ReleaseId;
 
 use super::UnitSupervisor;
-use crate::config::UnitConfig;
 use crate::service::container::Container;
 use crate::service::kind::Stop;
 use crate::service::launch::Launch;
 use crate::service::settings::SETTINGS_FILE;
 use crate::service::systemd::{SystemdError, container, stop, unit_file};
-use crate::store::write_atomically;
 use baton_files::access::Access;
+use baton_host::config::UnitConfig;
+use baton_host::store::write_atomically;
 
 /// Name of the file with the environment variables of a release.
 pub(super) const VARIABLES: &str = "variables";

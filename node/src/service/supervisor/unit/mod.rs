@@ -25,8 +25,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 
 use super::{ProcessState, Supervisor, blocking};
-use crate::config::{UnitConfig, UnitOrigin};
-use crate::host::user;
 use crate::service::adopted::OwnFiles;
 use crate::service::boot;
 use crate::service::container::release_of_client;
@@ -38,6 +36,8 @@ use crate::service::systemd::environment::Exports;
 use crate::service::systemd::{
     JOB_LOOK_EVERY, Systemd, UnitState, drop_in, environment, mounts, unit_file,
 };
+use baton_host::config::{UnitConfig, UnitOrigin};
+use baton_host::user;
 use workers::Workers;
 
 /// Interval at which the unit's state is read. A crash is also noticed by the next probe.

@@ -10,8 +10,8 @@ use crate::service::launch::{Audience, slot_link};
 use crate::service::settings::SETTINGS_FILE;
 use crate::service::systemd::socket::Socket;
 use crate::service::systemd::{SystemdError, UnitState, drop_in, environment, unit_file};
-use crate::store::write_atomically;
 use baton_files::access::Access;
+use baton_host::store::write_atomically;
 
 /// Name of the file that exists while the unit may run on the socket for trials.
 const TRIAL: &str = "trial";

@@ -6,8 +6,8 @@ use tokio::time::sleep;
 
 use super::UnitSupervisor;
 use super::generated::failed_at;
-use crate::config::UnitConfig;
 use crate::service::systemd::{JOB_LOOK_EVERY, UNITS, UnitState, drop_in};
+use baton_host::config::UnitConfig;
 
 impl UnitSupervisor {
     /// Gives these units the release at `link`, or their own files, and takes the release from each unit that `node.toml` no longer

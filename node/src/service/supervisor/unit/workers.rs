@@ -11,14 +11,14 @@ use baton_protocol::id::RevisionId;
 
 use super::UnitSupervisor;
 use super::generated::{Process, failed_at};
-use crate::config::UnitConfig;
 use crate::service::adopted::{OwnFiles, WORKERS_LINK};
 use crate::service::launch::Launch;
 use crate::service::offer::started_with;
 use crate::service::systemd::environment::Exports;
 use crate::service::systemd::{SystemdError, UNITS, UnitState, drop_in, environment, unit_file};
-use crate::store::write_atomically;
 use baton_files::access::Access;
+use baton_host::config::UnitConfig;
+use baton_host::store::write_atomically;
 
 /// Name of the file with the release of the workers, in the directory of the first slot.
 const RECORD: &str = "workers";

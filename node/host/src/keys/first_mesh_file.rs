@@ -6,11 +6,15 @@ use serde::Deserialize;
 /// File `mesh` of the first format.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct MeshText {
-    pub(crate) mesh: MeshId,
-    pub(crate) name: MeshName,
-    pub(crate) bootstrap: Vec<String>,
-    pub(crate) certificate: String,
+pub struct MeshText {
+    /// Id of the mesh.
+    pub mesh: MeshId,
+    /// Name of the mesh.
+    pub name: MeshName,
+    /// Addresses of other members.
+    pub bootstrap: Vec<String>,
+    /// Certificate of this node, in the encoding of that format.
+    pub certificate: String,
 }
 
 /// Returns whether this is the text of a file `mesh` of the first format.

@@ -105,7 +105,7 @@ impl UnitConfig {
 }
 
 /// Returns the name of the unit that baton writes for a group.
-pub(crate) fn generated_name(group: &GroupName) -> String {
+pub fn generated_name(group: &GroupName) -> String {
     format!("baton-{group}.service")
 }
 

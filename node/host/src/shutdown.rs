@@ -11,7 +11,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns whether the machine is shutting down. systemd reports this from the moment at which the shutdown is
 /// ordered (systemctl(1), "is-system-running"). Without systemd the answer is no, and services are left alone.
-pub(crate) async fn has_begun() -> bool {
+pub async fn has_begun() -> bool {
     let mut question = Command::new("systemctl");
     question.arg("is-system-running").stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
     match timeout(ANSWER_TIMEOUT, question.output()).await {

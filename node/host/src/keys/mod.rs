@@ -1,7 +1,7 @@
 //! Keys of a node, and its membership in a mesh, as files in the data directory.
 
 mod file;
-pub(crate) mod first_mesh_file;
+pub mod first_mesh_file;
 mod mesh_file;
 mod signer;
 

@@ -68,7 +68,7 @@ impl ContainerConfig {
     }
 
     /// Returns the settings for a slot with this port. The release listens at `inside`, or else at the same port.
-    pub(crate) fn at_port(&self, port: &str, inside: Option<String>) -> Self {
+    pub fn at_port(&self, port: &str, inside: Option<String>) -> Self {
         let mut ports: Vec<_> =
             self.ports.iter().map(|it| it.replace(PORT_VARIABLE, port)).collect();
         if ports.is_empty() && !self.has_host_network() {
@@ -78,7 +78,7 @@ impl ContainerConfig {
     }
 
     /// Returns the port inside the container to which a port of the server leads.
-    pub(crate) fn port_inside(&self, port: u16) -> u16 {
+    pub fn port_inside(&self, port: u16) -> u16 {
         let inside = |published: &String| {
             // Both sides may be ranges, as in 8000-8009:80-89.
             let mut parts = published.trim_end_matches("/tcp").rsplit(':').map(port_range);
@@ -90,7 +90,7 @@ impl ContainerConfig {
     }
 
     /// Returns the options for the engine.
-    pub(crate) fn options(&self) -> Vec<String> {
+    pub fn options(&self) -> Vec<String> {
         let all = [
             ("network", self.network.as_slice()),
             ("ip", self.ip.as_slice()),

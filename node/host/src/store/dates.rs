@@ -18,7 +18,7 @@ impl Store {
     ///
     /// # Errors
     /// A release is not staged, or a time cannot be set.
-    pub(crate) fn date_after(&self, served: ReleaseId, next: ReleaseId) -> Result<(), StoreError> {
+    pub fn date_after(&self, served: ReleaseId, next: ReleaseId) -> Result<(), StoreError> {
         let (old, new) = (self.manifest(served)?, self.manifest(next)?);
         let (old_tree, new_tree, now) = (self.tree(served)?, self.tree(next)?, SystemTime::now());
         let files = new.entries().iter().filter(|it| matches!(it.kind, EntryKind::File { .. }));

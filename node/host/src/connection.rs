@@ -81,7 +81,7 @@ pub async fn connect(address: &str, signer: &Signer) -> Result<(NodeId, TlsStrea
 
 /// Returns the key that the node at `host:port` proves, and the address to which the host has led. This is only a handshake, with a
 /// key that is used once, so no connection of the mesh is disturbed.
-pub(crate) async fn who_answers(address: &str) -> Option<(NodeId, SocketAddr)> {
+pub async fn who_answers(address: &str) -> Option<(NodeId, SocketAddr)> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).ok()?;
     let handshake = async {
@@ -94,14 +94,14 @@ pub(crate) async fn who_answers(address: &str) -> Option<(NodeId, SocketAddr)> {
 }
 
 /// Returns the settings of all connections with a key.
-pub(crate) fn config(mut seed: [u8; 32]) -> Result<tls::Config, String> {
+pub fn config(mut seed: [u8; 32]) -> Result<tls::Config, String> {
     let secret = ed25519::SecretKey::try_from_bytes(&mut seed).map_err(|it| it.to_string())?;
     let key = Keypair::from(ed25519::Keypair::from(secret));
     tls::Config::new(&key).map_err(|error| error.to_string())
 }
 
 /// Accepts a connection, and returns the key that the other end has proved.
-pub(crate) async fn accept(config: tls::Config, stream: TcpStream) -> Option<(NodeId, TlsStream)> {
+pub async fn accept(config: tls::Config, stream: TcpStream) -> Option<(NodeId, TlsStream)> {
     set_options(&stream);
     let (peer, stream) = config.upgrade_inbound(stream.compat(), "").await.ok()?;
     Some((node_of_peer(&peer)?, stream.compat()))
@@ -118,7 +118,7 @@ fn cause_of(error: &dyn std::error::Error) -> String {
 
 /// Sets the options of a socket, so that a dead connection is noticed soon. An option that the kernel lacks costs speed or time,
 /// and is no error.
-pub(crate) fn set_options(stream: &TcpStream) {
+pub fn set_options(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new().with_time(PROBE_EVERY).with_interval(PROBE_EVERY);
     let results = [
@@ -136,13 +136,13 @@ pub(crate) fn set_options(stream: &TcpStream) {
 
 /// Returns the node of a peer id. The id of an Ed25519 key holds the key: an identity multihash of its protobuf
 /// form, which is 4 bytes of type and length and then the key.
-pub(crate) fn node_of_peer(peer: &PeerId) -> Option<NodeId> {
+pub fn node_of_peer(peer: &PeerId) -> Option<NodeId> {
     let multihash = peer.as_ref();
     let key = PublicKey::try_decode_protobuf(multihash.digest()).ok()?;
     node_of(&key)
 }
 
 /// Returns the node that has this key.
-pub(crate) fn node_of(key: &PublicKey) -> Option<NodeId> {
+pub fn node_of(key: &PublicKey) -> Option<NodeId> {
     key.clone().try_into_ed25519().ok().map(|key| NodeId(key.to_bytes()))
 }

@@ -12,7 +12,7 @@ use futures::future::{AbortHandle, Abortable, Aborted};
 
 /// Origin of connections: an IPv4 address, or an IPv6 /64, whose addresses one host can all use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Source(IpAddr);
+pub struct Source(IpAddr);
 
 impl From<IpAddr> for Source {
     fn from(address: IpAddr) -> Self {
@@ -25,7 +25,7 @@ impl From<IpAddr> for Source {
 
 /// Connections that share a fixed number of places. Later connections need higher keys.
 #[derive(Debug)]
-pub(crate) struct Quota<K, T> {
+pub struct Quota<K, T> {
     places: usize,
     /// Sources that have as many places each as all others have together.
     reserved: BTreeSet<Source>,
@@ -33,17 +33,18 @@ pub(crate) struct Quota<K, T> {
 }
 
 impl<K: Ord + Copy, T> Quota<K, T> {
-    pub(crate) fn new(places: usize) -> Self {
+    /// Returns so many free places.
+    pub fn new(places: usize) -> Self {
         Self { places, reserved: BTreeSet::new(), connections: BTreeMap::new() }
     }
 
     /// Gives each of these sources places of its own, and no longer those named before.
-    pub(crate) fn reserve(&mut self, sources: BTreeSet<Source>) {
+    pub fn reserve(&mut self, sources: BTreeSet<Source>) {
         self.reserved = sources;
     }
 
     /// Gives a connection a place. Returns the connection that loses its place and has to be closed.
-    pub(crate) fn enter(&mut self, key: K, source: Source, connection: T) -> Option<(K, T)> {
+    pub fn enter(&mut self, key: K, source: Source, connection: T) -> Option<(K, T)> {
         self.connections.insert(key, (source, connection));
         let is_reserved = self.reserved.contains(&source);
         let competes = |it: &Source| match is_reserved {
@@ -64,14 +65,14 @@ impl<K: Ord + Copy, T> Quota<K, T> {
     }
 
     /// Frees the place of a connection that is closed or has proved itself.
-    pub(crate) fn leave(&mut self, key: K) {
+    pub fn leave(&mut self, key: K) {
         self.connections.remove(&key);
     }
 }
 
 /// Places for connections that are each served by a future. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Places(Arc<Mutex<Shared>>);
+pub struct Places(Arc<Mutex<Shared>>);
 
 #[derive(Debug)]
 struct Shared {
@@ -80,18 +81,19 @@ struct Shared {
 }
 
 impl Places {
-    pub(crate) fn new(places: usize) -> Self {
+    /// Returns so many free places.
+    pub fn new(places: usize) -> Self {
         Self(Arc::new(Mutex::new(Shared { quota: Quota::new(places), last: 0 })))
     }
 
     /// See [`Quota::reserve`].
-    pub(crate) fn reserve(&self, sources: BTreeSet<Source>) {
+    pub fn reserve(&self, sources: BTreeSet<Source>) {
         self.lock().quota.reserve(sources);
     }
 
     /// Gives a connection from `address` a place until `serving` ends. The returned future ends early
     /// when another connection needs the place.
-    pub(crate) fn serve<F: Future>(
+    pub fn serve<F: Future>(
         &self,
         address: IpAddr,
         serving: F,

@@ -22,12 +22,12 @@ const CREDENTIALS: u32 = 247;
 const RESTRICTIONS: [(&str, u32); 2] = [("RestrictSUIDSGID=", 242), ("ProtectProc=", 247)];
 
 /// Returns whether this machine's systemd knows a restriction.
-pub(crate) fn knows(setting: &str) -> bool {
+pub fn knows(setting: &str) -> bool {
     RESTRICTIONS.iter().all(|(name, since)| !setting.starts_with(name) || *VERSION >= *since)
 }
 
 /// Returns the text of a unit in words that this machine's systemd knows.
-pub(crate) fn fitted(text: &str) -> io::Result<Cow<'_, str>> {
+pub fn fitted(text: &str) -> io::Result<Cow<'_, str>> {
     fitted_to(*VERSION, text)
 }
 

@@ -22,9 +22,12 @@ const PREFIX: &str = "for-";
 
 /// Entry that a tree has in the place of whatever the release has there.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub enum Place {
+    /// An empty directory.
     Directory,
+    /// An empty file.
     File,
+    /// A link with this target.
     Link(PathBuf),
 }
 
@@ -55,7 +58,7 @@ impl Place {
 impl Store {
     /// Returns a tree with the files of a release and these places, and makes it first if necessary. Other places get another tree, so
     /// that none changes under a process that runs.
-    pub(crate) fn mountable(
+    pub fn mountable(
         &self,
         release: ReleaseId,
         group: &GroupName,
@@ -86,7 +89,7 @@ impl Store {
     }
 
     /// Brings the mountable trees of a release up to date with its stored files: after a repair, a new owner or shared assets.
-    pub(crate) fn refresh_mountable(&self, release: ReleaseId) -> Result<(), StoreError> {
+    pub fn refresh_mountable(&self, release: ReleaseId) -> Result<(), StoreError> {
         refresh(&self.release_dir(release)?)
     }
 }

@@ -8,7 +8,7 @@ use baton_protocol::time::{Instant, UnixTime};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Returns the monotonic time, which counts sleep.
-pub(crate) fn now() -> Instant {
+pub fn now() -> Instant {
     let time = clock_gettime(ClockId::Boottime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
     let nanos = u64::try_from(time.tv_nsec).unwrap_or_default();
@@ -16,19 +16,19 @@ pub(crate) fn now() -> Instant {
 }
 
 /// Returns the wall-clock time.
-pub(crate) fn wall() -> UnixTime {
+pub fn wall() -> UnixTime {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     UnixTime(since.as_secs())
 }
 
 /// Returns the wall-clock time in milliseconds since 1970.
-pub(crate) fn wall_ms() -> i64 {
+pub fn wall_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// Returns the present boot.
-pub(crate) fn boot() -> io::Result<BootId> {
+pub fn boot() -> io::Result<BootId> {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
     let digits = text.trim().replace('-', "");
     u128::from_str_radix(&digits, 16).map(BootId).map_err(|_| io::ErrorKind::InvalidData.into())

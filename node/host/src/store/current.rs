@@ -17,7 +17,7 @@ pub fn release_of_tree(tree: &Path) -> Option<ReleaseId> {
 }
 
 /// Returns the stored files of another release of the service that has a release in `tree`.
-pub(crate) fn tree_beside(tree: &Path, release: ReleaseId) -> Option<PathBuf> {
+pub fn tree_beside(tree: &Path, release: ReleaseId) -> Option<PathBuf> {
     Some(tree.parent()?.with_file_name(release.to_string()).join(TREE))
 }
 
@@ -31,7 +31,7 @@ impl Store {
     }
 
     /// Like [`Self::set_current`], for a [mountable](Self::mountable) `tree` of the release.
-    pub(crate) fn set_current_in(
+    pub fn set_current_in(
         &self,
         name: &str,
         release: ReleaseId,

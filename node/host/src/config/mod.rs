@@ -40,7 +40,7 @@ pub use gate::{Condition, GateCheck, GateConfig, PrometheusCheck};
 pub use group::{GroupConfig, SecondSlot};
 pub use hooks::{Hook, HooksConfig};
 pub use notification::{Channel, EmailConfig, NotificationConfig, WebhookFormat};
-pub(crate) use unit::generated_name;
+pub use unit::generated_name;
 pub use unit::{Environment, UnitConfig, UnitOrigin};
 
 use file::Tables;

@@ -12,15 +12,17 @@ const LISTENS: &str = "0A";
 
 /// Established connection, or a socket that listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Connection {
-    pub(crate) local: SocketAddr,
-    pub(crate) peer: SocketAddr,
+pub struct Connection {
+    /// Address on this machine.
+    pub local: SocketAddr,
+    /// Address of the other end.
+    pub peer: SocketAddr,
     /// Inode of the socket, which the descriptors of its owner name.
-    pub(crate) inode: u64,
+    pub inode: u64,
 }
 
 /// Returns the connections in the network of a process, such as that of a container.
-pub(crate) fn connections(process: u32) -> io::Result<Vec<Connection>> {
+pub fn connections(process: u32) -> io::Result<Vec<Connection>> {
     let v4 = fs::read_to_string(format!("/proc/{process}/net/tcp"))?;
     // A host without IPv6 has no such file, and no such connections.
     let v6 = fs::read_to_string(format!("/proc/{process}/net/tcp6")).unwrap_or_default();
@@ -28,7 +30,7 @@ pub(crate) fn connections(process: u32) -> io::Result<Vec<Connection>> {
 }
 
 /// Returns the sockets that listen in the network of this process.
-pub(crate) fn listening() -> io::Result<Vec<Connection>> {
+pub fn listening() -> io::Result<Vec<Connection>> {
     // The kernel lists these sockets first, and a busy server has a hundred thousand others.
     let read = |file| {
         let lines = BufReader::new(file).lines().skip(1);

@@ -7,7 +7,7 @@ use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
 use baton_protocol::id::{GroupName, ReleaseId};
 
 use super::{Store, readers};
-use crate::host::user;
+use crate::user;
 use baton_files::error::StoreError;
 use baton_files::error::{At, in_tree};
 use baton_files::walk::RELEASE_MODE_BITS;

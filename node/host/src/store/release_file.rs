@@ -112,7 +112,7 @@ fn read_part(
 
 /// Writes the release whose `tree` is staged as a release file, with all its chunks or only these. Each is verified. This needs no
 /// open store, so another process can do it. `path` is for errors.
-pub(crate) fn write_release(
+pub fn write_release(
     release: ReleaseId,
     tree: &Path,
     chunks: Option<&Bitmap>,

@@ -172,16 +172,12 @@ pub(super) fn open_to_fill(path: &Path) -> Result<File, StoreError> {
 }
 
 /// Writes a small private file atomically. After a crash it has either all new bytes or its old content.
-pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
+pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     write_atomically_with(Access::Private, path, bytes)
 }
 
 /// Like [`write_atomically`], for a file that other users may need.
-pub(crate) fn write_atomically_with(
-    access: Access,
-    path: &Path,
-    bytes: &[u8],
-) -> Result<(), StoreError> {
+pub fn write_atomically_with(access: Access, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     let new = path.with_extension("new");
     let file = create(&new, access)?;
     file.write_all_at(bytes, 0).at("write", &new)?;

@@ -10,25 +10,25 @@ use std::path::PathBuf;
 use rustix::fs::{AtFlags, StatxFlags, statx};
 
 /// Line of a `mountinfo` file.
-pub(crate) struct Mount {
+pub struct Mount {
     /// Directory that is mounted, as a path on its own file system.
-    pub(crate) source: PathBuf,
+    pub source: PathBuf,
     /// Place at which it is seen.
-    pub(crate) point: PathBuf,
+    pub point: PathBuf,
 }
 
 /// Returns the mounts of a process, or of `self`. Of several at the same place, the last one is visible.
-pub(crate) fn of(process: impl std::fmt::Display) -> io::Result<Vec<Mount>> {
+pub fn of(process: impl std::fmt::Display) -> io::Result<Vec<Mount>> {
     Ok(parse(&fs::read(format!("/proc/{process}/mountinfo"))?))
 }
 
 /// Returns the mount points of this process.
-pub(crate) fn points() -> io::Result<Vec<PathBuf>> {
+pub fn points() -> io::Result<Vec<PathBuf>> {
     Ok(of("self")?.into_iter().map(|it| it.point).collect())
 }
 
 /// Returns the number of the mount on which an open file lies.
-pub(crate) fn id_of(file: &File) -> io::Result<u64> {
+pub fn id_of(file: &File) -> io::Result<u64> {
     let known = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID).ok();
     if let Some(known) = known.filter(|it| it.stx_mask & StatxFlags::MNT_ID.bits() != 0) {
         return Ok(known.stx_mnt_id);

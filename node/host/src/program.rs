@@ -6,13 +6,13 @@ const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sb
 
 /// Finds a program. A relative path names one of the release's own files. A bare name that the release lacks is
 /// left to the search path.
-pub(crate) fn resolve(tree: &Path, program: &str) -> PathBuf {
+pub fn resolve(tree: &Path, program: &str) -> PathBuf {
     let own = tree.join(program);
     if program.contains('/') || own.is_file() { own } else { program.into() }
 }
 
 /// Returns the environment of every program. The daemon's own environment is not passed on to releases.
-pub(crate) fn environment() -> [(String, String); 2] {
+pub fn environment() -> [(String, String); 2] {
     [("PATH", SEARCH_PATH), ("LANG", "C.UTF-8")].map(|(name, value)| (name.into(), value.into()))
 }
 

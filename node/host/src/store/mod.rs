@@ -51,13 +51,13 @@ use rustix::fs::{FlockOperation, flock};
 
 pub use copy::copy_release;
 pub use current::release_of_tree;
-pub(crate) use current::tree_beside;
-pub(crate) use disk::{write_atomically, write_atomically_with};
-pub(crate) use mountable::Place;
+pub use current::tree_beside;
+pub use disk::{write_atomically, write_atomically_with};
+pub use mountable::Place;
 pub use pack::{PackProgress, PackRequest, Packed};
 pub use partial::{Begun, Prepared};
 pub use release_file::ReleaseFile;
-pub(crate) use release_file::write_release;
+pub use release_file::write_release;
 
 use baton_files::error::{At, StoreError};
 use baton_files::walk::entries;
@@ -290,7 +290,7 @@ fn staged_in(layout: &Layout) -> Result<BTreeMap<ReleaseId, Staged>, StoreError>
 }
 
 /// Returns the path of the header of each release in a data directory, readable or not.
-pub(crate) fn header_files(data_dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
+pub fn header_files(data_dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     let services = entries(&Layout { root: data_dir.to_owned() }.releases())?;
     let releases: Vec<_> =
         services.iter().map(|service| entries(service)).collect::<Result<_, _>>()?;

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 const ANCESTORS_MAX: usize = 64;
 
 /// Returns the ids of all processes, the lowest first.
-pub(crate) fn all() -> Vec<u32> {
+pub fn all() -> Vec<u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let mut ids = Vec::from_iter(entries.filter_map(|it| it.file_name().to_str()?.parse().ok()));
     ids.sort_unstable();
@@ -16,13 +16,13 @@ pub(crate) fn all() -> Vec<u32> {
 }
 
 /// Returns the name of a process, which the kernel cuts to 15 bytes.
-pub(crate) fn name(process: u32) -> Option<String> {
+pub fn name(process: u32) -> Option<String> {
     let name = fs::read(format!("/proc/{process}/comm")).ok()?;
     Some(String::from_utf8_lossy(&name).trim_end().replace(char::is_control, "?"))
 }
 
 /// Returns the numbers in a line of `/proc/PID/status`, such as `Uid`.
-pub(crate) fn status(process: u32, key: &str) -> Vec<u32> {
+pub fn status(process: u32, key: &str) -> Vec<u32> {
     let text = fs::read(format!("/proc/{process}/status")).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let line = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
@@ -30,17 +30,17 @@ pub(crate) fn status(process: u32, key: &str) -> Vec<u32> {
 }
 
 /// Returns the parent of a process.
-pub(crate) fn parent(process: u32) -> Option<u32> {
+pub fn parent(process: u32) -> Option<u32> {
     status(process, "PPid").first().copied().filter(|it| *it != 0)
 }
 
 /// Returns the parent of a process, the parent of that one, and so on.
-pub(crate) fn ancestors(process: u32) -> impl Iterator<Item = u32> {
+pub fn ancestors(process: u32) -> impl Iterator<Item = u32> {
     std::iter::successors(parent(process), |it| parent(*it)).take(ANCESTORS_MAX)
 }
 
 /// Returns the control group by which systemd tracks a process.
-pub(crate) fn control_group(process: u32) -> Option<PathBuf> {
+pub fn control_group(process: u32) -> Option<PathBuf> {
     let text = fs::read_to_string(format!("/proc/{process}/cgroup")).ok()?;
     // systemd uses the unified hierarchy, or one of its own. In the other one, if that exists, all processes are at the root.
     let paths = text.lines().filter_map(|line| {
@@ -50,7 +50,7 @@ pub(crate) fn control_group(process: u32) -> Option<PathBuf> {
 }
 
 /// Returns the inodes of the sockets of a process; `None` if the daemon may not look at them.
-pub(crate) fn sockets(process: u32) -> Option<HashSet<u64>> {
+pub fn sockets(process: u32) -> Option<HashSet<u64>> {
     let descriptors = match fs::read_dir(format!("/proc/{process}/fd")) {
         Ok(descriptors) => descriptors.flatten(),
         Err(error) => return (error.kind() == std::io::ErrorKind::NotFound).then(HashSet::new),

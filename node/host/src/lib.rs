@@ -1,0 +1,20 @@
+//! A Linux machine with baton on it: its configuration, its keys, its store of releases, and what its kernel tells.
+//!
+//! * [`config`]: `node.toml`; [`keys`]: the node's files of keys; [`store`]: the releases on its disk; [`daemon`]: baton's own unit
+//! * [`connection`]: TCP and TLS with a key; [`quota`]: bounds on connections; [`clock`]: time since the boot
+//! * [`user`], [`processes`], [`mounts`], [`tcp_table`], [`program`], [`shutdown`], [`older_systemd`]: facts of the machine
+
+pub mod clock;
+pub mod config;
+pub mod connection;
+pub mod daemon;
+pub mod keys;
+pub mod mounts;
+pub mod older_systemd;
+pub mod processes;
+pub mod program;
+pub mod quota;
+pub mod shutdown;
+pub mod store;
+pub mod tcp_table;
+pub mod user;
