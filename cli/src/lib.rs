@@ -31,7 +31,7 @@ pub fn main() -> ExitCode {
     // The shim is this program, too. It must stay small, so it runs before anything else is set up.
     let mut arguments = std::env::args_os().skip(1);
     if arguments.next().is_some_and(|first| first == "shim") {
-        return baton_node::service::shim::main(arguments);
+        return baton_service::shim::main(arguments);
     }
     cli::run()
 }

@@ -6,5 +6,5 @@ fn main() -> std::process::ExitCode {
         eprintln!("usage: shim shim --dir DIR [--detach] [--process-tree]");
         return std::process::ExitCode::from(2);
     }
-    baton_node::service::shim::main(args)
+    baton_service::shim::main(args)
 }

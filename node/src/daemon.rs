@@ -17,11 +17,11 @@ use crate::reload::{Load, Reloader};
 use crate::server::access::{self, Access};
 use crate::server::remote::{self, RemoteError};
 use crate::server::{ApiError, Served};
-use crate::service::shim::exec::ShimProgram;
 use crate::web::Site;
 use crate::{http, listing, server};
 use baton_host::config::{Config, MonitoringConfig};
 use baton_host::keys::{self, KeyError, KeyFile};
+use baton_service::shim::exec::ShimProgram;
 
 /// Pause between two attempts to make the API's socket on a full disk.
 const ROOM_SOUGHT_EVERY: Duration = Duration::from_secs(1);

@@ -17,7 +17,6 @@ pub mod monitor;
 pub mod net;
 pub mod reload;
 pub mod server;
-pub mod service;
 pub mod succession;
 pub mod web;
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::driver::NodeHandle;
-use crate::service::kind::Init;
-use crate::service::services::{groups_of, lost_slot};
 use baton_host::config::Config;
+use baton_service::kind::Init;
+use baton_service::services::{groups_of, lost_slot};
 
 /// Pause between two looks at the definitions in the log.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

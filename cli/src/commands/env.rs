@@ -10,7 +10,6 @@ use baton_api::settings::{SettingsRequest, VariableView};
 use baton_api::view::local_time;
 use baton_files::access;
 use baton_files::saved;
-use baton_node::service::variables::dotenv::Variables;
 use baton_node::succession::archive::Archive;
 use baton_protocol::fleet::settings::edit::{Reach, check_size};
 use baton_protocol::fleet::settings::keys::Secret;
@@ -18,6 +17,7 @@ use baton_protocol::fleet::settings::revision::check_name;
 use baton_protocol::id::GroupName;
 use baton_protocol::limits::VARIABLE_BYTES_MAX;
 use baton_protocol::trust::recovery;
+use baton_service::variables::dotenv::Variables;
 use clap::builder::{BoolishValueParser, TypedValueParser as _};
 
 use crate::context::Shared;

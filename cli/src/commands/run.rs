@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use baton_api::exit::{Failed, code_of};
 use baton_api::systemctl::escaped;
-use baton_node::service::environment::ServiceEnvironment;
+use baton_service::environment::ServiceEnvironment;
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;

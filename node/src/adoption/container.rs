@@ -11,12 +11,12 @@ use serde_json::Value;
 use super::Request;
 use super::inspected::{Inspected, text, texts};
 use super::service::{definition, only_port, ports_in, readiness, ready_in_words};
-use crate::service::systemd::{Systemd, container, unit_file};
 use baton_api::exit::Failed;
 use baton_files::access::{self, Access};
 use baton_files::image::config_file;
 use baton_files::runnable::{SERVICE_FILE, read_service_file};
 use baton_host::config::{ContainerConfig, UnitConfig};
+use baton_service::systemd::{Systemd, container, unit_file};
 use baton_source::Temporary;
 use baton_source::{image, temporary_directory};
 

@@ -7,13 +7,6 @@ use baton_protocol::fleet::policy::PolicyChange;
 use baton_protocol::id::GroupName;
 
 use super::{leave, load, restart_here};
-use crate::service::adopted::{OwnFiles, WORKERS_LINK, changes, files};
-use crate::service::directory::{Directory, Notes, persist};
-use crate::service::kind::ServiceKind;
-use crate::service::leaving::Leaving;
-use crate::service::removal;
-use crate::service::supervisor::files::reload;
-use crate::service::systemd::{Systemd, drop_in, unit_file};
 use baton_api::caller::{Caller, person};
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::GroupRequest;
@@ -21,6 +14,13 @@ use baton_files::paths::current_link;
 use baton_files::runnable::SERVICE_FILE;
 use baton_host::config::{GroupConfig, UnitConfig, edit};
 use baton_host::store::release_of_tree;
+use baton_service::adopted::{OwnFiles, WORKERS_LINK, changes, files};
+use baton_service::directory::{Directory, Notes, persist};
+use baton_service::kind::ServiceKind;
+use baton_service::leaving::Leaving;
+use baton_service::removal;
+use baton_service::supervisor::files::reload;
+use baton_service::systemd::{Systemd, drop_in, unit_file};
 use baton_source::definition;
 
 /// Time for which the views outlive the link to them.

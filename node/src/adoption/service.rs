@@ -8,14 +8,14 @@ use baton_protocol::agent::port::foreign;
 use baton_protocol::artifact::service::{Probe, Readiness};
 
 use super::{Request, kept};
-use crate::service::directory::Directory;
-use crate::service::listener::{self, Family};
-use crate::service::probe::probe;
-use crate::service::secrets::Secrets;
-use crate::service::systemd::{Systemd, UnitSettings, UnitState};
 use baton_api::exit::Failed;
 use baton_host::config::UnitConfig;
 use baton_host::mounts;
+use baton_service::directory::Directory;
+use baton_service::listener::{self, Family};
+use baton_service::probe::probe;
+use baton_service::secrets::Secrets;
+use baton_service::systemd::{Systemd, UnitSettings, UnitState};
 
 /// Paths at which services usually say whether they are ready.
 const READY_PATHS: [&str; 4] = ["/ready", "/health", "/healthz", "/"];

@@ -7,14 +7,14 @@ use baton_protocol::id::GroupName;
 use super::Request;
 use super::container::RunningContainer;
 use super::service::Service;
-use crate::service::adopted::changes::in_words;
-use crate::service::adopted::files;
-use crate::service::directory::persist;
-use crate::service::systemd::drop_in;
-use crate::service::systemd::environment::Exports;
 use baton_api::exit::Failed;
 use baton_files::runnable::SERVICE_FILE;
 use baton_host::config::edit;
+use baton_service::adopted::changes::in_words;
+use baton_service::adopted::files;
+use baton_service::directory::persist;
+use baton_service::systemd::drop_in;
+use baton_service::systemd::environment::Exports;
 use baton_source::image;
 
 /// Service that is to be adopted.

@@ -1,15 +1,11 @@
-//! Load balancers beside this node, and the agent that answers those on other machines.
+//! Load balancers beside this node.
 //!
 //! * `haproxy`, `stats`, `checks`, `processes`, `state_file`: reading HAProxy; `configuration`: changing its file
 //! * `nginx`: steering and reading nginx; `reach`: the address that a balancer gets for a server
-//! * `agent_check`, `check_request`, `http_check`: the agent
 
-pub mod agent_check;
-pub(crate) mod check_request;
 pub mod checks;
 pub mod configuration;
 pub(crate) mod haproxy;
-pub(crate) mod http_check;
 pub(crate) mod invitation;
 pub mod nginx;
 pub mod processes;

@@ -9,10 +9,10 @@ use baton_protocol::id::GroupName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
-use crate::service::systemd::environment;
 use baton_api::exit::{Exit, Failed};
 use baton_api::systemctl::systemctl;
 use baton_files::access::Access;
+use baton_service::systemd::environment;
 
 /// Script of the guard. At the first line or the end of its input, it stops the unit `$0`, deletes the variables in `$2` if nobody has
 /// taken them, and closes its outputs. At the end of its input, it deletes the files in `$1`.

@@ -15,15 +15,15 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tokio::time::timeout;
 
 use super::guard::unit_of;
-use crate::service::secrets::Secrets;
-use crate::service::systemd::Systemd;
-use crate::service::systemd::journal::last_lines;
-use crate::service::systemd::task::TaskState;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::systemctl::escaped;
 use baton_api::wall_clock::since_1970;
 use baton_host::user;
+use baton_service::secrets::Secrets;
+use baton_service::systemd::Systemd;
+use baton_service::systemd::journal::last_lines;
+use baton_service::systemd::task::TaskState;
 
 /// Directory of the files that stay for the next build, below `/var/cache`.
 const CACHE: &str = "baton";

@@ -20,10 +20,10 @@ use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::{ChunkHash, GroupName, NodeName, RolloutId, ServiceName, Version};
 
 use crate::build::{self, Built, Wanted};
-use crate::service::adopted::changes;
 use baton_api::caller::{Caller, person};
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::{Accepted, DeployRequest, RestartRequest};
+use baton_service::adopted::changes;
 use baton_source::asset::AssetChoice;
 use baton_source::git::Repository;
 use baton_source::image::ImageChoice;

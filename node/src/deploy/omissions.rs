@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use baton_protocol::artifact::service::Probe;
 use baton_protocol::id::GroupName;
 
-use crate::service::adopted::changes::config_here;
-use crate::service::directory::{Directory, persist};
 use baton_api::caller::Caller;
 use baton_api::text;
 use baton_files::paths::current_link;
 use baton_host::config::UnitConfig;
+use baton_service::adopted::changes::config_here;
+use baton_service::directory::{Directory, persist};
 use baton_source::contents::{Contents, named};
 use baton_source::definition;
 

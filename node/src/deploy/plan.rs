@@ -3,13 +3,13 @@
 use baton_protocol::id::{GateName, GroupName, Version};
 
 use super::{Request, omissions};
-use crate::service::adopted::changes;
 use baton_api::caller::Caller;
 use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::PlanRequest;
 use baton_api::view::{Plan, ReleaseView};
 use baton_files::runnable::SERVICE_FILE;
+use baton_service::adopted::changes;
 use baton_source::{Source, contents, definition};
 
 /// Returns what a deployment would do. This fetches a repository, an asset or an image as the deployment would, and builds nothing.

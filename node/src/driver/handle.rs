@@ -19,11 +19,11 @@ use tokio::sync::{mpsc, oneshot};
 use super::contact::Contact;
 use super::packing::Packing;
 use crate::gates::{self, Subject};
-use crate::service::environment::ServiceEnvironment;
-use crate::service::services::Services;
 use baton_host::config::{GateConfig, UnitConfig};
 use baton_host::shutdown;
 use baton_host::store::{PackProgress, Store};
+use baton_service::environment::ServiceEnvironment;
+use baton_service::services::Services;
 
 /// Timeout for an answer of the leader that a person waits for: some round trips on a long link.
 pub(crate) const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);

@@ -55,21 +55,21 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::balancer::Sight;
-use crate::balancer::agent_check::AgentCheck;
 use crate::balancer::nginx::Steering;
 use crate::balancer::{self, HaProxy, haproxy, state_file};
 use crate::disk;
 use crate::disk::STATE_FILE;
 use crate::net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
-use crate::service::boot;
-use crate::service::container::Engines;
-use crate::service::instance::Instance;
-use crate::service::kind::Init;
-use crate::service::services::{Services, groups_of, link_slots, lost_slot};
-use crate::service::shim::exec::ShimProgram;
 use baton_host::config::{BalancerConfig, Config};
 use baton_host::store::Store;
 use baton_host::{clock, keys};
+use baton_service::agent_check::AgentCheck;
+use baton_service::boot;
+use baton_service::container::Engines;
+use baton_service::instance::Instance;
+use baton_service::kind::Init;
+use baton_service::services::{Services, groups_of, link_slots, lost_slot};
+use baton_service::shim::exec::ShimProgram;
 
 use beginning::Begun;
 use handle::Request;

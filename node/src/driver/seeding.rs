@@ -18,13 +18,13 @@ use super::Driver;
 use super::handle::{Seed, SeedError, Seeded};
 use super::packing::Packing;
 use super::storage::{contents, contents_of};
-use crate::service::container::Engines;
 use baton_api::wall_clock::date_version;
 use baton_files::error::{SourceError, StoreError};
 use baton_files::runnable::check_runnable;
 use baton_host::clock;
 use baton_host::config::UnitConfig;
 use baton_host::store::{PackProgress, PackRequest, Packed, ReleaseFile, Store};
+use baton_service::container::Engines;
 
 /// How long a seed waits for the removal of an older release. Then it tries again in any case.
 const REMOVED_WITHIN: Duration = Duration::from_secs(20);

@@ -9,9 +9,9 @@ use baton_protocol::node::Input;
 use baton_protocol::slot::Slot;
 
 use super::{Driver, active_slot};
-use crate::service::leftovers;
-use crate::service::services::Services;
 use baton_host::clock;
+use baton_service::leftovers;
+use baton_service::services::Services;
 
 impl Driver {
     /// Runs a task of a release, or finds out how it has ended.

@@ -6,12 +6,12 @@ use std::time::Duration;
 use baton_protocol::id::GroupName;
 
 use super::{Settings, state};
-use crate::service::systemd::UNITS;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::systemctl::{quoted, systemctl};
 use baton_files::access::Access;
 use baton_host::daemon::{BY_HAND, is_installed};
+use baton_service::systemd::UNITS;
 use baton_source::git::Repository;
 
 /// Time after which a unit that cannot start has failed.

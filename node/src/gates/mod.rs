@@ -18,10 +18,10 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::balancer::reach::Target;
-use crate::service::command;
 use baton_api::http_client;
 use baton_host::config::{GateCheck, GateConfig};
 use baton_host::program;
+use baton_service::command;
 
 /// Exit code of a command that has found nothing for or against the release: `EX_TEMPFAIL` of `sysexits.h`.
 const INCONCLUSIVE: i32 = 75;

@@ -7,8 +7,8 @@ use baton_protocol::id::GroupName;
 use futures::future::join_all;
 
 use crate::driver::NodeHandle;
-use crate::service::fitness::{Fitness, Needs};
 use baton_api::view::Plan;
+use baton_service::fitness::{Fitness, Needs};
 
 /// Beginning of the question. The name of the group follows.
 const QUESTION: &str = "fitness ";

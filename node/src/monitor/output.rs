@@ -11,11 +11,11 @@ use tokio::sync::Semaphore;
 
 use super::Monitor;
 use crate::driver::QueryReply;
-use crate::service::output;
 use baton_api::output::{OutputPage, OutputQuery};
 use baton_api::problem::{Problem, ProblemKind};
 use baton_host::clock;
 use baton_host::config::Config;
+use baton_service::output;
 
 /// Pages that a server reads at once.
 pub(super) const READS_MAX: usize = 8;

@@ -13,11 +13,11 @@ use super::notifications::Notifier;
 use super::{Monitor, data, fitness, output};
 use crate::balancer::invitation::Invitation;
 use crate::driver::{AnswerQuery, LEADER_ANSWERS_WITHIN, QueryReply};
-use crate::service::fitness::Fitness;
 use baton_api::Question;
 use baton_api::health::{MeshHealth, NodeHealth};
 use baton_api::settings::BalancerSetup;
 use baton_host::config::Config;
+use baton_service::fitness::Fitness;
 
 /// Self-checks that run at once: one for each person who runs `baton doctor` at the same time. Each one opens a
 /// connection to every other member.
@@ -55,7 +55,7 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
             let config = Arc::clone(&config);
             return QueryReply::Later(Box::pin(async move {
                 let _place = place;
-                serde_json::to_vec(&crate::service::data::places(&config).await).unwrap_or_default()
+                serde_json::to_vec(&baton_service::data::places(&config).await).unwrap_or_default()
             }));
         }
         if let Some(group) = fitness::group_in(question) {

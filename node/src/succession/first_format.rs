@@ -22,11 +22,11 @@ use tokio::net::UnixStream;
 
 use super::{SuccessionError, bequeath, failed, make_private, set_aside, unreadable};
 use crate::disk::{self, STATE_FILE};
-use crate::service::shim::SOCKET_FILE;
-use crate::service::shim::message::write_frame;
 use baton_host::keys::first_mesh_file::MeshText;
 use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_host::store::{self, Store};
+use baton_service::shim::SOCKET_FILE;
+use baton_service::shim::message::write_frame;
 
 /// Directory in the data directory in which the old files stay.
 const OLD_FILES: &str = "format-1";

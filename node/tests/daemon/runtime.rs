@@ -9,12 +9,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use baton_node::service::shim::Identity;
-use baton_node::service::shim::exec::{ExecError, News, ServiceHandle, ShimProgram};
-use baton_node::service::shim::message::{
+use baton_protocol::id::ReleaseId;
+use baton_service::shim::Identity;
+use baton_service::shim::exec::{ExecError, News, ServiceHandle, ShimProgram};
+use baton_service::shim::message::{
     Containment, Ended, Exited, LAST_LINES, Refusal, Start, State, Status,
 };
-use baton_protocol::id::ReleaseId;
 use rustix::process::{Pid, Signal, kill_process};
 
 const TERM: i32 = 15;

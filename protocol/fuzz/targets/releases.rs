@@ -4,7 +4,7 @@
 
 #[path = "../../../node/src/net/bulk_frame.rs"]
 mod bulk_frame;
-#[path = "../../../node/src/balancer/check_request.rs"]
+#[path = "../../../node/service/src/check_request.rs"]
 mod check_request;
 
 use baton_protocol::artifact::header::{Header, SignedHeader};

@@ -3,9 +3,9 @@
 #![no_main]
 #![allow(dead_code, unused_imports)]
 
-#[path = "../../../node/src/service/variables/entries.rs"]
+#[path = "../../../node/service/src/variables/entries.rs"]
 mod entries;
-#[path = "../../../node/src/service/variables/oddities.rs"]
+#[path = "../../../node/service/src/variables/oddities.rs"]
 mod oddities;
 #[path = "../../../node/files/src/saved.rs"]
 mod saved;

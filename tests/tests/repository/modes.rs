@@ -9,7 +9,7 @@ const THE_PLACE: &str = "node/files/src/access.rs";
 
 /// Files that write only to control groups, whose modes the kernel sets.
 const CONTROL_GROUPS: [&str; 2] =
-    ["node/src/service/shim/containment.rs", "node/src/service/shim/launch.rs"];
+    ["node/service/src/shim/containment.rs", "node/service/src/shim/launch.rs"];
 
 const MAKERS: [&str; 10] = [
     "File::create",

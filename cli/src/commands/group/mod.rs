@@ -11,12 +11,12 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::GroupRequest;
 use baton_api::settings::SettingsRequest;
 use baton_api::wall_clock::since_1970;
-use baton_node::service::directory::persist;
 use baton_protocol::fleet::absence::ABSENT_AFTER_MIN;
 use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
 use baton_protocol::id::{GateName, GroupName, ServiceName};
 use baton_protocol::time::UnixTime;
+use baton_service::directory::persist;
 use clap::builder::{BoolishValueParser, PossibleValue};
 
 use crate::context::Shared;

@@ -9,9 +9,9 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::output::OutputQuery;
 use baton_api::request::Lines;
 use baton_api::view::NodeView;
-use baton_node::service::logs::read_only_hint;
-use baton_node::service::output::{self, LINES_MAX, USUAL_LINES};
 use baton_protocol::id::GroupName;
+use baton_service::logs::read_only_hint;
+use baton_service::output::{self, LINES_MAX, USUAL_LINES};
 use baton_source::definition;
 use reader::{Form, Reader};
 

@@ -19,12 +19,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::balancer::HaProxy;
 use crate::follow::state;
-use crate::service::fitness::Fitness;
-use crate::service::systemd;
 use baton_api::health::{BalancerRemark, NodeHealth, ServiceProblem};
 use baton_files::paths::current_link;
 use baton_host::clock::wall_ms;
 use baton_host::config::Config;
+use baton_service::fitness::Fitness;
+use baton_service::systemd;
 use reach::Target;
 
 /// Query by which a node asks another one for its self-check. All other queries are JSON for the leader.

@@ -6,10 +6,10 @@ use tokio::process::Command;
 use super::failure::{Kind, Undelivered};
 use super::mail;
 use super::message::Message;
-use crate::service::command;
-use crate::service::secrets::Secrets;
 use baton_api::http_client;
 use baton_host::config::{Channel, WebhookFormat};
+use baton_service::command;
+use baton_service::secrets::Secrets;
 
 /// Longest reason of a destination that is shown.
 const REASON_BYTES_MAX: usize = 64;

@@ -8,12 +8,12 @@ use baton_protocol::node::Operation;
 use super::{Body, Monitored, Node, Query, Reply, look, operate, parsed};
 use crate::balancer::configuration::mandate::Mandate;
 use crate::balancer::state_file;
-use crate::service::environment::ServiceEnvironment;
-use crate::service::output::{LINES_MAX, USUAL_LINES};
 use baton_api::output::{OutputPage, OutputQuery};
 use baton_api::problem::Problem;
 use baton_api::request::{Accepted, ByPerson, GroupRequest, Lines};
 use baton_api::view;
+use baton_service::environment::ServiceEnvironment;
+use baton_service::output::{LINES_MAX, USUAL_LINES};
 
 pub(crate) async fn balancer(
     State(node): Node,

@@ -11,11 +11,11 @@ use baton_protocol::id::{GroupName, ServiceName};
 use super::{Body, Node, Reply, look};
 use crate::driver::{NodeHandle, SeedError};
 use crate::monitor::fitness;
-use crate::service::fitness::Needs;
 use baton_api::problem::Problem;
 use baton_api::request::PlanRequest;
 use baton_api::{Question, settings, view};
 use baton_host::store::ReleaseFile;
+use baton_service::fitness::Needs;
 use baton_source::definition;
 
 /// Time for an election and the first reports of the servers.

@@ -9,11 +9,11 @@ use baton_protocol::node::{Failure, Operation};
 
 use super::{Body, Node, Reply, look, parsed};
 use crate::driver::{NodeHandle, Seed, SeedError};
-use crate::service::systemd;
 use baton_api::problem::{Problem, ProblemKind};
 use baton_api::request::SeedRequest;
 use baton_api::view;
 use baton_host::store::PackProgress;
+use baton_service::systemd;
 
 pub(crate) async fn seed(
     State(node): Node,

@@ -15,7 +15,6 @@ use baton_protocol::trust::key::SecretKey;
 use super::{Body, Node, Reply, look, operate, parsed};
 use crate::balancer::invitation::Invitation;
 use crate::reload::Reloader;
-use crate::service::systemd::{environment, unit_file};
 use baton_api::problem::Problem;
 use baton_api::request::Accepted;
 use baton_api::settings::{
@@ -23,6 +22,7 @@ use baton_api::settings::{
 };
 use baton_files::file::replace_private;
 use baton_host::keys;
+use baton_service::systemd::{environment, unit_file};
 
 /// Time for the node beside a balancer to answer. It asks systemd first.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);

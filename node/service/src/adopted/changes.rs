@@ -1,0 +1,81 @@
+//! Files that somebody has changed in the directory of an adopted service, for example with `git pull`.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use baton_protocol::id::GroupName;
+
+use super::OwnFiles;
+use super::files::Difference;
+use baton_files::paths::DEFAULT_CONFIG;
+use baton_files::paths::current_link;
+use baton_host::config::Config;
+
+/// Names the changed files of a group on this server, if there are any, and what becomes of them.
+pub fn describe(config: &Config, group: &GroupName, consequence: &str) -> Option<String> {
+    let (_, unit) = config.adopted().find(|(name, _)| *name == group)?;
+    let changed = OwnFiles::changed(&config.run_dir.join(group.as_str()), unit).ok()?;
+    let files = in_words(&changed.into_iter().map(Difference::Changed).collect());
+    let directory = unit.directory.display();
+    (!files.is_empty()).then(|| {
+        format!("files in {directory} have changed since the adoption. {consequence}:\n{files}")
+    })
+}
+
+/// Returns the configuration of this machine, if it is that of the node with this data directory.
+pub fn config_here(data_dir: &Path) -> Option<Config> {
+    let config =
+        Config::load(Some(Path::new(DEFAULT_CONFIG)), |key| std::env::var(key).ok(), |_| None);
+    config.ok().filter(|it| it.data_dir == data_dir)
+}
+
+/// Whether the service on this server runs from a release, and no longer from its own directory.
+fn is_deployed(config: &Config, group: &GroupName) -> bool {
+    current_link(&config.data_dir, group).exists()
+}
+
+/// Returns why the first deployment after an adoption must not begin: its rollback would bring back older files than those in use.
+pub fn obstacle(data_dir: &Path, group: &GroupName, source: &str) -> Option<String> {
+    let config = config_here(data_dir).filter(|config| !is_deployed(config, group))?;
+    let directory = &config.groups.get(group)?.unit.directory;
+    if Path::new(source).canonicalize().is_ok_and(|source| source == *directory) {
+        return None;
+    }
+    let changed = describe(&config, group, "A rollback would return to the files of that time")?;
+    Some(format!(
+        "{changed}\nTo keep the present files as a release first: baton deploy {} -g {group} --version NAME. Releases that were seeded earlier then need a new version\nTo give them up: baton restart -g {group}",
+        directory.display()
+    ))
+}
+
+/// Returns warnings of changed files on this server that a release hides from its service, in one group or in all.
+pub fn describe_hidden(data_dir: &Path, only: Option<&GroupName>) -> Vec<String> {
+    let Some(config) = config_here(data_dir) else { return Vec::new() };
+    let groups = config
+        .groups
+        .keys()
+        .filter(|it| only.is_none_or(|only| only == *it) && is_deployed(&config, it));
+    let consequence =
+        "They stay there, but the service sees only its release, which baton deploy changes";
+    groups
+        .filter_map(|group| describe(&config, group, consequence))
+        .map(|it| format!("warning: {it}"))
+        .collect()
+}
+
+/// Differences that are named. Further ones are counted.
+const NAMED_MAX: usize = 10;
+
+/// Lists differences between files, one in each line.
+pub fn in_words(differences: &BTreeSet<Difference>) -> String {
+    let line = |difference: &Difference| match difference {
+        Difference::Changed(path) => format!("  differs      {}", path.display()),
+        Difference::Added(path) => format!("  only here    {}", path.display()),
+        Difference::Missing(path) => format!("  missing here {}", path.display()),
+    };
+    let mut lines: Vec<_> = differences.iter().take(NAMED_MAX).map(line).collect();
+    if differences.len() > NAMED_MAX {
+        lines.push(format!("  and {} more", differences.len() - NAMED_MAX));
+    }
+    lines.join("\n")
+}

@@ -1,0 +1,143 @@
+//! Data of a group's users on this server: its way into the volumes of a container, and the places that hold some.
+
+use std::path::{Path, PathBuf};
+
+use baton_protocol::id::GroupName;
+use baton_protocol::slot::Slot;
+
+use super::container::{User, volumes};
+use super::directory::Directory;
+use super::launch::{Launch, Launcher};
+use super::supervisor::blocking;
+use baton_api::text::named;
+use baton_host::config::{Config, ContainerConfig};
+
+impl Launcher {
+    /// Makes the volumes of a release, if it is an image. Returns the paths whose volumes must not be used yet.
+    pub(crate) async fn provide_volumes(
+        &self,
+        launch: &Launch,
+        user: User,
+    ) -> Result<Vec<PathBuf>, String> {
+        let Some(container) = &launch.container else { return Ok(Vec::new()) };
+        let provided =
+            container.provide_volumes(&Slot::BOTH.map(|it| self.container_name(it)), user).await?;
+        for volume in provided.filled {
+            self.notes.add(format!(
+                "the data at {} is now in the volume {}",
+                volume.path.display(),
+                volume.name
+            ));
+        }
+        for volume in provided.older {
+            self.notes.add(format!(
+                "the volume {} has data from an earlier release, and hides what the last container had at {}",
+                volume.name,
+                volume.path.display()
+            ));
+        }
+        Ok(provided.waiting)
+    }
+
+    /// Returns the refusal of a task whose data is still in the running container, at the paths that are `waiting`.
+    pub(crate) fn task_must_wait(&self, waiting: &[PathBuf]) -> String {
+        // A restart keeps only the volumes of the release in service, and would delete the other paths.
+        let current = self
+            .store
+            .current(self.group.as_str())
+            .ok()
+            .flatten()
+            .and_then(|it| self.load(it).ok()?.container);
+        let restart_keeps = current.is_some_and(|it| {
+            waiting.iter().all(|path| it.volumes.kept.iter().any(|it| it.path == *path))
+        });
+        let remedy = match restart_keeps {
+            true => format!("First: baton rollout abort -g {0}, and baton restart -g {0}", self.group),
+            false => "First deploy this image once without its tasks. Do not restart the old one, which loses that data".to_owned(),
+        };
+        format!(
+            "the data at {} is still in the running container, and only a start moves it into its volume. {remedy}. Then deploy again",
+            named(waiting)
+        )
+    }
+
+    /// Notes what the volumes will keep from the service. Must be called before the group's link points at the release.
+    pub(crate) async fn note_surprises(&self, launch: &Launch) {
+        let Some(container) = launch.container.clone() else { return };
+        if !container.volumes.unkept.is_empty() {
+            self.notes.add(format!(
+                "each start loses {}, because a container keeps only directories. A name with an ending counts as a file, unless the image \
+                 has such a directory, and none may have a colon",
+                named(&container.volumes.unkept)
+            ));
+        }
+        let (launcher, launch) = (self.clone(), launch.clone());
+        let compared = blocking(move || {
+            let current =
+                launcher.store.current(launcher.group.as_str()).map_err(|it| it.to_string())?;
+            let old = current
+                .filter(|it| *it != launch.release)
+                .map(|it| launcher.load(it))
+                .transpose()?;
+            let Some(Launch { container: Some(before), tree, .. }) = old else {
+                return Ok(Vec::new());
+            };
+            Ok(container.volumes.surprises(&before.volumes, (&tree, &launch.tree)))
+        });
+        match compared.await {
+            Ok(notes) => notes.into_iter().for_each(|note| self.notes.add(note)),
+            Err(error) => self.notes.add(format!(
+                "the volumes cannot be compared with those of the release before: {error}"
+            )),
+        }
+    }
+}
+
+/// Describes each place of this server that holds data of users.
+pub async fn places(config: &Config) -> Vec<String> {
+    let mut places = Vec::new();
+    for (group, settings) in &config.groups {
+        let directory = Directory::new(&settings.unit.directory, &settings.unit.persist);
+        let paths = settings
+            .unit
+            .persist
+            .iter()
+            .filter_map(|it| directory.own().join(it).canonicalize().ok());
+        places.extend(
+            paths.filter(|it| holds_data(it)).map(|it| format!("{} ({group})", it.display())),
+        );
+        if let Some(container) = &settings.container {
+            places.extend(
+                in_volumes(group, container).await.into_iter().map(|it| format!("{it} ({group})")),
+            );
+        }
+    }
+    places
+}
+
+async fn in_volumes(group: &GroupName, config: &ContainerConfig) -> Vec<String> {
+    let engine = config.engine;
+    let sources =
+        Vec::from_iter(config.volumes.iter().filter_map(|it| Some(it.split_once(':')?.0)));
+    let directories = sources
+        .iter()
+        .filter(|it| it.starts_with('/') && holds_data(Path::new(it)))
+        .map(|it| (*it).to_owned());
+    let Ok(listed) = engine.ask(&["volume", "ls", "--format={{.Name}} {{.Mountpoint}}"]).await
+    else {
+        return directories
+            .chain([format!("the volumes of {engine}, which does not answer")])
+            .collect();
+    };
+    let is_own = |name: &str| name.starts_with(&volumes::prefix(group)) || sources.contains(&name);
+    let own = listed
+        .lines()
+        .filter_map(|it| it.split_once(' '))
+        .filter(|(name, place)| is_own(name) && holds_data(Path::new(place)));
+    directories.chain(own.map(|(name, _)| format!("the volume {name} of {engine}"))).collect()
+}
+
+fn holds_data(path: &Path) -> bool {
+    path.read_dir()
+        .map_or_else(|_| path.metadata().is_ok_and(|it| it.len() > 0), |mut it| it.next().is_some())
+}

@@ -1,0 +1,86 @@
+//! Environment of a service, in which a person can run commands.
+
+use std::collections::BTreeMap;
+
+use super::container::User;
+use super::launch::{Launch, Launcher, state_dir};
+use super::supervisor::blocking;
+use super::systemd::environment::RUN_PREFIX;
+use super::tasks::TaskRunner;
+use baton_files::file::replace_private;
+
+pub use baton_api::environment::ServiceEnvironment;
+
+/// Name of the file with the environment variables of such a command. The one of the service may have other variables
+/// already, for its next start.
+pub(super) const RUN_VARIABLES: &str = "run-variables";
+
+/// Finds out the environment of the service that `launcher` starts.
+pub async fn environment(
+    launcher: &Launcher,
+    runner: TaskRunner,
+) -> Result<ServiceEnvironment, String> {
+    let current = launcher.store.current(launcher.group.as_str()).map_err(|it| it.to_string())?;
+    let launch = current.map(|release| launcher.load(release)).transpose()?;
+    match runner {
+        TaskRunner::Unit(mut unit) => {
+            // No two commands may share the file into which secrets are printed.
+            let name = format!("{RUN_PREFIX}{}.service", baton_host::clock::wall_ms());
+            if let Some(launch @ Launch { container: Some(service), .. }) = &launch {
+                launch.load_image().await?;
+                let waiting = launcher.provide_volumes(launch, User::Beside).await?;
+                return unit.container_environment(
+                    &name,
+                    launch,
+                    &service.without(&waiting),
+                    RUN_VARIABLES,
+                );
+            }
+            if let Some(launch) =
+                launch.clone().filter(|_| launcher.config.former_directory.is_some())
+            {
+                // The paths that the mesh has added since the last start do not exist yet.
+                let (launcher, kept) = (launcher.clone(), launcher.config.unit.persist.clone());
+                blocking(move || match kept.iter().all(|it| launcher.directory().has(it)) {
+                    true => Ok(()),
+                    false => launcher.admit(&launch).and_then(|()| launcher.provide(&launch)),
+                })
+                .await?;
+            }
+            let settings = unit.settings_of(&name, launch.as_ref(), RUN_VARIABLES).await?;
+            Ok(ServiceEnvironment::Systemd { unit: name, settings: lines(&settings) })
+        }
+        TaskRunner::Shim(_, run_dir) => {
+            let launch = launch.ok_or("no release is installed on this server yet")?;
+            let secrets = BTreeMap::from_iter(launcher.group_variables(&launch.given));
+            let variables = launch
+                .spec
+                .run
+                .env
+                .clone()
+                .into_iter()
+                .filter(|(name, _)| !secrets.contains_key(name));
+            let file = state_dir(&run_dir, &launcher.instance()).join(RUN_VARIABLES);
+            let secrets_file = (!secrets.is_empty()).then_some(file);
+            if let Some(file) = &secrets_file {
+                let text = serde_json::to_string(&secrets).map_err(|it| it.to_string())?;
+                replace_private(file, &text)
+                    .map_err(|error| format!("{}: {error}", file.display()))?;
+            }
+            Ok(ServiceEnvironment::Shim {
+                directory: launch.tree.clone(),
+                variables: variables.collect(),
+                secrets_file,
+            })
+        }
+    }
+}
+
+/// Returns the settings in `text`, each in one line. `%%` stands for `%` only in unit files.
+pub fn lines(text: &str) -> Vec<String> {
+    text.replace("%%", "%")
+        .lines()
+        .filter(|line| !line.starts_with('['))
+        .map(str::to_owned)
+        .collect()
+}

@@ -1,0 +1,65 @@
+//! Probes of an instance, and of its workers.
+
+use std::time::Duration;
+
+use baton_protocol::agent::service::{ServiceEvent, pause_until_ready};
+use baton_protocol::artifact::service::Probe;
+use baton_protocol::id::ReleaseId;
+
+use super::{COUNT_EVERY, Service};
+use crate::probe::probe;
+use crate::supervisor::Supervisor;
+
+impl<S: Supervisor> Service<S> {
+    /// Probes the service in the background. Returns the pause before the next probe.
+    pub(super) fn ask(&mut self) -> Duration {
+        let Some(running) = &self.running else { return COUNT_EVERY };
+        let ready = &running.spec.ready;
+        if !self.probing {
+            self.probing = true;
+            let (what, tree, release) = (ready.clone(), running.tree.clone(), running.release);
+            let (answers, secrets) = (self.probed.clone(), self.setup.launcher.secrets.clone());
+            let needs_user =
+                matches!(what.probe, Probe::Command(_)) || what.question.socket.is_some();
+            let user = if needs_user { self.supervisor.process_user() } else { Ok(None) };
+            tokio::spawn(async move {
+                let answer = match user {
+                    Ok(user) => probe(&what, &tree, user, &secrets).await,
+                    Err(reason) => Err(reason),
+                };
+                let _ = answers.send((release, answer)).await;
+            });
+        }
+        self.awaited_since
+            .map_or(ready.interval, |it| pause_until_ready(it.elapsed(), ready.interval))
+    }
+
+    pub(super) async fn take_answer(&mut self, release: ReleaseId, answer: Result<(), String>) {
+        self.probing = false;
+        if self.warm_up.believes_probe(self.awake_time())
+            && self.running.as_ref().is_some_and(|running| running.release == release)
+        {
+            let answer = if answer.is_ok() { self.check_port().await } else { answer };
+            if answer.is_ok() {
+                self.passed_probe();
+                self.tend_workers().await;
+            }
+            let answer = answer.map_err(|seen| self.crash.clone().unwrap_or(seen));
+            self.tell(ServiceEvent::Probed(answer)).await;
+        }
+    }
+
+    async fn tend_workers(&mut self) {
+        let Some(running) = &self.running else { return };
+        let state = self.supervisor.tend_workers(running, self.is_in_use()).await;
+        self.tell(ServiceEvent::Workers(state)).await;
+    }
+
+    fn passed_probe(&mut self) {
+        (self.has_arrived, self.crash, self.awaited_since) = (true, None, None);
+        self.warm_up.passed_probe(self.awake_time());
+        if !std::mem::replace(&mut self.was_ready, true) {
+            self.tell_balancer();
+        }
+    }
+}

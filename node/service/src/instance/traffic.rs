@@ -1,0 +1,110 @@
+//! Traffic of an instance: what balancers are told, its connections, and the drain at a shutdown.
+
+use std::io;
+use std::net::SocketAddr;
+
+use baton_protocol::agent::controller::Balance;
+use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::agent::shutdown::{self, Input, ShutdownDrain, Step};
+use baton_protocol::failpoint::{self, Failpoint};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Service;
+use crate::agent_check::AgentState;
+use crate::drain;
+use crate::supervisor::Supervisor;
+use baton_host::config::Hook;
+
+impl<S: Supervisor> Service<S> {
+    /// Tells the balancer the new state. `Up` waits for the first successful probe: a daemon that has just
+    /// started, perhaps together with its machine, does not know yet whether the service works.
+    pub(super) fn tell_balancer(&self) {
+        let Some(balance) = self.balance.clone() else { return };
+        let drains = balance == Balance::Drain;
+        let state = match balance {
+            Balance::Up if !self.was_ready => return,
+            Balance::Up => AgentState::Up { weight_percent: self.weight.0 },
+            Balance::Drain => AgentState::Drain,
+            Balance::Out => AgentState::DownDrain,
+            Balance::Idle => AgentState::Idle,
+            Balance::Down { reason } => AgentState::Down { reason },
+        };
+        if let Some(agent_check) = &self.setup.agent_check {
+            agent_check.set(self.setup.launcher.balanced_as(), state);
+        }
+        if drains {
+            failpoint::reach(Failpoint::Draining);
+        }
+    }
+
+    pub(super) async fn count(&mut self) {
+        let clients = self.clients(drain::established).await;
+        if let (Some(clients), Some(arrivals)) = (clients, &mut self.arrivals) {
+            let count = arrivals.count(Instant::now(), &clients);
+            self.tell(ServiceEvent::Connections(count)).await;
+        }
+    }
+
+    /// Returns the clients of the service's connections by `count`; `None` if they cannot be counted.
+    async fn clients(
+        &self,
+        count: fn(SocketAddr) -> io::Result<Vec<SocketAddr>>,
+    ) -> Option<Vec<SocketAddr>> {
+        let running = self.running.as_ref()?;
+        let listen = running.listen?;
+        let counted = match running.isolated() {
+            // The server only forwards the packets, and has no sockets for them.
+            Some(container) => {
+                let (process, port) =
+                    (container.process().await?, container.config.port_inside(listen.port()));
+                spawn_blocking(move || drain::established_in(process, port)).await
+            }
+            None => spawn_blocking(move || count(listen)).await,
+        };
+        match counted.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
+            Ok(clients) => Some(clients),
+            Err(error) => {
+                tracing::warn!(%error, "counting connections");
+                None
+            }
+        }
+    }
+
+    /// Drains and stops the service because the machine shuts down.
+    pub(super) async fn shut_down(&mut self) {
+        let Some(running) = &self.running else { return };
+        let (group, agent_check) = (&self.setup.group, self.setup.agent_check.as_ref());
+        tracing::info!(%group, "the machine shuts down: draining and stopping the service");
+        let mut steps = ShutdownDrain::new(&running.spec.drain, agent_check.is_some());
+        loop {
+            let input = match steps.step() {
+                Step::Withdraw => {
+                    self.tell(ServiceEvent::Probed(Err(shutdown::REASON.to_owned()))).await;
+                    agent_check.inspect(|it| {
+                        it.set(self.setup.launcher.balanced_as(), AgentState::DownDrain)
+                    });
+                    Input::Withdrawn
+                }
+                Step::RunHook { within } => {
+                    let hook = self.setup.hooks.run(Hook::BeforeDrain, Some(running));
+                    timeout(within, hook).await.map_or(Input::Timeout, |_| Input::HookEnded)
+                }
+                Step::Wait(time) => {
+                    sleep(time).await;
+                    Input::Timeout
+                }
+                Step::Count { within } => {
+                    match timeout(within, self.clients(drain::unanswered)).await {
+                        Ok(clients) => Input::Counted(clients.map(|it| it.len())),
+                        Err(_) => Input::Timeout,
+                    }
+                }
+                Step::Stop => return self.supervisor.shut_down(&running.spec.run).await,
+            };
+            if let Some(overdue) = steps.handle(self.awake_time(), input) {
+                tracing::warn!(%group, "{overdue}");
+            }
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Instructions for running a release of a group on this node.
+
+use std::fmt;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use baton_protocol::artifact::container::ContainerSpec;
+use baton_protocol::artifact::service::{Probe, Readiness, ServiceSpec, fill};
+use baton_protocol::fleet::job::RunId;
+use baton_protocol::id::{GroupName, PermitId, ReleaseId, TaskName, Version};
+use baton_protocol::node::settings::OpenRevision;
+use baton_protocol::slot::{InstanceName, Slot};
+
+use super::container::Container;
+use super::container::volumes::{self, Volumes};
+use super::directory::{Draft, Notes};
+use super::kind::ServiceKind;
+use super::offer::SharedOffer;
+use super::preparation::Sharing;
+use super::secrets::Secrets;
+use baton_files::image::{self, ImageName};
+use baton_host::config::{GroupConfig, SecondSlot};
+use baton_host::store::Store;
+
+/// Source of the instructions: the releases on the disk, and this node's variables.
+#[derive(Clone)]
+pub struct Launcher {
+    pub(crate) group: GroupName,
+    pub(crate) slot: Slot,
+    pub(crate) kind: ServiceKind,
+    pub(crate) config: GroupConfig,
+    pub(crate) store: Arc<Store>,
+    pub(crate) secrets: Secrets,
+    pub(crate) sharing: Sharing,
+    pub(crate) notes: Notes,
+    pub(crate) draft: Draft,
+    pub(crate) offer: SharedOffer,
+}
+
+/// Clients that may reach an instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Audience {
+    /// Users, as far as the balancers send them.
+    Users,
+    /// Only probes: an instance that will share a socket has one of its own first.
+    Probes,
+}
+
+/// Returns the directory with the state of one slot of a group.
+pub(crate) fn state_dir(run_dir: &Path, instance: &InstanceName) -> PathBuf {
+    run_dir.join(instance.slot.pick([instance.name.to_string(), slot_link(instance)]))
+}
+
+/// Returns the name of the link to the release in one of two slots. Paths in unit files cannot have a colon.
+pub(crate) fn slot_link(instance: &InstanceName) -> String {
+    format!("{}+{}", instance.name, instance.slot.pick([1, 2]))
+}
+
+/// Instructions for running one release.
+#[derive(Clone)]
+pub struct Launch {
+    pub(crate) release: ReleaseId,
+    pub(crate) version: Version,
+    pub(crate) kind: ServiceKind,
+    pub(crate) spec: ServiceSpec,
+    /// Address whose connections are counted.
+    pub(crate) listen: Option<SocketAddr>,
+    pub(crate) tree: PathBuf,
+    /// Container of the service, if the release is an image.
+    pub(crate) container: Option<Container>,
+    /// Settings of the group. `spec` has them already.
+    pub(crate) given: Arc<OpenRevision>,
+}
+
+impl Launch {
+    /// Returns the container if it has a network of its own.
+    pub(crate) fn isolated(&self) -> Option<&Container> {
+        self.container.as_ref().filter(|container| !container.config.has_host_network())
+    }
+
+    /// Makes sure that the engine has the image, if the release is one. Somebody may have pruned it.
+    pub(crate) async fn load_image(&self) -> Result<(), String> {
+        let Some(container) = &self.container else { return Ok(()) };
+        image::load(container.config.engine, &container.image, &self.tree).await
+    }
+}
+
+/// Reason why a command of a release runs beside the service.
+#[derive(Clone, Debug)]
+pub enum Occasion {
+    /// Task, under its permit.
+    Task(PermitId, TaskName),
+    /// Run of a scheduled job.
+    Job(RunId),
+}
+
+impl fmt::Display for Occasion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Task(_, name) => write!(f, "task {name}"),
+            Self::Job(run) => write!(f, "job {}", run.job),
+        }
+    }
+}
+
+/// Instructions for running a task, or a job once.
+pub struct TaskLaunch {
+    pub(crate) occasion: Occasion,
+    pub(crate) launch: Launch,
+    pub(crate) command: Vec<String>,
+    pub(crate) timeout: Duration,
+}
+
+impl Launcher {
+    pub(crate) fn instance(&self) -> InstanceName {
+        self.slot.of(&self.group)
+    }
+
+    /// Returns the name under which balancers ask for this instance.
+    pub(crate) fn balanced_as(&self) -> InstanceName {
+        self.socket().map_or(self.slot, |_| Slot::First).of(&self.group)
+    }
+
+    /// Returns the name of the link to the release that this slot runs.
+    pub(crate) fn link(&self) -> String {
+        self.config.second.map_or_else(|| self.group.to_string(), |_| slot_link(&self.instance()))
+    }
+
+    /// Returns the settings of the slots, if their instances share a socket.
+    pub(crate) fn socket(&self) -> Option<SecondSlot> {
+        self.config.second.filter(|second| second.shares_socket)
+    }
+
+    /// Returns the value of the variable `port`.
+    pub(crate) fn port(&self, audience: Audience) -> Option<String> {
+        let slot =
+            if audience == Audience::Probes { Slot::Second } else { self.balanced_as().slot };
+        let port = self.config.second.map(|second| slot.pick(second.ports).to_string());
+        port.or_else(|| self.config.vars.get("port").cloned())
+    }
+
+    /// Returns how a task is run on this node.
+    pub(crate) fn load_task(
+        &self,
+        occasion: Occasion,
+        release: ReleaseId,
+    ) -> Result<TaskLaunch, String> {
+        let launch = self.load(release)?;
+        self.check_variables(&launch)?;
+        let ServiceSpec { tasks, jobs, .. } = &launch.spec;
+        let found = match &occasion {
+            Occasion::Task(_, name) => tasks
+                .iter()
+                .find(|it| it.title.name == *name)
+                .map(|it| (it.command.clone(), it.timeout)),
+            Occasion::Job(run) => {
+                let job = jobs.iter().find(|it| it.title.name == run.job);
+                job.map(|it| (it.command.clone(), it.title.timeout))
+            }
+        };
+        let (command, timeout) =
+            found.ok_or_else(|| format!("its baton.toml has no {occasion}"))?;
+        Ok(TaskLaunch { occasion, launch, command, timeout })
+    }
+
+    /// Refuses a release whose probe is the same for both slots. The old instance would answer it for the new one.
+    pub(crate) fn check_probe(&self, release: ReleaseId) -> Result<(), String> {
+        let first = Self { slot: Slot::First, ..self.clone() };
+        let ready = |audience| first.load_for(release, audience).map(|launch| launch.spec.ready);
+        // A release from before the second slot names the first port itself, and a rollback can still start it there.
+        let own = format!(":{}", self.port(Audience::Users).unwrap_or_default());
+        let is_own = match ready(Audience::Users)?.probe {
+            Probe::Http(_) if ready(Audience::Users)?.question.socket.is_some() => false,
+            Probe::Http(address) | Probe::Tcp(address) | Probe::Grpc(address) => {
+                address.split('/').any(|part| part.ends_with(&own))
+            }
+            Probe::Command(_) => self.load(release)?.isolated().is_some(),
+            Probe::Nothing(()) => true,
+        };
+        // A unix socket takes the place of the address.
+        let target = |it: Readiness| it.question.socket.ok_or(it.probe);
+        if target(ready(Audience::Users)?) == target(ready(Audience::Probes)?)
+            && (!is_own || self.socket().is_some())
+        {
+            return Err("the server has a second_port, so [ready] in baton.toml must use ${port}"
+                .to_owned());
+        }
+        Ok(())
+    }
+
+    /// Returns how `release` is run on this node.
+    pub(crate) fn load(&self, release: ReleaseId) -> Result<Launch, String> {
+        self.load_for(release, Audience::Users)
+    }
+
+    /// Returns how `release` is run for these clients.
+    pub(crate) fn load_for(
+        &self,
+        release: ReleaseId,
+        audience: Audience,
+    ) -> Result<Launch, String> {
+        let manifest = self.store.manifest(release).map_err(|it| it.to_string())?;
+        let spec = manifest.service();
+        let spec = spec.ok_or("its baton.toml says nothing of how it is run ([run], [ready])")?;
+        let given = self.offer.of(release);
+        let mut vars = given.vars.clone();
+        vars.extend(self.config.vars.clone());
+        vars.extend(self.port(audience).map(|port| ("port".to_owned(), port)));
+        let mut spec = fill(spec, &vars).map_err(|it| it.to_string())?;
+        self.add_variables(&mut spec, &given);
+        let port = vars.get("port").and_then(|port| port.parse().ok());
+        let listen = spec.drain.address().map_err(|it| it.to_string())?;
+        let kind = self.kind.with(&spec);
+        // The connections of a web server may be for other sites.
+        let port = port.filter(|_| kind.has_process());
+        let listen = listen.or(port.map(|port| (Ipv4Addr::UNSPECIFIED, port).into()));
+        let tree = self.store.tree(release).map_err(|it| it.to_string())?;
+        let header = self.store.header(release).map_err(|it| it.to_string())?;
+        let header = header.header().map_err(|it| it.to_string())?;
+        let image = ImageName { service: header.service, release };
+        let container =
+            spec.container.clone().map(|it| self.container(image, it, &tree)).transpose()?;
+        if let (Some(container), Probe::Command(command)) = (&container, &mut spec.ready.probe) {
+            *command = container.exec(command);
+        }
+        if let Some(socket) = &mut spec.ready.question.socket {
+            *socket = self.config.unit.directory.join(&socket).display().to_string();
+        }
+        Ok(Launch { release, version: header.version, kind, spec, listen, tree, container, given })
+    }
+
+    fn container(
+        &self,
+        image: ImageName,
+        spec: ContainerSpec,
+        tree: &Path,
+    ) -> Result<Container, String> {
+        let config = self.config.container.as_ref().ok_or_else(|| {
+            format!(
+                "the release is an image, and this server's node.toml names no engine. Add [groups.{}.container] with engine = \
+                 \"docker\" or \"podman\", and run: systemctl restart baton",
+                self.group
+            )
+        })?;
+        let inside = spec.port.map(|port| port.to_string());
+        let config = self
+            .port(Audience::Users)
+            .map_or_else(|| config.clone(), |port| config.at_port(&port, inside));
+        let mounted =
+            [volumes::of_server(&config), volumes::in_arguments(&spec.arguments)].concat();
+        let volumes = match self.offer.keeps_volumes() {
+            true => Volumes::of(&self.group, tree, &self.config.group_persist, &mounted)?,
+            false => Volumes::default(),
+        };
+        Ok(Container {
+            name: self.container_name(self.slot),
+            image,
+            client: config.engine.program()?,
+            spec,
+            config,
+            volumes,
+        })
+    }
+
+    /// Returns the name of the service's container in a slot.
+    pub(super) fn container_name(&self, slot: Slot) -> String {
+        let own = self
+            .config
+            .container
+            .as_ref()
+            .and_then(|it| it.name.clone())
+            .filter(|_| slot == Slot::First);
+        own.unwrap_or_else(|| self.config.unit_of(slot).container_name())
+    }
+
+    /// Refuses a probe by TCP where another program accepts the connections.
+    pub(crate) fn check_listener(&self, launch: &Launch) -> Result<(), String> {
+        let why = match launch.spec.ready.probe {
+            Probe::Tcp(_) if self.socket().is_some() => {
+                "systemd accepts every connection to a socket"
+            }
+            Probe::Tcp(_) if launch.container.as_ref().is_some_and(|it| it.config.has_proxy()) => {
+                "Docker accepts every connection to a published port"
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("{why}, so [ready] in baton.toml needs http or command"))
+    }
+}

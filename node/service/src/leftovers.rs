@@ -1,0 +1,260 @@
+//! Processes that a run of a job has started in the background. They may go on until the job's timeout, beside later runs.
+//!
+//! Each run has a record in its directory, so that the next daemon knows them, too. Under systemd, a run takes the first unit of its job
+//! that no record holds.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use baton_protocol::agent::jobs::Leftover;
+use baton_protocol::fleet::job::RunId;
+use baton_protocol::id::ReleaseId;
+use baton_protocol::limits::JOB_STOP_WITHIN;
+use baton_protocol::time::UnixTime;
+use serde::{Deserialize, Serialize};
+
+use super::shim::SOCKET_FILE;
+use super::shim::exec::{ServiceHandle, ShimProgram};
+use super::systemd::Systemd;
+use super::systemd::task::TaskState;
+use baton_files::access::Access;
+use baton_host::clock;
+use baton_host::store::write_atomically;
+
+/// Directory of the runs of jobs, beside those of the services. No group can have this name.
+pub(super) const JOBS: &str = ".jobs";
+
+const RECORD: &str = "run.json";
+
+/// Runs of one job that may have leftovers at once. That is enough for a job of each minute with the default timeout of an hour.
+const LEFT_MAX: usize = 64;
+
+/// Seconds for which killed leftovers are listed, so that their report outlasts an election or a restart of the daemon. The history
+/// of a job covers at least ten minutes, and keeps the log from taking that report twice.
+const KILLED_LISTED_FOR: u64 = 300;
+
+/// Seconds after its timeout from which a run counts as ended, although no daemon has seen its end.
+const UNSEEN_END_AFTER: u64 = 3 * JOB_STOP_WITHIN.as_secs();
+
+/// Pause between two looks at the leftovers.
+pub const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Record of one run.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Record {
+    run: RunId,
+    release: ReleaseId,
+    /// Unit of the run; `None` under a shim.
+    unit: Option<String>,
+    timeout: Duration,
+    begun_at: UnixTime,
+    state: State,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum State {
+    /// The main process runs, or is about to.
+    Begun,
+    /// The main process has ended, and others have not.
+    Left,
+    Killed {
+        at: UnixTime,
+        reason: String,
+    },
+    Over,
+}
+
+/// Result of a look at the processes of a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Seen {
+    Running,
+    Finished,
+    /// A person has stopped the unit, or the machine has booted since.
+    Stopped,
+}
+
+/// Returns the directory of a run.
+pub(super) fn directory(run_dir: &Path, RunId { group, job, due }: &RunId) -> PathBuf {
+    run_dir.join(JOBS).join(group.as_str()).join(job.as_str()).join(due.0.to_string())
+}
+
+/// Returns the paths in a directory; none if it does not exist.
+pub(super) fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+/// Returns whether the run in a directory still has processes, or a report to make.
+pub(super) fn is_open(dir: &Path) -> bool {
+    Record::read(dir).is_some_and(|it| matches!(it.state, State::Left | State::Killed { .. }))
+}
+
+/// Returns the units that the runs beside `dir` still hold.
+pub(super) fn held_units(dir: &Path) -> Vec<String> {
+    let open = entries(dir.parent().unwrap_or(dir)).filter(|it| is_open(it));
+    open.filter_map(|it| Record::read(&it)?.unit).collect()
+}
+
+/// Returns the unit of the run in a directory. A run of version 0.4.0 has no record.
+pub(super) fn unit_in(dir: &Path) -> Option<String> {
+    Record::read(dir)?.unit
+}
+
+/// Forgets a run whose processes were stopped together with their group.
+pub(super) fn forget(dir: &Path) {
+    let _ = fs::remove_file(dir.join(RECORD));
+}
+
+/// Records a run that is about to start in `dir`.
+pub(super) fn begin(
+    dir: &Path,
+    run: &RunId,
+    release: ReleaseId,
+    unit: Option<&str>,
+    timeout: Duration,
+) -> Result<(), String> {
+    Access::Private.directory(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let (run, unit) = (run.clone(), unit.map(str::to_owned));
+    Record { run, release, unit, timeout, begun_at: clock::wall(), state: State::Begun }.write(dir)
+}
+
+impl Record {
+    fn read(dir: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(dir.join(RECORD)).ok()?).ok()
+    }
+
+    fn write(&self, dir: &Path) -> Result<(), String> {
+        let text = serde_json::to_vec(self).map_err(|it| it.to_string())?;
+        write_atomically(&dir.join(RECORD), &text).map_err(|it| it.to_string())
+    }
+
+    fn change(mut self, dir: &Path, state: State) {
+        if let State::Killed { reason, .. } = &state {
+            tracing::warn!(group = %self.run.group, job = %self.run.job, "{reason}");
+        }
+        self.state = state;
+        if let Err(error) = self.write(dir) {
+            tracing::warn!(group = %self.run.group, job = %self.run.job, error, "the state of a run is not recorded");
+        }
+    }
+
+    fn is_past(&self, now: UnixTime, further_seconds: u64) -> bool {
+        now.0
+            > self.begun_at.0.saturating_add(self.timeout.as_secs()).saturating_add(further_seconds)
+    }
+}
+
+/// Leftovers of all jobs on this server.
+pub struct Leftovers {
+    run_dir: PathBuf,
+    shim: ShimProgram,
+    systemd: Systemd,
+}
+
+impl Leftovers {
+    pub(super) fn new(run_dir: PathBuf, shim: ShimProgram) -> Self {
+        Self { run_dir, shim, systemd: Systemd::default() }
+    }
+
+    /// Returns the runs of each job, the newest first.
+    fn jobs(&self) -> Vec<Vec<(PathBuf, Record)>> {
+        let runs = |job: PathBuf| {
+            let mut runs = Vec::from_iter(
+                entries(&job).filter_map(|dir| Record::read(&dir).map(|it| (dir, it))),
+            );
+            runs.sort_by_key(|(_, it)| std::cmp::Reverse(it.run.due));
+            runs
+        };
+        entries(&self.run_dir.join(JOBS)).flat_map(|group| entries(&group)).map(runs).collect()
+    }
+
+    /// Returns the leftovers, as the node needs them.
+    pub fn list(&self) -> Vec<Leftover> {
+        let leftover = |(_, Record { run, release, state, .. })| match state {
+            State::Begun | State::Left => Some(Leftover { run, release, killed: None }),
+            State::Killed { reason, .. } => Some(Leftover { run, release, killed: Some(reason) }),
+            State::Over => None,
+        };
+        self.jobs().into_iter().flatten().filter_map(leftover).collect()
+    }
+
+    /// Records whether a run has left processes, now that its main process has ended.
+    pub(super) async fn note_end(&mut self, run: &RunId) {
+        let dir = directory(&self.run_dir, run);
+        if let Some(record) = Record::read(&dir).filter(|it| it.state == State::Begun) {
+            let is_left = self.look(&dir, &record).await.is_none_or(|it| it == Seen::Running);
+            record.change(&dir, if is_left { State::Left } else { State::Over });
+        }
+    }
+
+    /// Forgets the leftovers that have finished, and kills those whose time is up.
+    pub async fn tend(&mut self) {
+        for runs in self.jobs() {
+            let mut left = 0;
+            for (dir, record) in runs {
+                left += usize::from(record.state == State::Left);
+                self.tend_one(&dir, record, left > LEFT_MAX).await;
+            }
+        }
+    }
+
+    async fn tend_one(&mut self, dir: &Path, record: Record, is_too_many: bool) {
+        let now = clock::wall();
+        match record.state {
+            State::Over => return,
+            State::Begun if record.is_past(now, UNSEEN_END_AFTER) => {
+                return self.note_end(&record.run).await;
+            }
+            State::Begun => return,
+            State::Left | State::Killed { .. } => {}
+        }
+        let killed = |why: &str| State::Killed {
+            at: now,
+            reason: format!("processes that the run had started in the background {why}"),
+        };
+        let next = match (&record.state, self.look(dir, &record).await) {
+            (State::Killed { .. }, Some(Seen::Running)) => return self.stop(dir, &record).await,
+            (State::Killed { at, .. }, Some(_)) if now.0.abs_diff(at.0) > KILLED_LISTED_FOR => {
+                State::Over
+            }
+            (State::Left, Some(Seen::Finished)) => State::Over,
+            (State::Left, Some(Seen::Stopped)) => {
+                killed("were stopped by a person, or the server went down")
+            }
+            (State::Left, Some(Seen::Running)) if record.is_past(now, 0) => {
+                killed(&format!("were killed after the job's timeout of {:?}", record.timeout))
+            }
+            (State::Left, Some(Seen::Running)) if is_too_many => killed(&format!(
+                "were killed, because {LEFT_MAX} later runs have left processes, too"
+            )),
+            _ => return,
+        };
+        record.change(dir, next);
+    }
+
+    /// Returns `None` if systemd or the shim does not answer.
+    async fn look(&mut self, dir: &Path, record: &Record) -> Option<Seen> {
+        let count = match &record.unit {
+            Some(unit) if self.systemd.task(unit).await.ok()? == TaskState::Unknown => {
+                return Some(Seen::Stopped);
+            }
+            Some(unit) => self.systemd.process_count(unit).await.ok()?,
+            // A shim stays for as long as any process is left.
+            None if !dir.join(SOCKET_FILE).exists() => 0,
+            None => ServiceHandle::new(dir, self.shim.for_jobs()).strays().await.ok()? as usize,
+        };
+        Some(if count > 0 { Seen::Running } else { Seen::Finished })
+    }
+
+    /// After a failure, the next look finds the processes again.
+    async fn stop(&mut self, dir: &Path, record: &Record) {
+        match &record.unit {
+            Some(unit) => _ = self.systemd.clear(unit).await,
+            None => {
+                _ = ServiceHandle::new(dir, self.shim.for_jobs())
+                    .stop(libc::SIGTERM, JOB_STOP_WITHIN)
+                    .await
+            }
+        }
+    }
+}

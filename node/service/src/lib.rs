@@ -1,0 +1,52 @@
+//! Services on this server: start, supervision, probes, drain and end.
+//!
+//! * [`kind`]: the kinds of services, and how each starts, stops and is seen; `services`: all services of this server
+//! * `instance`: the task that carries out the node's actions for one slot; `launch`: how a release is run
+//! * `supervisor`: owners of the processes, by [`systemd`] or by a [`shim`]
+//! * [`directory`]: the release as other programs of the server see it; `preparation`, `writable`: what a release needs there
+//! * [`adopted`]: the own files of a service that ran before baton; [`container`]: releases that are images
+//! * [`probe`]: whether a service answers; [`drain`]: the connections that it still has; `boot`, `shutdown`: its start and its end with the machine;
+//!   `removal`: its end with its group
+//! * `hooks`, `tasks`, [`environment`]: commands beside the service; `command`: a short command whose end is waited for
+//! * [`agent_check`], `check_request`, `http_check`: the agent that tells balancers whether to send to it
+//! * `variables`: its files of variables; `fitness`: what this server has against a release
+//! * `settings`: changes of its configuration; [`secrets`]: values that no report may quote; [`logs`], [`output`]: its output
+
+pub mod adopted;
+pub mod agent_check;
+pub(crate) mod attempts;
+pub mod boot;
+mod check_request;
+pub mod command;
+pub mod container;
+pub mod data;
+pub mod directory;
+pub mod drain;
+pub mod environment;
+pub mod fitness;
+pub(crate) mod hooks;
+mod http_check;
+pub mod instance;
+pub mod kind;
+pub(crate) mod launch;
+pub mod leaving;
+pub mod leftovers;
+pub mod listener;
+pub mod logs;
+pub mod memory;
+pub mod offer;
+pub mod output;
+mod preparation;
+pub mod probe;
+pub mod removal;
+pub mod secrets;
+pub mod services;
+pub mod settings;
+pub mod shim;
+pub mod shutdown;
+mod stale;
+pub mod supervisor;
+pub mod systemd;
+pub mod tasks;
+pub mod variables;
+mod writable;

@@ -1,0 +1,123 @@
+//! Processes that listen on a port, and whether they belong to a service.
+
+use std::collections::BTreeMap;
+
+use baton_protocol::agent::port::{Listener, Program};
+
+use baton_host::{processes, tcp_table};
+
+/// Programs with which container engines publish a port. The container's own process holds no socket of the server.
+const PUBLISHERS: [&str; 8] = [
+    "docker-proxy",
+    "dockerd",
+    "conmon",
+    "rootlessport",
+    "rootlesskit",
+    "slirp4netns",
+    "pasta",
+    "pasta.avx2",
+];
+
+/// Processes of a service.
+#[derive(Clone, Debug)]
+pub enum Family {
+    /// Processes in the control group of the main process, and those of the service's other units.
+    Units {
+        /// Main process of the service or of its container.
+        main: u32,
+        /// Names of the other units.
+        others: Vec<String>,
+    },
+    /// Descendants of the shim that has started this main process. The shim also becomes the parent of orphans.
+    Shim(u32),
+}
+
+impl Family {
+    /// Returns the ids of the processes; `None` if the main process has ended.
+    fn members(&self, all: &[u32]) -> Option<Vec<u32>> {
+        let all = all.iter().copied();
+        Some(match self {
+            Self::Units { main, others } => {
+                let own = processes::control_group(*main)?;
+                let is_member = |process: &u32| {
+                    processes::control_group(*process).is_some_and(|group| {
+                        group.starts_with(&own)
+                            || group.iter().any(|part| others.iter().any(|it| part == it.as_str()))
+                    })
+                };
+                all.filter(is_member).collect()
+            }
+            Self::Shim(main) => {
+                let shim = processes::parent(*main)?;
+                all.filter(|it| processes::ancestors(*it).any(|it| it == shim)).collect()
+            }
+        })
+    }
+}
+
+/// Returns the sockets that listen on `port`. Blocks, and reads the descriptors of all processes if one is not the service's.
+///
+/// # Errors
+/// The kernel's table cannot be read, or the service has ended.
+pub fn on_port(port: u16, family: &Family) -> Result<Vec<Listener>, String> {
+    let listening = tcp_table::listening().map_err(|it| format!("the list of ports: {it}"))?;
+    let listening = listening.into_iter().filter(|it| it.local.port() == port);
+    let mut open: BTreeMap<_, _> = listening.map(|it| (it.inode, it.local)).collect();
+    if open.is_empty() {
+        return Ok(Vec::new());
+    }
+    let all = processes::all();
+    let members = family.members(&all).ok_or("its process has ended")?;
+    let (mut found, mut has_hidden_member) = (Vec::new(), false);
+    // The members come first, because systemd holds the socket of a service, too.
+    for process in members.iter().chain(all.iter().filter(|it| !members.contains(it))).copied() {
+        let is_member = members.contains(&process);
+        let sockets = processes::sockets(process);
+        has_hidden_member |= is_member && sockets.is_none();
+        for address in sockets.iter().flatten().filter_map(|inode| open.remove(inode)) {
+            found.push(Listener { address, other: program(process).filter(|_| !is_member) });
+        }
+        if open.is_empty() {
+            break;
+        }
+    }
+    // A daemon that is not root cannot look at a service whose program has capabilities.
+    let other = (!has_hidden_member).then_some(Program::Hidden);
+    found.extend(open.into_values().map(|address| Listener { address, other: other.clone() }));
+    Ok(found)
+}
+
+/// Describes a process; `None` if it holds ports for others.
+fn program(process: u32) -> Option<Program> {
+    let Some(name) = processes::name(process) else { return Some(Program::Hidden) };
+    let holds_for_others =
+        (process == 1 && name == "systemd") || PUBLISHERS.contains(&name.as_str());
+    let group = processes::control_group(process).unwrap_or_default();
+    let unit = group.iter().filter_map(|it| it.to_str()).rfind(|it| it.ends_with(".service"));
+    (!holds_for_others).then(|| Program::Found { name, process, unit: unit.map(str::to_owned) })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::os::fd::OwnedFd;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn a_port_belongs_to_the_service_only_if_one_of_its_processes_holds_it() {
+        let [own, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let ports = [&own, &other].map(|it| it.local_addr().unwrap().port());
+        // This process stands for the shim of the child, and for another program.
+        let socket = Stdio::from(OwnedFd::from(own));
+        let mut child = Command::new("sleep").arg("60").stdin(socket).spawn().unwrap();
+        let found = ports.map(|port| on_port(port, &Family::Shim(child.id())));
+        child.kill().unwrap();
+        child.wait().unwrap();
+        let [own, other] = found.map(|it| it.unwrap().remove(0).other);
+        assert_eq!(own, None);
+        let this = std::process::id();
+        assert!(matches!(other, Some(Program::Found { process, .. }) if process == this));
+    }
+}

@@ -1,0 +1,112 @@
+//! Pages of a service's output, with both slots and the workers: from the `journal`, or from the `files` of shims.
+
+mod files;
+mod journal;
+
+use baton_protocol::id::GroupName;
+use baton_protocol::slot::Slot;
+use regex_lite::{Regex, RegexBuilder};
+
+use super::kind::{Init, ServiceKind, Start};
+use super::launch::state_dir;
+use super::supervisor::shim_workers;
+use baton_api::output::{OutputLine, OutputPage, OutputQuery};
+use baton_api::text::without_colors;
+use baton_host::config::Config;
+
+/// Lines that one request may ask for.
+pub const LINES_MAX: u32 = 10_000;
+
+/// Lines for a request that names no number.
+pub const USUAL_LINES: u32 = 50;
+
+/// Size at which a page ends. It shares a connection with the messages about permits.
+const PAGE_BYTES_MAX: usize = 128 * 1024;
+
+/// Length at which a line is cut.
+const LINE_BYTES_MAX: usize = 16 * 1024;
+
+/// Length of a pattern, and of a place.
+const TEXT_BYTES_MAX: usize = 4 * 1024;
+
+/// Memory of a compiled pattern. The time of a search grows with it.
+const PATTERN_BYTES_MAX: usize = 64 * 1024;
+
+/// Bytes that a line takes beyond its text.
+const LINE_OVERHEAD: usize = 100;
+
+/// Checks a query.
+///
+/// # Errors
+/// Its pattern is wrong, or it is too long.
+pub fn check(query: &OutputQuery) -> Result<(), String> {
+    Page::new(query).map(drop)
+}
+
+/// Reads a page. It is empty if this server is not in the group. Blocks.
+pub fn read(config: &Config, group: &GroupName, query: &OutputQuery) -> Result<OutputPage, String> {
+    let (page, Some(settings)) = (Page::new(query)?, config.groups.get(group)) else {
+        return Ok(OutputPage::default());
+    };
+    match ServiceKind::of(settings, Init::here()).map(ServiceKind::start) {
+        Some(Start::Shim) => {
+            let mut directories = shim_workers::directories(&config.run_dir, group);
+            directories.extend(Slot::BOTH.map(|slot| state_dir(&config.run_dir, &slot.of(group))));
+            files::read(&directories, page)
+                .map_err(|error| format!("the output cannot be read: {error}"))
+        }
+        _ => journal::read(&settings.unit_patterns(), page)
+            .map_err(|error| format!("journalctl: {error}")),
+    }
+}
+
+/// Page that is being filled.
+struct Page<'a> {
+    query: &'a OutputQuery,
+    pattern: Option<Regex>,
+    lines: Vec<OutputLine>,
+    bytes: usize,
+}
+
+impl<'a> Page<'a> {
+    fn new(query: &'a OutputQuery) -> Result<Self, String> {
+        if [&query.grep, &query.before, &query.after]
+            .into_iter()
+            .flatten()
+            .any(|it| it.len() > TEXT_BYTES_MAX)
+        {
+            return Err(format!("a pattern or a place has at most {TEXT_BYTES_MAX} bytes"));
+        }
+        let pattern = query.grep.as_ref().map(|text| {
+            // As `journalctl --grep` does.
+            let ignores_case = !text.chars().any(char::is_uppercase);
+            let built = RegexBuilder::new(text).case_insensitive(ignores_case).size_limit(PATTERN_BYTES_MAX).build();
+            built.map_err(|error| format!("{text:?} is no regular expression: {error}. To find a sign such as ( or [, write \\ before it"))
+        });
+        Ok(Self { query, pattern: pattern.transpose()?, lines: Vec::new(), bytes: 0 })
+    }
+
+    /// Adds a line if it is wanted.
+    fn offer(&mut self, time_micros: Option<u64>, source: &str, text: &[u8]) {
+        let mut text = without_colors(&String::from_utf8_lossy(text));
+        if text.len() > LINE_BYTES_MAX {
+            text = baton_protocol::text::shorten(&text, LINE_BYTES_MAX);
+        }
+        if self.pattern.as_ref().is_none_or(|it| it.is_match(&text)) {
+            self.bytes += text.len() + source.len() + LINE_OVERHEAD;
+            self.lines.push(OutputLine { time_micros, source: source.to_owned(), text });
+        }
+    }
+
+    fn wanted(&self) -> usize {
+        self.query.lines.unwrap_or(USUAL_LINES).min(LINES_MAX) as usize
+    }
+
+    fn has_all(&self) -> bool {
+        self.lines.len() >= self.wanted()
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes >= PAGE_BYTES_MAX
+    }
+}

@@ -1,0 +1,82 @@
+//! Probe by gRPC's standard health service, `grpc.health.v1.Health`.
+
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Bytes;
+use hyper::client::conn::http2;
+use hyper::{HeaderMap, Request};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::connect;
+use crate::command;
+use crate::secrets::Secrets;
+
+/// Bytes of an answer that are read. A real one has seven.
+const ANSWER_BYTES_MAX: usize = 1024;
+
+/// Bytes before each message: whether it is compressed, and its length.
+const FRAME_BYTES: usize = 5;
+
+#[derive(Message)]
+struct Question {
+    #[prost(string, tag = "1")]
+    service: String,
+}
+
+#[derive(Message)]
+struct Answer {
+    #[prost(int32, tag = "1")]
+    status: i32,
+}
+
+/// Asks `host:port` about the whole server, or `host:port/NAME` about one of its services.
+pub(super) async fn ask(target: &str, secrets: &Secrets) -> Result<(), String> {
+    let (address, service) = target.split_once('/').unwrap_or((target, ""));
+    let question = Question { service: service.to_owned() }.encode_to_vec();
+    let length = u32::try_from(question.len()).unwrap_or(u32::MAX).to_be_bytes();
+    let request = Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
+        .header("content-type", "application/grpc")
+        .header("te", "trailers")
+        .header("user-agent", "baton")
+        .body(Full::new(Bytes::from([&[0], &length[..], &question].concat())))
+        .map_err(|error| format!("{address}: {error}"))?;
+    let failed =
+        |error: hyper::Error| format!("{address} does not answer in HTTP/2 without TLS ({error})");
+    let stream = TokioIo::new(connect(address).await?);
+    let (mut sender, connection) =
+        http2::handshake(TokioExecutor::new(), stream).await.map_err(failed)?;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let (head, body) = sender.send_request(request).await.map_err(failed)?.into_parts();
+    if !head.status.is_success() {
+        return Err(format!("status {}, and no answer of gRPC", head.status.as_u16()));
+    }
+    let body = Limited::new(body, ANSWER_BYTES_MAX)
+        .collect()
+        .await
+        .map_err(|error| format!("{address}: {error}"))?;
+    // An answer without a message has its status among the headers.
+    let end = body.trailers().cloned().unwrap_or(head.headers);
+    judge(&end, &body.to_bytes(), service).map_err(|why| command::shortened(&secrets.hide(&why)))
+}
+
+fn judge(end: &HeaderMap, body: &[u8], service: &str) -> Result<(), String> {
+    let field = |name| end.get(name).and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let answer = body.get(FRAME_BYTES..).and_then(|it| Answer::decode(it).ok());
+    match (field("grpc-status"), answer.map(|it| it.status)) {
+        ("0", Some(1)) => Ok(()),
+        ("0", Some(2)) => Err("the health service says NOT_SERVING".to_owned()),
+        ("0", Some(_)) => Err("the health service says UNKNOWN".to_owned()),
+        ("0" | "", _) => Err("the answer is not that of gRPC's health service".to_owned()),
+        ("5", _) => Err(format!("the health service knows no service {service:?}")),
+        ("12", _) => {
+            Err("the server has no grpc.health.v1.Health. Add that service, or probe with tcp"
+                .to_owned())
+        }
+        (code, _) => {
+            let message =
+                percent_encoding::percent_decode_str(field("grpc-message")).decode_utf8_lossy();
+            Err(format!("gRPC status {code}: {}", message.replace(char::is_control, " ")))
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Probe by HTTP, over TCP or a unix socket.
+
+use std::num::NonZeroU16;
+
+use baton_protocol::artifact::question::HttpQuestion;
+use baton_protocol::artifact::service::http_port;
+use http_body_util::{BodyExt, Empty};
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http1;
+use hyper::{Request, Response, Uri};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::UnixStream;
+use tokio_util::either::Either;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{connect, page, said, tls};
+use crate::command;
+use crate::secrets::Secrets;
+use baton_host::processes;
+use baton_host::user::ProcessUser;
+
+/// Bytes of a page in which its text is looked for. Error pages often begin with a long style sheet.
+const BODY_BYTES_MAX: usize = 32 * 1024;
+
+pub(super) async fn ask(
+    address: &str,
+    question: &HttpQuestion,
+    user: Option<ProcessUser>,
+    secrets: &Secrets,
+) -> Result<(), String> {
+    let uri: Uri = address.parse().map_err(|error| format!("{address}: {error}"))?;
+    let (scheme, usual_port) = if question.has_tls { ("https", "443") } else { ("http", "80") };
+    if uri.scheme_str() != Some(scheme) {
+        return Err(format!(
+            "{address}: write http:// or https:// in ready.http itself, and not in a variable"
+        ));
+    }
+    let authority = uri.authority().ok_or_else(|| format!("{address}: no host"))?;
+    // Another program may answer at the usual port, so only an address that names no port at all goes there.
+    let port = http_port(address).unwrap_or(usual_port);
+    port.parse::<NonZeroU16>().map_err(|_| {
+        format!("{address}: the port \"{port}\" is not a number from 1 to 65535: check ready.http and the variable port")
+    })?;
+    let stream = match &question.socket {
+        Some(path) => Either::Left(connect_to_service(path, user).await?),
+        None => Either::Right(connect(&format!("{}:{port}", authority.host())).await?),
+    };
+    let mut headers = question.headers.clone();
+    for (name, value) in
+        [("host", authority.as_str()), ("user-agent", "baton"), ("connection", "close")]
+    {
+        headers.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+    }
+    let request = Request::get(uri.path_and_query().map_or("/", |path| path.as_str()));
+    let request =
+        headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+    let request = request.body(Empty::new()).map_err(|error| format!("{address}: {error}"))?;
+    let stream = match headers.get("host").filter(|_| question.has_tls) {
+        Some(host) => {
+            Either::Left(tls::connect(stream, host).await.map_err(|it| format!("{address}: {it}"))?)
+        }
+        None => Either::Right(stream),
+    };
+    let (response, _connection) = exchange(stream, request).await.map_err(|error| {
+        if error.is_parse() {
+            return format!("{address} does not speak HTTP/1.1. For gRPC, write grpc under [ready], and else tcp or command ({})", in_full(&error));
+        }
+        // An engine accepts connections to a published port, even if nothing in the container listens there.
+        format!("{address} closes the connection without an answer; does the service listen on another port? ({})", in_full(&error))
+    })?;
+    judge(response, question, secrets).await
+}
+
+/// Connects to a unix socket of the service. The daemon's own rights would also open those of Docker or of baton itself.
+async fn connect_to_service(path: &str, user: Option<ProcessUser>) -> Result<UnixStream, String> {
+    let failed = |error| format!("{path}: {}", said(&error));
+    let stream = UnixStream::connect(path).await.map_err(failed)?;
+    let listener = stream.peer_cred().map_err(failed)?;
+    // The credentials name whoever has begun to listen, which systemd does for a unit with a `.socket`.
+    let is_passed_on = || {
+        listener.pid() == Some(1)
+            && user.as_ref().and_then(ProcessUser::process).is_some_and(|it| holds(it, &stream))
+    };
+    if listener.uid()
+        != user.as_ref().map_or_else(|| rustix::process::geteuid().as_raw(), ProcessUser::id)
+        && !is_passed_on()
+    {
+        return Err(format!("{path}: another user than the service's listens there"));
+    }
+    Ok(stream)
+}
+
+/// Returns whether `process` has the socket open to which `stream` leads, and no other socket listens under that name.
+fn holds(process: u32, stream: &UnixStream) -> bool {
+    /// Flag of a socket that accepts connections, in the kernel's table.
+    const LISTENS: &str = "00010000";
+    let address = stream.peer_addr().ok();
+    let Some(path) = address.as_ref().and_then(|it| it.as_pathname()?.to_str()) else {
+        return false;
+    };
+    let table = std::fs::read_to_string("/proc/net/unix").unwrap_or_default();
+    let inode = |line: &str| {
+        let mut columns = line.strip_suffix(path)?.strip_suffix(' ')?.split_ascii_whitespace();
+        let (flags, inode) = (columns.nth(3)?, columns.nth(2)?);
+        (flags == LISTENS && columns.next().is_none()).then(|| inode.parse::<u64>().ok())?
+    };
+    let (mut listening, own) = (
+        table.lines().filter_map(inode).peekable(),
+        processes::sockets(process).unwrap_or_default(),
+    );
+    listening.peek().is_some() && listening.all(|it| own.contains(&it))
+}
+
+/// Sends a request. The body of the answer arrives as long as the returned task runs.
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    request: Request<Empty<Bytes>>,
+) -> hyper::Result<(Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>)> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    Ok((sender.send_request(request).await?, connection))
+}
+
+async fn judge(
+    response: Response<Incoming>,
+    question: &HttpQuestion,
+    secrets: &Secrets,
+) -> Result<(), String> {
+    let status = response.status().as_u16();
+    if question.accepts(status) {
+        return Ok(());
+    }
+    let location = response
+        .headers()
+        .get("location")
+        .and_then(|it| it.to_str().ok())
+        .map(|it| secrets.hide(it));
+    // A secret may stand in the page as it is, or with HTML's escapes.
+    let text = secrets.hide(&page::text(&secrets.hide(&beginning(response.into_body()).await)));
+    Err(match (location, command::shortened(&text)) {
+        (Some(location), _) if question.statuses.is_empty() => format!(
+            "status {status}, to {}. Ask for a page that does not redirect, or set host, headers or status under [ready]",
+            command::shortened(&location)
+        ),
+        (_, text) if status == 400 && !question.headers.contains_key("host") => {
+            let text = if text.is_empty() { text } else { format!(": {text}") };
+            format!(
+                "status 400{text}. If the service accepts only its own names, set host under [ready]"
+            )
+        }
+        (_, text) if text.is_empty() => format!("status {status}"),
+        (_, text) => format!("status {status}: {text}"),
+    })
+}
+
+async fn beginning(mut body: Incoming) -> String {
+    let mut bytes = Vec::new();
+    while bytes.len() < BODY_BYTES_MAX {
+        let Some(Ok(frame)) = body.frame().await else { break };
+        bytes.extend(frame.data_ref().into_iter().flatten());
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Returns hyper's error with its source, which gives the cause.
+fn in_full(error: &hyper::Error) -> String {
+    match std::error::Error::source(error) {
+        Some(source) => format!("{error}: {source}"),
+        None => error.to_string(),
+    }
+}

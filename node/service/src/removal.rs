@@ -1,0 +1,112 @@
+//! End of the service of a removed group: everything that baton has started stops, and its units go. The service's data stays.
+//!
+//! The server's configuration may no longer have the group, so the units are found by their names.
+
+use std::io;
+use std::path::Path;
+
+use baton_protocol::artifact::service::Run;
+use baton_protocol::id::GroupName;
+use baton_protocol::slot::Slot;
+
+use super::directory::Directory;
+use super::environment::RUN_VARIABLES;
+use super::launch::{slot_link, state_dir};
+use super::leftovers::{self, JOBS, entries};
+use super::shim::SOCKET_FILE;
+use super::shim::exec::{ServiceHandle, ShimProgram};
+use super::supervisor::shim_workers;
+use super::systemd::{self, Systemd, UNITS, environment, task, unit_file};
+use baton_host::config::generated_name;
+use baton_host::store::Store;
+
+/// Beginning of each unit file that baton writes. An administrator's unit may have the same name.
+const WRITTEN_BY_BATON: &str = "# Written by baton";
+
+/// Places of a group's service on this server.
+pub(super) struct Removal<'a> {
+    pub(super) group: &'a GroupName,
+    /// Directory at which the server shows the release, if the configuration still names it.
+    pub(super) directory: Option<Directory>,
+    pub(super) run_dir: &'a Path,
+    pub(super) store: &'a Store,
+    pub(super) shim: &'a ShimProgram,
+}
+
+impl Removal<'_> {
+    /// Takes every step that is left. After an error or a kill, it can be called again.
+    pub(super) async fn carry_out(&self) -> Result<(), String> {
+        let jobs = self.run_dir.join(JOBS).join(self.group.as_str());
+        let runs = Vec::from_iter(entries(&jobs).flat_map(|job| entries(&job)));
+        runs.iter().for_each(|run| leftovers::forget(run));
+        if systemd::runs_this_process() {
+            remove_units(self.group).await?;
+        }
+        let instances = Slot::BOTH.map(|slot| slot.of(self.group));
+        let states = instances.each_ref().map(|it| state_dir(self.run_dir, it));
+        for dir in states
+            .iter()
+            .cloned()
+            .chain(runs)
+            .chain(shim_workers::directories(self.run_dir, self.group))
+        {
+            self.stop_under_shim(&dir).await?;
+        }
+        if let Some(directory) = &self.directory {
+            let tree = self.store.current_link(self.group.as_str()).canonicalize().ok();
+            directory.vacate(tree.as_deref()).map_err(directory.failed())?;
+        }
+        for link in instances.iter().map(slot_link).chain([self.group.to_string()]) {
+            self.store.remove_current(&link).map_err(|it| it.to_string())?;
+        }
+        // A shim keeps its directory, and a command that was killed may have left the other file.
+        let secrets = states.iter().map(|dir| dir.join(RUN_VARIABLES));
+        secrets
+            .chain([environment::of_builds(self.group.as_str())])
+            .for_each(|it| _ = std::fs::remove_file(it));
+        // With these files, a new service of the group would count as one that a person has stopped.
+        for dir in states.iter().filter(|dir| !dir.join(SOCKET_FILE).exists()) {
+            match std::fs::remove_dir_all(dir) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(format!("{}: {error}", dir.display()));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn stop_under_shim(&self, dir: &Path) -> Result<(), String> {
+        if dir.join(SOCKET_FILE).exists() {
+            let (handle, run) = (ServiceHandle::new(dir, self.shim.clone()), Run::by_unit());
+            handle.stop(run.signal(), run.stop_timeout).await.map_err(|it| it.to_string())?;
+        }
+        Ok(())
+    }
+}
+
+/// Stops and removes every unit that baton has written for a group.
+pub async fn remove_units(group: &GroupName) -> Result<(), String> {
+    let main = generated_name(group);
+    let stem = main.trim_end_matches(".service");
+    let is_of_service = |name: &str| {
+        name.strip_prefix(stem)
+            .is_some_and(|rest| matches!(rest, ".service" | ".socket") || rest.starts_with(':'))
+    };
+    let is_written = |file: &Path| {
+        std::fs::read_to_string(file).is_ok_and(|text| text.starts_with(WRITTEN_BY_BATON))
+    };
+    let mut systemd = Systemd::default();
+    let files = entries(Path::new(UNITS)).filter(|file| file.is_file());
+    for file in files.collect::<Vec<_>>() {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        if is_of_service(&name) && is_written(&file) {
+            systemd.clear(&name).await.map_err(|error| format!("{name}: {error}"))?;
+            environment::forget(&name);
+            unit_file::remove_named(&name).map_err(|error| format!("{name}: {error}"))?;
+        }
+    }
+    let is_job = |name: &str| task::is_job_of(name, group);
+    systemd.clear_runs(is_job).await.map_err(|it| it.to_string())?;
+    systemd.reload().await.map_err(|it| it.to_string())
+}

@@ -1,0 +1,313 @@
+//! All services of this server: the task of each instance, tasks of releases, and their logs.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use baton_protocol::agent::jobs::JobAction;
+use baton_protocol::agent::removed_groups::Remains;
+use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::agent::task::TaskAction;
+use baton_protocol::fleet::task::TaskOutcome;
+use baton_protocol::id::{GroupName, NodeName, PermitId};
+use baton_protocol::node::settings::Offer;
+use baton_protocol::slot::{InstanceName, Slot};
+use tokio::sync::mpsc;
+
+use super::attempts::Attempts;
+use super::directory::{Draft, Notes};
+use super::environment::{ServiceEnvironment, environment};
+use super::hooks::Hooks;
+use super::instance::Instance;
+use super::kind::{Init, ServiceKind, Start};
+use super::launch::{Launcher, slot_link, state_dir};
+use super::leftovers::Leftovers;
+use super::offer::{SharedOffer, readable};
+use super::preparation::Sharing;
+use super::removal::Removal;
+use super::secrets::Secrets;
+use super::settings::SettingsKey;
+use super::shim::exec::ShimProgram;
+use super::shutdown::Shutdown;
+use super::supervisor::files::FilesSupervisor;
+use super::supervisor::shim::ShimSupervisor;
+use super::supervisor::shim_workers;
+use super::supervisor::unit::UnitSupervisor;
+use super::tasks::{self, TaskRunner};
+use super::{instance, logs, systemd};
+use crate::agent_check::AgentCheck;
+use baton_files::error::StoreError;
+use baton_host::config::{Config, GroupConfig, UnitConfig};
+use baton_host::store::Store;
+
+/// Purpose of the key that hides settings, for its derivation from the node's key.
+const SETTINGS_KEY_CONTEXT: &str = "baton 2026-12 hashes of a service's settings";
+
+/// Groups of this server, each with the kind of its service.
+pub(crate) type Groups = BTreeMap<GroupName, (ServiceKind, GroupConfig)>;
+
+/// Returns the groups of a configuration, or the first one whose settings work only under systemd.
+pub fn groups_of(config: &Config, init: Init) -> Result<Groups, GroupName> {
+    let with_kind = |(name, group): (&GroupName, &GroupConfig)| {
+        let kind = ServiceKind::of(group, init).ok_or_else(|| name.clone())?;
+        Ok((name.clone(), (kind, group.clone())))
+    };
+    config.groups.iter().map(with_kind).collect()
+}
+
+/// Means to run the services of this server.
+pub struct Services {
+    groups: Groups,
+    node: NodeName,
+    run_dir: PathBuf,
+    data_dir: PathBuf,
+    store: Arc<Store>,
+    shim: ShimProgram,
+    agent_check: Option<Arc<AgentCheck>>,
+    secrets: Secrets,
+    settings_key: SettingsKey,
+    /// Notes of each group, to which its instances and its tasks add.
+    notes: BTreeMap<GroupName, Notes>,
+    /// Draft of each group. One slot makes it, and the other one takes it up.
+    drafts: BTreeMap<GroupName, Draft>,
+    offers: BTreeMap<GroupName, SharedOffer>,
+    /// Signal that ends all services when the machine shuts down.
+    pub shutdown: Shutdown,
+}
+
+impl Services {
+    /// Creates the means. `seed` is that of the node's key.
+    pub fn new(
+        config: &Config,
+        groups: Groups,
+        store: Arc<Store>,
+        shim: ShimProgram,
+        agent_check: Option<Arc<AgentCheck>>,
+        seed: [u8; 32],
+    ) -> Self {
+        if systemd::runs_this_process() {
+            systemd::plain_copy::remove_unused();
+        }
+        Self {
+            notes: groups.keys().map(|name| (name.clone(), Notes::default())).collect(),
+            drafts: groups.keys().map(|name| (name.clone(), Draft::default())).collect(),
+            offers: groups.keys().map(|name| (name.clone(), SharedOffer::default())).collect(),
+            groups,
+            node: config.name.clone(),
+            run_dir: config.run_dir.clone(),
+            data_dir: config.data_dir.clone(),
+            store,
+            shim,
+            agent_check,
+            secrets: Secrets::of(config.groups.values().map(|group| &group.unit.environment)),
+            settings_key: blake3::derive_key(SETTINGS_KEY_CONTEXT, &seed),
+            shutdown: Shutdown::default(),
+        }
+    }
+
+    /// Lets the processes of a group start with these settings from now on.
+    pub fn take_offer(&self, group: &GroupName, offer: Offer) {
+        let revisions = [&offer.usual].into_iter().chain(offer.on_trial.iter().map(|(_, it)| it));
+        self.secrets.learn_values(revisions.flat_map(|it| readable(it)));
+        if let Some(shared) = self.offers.get(group) {
+            shared.set(offer);
+        }
+    }
+
+    /// Starts the task of each instance, and returns the queues of their actions. Each task first tells what is running.
+    pub fn start(
+        &self,
+        tell: &mpsc::Sender<(InstanceName, ServiceEvent)>,
+    ) -> BTreeMap<InstanceName, Instance> {
+        self.groups.keys().flat_map(|name| self.start_group(name, tell)).collect()
+    }
+
+    /// Like [`Self::start`], for one group.
+    pub fn start_group(
+        &self,
+        name: &GroupName,
+        tell: &mpsc::Sender<(InstanceName, ServiceEvent)>,
+    ) -> BTreeMap<InstanceName, Instance> {
+        let slots = self.groups.get(name).into_iter().flat_map(|(_, it)| it.slots());
+        let all = slots.map(|slot| slot.of(name));
+        let start =
+            |launcher: Launcher| (launcher.instance(), self.start_one(launcher, tell.clone()));
+        all.filter_map(|instance| self.launcher(&instance)).map(start).collect()
+    }
+
+    fn start_one(
+        &self,
+        launcher: Launcher,
+        tell: mpsc::Sender<(InstanceName, ServiceEvent)>,
+    ) -> Instance {
+        let (group, dir) = (launcher.group.clone(), state_dir(&self.run_dir, &launcher.instance()));
+        let setup = instance::Setup {
+            group: group.clone(),
+            dir: dir.clone(),
+            launcher: launcher.clone(),
+            hooks: Hooks::new(&launcher, self.node.clone()),
+            settings_key: self.settings_key,
+            agent_check: self.agent_check.clone(),
+            shutdown: self.shutdown.clone(),
+            tell,
+        };
+        match launcher.kind.start() {
+            Start::Shim => {
+                let shim = ShimSupervisor::new(
+                    group,
+                    dir.clone(),
+                    launcher.config.unit.directory.clone(),
+                    self.shim.clone(),
+                    self.secrets.clone(),
+                );
+                instance::start(setup, FilesSupervisor::new(shim, launcher, dir))
+            }
+            Start::WrittenUnit | Start::DropIn => {
+                let unit =
+                    UnitSupervisor::new(launcher.clone(), dir.clone(), self.data_dir.clone());
+                instance::start(setup, FilesSupervisor::new(unit, launcher, dir))
+            }
+        }
+    }
+
+    /// Runs a task of a release beside the instance in `slot`, or finds out how it has ended.
+    pub async fn run_task(&self, action: TaskAction, slot: Slot) -> (PermitId, TaskOutcome) {
+        let (TaskAction::Start(permit, _) | TaskAction::Find(permit, _)) = action;
+        (permit, self.run_beside(action.into(), slot).await)
+    }
+
+    /// Like [`Self::run_task`], for a run of a job.
+    pub async fn run_job(&self, action: JobAction, slot: Slot) -> TaskOutcome {
+        let (JobAction::Start(run, _) | JobAction::Find(run, _)) = action.clone();
+        let outcome = self.run_beside(action.into(), slot).await;
+        self.leftovers().note_end(&run).await;
+        outcome
+    }
+
+    /// Returns the processes that runs of jobs have left.
+    pub fn leftovers(&self) -> Leftovers {
+        Leftovers::new(self.run_dir.clone(), self.shim.clone())
+    }
+
+    async fn run_beside(&self, order: tasks::Order, slot: Slot) -> TaskOutcome {
+        let Some((launcher, runner)) = self.task_runner(&slot.of(&order.group)) else {
+            let reason = format!("the server's configuration has no [groups.{}]", order.group);
+            return TaskOutcome::Unknown { reason };
+        };
+        tasks::carry_out(order, launcher, runner).await
+    }
+
+    /// Stops the service of a removed group for good, unless the unit is the administrator's own. No instance may watch it.
+    pub async fn clear(&self, group: &GroupName) -> Remains {
+        let launcher = self.launcher(&Slot::First.of(group));
+        // A unit that was deleted from `node.toml` still has its drop-in file, and cannot start without the release.
+        let link = self.store.current_link(group.as_str());
+        let is_mounted = systemd::drop_in::mounted_links().contains(&link);
+        if is_mounted || launcher.as_ref().is_some_and(|it| it.kind.start() == Start::DropIn) {
+            tracing::warn!(%group, "the group was removed, and its adopted unit runs on. To give it back, with the unit in node.toml: baton group set {group}, then baton unadopt -g {group}");
+            return Remains::AdoptedUnit;
+        }
+        // If the group has never run here, the views at its directory are those of another one.
+        let directory = launcher.filter(|it| it.has_run(group)).map(|it| it.directory());
+        let (run_dir, store, shim) = (&self.run_dir, &self.store, &self.shim);
+        let removal = Removal { group, directory, run_dir, store, shim };
+        let mut attempts = Attempts::new(group, "stopping the service of a removed group");
+        while let Err(error) = removal.carry_out().await {
+            attempts.failed(&error).await;
+        }
+        attempts.succeeded();
+        tracing::info!(%group, "the group was removed, and its service has stopped");
+        Remains::Nothing
+    }
+
+    /// Finds out the environment of an instance.
+    pub async fn environment(&self, instance: &InstanceName) -> Result<ServiceEnvironment, String> {
+        let none = || format!("this server runs no service of the group {}", instance.name);
+        let (launcher, runner) = self.task_runner(instance).ok_or_else(none)?;
+        environment(&launcher, runner).await
+    }
+
+    /// Returns the last lines of a service's output. Blocks.
+    pub fn tail(&self, group: &GroupName, lines: usize) -> Vec<String> {
+        if let Some(units) = self.under_systemd(group) {
+            return systemd::journal::tail(units.unit_patterns().iter().map(String::as_str), lines);
+        }
+        // A shim writes to its directory at each start.
+        let mut dirs = shim_workers::directories(&self.run_dir, group);
+        dirs.extend(Slot::BOTH.map(|slot| state_dir(&self.run_dir, &slot.of(group))));
+        dirs.sort_by_key(|dir| dir.metadata().and_then(|it| it.modified()).ok());
+        let mut all: Vec<_> =
+            dirs.iter().flat_map(|dir| logs::tail(dir, lines).unwrap_or_default()).collect();
+        all.split_off(all.len().saturating_sub(lines))
+    }
+
+    /// Returns the unit that runs a group's service; `None` if systemd runs no such service here.
+    pub fn unit(&self, group: &GroupName) -> Option<&UnitConfig> {
+        self.under_systemd(group).map(|group| &group.unit)
+    }
+
+    fn under_systemd(&self, group: &GroupName) -> Option<&GroupConfig> {
+        let (kind, config) = self.groups.get(group)?;
+        match kind.start() {
+            Start::Shim => None,
+            Start::WrittenUnit | Start::DropIn => Some(config),
+        }
+    }
+
+    /// Returns what runs commands in the environment of an instance; `None` if this server has no such group.
+    fn task_runner(&self, instance: &InstanceName) -> Option<(Launcher, TaskRunner)> {
+        let launcher = self.launcher(instance)?;
+        let runner = match launcher.kind.start() {
+            Start::Shim => TaskRunner::Shim(self.shim.clone(), self.run_dir.clone()),
+            Start::WrittenUnit | Start::DropIn => {
+                let dir = state_dir(&self.run_dir, instance);
+                TaskRunner::Unit(Box::new(UnitSupervisor::new(
+                    launcher.clone(),
+                    dir,
+                    self.data_dir.clone(),
+                )))
+            }
+        };
+        Some((launcher, runner))
+    }
+
+    fn launcher(&self, instance: &InstanceName) -> Option<Launcher> {
+        let InstanceName { name: group, slot } = instance.clone();
+        let (kind, config) = self.groups.get(&group)?.clone();
+        let (store, secrets) = (Arc::clone(&self.store), self.secrets.clone());
+        let others = self.groups.iter().filter(|(name, _)| **name != group);
+        let sharing = Sharing::of(&config, others.map(|(name, (_, other))| (name, other)));
+        let notes = self.notes.get(&group)?.clone();
+        let draft = self.drafts.get(&group)?.clone();
+        let offer = self.offers.get(&group)?.clone();
+        Some(Launcher { group, slot, kind, config, store, secrets, sharing, notes, draft, offer })
+    }
+}
+
+/// Returns a group that would lose a slot with an instance by this configuration. Nobody would supervise that instance, or ever
+/// stop it.
+pub fn lost_slot(config: &Config, store: &Store) -> Result<Option<GroupName>, StoreError> {
+    for (group, _) in config.groups.iter().filter(|(_, it)| it.second.is_none()) {
+        if store.current(&slot_link(&Slot::Second.of(group)))?.is_some() {
+            return Ok(Some(group.clone()));
+        }
+    }
+    Ok(None)
+}
+
+/// Adapts the links of the slots to the configuration.
+pub fn link_slots(config: &Config, store: &Store) -> Result<(), StoreError> {
+    for (group, settings) in &config.groups {
+        let [first, second] = Slot::BOTH.map(|slot| slot_link(&slot.of(group)));
+        match (settings.second, store.current(&first)?, store.current(&second)?) {
+            (None, Some(_), None) => store.remove_current(&first)?,
+            (Some(_), None, None) => {
+                if let Some(release) = store.current(group.as_str())? {
+                    store.set_current(&first, release)?;
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}

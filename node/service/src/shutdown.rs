@@ -1,0 +1,30 @@
+//! Shutdown of the machine. It ends the services, while the end of the daemon alone does not.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+/// Timeout for all services together to drain and stop. systemd gives the daemon 90 s.
+const SERVICES_TIMEOUT: Duration = Duration::from_secs(80);
+
+/// Signal that ends the services at a shutdown, and the tasks to wait for.
+#[derive(Clone, Debug, Default)]
+pub struct Shutdown {
+    /// Canceled when the services are to be drained and stopped.
+    pub(crate) begun: CancellationToken,
+    /// Tasks of the services. Each task ends once its service has ended.
+    pub(crate) services: TaskTracker,
+}
+
+impl Shutdown {
+    /// Drains and stops all services. Returns when they have ended, or after a timeout.
+    pub async fn end_services(&self) {
+        self.begun.cancel();
+        self.services.close();
+        if timeout(SERVICES_TIMEOUT, self.services.wait()).await.is_err() {
+            tracing::warn!("not every service has ended within {SERVICES_TIMEOUT:?}");
+        }
+    }
+}

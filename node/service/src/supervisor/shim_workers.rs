@@ -1,0 +1,152 @@
+//! Workers on a server without systemd. Each has a shim of its own, which outlives the daemon.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use baton_protocol::agent::service::WorkerState;
+use baton_protocol::artifact::service::Run;
+use baton_protocol::id::GroupName;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::shim::in_words;
+use crate::launch::Launch;
+use crate::secrets::Secrets;
+use crate::shim::exec::{ExecError, ServiceHandle, ShimProgram};
+use crate::shim::message::{Start, State};
+
+/// Name of the directory with the state of all groups' workers, beside that of the services.
+const WORKERS: &str = ".workers";
+
+/// Returns the directories of the workers that a group has ever had.
+pub(crate) fn directories(run_dir: &Path, group: &GroupName) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(run_dir.join(WORKERS).join(group.as_str()));
+    entries.into_iter().flatten().flatten().map(|it| it.path()).collect()
+}
+
+/// Workers of a group. They belong to no slot, and run the release of the instance that is in use.
+pub(crate) struct ShimWorkers {
+    group: GroupName,
+    run_dir: PathBuf,
+    /// Directory in which the workers of a release of files run.
+    directory: PathBuf,
+    program: ShimProgram,
+    /// Whether they need a restart even if they run the same release.
+    is_due: bool,
+    /// Settings of those that were seen running, by their directories.
+    running: BTreeMap<PathBuf, Run>,
+    /// Stops that are under way. A worker may take minutes to finish its job.
+    stops: Vec<AbortOnDropHandle<()>>,
+}
+
+impl ShimWorkers {
+    pub(crate) fn new(
+        group: GroupName,
+        run_dir: PathBuf,
+        directory: PathBuf,
+        program: ShimProgram,
+    ) -> Self {
+        Self {
+            group,
+            run_dir,
+            directory,
+            program,
+            is_due: false,
+            running: BTreeMap::new(),
+            stops: Vec::new(),
+        }
+    }
+
+    pub(super) fn renew(&mut self) {
+        self.is_due = true;
+    }
+
+    /// Stops the workers of other releases, starts those of this one, and returns their state.
+    pub(super) async fn tend(
+        &mut self,
+        launch: &Launch,
+        secrets: &Secrets,
+    ) -> Result<WorkerState, ExecError> {
+        self.stops.retain(|it| !it.is_finished());
+        if self.stops.is_empty() {
+            self.stop_others(launch).await?;
+        }
+        if !self.stops.is_empty() {
+            return Ok(WorkerState::Replacing);
+        }
+        let mut state = WorkerState::Running;
+        for (name, run) in &launch.spec.workers {
+            let dir = self.run_dir.join(WORKERS).join(self.group.as_str()).join(name.as_str());
+            let handle = ServiceHandle::new(&dir, self.program.clone());
+            let before = handle.ensure_shim().await?.state;
+            let has_run = self.running.insert(dir, run.clone()).is_some();
+            match before {
+                State::Running(_) => continue,
+                State::Ending(_) => return Ok(WorkerState::Replacing),
+                State::Exited(exited) if has_run && !exited.asked => {
+                    state = WorkerState::Failed(format!(
+                        "the worker {name} has {}",
+                        in_words(&exited, secrets)
+                    ));
+                }
+                State::Exited(_) | State::Idle if state == WorkerState::Running => {
+                    state = WorkerState::Replacing
+                }
+                State::Exited(_) | State::Idle => {}
+            }
+            let tree = if launch.kind.has_process() { &launch.tree } else { &self.directory };
+            let (release, version, group) =
+                (launch.release, launch.version.clone(), self.group.clone());
+            let (tree, command, env) = (tree.clone(), run.command.clone(), run.env.clone());
+            handle.start(Start { release, version, group, tree, command, env }).await?;
+        }
+        Ok(state)
+    }
+
+    async fn stop_others(&mut self, launch: &Launch) -> Result<(), ExecError> {
+        for dir in directories(&self.run_dir, &self.group) {
+            let wanted = launch.spec.workers.iter().find(|(name, _)| dir.ends_with(name.as_str()));
+            let handle = ServiceHandle::new(&dir, self.program.clone());
+            let is_known = self.running.contains_key(&dir);
+            // A worker that an earlier release had gets no new shim.
+            let state = match wanted.is_some() || is_known {
+                true => handle.ensure_shim().await?.state,
+                false => handle.status().await.map_or(State::Idle, |it| it.state),
+            };
+            let must_stop = match state {
+                State::Running(it) if it.release != launch.release => true,
+                State::Running(_) => wanted.is_none() || self.is_due,
+                _ => is_known && (wanted.is_none() || self.is_due),
+            };
+            if must_stop {
+                if let Some((_, run)) = wanted {
+                    self.running.entry(dir.clone()).or_insert_with(|| run.clone());
+                }
+                let stop = self.stop(dir);
+                self.stops.push(AbortOnDropHandle::new(tokio::spawn(stop)));
+            }
+        }
+        self.is_due = false;
+        Ok(())
+    }
+
+    /// Stops all workers, as the machine shuts down.
+    pub(super) async fn shut_down(&mut self) {
+        let stops: Vec<_> = directories(&self.run_dir, &self.group)
+            .into_iter()
+            .map(|dir| tokio::spawn(self.stop(dir)))
+            .collect();
+        for stop in stops {
+            let _ = stop.await;
+        }
+    }
+
+    fn stop(&mut self, dir: PathBuf) -> impl Future<Output = ()> + use<> {
+        let run = self.running.remove(&dir).unwrap_or_else(Run::by_unit);
+        let (handle, group) = (ServiceHandle::new(dir, self.program.clone()), self.group.clone());
+        async move {
+            if let Err(error) = handle.stop(run.signal(), run.stop_timeout).await {
+                tracing::error!(%group, %error, "stopping a worker");
+            }
+        }
+    }
+}

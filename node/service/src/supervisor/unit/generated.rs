@@ -1,0 +1,213 @@
+//! Units that baton writes, for programs and for containers.
+
+use std::path::{Path, PathBuf};
+
+use baton_protocol::artifact::service::Run;
+use baton_protocol::id::ReleaseId;
+
+use super::UnitSupervisor;
+use crate::container::Container;
+use crate::kind::Stop;
+use crate::launch::Launch;
+use crate::settings::SETTINGS_FILE;
+use crate::systemd::{SystemdError, container, stop, unit_file};
+use baton_files::access::Access;
+use baton_host::config::UnitConfig;
+use baton_host::store::write_atomically;
+
+/// Name of the file with the environment variables of a release.
+pub(super) const VARIABLES: &str = "variables";
+
+/// Process of a release that has a unit: the service, or a worker.
+pub(super) struct Process<'a> {
+    pub(super) unit: &'a UnitConfig,
+    pub(super) run: &'a Run,
+    pub(super) container: Option<&'a Container>,
+    /// Name of the file for its environment variables.
+    pub(super) variables: &'a str,
+}
+
+impl UnitSupervisor {
+    /// Writes the unit file that runs a release. Returns whether it has changed.
+    pub(super) async fn write_unit(&mut self, release: ReleaseId) -> Result<bool, String> {
+        let launch = self.launcher.load_for(release, self.audience())?;
+        if launch.spec.needs_own_unit() {
+            return Err(
+                "its baton.toml has no [run], and node.toml names no unit for the group".to_owned()
+            );
+        }
+        let unit = &self.unit.clone();
+        let process = Process {
+            unit,
+            run: &launch.spec.run,
+            container: launch.container.as_ref(),
+            variables: VARIABLES,
+        };
+        let text = self.with_socket(self.unit_text(&launch, &process)?);
+        let text = self.with_old_stop(unit, text).await?;
+        self.put_unit(&text).map_err(failed_at(&unit_file::path(unit)))
+    }
+
+    /// Adds the lines with which a unit stops its present process to its next text, if that process has other settings.
+    pub(super) async fn with_old_stop(
+        &mut self,
+        unit: &UnitConfig,
+        text: String,
+    ) -> Result<String, String> {
+        let Ok(present) = std::fs::read_to_string(unit_file::path(unit)) else { return Ok(text) };
+        let state = self.systemd.state(&unit.name).await.map_err(|it| it.to_string())?;
+        let Some(invocation) = state.living_start() else { return Ok(text) };
+        let lines = stop::for_old_process(&present, invocation, &text);
+        self.has_old_stop |= !lines.is_empty();
+        Ok(text + &lines)
+    }
+
+    /// Removes these lines from each unit whose old process has ended.
+    pub(super) async fn drop_old_stops(&mut self) -> Result<(), SystemdError> {
+        if !self.has_old_stop || self.launcher.kind.stop() == Stop::AsUnit {
+            return Ok(());
+        }
+        let mut is_left = false;
+        for unit in self.written_workers().into_iter().chain([self.unit.clone()]) {
+            let path = unit_file::path(&unit);
+            let text = std::fs::read_to_string(&path).unwrap_or_default();
+            if !stop::has_old_process(&text) {
+                continue;
+            }
+            let state = self.systemd.state(&unit.name).await?;
+            let Some(own) = stop::without_old_process(&text, state.living_start()) else {
+                is_left = true;
+                continue;
+            };
+            unit_file::put(&unit, own).map_err(|error| SystemdError::File(path, error))?;
+            self.systemd.reload().await?;
+        }
+        self.has_old_stop = is_left;
+        Ok(())
+    }
+
+    /// Writes the unit file that watches an adopted container. Returns whether it has changed.
+    pub(super) fn watch_container(&self) -> Result<bool, String> {
+        let config = self.launcher.config.container.as_ref();
+        let Some((engine, name)) = config.and_then(|it| Some((it.engine, it.name.as_ref()?)))
+        else {
+            return Ok(false);
+        };
+        let text = container::watcher_text(&self.unit, engine, name, &self.data_dir)?;
+        self.put_unit(&text).map_err(failed_at(&unit_file::path(&self.unit)))
+    }
+
+    /// Writes the variables of a process, and returns the text of its unit.
+    pub(super) fn unit_text(
+        &self,
+        launch: &Launch,
+        process: &Process<'_>,
+    ) -> Result<String, String> {
+        let Process { unit, run, container, variables } = *process;
+        if container.is_none() {
+            unit_file::check(unit, run)?;
+        }
+        let variables = &self.variables_file(launch, variables);
+        self.write_variables(launch, run, variables)?;
+        let title = format!("{} {}", self.launcher.group, launch.version);
+        let program = unit_file::Program {
+            title,
+            tree: &self.launcher.mountable(launch)?,
+            writable: self.launcher.writable_mounts(launch),
+            former_directory: self.launcher.config.former_directory.as_deref(),
+            run,
+            user: &self.launcher.user().unwrap_or_default(),
+            home: self.launcher.home(),
+            data_dir: &self.data_dir,
+            variables,
+        };
+        let before =
+            if *unit == self.unit { self.launcher.stale_deletion(launch) } else { String::new() };
+        Ok(container.map_or_else(
+            || unit_file::text(unit, &program, &before),
+            |it| container::text(unit, &program, it),
+        ))
+    }
+
+    /// Returns the path of a file with variables. Engines read another format than systemd.
+    pub(super) fn variables_file(&self, launch: &Launch, name: &str) -> PathBuf {
+        self.dir.join(if launch.container.is_some() {
+            format!("container-{name}")
+        } else {
+            name.to_owned()
+        })
+    }
+
+    /// Writes the environment variables of a process.
+    pub(super) fn write_variables(
+        &self,
+        launch: &Launch,
+        run: &Run,
+        file: &Path,
+    ) -> Result<(), String> {
+        let (id, version) = (launch.release.to_string(), launch.version.as_str());
+        let ours = [
+            ("BATON_RELEASE", id.as_str()),
+            ("BATON_VERSION", version),
+            ("BATON_GROUP", self.launcher.group.as_str()),
+        ];
+        let all = ours
+            .into_iter()
+            .chain(run.env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        let text = match launch.container {
+            Some(_) => container::variables(all),
+            None => unit_file::variables([("LANG", "C.UTF-8")].into_iter().chain(all)),
+        };
+        self.write_private(file, &text)
+    }
+
+    /// Returns an adopted unit that also gets the variables of the group, from a file with this name.
+    pub(super) fn with_group_variables(
+        &self,
+        unit: &UnitConfig,
+        launch: Option<&Launch>,
+        name: &str,
+    ) -> Result<UnitConfig, String> {
+        let variables = launch.into_iter().flat_map(|it| self.launcher.group_variables(&it.given));
+        let (text, mut unit) = (
+            unit_file::variables(variables.map(|(name, value)| (name.as_str(), value))),
+            unit.clone(),
+        );
+        if !text.is_empty() {
+            let file = self.dir.join(format!("group-{name}"));
+            self.write_private(&file, &text)?;
+            unit.environment.of_group = Some(file);
+        }
+        Ok(unit)
+    }
+
+    /// Writes a file that other users must not read.
+    fn write_private(&self, file: &Path, text: &str) -> Result<(), String> {
+        Access::Private.directory(&self.dir).map_err(failed_at(&self.dir))?;
+        Access::Private.restrict_directory(&self.dir).map_err(failed_at(&self.dir))?;
+        write_atomically(file, text.as_bytes()).map_err(|error| error.to_string())
+    }
+
+    /// Stops a unit whose next file would not know the present container, for example after a change of the engine.
+    pub(super) async fn stop_other_container(
+        &mut self,
+        unit: &UnitConfig,
+        next: Option<&Container>,
+    ) -> Result<(), String> {
+        let present = std::fs::read_to_string(unit_file::path(unit)).unwrap_or_default();
+        let is_known = next.is_some_and(|next| present.contains(&container::removal(next)));
+        if self.launcher.kind.stop() == Stop::AsUnit || is_known || !container::is_in_unit(&present)
+        {
+            return Ok(());
+        }
+        // With this file, the next daemon would think that a person has stopped the service.
+        if *unit == self.unit {
+            self.remove(SETTINGS_FILE).map_err(|error| error.to_string())?;
+        }
+        self.systemd.stop(&unit.name).await.map_err(|error| error.to_string())
+    }
+}
+
+pub(super) fn failed_at(path: &Path) -> impl Fn(std::io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
+}

@@ -1,0 +1,80 @@
+//! Last lines of a unit, as the report of a failure quotes them.
+
+use std::path::Path;
+
+use baton_protocol::limits::REASON_BYTES_MAX;
+use baton_protocol::text;
+
+use super::UnitSupervisor;
+use crate::logs;
+use crate::systemd::{environment, journal, standard_error, task};
+
+/// Last lines of the service's output in the reason of a failure.
+const LINES: usize = 10;
+
+impl UnitSupervisor {
+    /// Whether a file of `EnvironmentFile=` holds settings of the server. The other ones are written for each start, in any slot.
+    pub(super) fn is_source(&self, path: &Path) -> bool {
+        !environment::is_printed(path) && !path.starts_with(self.dir.parent().unwrap_or(&self.dir))
+    }
+
+    /// Returns why the start that was seen last has ended, if systemd has restarted the unit by itself since then.
+    ///
+    /// The unit's state does not tell: a restart can be over between two looks, and `systemctl restart` is no crash.
+    pub(super) async fn crash(&mut self) -> Option<String> {
+        let name = self.unit.name.clone();
+        let restarts = self.systemd.restarts(&name).await.ok()?;
+        let ended = self.seen.as_ref().and_then(|it| it.living_start()).map(str::to_owned);
+        let reason = match ended.filter(|_| self.restarts.is_some_and(|it| it < restarts)) {
+            Some(invocation) => Some(self.said(&name, "the service has ended", &invocation).await),
+            None => None,
+        };
+        self.restarts = Some(restarts);
+        reason
+    }
+
+    /// Like [`Self::said`]. For a task, it adds the standard error, and the command that shows more.
+    pub(super) async fn said_by_task(
+        &mut self,
+        unit: &str,
+        text: &str,
+        invocation: &str,
+    ) -> String {
+        let said = self.said(unit, text, invocation).await;
+        if !task::is_task(unit) {
+            return said;
+        }
+        let errors = self.launcher.secrets.hide(&standard_error::lines(unit).await.join("\n"));
+        let excerpt =
+            standard_error::excerpt(&errors, &said).map(|it| format!("Its standard error:\n{it}"));
+        let hint = logs::read_only_hint(&errors)
+            .filter(|it| !said.contains(it))
+            .map(|it| format!("{it}\n"));
+        let more = String::from_iter([excerpt, hint].into_iter().flatten());
+        text::shorten(
+            &format!("{said}\n{more}All its lines: journalctl -u {unit}"),
+            REASON_BYTES_MAX,
+        )
+    }
+
+    /// Adds the last lines of one start of a unit to `text`, without any secret.
+    pub(super) async fn said(&mut self, unit: &str, text: &str, invocation: &str) -> String {
+        // An adopted unit has files with settings of its own.
+        let files = self.systemd.environment_files(unit).await.unwrap_or_default();
+        self.launcher.secrets.learn(files.into_iter().filter(|path| self.is_source(path)));
+        // Each probe cancels the wait for a change. With a short `ready.interval`, a reading that began anew each time would never end.
+        self.reading.take_if(|(read, _)| read != invocation);
+        let (_, reading) = self.reading.get_or_insert_with(|| {
+            let own = invocation.to_owned();
+            (own.clone(), tokio::spawn(async move { journal::last_lines(&own, LINES).await }))
+        });
+        let lines = reading.await.unwrap_or_default().join("\n");
+        self.reading = None;
+        let text = format!("{text}\n{}", self.launcher.secrets.hide(&lines));
+        // The hint is about `writable`, which images lack. A text that is too long keeps its end, and so the hint.
+        let hint =
+            logs::read_only_hint(&lines).filter(|_| self.launcher.config.container.is_none());
+        let text = format!("{text}\n{}", hint.unwrap_or_default());
+        text::shorten(text.trim_end_matches('\n'), REASON_BYTES_MAX)
+    }
+}

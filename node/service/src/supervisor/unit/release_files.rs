@@ -1,0 +1,86 @@
+//! Files that a unit mounts: a release, and the paths of `persist`.
+
+use super::UnitSupervisor;
+use crate::launch::{Launch, Launcher};
+use crate::settings::SETTINGS_FILE;
+use crate::supervisor::{Supervisor as _, blocking};
+use crate::systemd::{SystemdError, plain_copy};
+
+impl UnitSupervisor {
+    /// Makes the files of a release usable for the service's user, or for the engine.
+    pub(super) async fn prepare_files(&mut self, launch: &Launch) -> Result<(), String> {
+        if launch.container.is_some() {
+            return launch.load_image().await;
+        }
+        self.provide_variables().await?;
+        let own_user = match self.has_drop_in() {
+            true => Some(
+                self.systemd.settings(&self.unit.name).await.map_err(|it| it.to_string())?.user,
+            ),
+            false => None,
+        };
+        let (launcher, launch) = (self.launcher.clone(), launch.clone());
+        blocking(move || {
+            match own_user {
+                Some(user) => {
+                    launcher.provide_writable(&launch, Some(&user))?;
+                    launcher.give_to(&launch, &user)?;
+                }
+                None => launcher.provide(&launch)?,
+            }
+            // A task before the first start must be able to write a database that was there.
+            if !launcher.has_run(&launcher.group) && launcher.user().is_some() {
+                launcher.separate_databases()?;
+            }
+            launcher.mountable(&launch).map(drop)
+        })
+        .await
+    }
+
+    /// Writes the unit that copies the `env_file`, if that needs a copy.
+    pub(super) async fn provide_variables(&mut self) -> Result<(), String> {
+        let Some(file) = &self.unit.environment.file else { return Ok(()) };
+        match plain_copy::provide(file)
+            .map_err(|error| format!("the unit that copies {}: {error}", file.display()))?
+        {
+            true => self.systemd.reload().await.map_err(|it| it.to_string()),
+            false => Ok(()),
+        }
+    }
+
+    /// Gives the databases their directories, and the tree the latest state of its release. The service is about to restart.
+    pub(super) async fn prepare_mounts(&mut self, launch: &Launch) -> Result<(), String> {
+        if launch.container.is_some() {
+            return Ok(());
+        }
+        let before = self.process().and_then(|it| self.mounted(it).ok()?);
+        let separate = |launcher: Launcher| blocking(move || launcher.separate_databases());
+        let mut in_use = separate(self.launcher.clone()).await?;
+        // Other units may depend on an adopted one, and with two slots the other instance serves.
+        if !in_use.is_empty() && !self.has_drop_in() && self.launcher.config.second.is_none() {
+            self.stop_all().await.map_err(|it| it.to_string())?;
+            in_use = separate(self.launcher.clone()).await?;
+        }
+        self.launcher.directory().tell_in_use(&in_use);
+        let (launcher, launch) = (self.launcher.clone(), launch.clone());
+        blocking(move || {
+            // The way back must find its tree, because the disk may be full by then. A failure shows again if it is needed.
+            if let Some(before) = before.and_then(|it| launcher.load(it).ok()) {
+                let _ = launcher.mountable(&before);
+            }
+            launcher.store.refresh_mountable(launch.release).map_err(|it| it.to_string())?;
+            launcher.mountable(&launch).map(drop)
+        })
+        .await
+    }
+
+    /// Stops the service and its workers ahead of their restart.
+    async fn stop_all(&mut self) -> Result<(), SystemdError> {
+        // With this file, the next daemon would think that a person has stopped the service.
+        self.remove(SETTINGS_FILE)?;
+        for unit in self.written_workers().into_iter().chain([self.unit.clone()]) {
+            self.systemd.stop(&unit.name).await?;
+        }
+        Ok(())
+    }
+}

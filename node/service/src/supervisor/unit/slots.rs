@@ -1,0 +1,129 @@
+//! Units of two instances side by side. Each slot has a unit, which is enabled while the slot holds an instance.
+
+use std::io;
+
+use baton_protocol::slot::Slot;
+
+use super::UnitSupervisor;
+use crate::attempts::Attempts;
+use crate::launch::{Audience, slot_link};
+use crate::settings::SETTINGS_FILE;
+use crate::systemd::socket::Socket;
+use crate::systemd::{SystemdError, UnitState, drop_in, environment, unit_file};
+use baton_files::access::Access;
+use baton_host::store::write_atomically;
+
+/// Name of the file that exists while the unit may run on the socket for trials.
+const TRIAL: &str = "trial";
+
+impl UnitSupervisor {
+    /// Returns the clients for which the unit is set up.
+    pub(super) fn audience(&self) -> Audience {
+        if self.dir.join(TRIAL).exists() { Audience::Probes } else { Audience::Users }
+    }
+
+    /// Records the clients of the next process. A trial ends before its record does, so that it never passes for more.
+    pub(super) async fn set_audience(&mut self, audience: Audience) -> Result<(), String> {
+        if self.audience() == Audience::Probes {
+            self.empty_slot().await;
+        }
+        if audience == Audience::Probes {
+            Access::Private
+                .directory(&self.dir)
+                .map_err(|error| format!("{}: {error}", self.dir.display()))?;
+            write_atomically(&self.dir.join(TRIAL), b"").map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+
+    fn socket(&self) -> Option<Socket> {
+        let ([shared, trial], unit) = (self.launcher.socket()?.ports, &self.launcher.config.unit);
+        Some(match self.audience() {
+            Audience::Users => Socket::shared(unit, shared),
+            Audience::Probes => Socket::trial(unit, trial),
+        })
+    }
+
+    /// Adds the lines for the socket to the text of the unit, if the instances share one.
+    pub(super) fn with_socket(&self, text: String) -> String {
+        text + &self.socket().map(|socket| socket.lines()).unwrap_or_default()
+    }
+
+    /// Writes the unit file with all that it refers to. Returns whether anything has changed.
+    pub(super) fn put_unit(&self, text: &str) -> io::Result<bool> {
+        if self.launcher.slot == Slot::Second {
+            unit_file::share_drop_ins(&self.launcher.config.unit, &self.unit)?;
+        }
+        let has_socket_changed = self.socket().map_or(Ok(false), |socket| socket.put())?;
+        Ok(has_socket_changed | unit_file::put(&self.unit, text)?)
+    }
+
+    /// Points an adopted unit at its group's link again, after the group has gone back to one slot.
+    pub(super) async fn leave_slot_link(&mut self) -> Result<(), String> {
+        let text = std::fs::read_to_string(drop_in::path(&self.unit)).unwrap_or_default();
+        if self.launcher.config.second.is_none()
+            && text.contains(&slot_link(&self.launcher.instance()))
+        {
+            self.show(self.next_release()?).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the slot ready for a start.
+    pub(super) async fn occupy_slot(&mut self) -> Result<(), SystemdError> {
+        if self.launcher.config.second.is_none() || self.audience() == Audience::Probes {
+            return Ok(());
+        }
+        self.systemd.set_enabled(&self.unit.name, true).await?;
+        if let Some(socket) = self.socket()
+            && !self.systemd.is_active(&socket.name).await?
+        {
+            // An instance from before `socket = true` has opened the port itself, and cannot hand it over.
+            let other = self.launcher.config.unit_of(self.launcher.slot.other());
+            self.systemd.stop(&other.name).await?;
+        }
+        Ok(())
+    }
+
+    /// Stops and disables the unit. Repeats that until it has worked, as the slot's next instance needs the port.
+    pub(super) async fn empty_slot(&mut self) {
+        let group = self.launcher.group.clone();
+        let mut attempts = Attempts::new(&group, "stopping an instance");
+        while let Err(error) = self.try_to_empty().await {
+            attempts.failed(&error).await;
+        }
+        attempts.succeeded();
+        self.seen = Some(UnitState::Inactive);
+    }
+
+    async fn try_to_empty(&mut self) -> Result<(), SystemdError> {
+        // With this file, the next daemon would think that a person has stopped the unit.
+        self.remove(SETTINGS_FILE)?;
+        if self.has_drop_in() || unit_file::path(&self.unit).exists() {
+            self.systemd.set_enabled(&self.unit.name, false).await?;
+        }
+        self.systemd.stop(&self.unit.name).await?;
+        environment::forget(&self.unit.name);
+        self.remove_adopted_container().await;
+        self.remove(TRIAL)
+    }
+
+    /// Removes the stopped container of an adoption, if it is left. Its restart policy would start it at the next boot.
+    async fn remove_adopted_container(&self) {
+        if let Some(config) = &self.launcher.config.container
+            && let (Some(name), Slot::First) = (&config.name, self.launcher.slot)
+        {
+            let _ = config.engine.ask(&["rm", name]).await;
+        }
+    }
+
+    pub(super) fn remove(&self, name: &str) -> Result<(), SystemdError> {
+        let path = self.dir.join(name);
+        match std::fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(SystemdError::File(path, error))
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Units of workers. They belong to the group and not to a slot, and run the release of the instance that is in use.
+//!
+//! So a release takes no job before it is ready, and green takes none before the switch. A file records the release for which the
+//! restarts were ordered. After a crash before that, the next daemon orders them again.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use baton_protocol::agent::service::WorkerState;
+use baton_protocol::id::RevisionId;
+
+use super::UnitSupervisor;
+use super::generated::{Process, failed_at};
+use crate::adopted::{OwnFiles, WORKERS_LINK};
+use crate::launch::Launch;
+use crate::offer::started_with;
+use crate::systemd::environment::Exports;
+use crate::systemd::{SystemdError, UNITS, UnitState, drop_in, environment, unit_file};
+use baton_files::access::Access;
+use baton_host::config::UnitConfig;
+use baton_host::store::write_atomically;
+
+/// Name of the file with the release of the workers, in the directory of the first slot.
+const RECORD: &str = "workers";
+
+/// Knowledge of one slot about the workers.
+#[derive(Default)]
+pub(super) struct Workers {
+    /// Whether the workers need a restart even if they run the same release.
+    is_due: bool,
+    /// Whether no worker of another release is left.
+    are_others_gone: bool,
+    /// Id of the start that was seen last, by unit. A quick restart shows only in a new id.
+    invocations: BTreeMap<String, String>,
+}
+
+impl Workers {
+    pub(super) fn renew(&mut self) {
+        self.is_due = true;
+    }
+}
+
+impl UnitSupervisor {
+    /// Replaces the workers if that is due, and returns their state.
+    pub(super) async fn follow_with_workers(
+        &mut self,
+        launch: &Launch,
+        is_in_use: bool,
+    ) -> Result<WorkerState, String> {
+        let (units, group) = (self.worker_units(launch), self.launcher.group.as_str());
+        // A unit that has restarted with the service must keep running, as a worker must.
+        let watched =
+            Vec::from_iter(units.iter().cloned().chain(self.launcher.config.together_units()));
+        if !is_in_use {
+            self.workers.invocations.clear();
+            return Ok(if watched.is_empty() {
+                WorkerState::Running
+            } else {
+                WorkerState::Replacing
+            });
+        }
+        let record = self.dir.with_file_name(group).join(RECORD);
+        let is_recorded =
+            std::fs::read_to_string(&record).is_ok_and(|it| it == self.workers_record(launch));
+        // An adoption restarts nothing, and the slot gets its link with the first deployment.
+        let is_deployed = || self.launcher.store.current_link(&self.launcher.link()).exists();
+        if self.workers.is_due || (!is_recorded && is_deployed()) {
+            self.replace_workers(launch, &units, &record).await?;
+            if !units.is_empty() {
+                return Ok(WorkerState::Replacing);
+            }
+        }
+        self.worker_state(&watched).await.map_err(|it| it.to_string())
+    }
+
+    /// Returns the text of the record for the service that runs: its release, and the revision of its settings if it has any.
+    fn workers_record(&self, launch: &Launch) -> String {
+        match started_with(&self.dir) {
+            RevisionId(0) => launch.release.to_string(),
+            revision => format!("{} {revision}", launch.release),
+        }
+    }
+
+    fn worker_units(&self, launch: &Launch) -> Vec<UnitConfig> {
+        let config = &self.launcher.config;
+        if self.has_drop_in() {
+            return config.worker_units().collect();
+        }
+        let unit =
+            |name| config.unit.named(&format!("{}{name}.service", config.unit.worker_prefix()));
+        launch.spec.workers.keys().map(unit).collect()
+    }
+
+    async fn replace_workers(
+        &mut self,
+        launch: &Launch,
+        units: &[UnitConfig],
+        record: &Path,
+    ) -> Result<(), String> {
+        record
+            .parent()
+            .map_or(Ok(()), |it| Access::Private.directory(it))
+            .map_err(failed_at(record))?;
+        write_atomically(record, b"").map_err(|it| it.to_string())?;
+        if self.has_drop_in() {
+            self.write_drop_ins(launch, units)?
+        } else {
+            self.write_workers(launch, units).await?
+        }
+        self.restart_workers(units).await.map_err(|it| it.to_string())?;
+        self.workers = Workers::default();
+        write_atomically(record, self.workers_record(launch).as_bytes())
+            .map_err(|it| it.to_string())
+    }
+
+    fn write_drop_ins(&self, launch: &Launch, units: &[UnitConfig]) -> Result<(), String> {
+        // With the group's link, a worker that restarts by itself could run a release that is not ready yet.
+        let (store, name) =
+            (&self.launcher.store, format!("{}{WORKERS_LINK}", self.launcher.group));
+        if !units.is_empty() {
+            self.launcher.link_mountable(&name, launch.release)?;
+        }
+        let link = store.current_link(&name);
+        let stays = !OwnFiles::load(&self.dir).is_some_and(|own| own.leaves);
+        for unit in units {
+            let unit = &self.with_group_variables(unit, Some(launch), "worker-variables")?;
+            let text = stays.then(|| {
+                drop_in::text(unit, Some(&link), Exports::Read)
+                    + &self.launcher.writable_mounts(launch)
+            });
+            drop_in::put(unit, text.as_deref()).map_err(failed_at(&drop_in::path(unit)))?;
+        }
+        Ok(())
+    }
+
+    async fn write_workers(&mut self, launch: &Launch, units: &[UnitConfig]) -> Result<(), String> {
+        // The other workers stop with their restart, when systemd has their new files. An older baton wrote none of the lines
+        // that let a job finish.
+        for old in self.written_workers().iter().filter(|unit| !units.contains(unit)) {
+            self.systemd.order_stop(&old.name).await.map_err(|it| it.to_string())?;
+        }
+        for (unit, (name, run)) in units.iter().zip(&launch.spec.workers) {
+            let container = launch.container.as_ref().map(|it| it.beside(unit.container_name()));
+            let process = Process {
+                unit,
+                run,
+                container: container.as_ref(),
+                variables: &format!("variables-{name}"),
+            };
+            self.stop_other_container(unit, process.container).await?;
+            let text = self.with_old_stop(unit, self.unit_text(launch, &process)?).await?;
+            unit_file::put(unit, &text).map_err(failed_at(&unit_file::path(unit)))?;
+        }
+        Ok(())
+    }
+
+    /// Orders the restart of these workers. A worker may take minutes to finish its job.
+    async fn restart_workers(&mut self, units: &[UnitConfig]) -> Result<(), SystemdError> {
+        // systemd could start a crashing worker from its new file, and the restart would then interrupt the first job.
+        for unit in units {
+            let state = self.systemd.state(&unit.name).await?;
+            let has_crashed = self.systemd.restarts(&unit.name).await.is_ok_and(|it| it > 0);
+            if has_crashed || matches!(state, UnitState::Starting | UnitState::Ended { .. }) {
+                self.systemd.order_stop(&unit.name).await?;
+            }
+        }
+        if !units.is_empty() {
+            self.systemd.reload().await?;
+        }
+        for unit in units {
+            self.systemd.restart(&unit.name).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the units of all other workers that have stopped. Returns whether none is left.
+    async fn remove_others(&mut self, units: &[UnitConfig]) -> Result<bool, SystemdError> {
+        for old in self.written_workers().iter().filter(|unit| !units.contains(unit)) {
+            if self.systemd.has_job(&old.name).await? {
+                return Ok(false);
+            }
+            self.systemd.stop(&old.name).await?; // a boot starts it again
+            environment::forget(&old.name);
+            unit_file::remove(old)
+                .map_err(|error| SystemdError::File(unit_file::path(old), error))?;
+        }
+        Ok(true)
+    }
+
+    pub(super) fn written_workers(&self) -> Vec<UnitConfig> {
+        let main = &self.launcher.config.unit;
+        let files = std::fs::read_dir(UNITS).into_iter().flatten().flatten();
+        let names = files.filter_map(|file| file.file_name().into_string().ok());
+        let names = names
+            .filter(|name| name.starts_with(&main.worker_prefix()) && name.ends_with(".service"));
+        names.map(|name| main.named(&name)).collect()
+    }
+
+    async fn worker_state(&mut self, units: &[UnitConfig]) -> Result<WorkerState, SystemdError> {
+        self.workers.are_others_gone =
+            self.workers.are_others_gone || self.remove_others(units).await?;
+        let mut state = if self.workers.are_others_gone {
+            WorkerState::Running
+        } else {
+            WorkerState::Replacing
+        };
+        for UnitConfig { name, .. } in units {
+            let role = if self.launcher.config.together.contains(name) { "unit" } else { "worker" };
+            // The order matters: a job that is over has set the state.
+            let ended = match (self.systemd.has_job(name).await?, self.systemd.state(name).await?) {
+                (true, _) | (_, UnitState::Starting) => {
+                    state = WorkerState::Replacing;
+                    None
+                }
+                (_, UnitState::Running { invocation, .. }) => self
+                    .workers
+                    .invocations
+                    .insert(name.clone(), invocation.clone())
+                    .filter(|last| *last != invocation),
+                (_, UnitState::Ended { invocation } | UnitState::Failed { invocation, .. }) => {
+                    Some(invocation)
+                }
+                (_, UnitState::Inactive) => {
+                    return Ok(WorkerState::Failed(format!(
+                        "the {role} {name} is stopped: systemctl start {name}"
+                    )));
+                }
+            };
+            if let Some(invocation) = ended {
+                return Ok(WorkerState::Failed(
+                    self.said(name, &format!("the {role} {name} has ended"), &invocation).await,
+                ));
+            }
+        }
+        Ok(state)
+    }
+}

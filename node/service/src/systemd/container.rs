@@ -1,0 +1,175 @@
+//! Unit whose process is the client of an engine, attached to a container.
+//!
+//! The client runs as root. So no variable of a release may reach it: the engine reads them from files.
+
+use std::path::Path;
+use std::time::Duration;
+
+use baton_protocol::artifact::service::Run;
+
+use super::environment;
+use super::unit_file::{Program, frame};
+use crate::container::Container;
+use baton_api::systemctl::quoted;
+use baton_files::engine::Engine;
+use baton_host::config::UnitConfig;
+
+/// Script that stops and removes the container `$1` with the client `$0`, and keeps its volumes. It fails if the container
+/// stays, or if the engine does not answer within `$2` seconds.
+///
+/// The socket of a dead Docker still takes requests, and never answers. But stopping or removing a container may rightly take long. So
+/// the script waits for these two requests only as long as the engine answers others.
+///
+/// A Docker that dies while it starts a container believes afterward that the container never ran. The processes would keep their
+/// port forever, so the script kills all that remain in the container's control group. A podman that dies while it creates a
+/// container does not list it, but keeps its name taken until `rm`. A name of hex digits is left out there: the engine would
+/// take it for the beginning of another container's id.
+const REMOVE: &str = "name=$1 within=$2; \
+    exists() { all=$(timeout $within $0 ps --all --no-trunc --format={{.Names}}={{.ID}}) || exit; \
+    for one in $all; do id=${one##*=}; case ,${one%=*}, in *,$name,*) return 0;; esac; done; return 1; }; \
+    request() { $0 $* >/dev/null & while timeout $within tail --pid=$! -s 0.02 -f /dev/null; [ $? = 124 ]; \
+    do timeout $within $0 ps >/dev/null || exit; done; wait $!; }; \
+    exists || { case $name in *[!0-9a-f]*) timeout $within $0 rm --force $name >/dev/null 2>&1;; esac; exit 0; }; \
+    request stop $name; \
+    for process in $(grep -lsF $id /proc/[0-9]*/cgroup | cut -d/ -f3); do kill -9 $process 2>/dev/null; done; \
+    exists || exit 0; request rm --force $name || ! exists";
+
+/// Time for which a unit that stops waits for the engine. systemd restarts a crashed Docker only after this unit has stopped.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+
+/// Time that the engine gets beyond the time in which the container has to stop.
+const ENGINE_TIME: Duration = Duration::from_secs(60);
+
+/// Directory in which a container finds the credentials.
+const CREDENTIALS: &str = "/run/credentials";
+
+/// Returns the text of the unit file.
+pub fn text(unit: &UnitConfig, program: &Program<'_>, container: &Container) -> String {
+    let lines = format!(
+        "{}ExecStart={}\nExecStop=-{}\nTimeoutSec={}ms\n",
+        settings(unit, container),
+        command(unit, container, program.run, program.variables),
+        removal(container),
+        (program.run.stop_timeout + ENGINE_TIME).as_millis(),
+    );
+    frame(unit, &program.title, program.data_dir, needs(container.config.engine), &lines)
+}
+
+/// Returns the text of a unit that only watches an adopted container. The first deployment replaces both.
+///
+/// # Errors
+/// The engine is not installed.
+pub fn watcher_text(
+    unit: &UnitConfig,
+    engine: Engine,
+    name: &str,
+    data_dir: &Path,
+) -> Result<String, String> {
+    let client = engine.program()?.display().to_string();
+    // Without this variable, podman moves the container's monitor out of the unit, where systemd would kill it.
+    let lines = format!(
+        "UnsetEnvironment=INVOCATION_ID\nExecStartPre={client} start {name}\nExecStart={client} wait {name}\nExecStop=-{client} stop {name}\n"
+    );
+    Ok(frame(unit, &format!("container {name}"), data_dir, needs(engine), &lines))
+}
+
+/// Whether the text of a unit file runs or watches a container.
+pub fn is_in_unit(text: &str) -> bool {
+    text.contains("\nUnsetEnvironment=INVOCATION_ID\n")
+}
+
+fn needs(engine: Engine) -> &'static str {
+    match engine {
+        Engine::Docker => "docker.service",
+        Engine::Podman => "",
+    }
+}
+
+/// Returns the lines that every unit with a container needs. A container outlives a killed client, and a power cut leaves
+/// a stopped one. So it is removed both before the client starts and after its end.
+pub fn settings(unit: &UnitConfig, container: &Container) -> String {
+    let patient = removal_within(container, ENGINE_TIME);
+    let (removal, (printing, _)) = (removal(container), environment::for_engine(unit));
+    format!(
+        "UnsetEnvironment=INVOCATION_ID\n{printing}ExecStartPre={patient}\nExecStopPost=-{removal}\n"
+    )
+}
+
+/// Returns the command that removes a container when its unit stops.
+pub fn removal(container: &Container) -> String {
+    removal_within(container, ANSWERS_WITHIN)
+}
+
+fn removal_within(container: &Container, time: Duration) -> String {
+    let (client, seconds) = (container.client.to_string_lossy(), time.as_secs().to_string());
+    line(["/bin/sh", "-c", REMOVE, &client, &container.name, &seconds].map(String::from))
+}
+
+/// Returns the value of `ExecStart`.
+pub fn command(unit: &UnitConfig, container: &Container, run: &Run, variables: &Path) -> String {
+    line(
+        [
+            options(unit, container, run, variables),
+            vec![container.image.to_string()],
+            run.command.clone(),
+        ]
+        .concat(),
+    )
+}
+
+/// Returns the client with all options, also those for the server's settings and secrets.
+pub fn options(
+    unit: &UnitConfig,
+    container: &Container,
+    run: &Run,
+    variables: &Path,
+) -> Vec<String> {
+    let (given, mut words) = (&unit.environment, container.options(run));
+    let (_, copies) = environment::for_engine(unit);
+    let files = [variables].into_iter().chain(copies.iter().map(AsRef::as_ref));
+    words.extend(files.map(|file| format!("--env-file={}", file.display())));
+    words.extend(given.credentials.iter().map(|(name, file)| {
+        format!("--mount=type=bind,source={},target={CREDENTIALS}/{name},readonly", file.display())
+    }));
+    words.extend(
+        (!given.credentials.is_empty())
+            .then(|| format!("--env=CREDENTIALS_DIRECTORY={CREDENTIALS}")),
+    );
+    words
+}
+
+/// Returns the text of a file for `--env-file`, which knows no quotes.
+pub fn variables<'a>(variables: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+    variables.map(|(name, value)| format!("{name}={value}\n")).collect()
+}
+
+/// Returns a command for a unit file. `:` keeps systemd from replacing variables.
+fn line(words: impl IntoIterator<Item = String>) -> String {
+    let mut words = words.into_iter();
+    let program = format!(":{}", words.next().unwrap_or_default());
+    [program].into_iter().chain(words.map(|word| quoted(&word))).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    /// Client of an engine that dies at the request `$DIES_AT`. From then on, each request hangs until the test is over.
+    const CLIENT: &str = "[ $1 = $DIES_AT ] && touch dead
+        while [ -e dead ]; do sleep 0.1; done
+        echo shop=no-control-group-has-this-id";
+
+    #[test]
+    fn the_removal_does_not_wait_for_an_engine_that_has_died() {
+        for request in ["ps", "stop", "rm"] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join("client"), CLIENT).unwrap();
+            let mut removal = Command::new("timeout");
+            removal.args(["--signal=KILL", "30", "sh", "-c", REMOVE, "sh client", "shop", "0.5"]);
+            removal.current_dir(&dir).env("DIES_AT", request).stderr(Stdio::null());
+            assert_eq!(removal.status().unwrap().code(), Some(124), "{request}");
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Drop-in file of a unit, by which its processes see the files of a release at the service's usual directory. This holds
+//! for whoever starts the unit. A running process is not affected.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::environment::Exports;
+use super::{UNITS, environment};
+use crate::adopted::WORKERS_LINK;
+use crate::boot::UNIT_LINES;
+use crate::directory::persist;
+use baton_files::access::Access;
+use baton_host::config::UnitConfig;
+use baton_host::store::write_atomically_with;
+
+/// Name of the drop-in file, and its first words.
+const FILE: &str = "baton.conf";
+const WRITTEN_BY_BATON: &str = "# Written by baton";
+
+/// Returns the path of the drop-in file.
+pub fn path(unit: &UnitConfig) -> PathBuf {
+    Path::new(UNITS).join(format!("{}.d", unit.name)).join(FILE)
+}
+
+/// Returns the text of the drop-in file. `release` is the link to the files; without it the service's own files stay
+/// visible.
+pub fn text(unit: &UnitConfig, release: Option<&Path>, exports: Exports) -> String {
+    // At a shutdown, baton drains the service before systemd stops it.
+    let mut text = format!(
+        "{WRITTEN_BY_BATON}. `baton unadopt` removes it.\n[Unit]\nBefore=baton.service\n{UNIT_LINES}"
+    );
+    let service = settings(unit, release, exports);
+    if let Some(release) = release {
+        text.push_str(&format!("RequiresMountsFor={}\n", release.display()));
+    }
+    if !service.is_empty() {
+        text.push_str(&format!("\n[Service]\n{service}"));
+    }
+    text
+}
+
+/// Returns the lines that give a process the server's settings and the files of a release.
+pub fn settings(unit: &UnitConfig, release: Option<&Path>, exports: Exports) -> String {
+    let mut lines = environment::lines(unit, exports);
+    if let Some(release) = release {
+        let (release, directory) = (release.display(), unit.directory.display());
+        lines.push_str(&format!("BindReadOnlyPaths={release}:{directory}\n"));
+        lines.push_str(&persist::mounts(unit));
+    }
+    lines
+}
+
+/// Writes the drop-in file, or removes it if there is no text. Returns whether anything has changed, so that systemd must
+/// read it.
+///
+/// # Errors
+/// The file cannot be written or removed.
+pub fn put(unit: &UnitConfig, text: Option<&str>) -> io::Result<bool> {
+    let text = text.map(baton_host::older_systemd::fitted).transpose()?;
+    let text = text.as_deref();
+    let path = path(unit);
+    let present = std::fs::read_to_string(&path).ok();
+    if present.as_deref() == text {
+        return Ok(false);
+    }
+    let directory = path.parent().unwrap_or(Path::new(UNITS));
+    match text {
+        Some(text) => {
+            Access::Public.directory(directory)?;
+            write_atomically_with(Access::Public, &path, text.as_bytes())
+                .map_err(io::Error::other)?;
+        }
+        None => {
+            std::fs::remove_file(&path)?;
+            // Other drop-in files of the unit stay, and so does their directory.
+            let _ = std::fs::remove_dir(directory);
+        }
+    }
+    Ok(true)
+}
+
+/// Removes the drop-in files that mount a release of a group, except those of the `units`. `link` is the group's link to its release.
+/// Returns the units that had one.
+///
+/// # Errors
+/// A file cannot be removed.
+pub fn remove_others(link: &Path, units: &[String]) -> io::Result<Vec<String>> {
+    let mounts =
+        ["", WORKERS_LINK].map(|end| format!("\nBindReadOnlyPaths={}{end}:", link.display()));
+    let mut removed = Vec::new();
+    for entry in std::fs::read_dir(UNITS)?.flatten() {
+        let (name, file) = (entry.file_name(), entry.path().join(FILE));
+        let Some(unit) = name.to_str().and_then(|it| it.strip_suffix(".d")) else { continue };
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let is_ours =
+            text.starts_with(WRITTEN_BY_BATON) && mounts.iter().any(|it| text.contains(it));
+        if is_ours && !units.iter().any(|it| it == unit) {
+            std::fs::remove_file(file)?;
+            let _ = std::fs::remove_dir(entry.path());
+            removed.push(unit.to_owned());
+        }
+    }
+    Ok(removed)
+}
+
+/// Returns the link of each group whose release a drop-in file mounts, whether or not `node.toml` still names the unit.
+pub fn mounted_links() -> Vec<PathBuf> {
+    let units = std::fs::read_dir(UNITS).into_iter().flatten().flatten();
+    let texts = units.filter_map(|entry| std::fs::read_to_string(entry.path().join(FILE)).ok());
+    texts.filter_map(|text| mounted_link(&text)).collect()
+}
+
+fn mounted_link(text: &str) -> Option<PathBuf> {
+    let mut lines = text.strip_prefix(WRITTEN_BY_BATON)?.lines();
+    let mount = lines.find_map(|line| line.strip_prefix("BindReadOnlyPaths="))?;
+    let link = Path::new(mount.split_once(':')?.0);
+    // The links of slots and workers have the group's name before a `+`.
+    Some(link.with_file_name(link.file_name()?.to_str()?.split('+').next()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_is_read_only_and_what_belongs_to_the_server_is_not() {
+        let persist = ["uploads".to_owned()];
+        let unit = UnitConfig::adopted("shop.service", "/srv/shop", &persist).unwrap();
+        let link = Path::new("/var/lib/baton/current/web");
+        let text = text(&unit, Some(link), Exports::Read);
+        assert!(text.contains("\nBindReadOnlyPaths=/var/lib/baton/current/web:/srv/shop\n"));
+        assert!(text.ends_with("\nBindPaths=/srv/shop/uploads\n"), "{text}");
+        assert!(!super::text(&unit, None, Exports::Read).contains("Bind"));
+    }
+
+    #[test]
+    fn the_file_of_any_unit_of_a_group_names_the_link_of_that_group() {
+        let unit = UnitConfig::adopted("shop.service", "/srv/shop", &[]).unwrap();
+        for end in ["", "+2", WORKERS_LINK] {
+            let link = PathBuf::from(format!("/data/current/web{end}"));
+            assert_eq!(
+                mounted_link(&text(&unit, Some(&link), Exports::Read)),
+                Some("/data/current/web".into())
+            );
+        }
+        assert_eq!(mounted_link(&text(&unit, None, Exports::Read)), None);
+    }
+}

@@ -1,0 +1,226 @@
+//! Unit that runs a task or a job of a release. It has the user, limits, settings and files of the group's service.
+//!
+//! systemd keeps the result of the unit until the next boot. So a daemon that was restarted finds out how the task has
+//! ended, and a unit that is gone was interrupted.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use baton_protocol::id::GroupName;
+use baton_protocol::limits::JOB_STOP_WITHIN;
+use tokio::time::sleep;
+use zbus::zvariant::OwnedObjectPath;
+
+use super::{MANAGER, MANAGER_PATH, SERVICE, Systemd, SystemdError, UNIT, environment};
+use crate::launch::Occasion;
+use baton_files::access::Access;
+use baton_host::store::write_atomically_with;
+
+/// Directory of unit files that a boot deletes.
+const UNITS: &str = "/run/systemd/system";
+
+/// Beginnings of the names of these units.
+const TASK_PREFIX: &str = "baton-task-";
+const JOB_PREFIX: &str = "baton-job-";
+
+/// Interval at which the state is read while a unit stops.
+const STOP_LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// State of a task's unit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TaskState {
+    /// The command runs, or is about to.
+    Running,
+    /// The command has ended with exit code 0.
+    Succeeded,
+    /// The command has ended with another exit code, or one before it has failed, and the code is 0.
+    Failed {
+        /// Id of the start.
+        invocation: String,
+        /// Exit code.
+        code: i32,
+    },
+    /// The command was killed, or could not be started. The text is the unit's `Result`, such as `timeout`.
+    Interrupted {
+        /// Id of the start.
+        invocation: String,
+        /// Value of the unit's `Result`.
+        result: String,
+    },
+    /// There was no start since the last boot.
+    Unknown,
+}
+
+/// Returns the name of the unit. No two tasks share one. The runs of a job do, so that one journal has their output, unless the
+/// processes of earlier runs still hold units.
+pub(crate) fn free_unit_name(occasion: &Occasion, held: &[String]) -> String {
+    let stem = match occasion {
+        Occasion::Task(permit, _) => format!("{TASK_PREFIX}{permit}"),
+        Occasion::Job(run) => format!("{JOB_PREFIX}{}.{}", run.group, run.job),
+    };
+    let further = (2..=held.len() + 1).map(|number| format!("{stem}:{number}.service"));
+    [format!("{stem}.service")]
+        .into_iter()
+        .chain(further)
+        .find(|it| !held.contains(it))
+        .unwrap_or_default()
+}
+
+/// Returns a value of `ExecStart` whose failure does not fail the unit, because systemd would then kill what the command has started.
+pub(crate) fn sparing_others(command: &str) -> String {
+    command.replacen("\":", "\"-:", 1)
+}
+
+/// Returns whether a unit is that of a task.
+pub(crate) fn is_task(unit: &str) -> bool {
+    unit.starts_with(TASK_PREFIX)
+}
+
+/// Returns whether a unit is that of a job of `group`. The name of a job has no dot.
+pub(crate) fn is_job_of(unit: &str, group: &GroupName) -> bool {
+    let both = unit.strip_prefix(JOB_PREFIX).and_then(|rest| rest.strip_suffix(".service"));
+    both.and_then(|both| both.rsplit_once('.')).is_some_and(|(of, _)| of == group.as_str())
+}
+
+/// Returns the text of the unit file. `settings` are lines of its section `[Service]`.
+pub fn text(
+    (occasion, title): (&Occasion, &str),
+    settings: &str,
+    command: &str,
+    within: Duration,
+) -> String {
+    // The leader relies on this time when the server of a run is silent.
+    let stop = match occasion {
+        Occasion::Task(..) => String::new(),
+        Occasion::Job(_) => format!("TimeoutStopSec={}\n", JOB_STOP_WITHIN.as_secs()),
+    };
+    format!(
+        "# Written by baton for one run.\n\
+         [Unit]\n\
+         Description={}\n\
+         \n\
+         [Service]\n\
+         {settings}\
+         Type=oneshot\n\
+         RemainAfterExit=yes\n\
+         ExecStart={command}\n\
+         TimeoutStartSec={}ms\n\
+         {stop}",
+        title.replace('%', "%%"),
+        within.as_millis(),
+    )
+}
+
+/// Writes the unit file, and returns whether it has changed.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn put(name: &str, text: &str) -> io::Result<bool> {
+    let text = &*baton_host::older_systemd::fitted(text)?;
+    let path = Path::new(UNITS).join(name);
+    if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
+        return Ok(false);
+    }
+    Access::Public.directory(UNITS)?;
+    write_atomically_with(Access::Public, &path, text.as_bytes())
+        .map_err(io::Error::other)
+        .map(|()| true)
+}
+
+impl Systemd {
+    /// Returns the state of a task's unit.
+    ///
+    /// # Errors
+    /// See [`SystemdError`].
+    pub async fn task(&mut self, unit: &str) -> Result<TaskState, SystemdError> {
+        // The order matters: a job that is over has set the state.
+        if self.has_job(unit).await? {
+            return Ok(TaskState::Running);
+        }
+        let path = self.path(unit).await?;
+        let active: String = self.get(&path, UNIT, "ActiveState").await?;
+        let invocation: Vec<u8> = self.get(&path, UNIT, "InvocationID").await?;
+        let invocation = invocation.iter().map(|byte| format!("{byte:02x}")).collect();
+        Ok(match active.as_str() {
+            // The unit of a job stays active whatever its command has done.
+            "active" if unit.starts_with(JOB_PREFIX) => {
+                let how: i32 = self.get(&path, SERVICE, "ExecMainCode").await?;
+                match self.get(&path, SERVICE, "ExecMainStatus").await? {
+                    0 => TaskState::Succeeded,
+                    code if how == libc::CLD_EXITED => TaskState::Failed { invocation, code },
+                    _ => TaskState::Interrupted { invocation, result: "signal".to_owned() },
+                }
+            }
+            "active" => TaskState::Succeeded,
+            "failed" => {
+                let result: String = self.get(&path, SERVICE, "Result").await?;
+                match result.as_str() {
+                    "exit-code" => {
+                        let code = self.get(&path, SERVICE, "ExecMainStatus").await?;
+                        TaskState::Failed { invocation, code }
+                    }
+                    _ => TaskState::Interrupted { invocation, result },
+                }
+            }
+            "inactive" => TaskState::Unknown,
+            _ => TaskState::Running,
+        })
+    }
+
+    /// Returns the number of a unit's processes.
+    pub(crate) async fn process_count(&mut self, unit: &str) -> Result<usize, SystemdError> {
+        match self
+            .ask::<_, Vec<(String, u32, String)>>(
+                MANAGER_PATH,
+                MANAGER,
+                "GetUnitProcesses",
+                &(unit,),
+            )
+            .await
+        {
+            // systemd has unloaded the unit.
+            Err(error) if error.is_refusal() => Ok(0),
+            processes => processes.map(|it| it.len()),
+        }
+    }
+
+    /// Stops the units of tasks or jobs that `is_meant` chooses by name, and deletes their files. systemd would list a failed one for ever.
+    ///
+    /// # Errors
+    /// systemd does not answer, or a file cannot be deleted.
+    pub async fn clear_runs(
+        &mut self,
+        is_meant: impl Fn(&str) -> bool,
+    ) -> Result<(), SystemdError> {
+        let Ok(entries) = std::fs::read_dir(UNITS) else { return Ok(()) };
+        for entry in entries.flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if !is_meant(&name) {
+                continue;
+            }
+            self.clear(&name).await?;
+            environment::forget(&name);
+            let deleted = std::fs::remove_file(entry.path());
+            deleted.map_err(|error| SystemdError::File(entry.path(), error))?;
+        }
+        Ok(())
+    }
+
+    /// Stops a unit, waits until none of its processes is left, and forgets how it has ended.
+    pub(crate) async fn clear(&mut self, unit: &str) -> Result<(), SystemdError> {
+        match self.ask(MANAGER_PATH, MANAGER, "StopUnit", &(unit, "replace")).await {
+            Ok::<OwnedObjectPath, _>(_) => {}
+            // systemd has unloaded the unit.
+            Err(error) if error.is_refusal() => return Ok(()),
+            Err(error) => return Err(error),
+        }
+        while self.has_job(unit).await? {
+            sleep(STOP_LOOK_EVERY).await;
+        }
+        match self.ask::<_, ()>(MANAGER_PATH, MANAGER, "ResetFailedUnit", &(unit,)).await {
+            Err(error) if !error.is_refusal() => Err(error),
+            _ => Ok(()),
+        }
+    }
+}

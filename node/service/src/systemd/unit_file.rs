@@ -1,0 +1,321 @@
+//! Unit file for a service that has no unit of its own. With it, systemd starts the service at boot and after a crash,
+//! also without baton.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use baton_protocol::artifact::service::Run;
+
+use super::environment::Exports;
+use super::stop::Stop;
+use super::{UNITS, environment};
+use crate::boot::UNIT_LINES;
+use crate::directory::persist;
+use baton_api::systemctl::quoted;
+use baton_files::access::Access;
+use baton_host::config::UnitConfig;
+use baton_host::store::write_atomically_with;
+
+/// Target that systemd reaches at boot, and whose units it starts for this.
+const WANTED_BY: &str = "multi-user.target.wants";
+
+/// Release that a unit runs.
+pub struct Program<'a> {
+    /// Name and version of the release, for people.
+    pub title: String,
+    /// Directory of the release's files.
+    pub tree: &'a Path,
+    /// Lines that mount the paths of `writable`.
+    pub writable: String,
+    /// Further place at which the release appears, with its paths of `persist` and `writable`.
+    pub former_directory: Option<&'a Path>,
+    /// How the release is started and stopped.
+    pub run: &'a Run,
+    /// User that it runs as.
+    pub user: &'a str,
+    /// Home directory, instead of the one that the system has for that user.
+    pub home: Option<PathBuf>,
+    /// Directory of the daemon, which the service cannot see.
+    pub data_dir: &'a Path,
+    /// File with the release's environment variables.
+    pub variables: &'a Path,
+}
+
+/// Characters that give a program special rights if its name begins with them (systemd.service(5)).
+const PREFIXES: [char; 6] = ['@', '-', ':', '+', '!', '|'];
+
+/// Refuses a release that would get rights of root by this unit.
+///
+/// # Errors
+/// The reason, for people.
+pub fn check(unit: &UnitConfig, run: &Run) -> Result<(), String> {
+    let program = run.command.first().map(String::as_str).unwrap_or_default();
+    if program.starts_with(PREFIXES) {
+        return Err(format!(
+            "a command in its baton.toml begins with {program}: write ./{program}"
+        ));
+    }
+    match loader(run).filter(|_| !unit.environment.command.is_empty()) {
+        Some(name) => Err(format!(
+            "run.env in its baton.toml sets {name}, which is refused where node.toml has an env_command"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Returns a variable of the release that loads code into every program of its unit, also into one that runs as root.
+fn loader(run: &Run) -> Option<&String> {
+    run.env.keys().find(|name| is_loader(name))
+}
+
+/// Returns whether a variable of this name is such a one.
+pub(crate) fn is_loader(name: &str) -> bool {
+    name.starts_with("LD_") || name == "GCONV_PATH"
+}
+
+/// Returns the text of the unit file. The unit names the directory of one release, and so changes the files and the
+/// command in one step. `before` has further lines, which come before that command.
+pub fn text(unit: &UnitConfig, program: &Program<'_>, before: &str) -> String {
+    let Program { title, tree, run, data_dir, .. } = program;
+    let lines = format!(
+        "{}{before}ExecStart={}\n{}",
+        settings(unit, program),
+        command(tree, &unit.directory, &run.command),
+        Stop::of(run).lines(),
+    );
+    frame(unit, title, data_dir, "", &lines)
+}
+
+/// Returns the text of a unit file around `lines` for its section `[Service]`. The unit starts after the units in `needs`.
+pub(super) fn frame(
+    unit: &UnitConfig,
+    title: &str,
+    data_dir: &Path,
+    needs: &str,
+    lines: &str,
+) -> String {
+    let needs = format!("network-online.target {needs}");
+    format!(
+        "# Written by baton at each deployment. To change settings: systemctl edit {stem}\n\
+         [Unit]\n\
+         Description={title}, deployed by baton\n\
+         Wants={needs}\n\
+         After={needs}\n\
+         # At a shutdown, baton drains the service before systemd stops it.\n\
+         Before=baton.service\n\
+         {UNIT_LINES}\
+         RequiresMountsFor={data_dir}\n\
+         StartLimitIntervalSec=0\n\
+         \n\
+         [Service]\n\
+         Type=exec\n\
+         {lines}\
+         Restart=always\n\
+         RestartSec=1s\n\
+         \n\
+         [Install]\n\
+         WantedBy=multi-user.target\n",
+        stem = unit.stem(),
+        title = title.replace('%', "%%"),
+        data_dir = data_dir.display(),
+        needs = needs.trim_end(),
+    )
+}
+
+/// Returns the lines that give a program its user, files and environment.
+pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
+    let Program { tree, writable, user, data_dir, variables, .. } = program;
+    let files = format!(
+        "BindReadOnlyPaths={}:{}\n{}{writable}",
+        tree.display(),
+        unit.directory.display(),
+        persist::mounts(unit)
+    );
+    let again = program
+        .former_directory
+        .map(|former| mounted_again(&files, &unit.directory, former))
+        .unwrap_or_default();
+    let home = program.home.as_ref().map(|home| format!("Environment=HOME={}\n", home.display()));
+    let home = home.unwrap_or_default();
+    format!(
+        "User={user}\n\
+         NoNewPrivileges=yes\n\
+         WorkingDirectory={directory}\n\
+         TemporaryFileSystem={data_dir}:ro\n\
+         {files}\
+         {again}\
+         {home}\
+         EnvironmentFile={variables}\n\
+         {environment}\
+         LimitNOFILE=65536:524288\n",
+        directory = unit.directory.display(),
+        data_dir = data_dir.display(),
+        variables = variables.display(),
+        environment = environment::lines(unit, Exports::Read),
+    )
+}
+
+/// Returns the lines that mount below `former` what `mounts` puts below `directory`. A link would be simpler, but systemd makes none.
+fn mounted_again(mounts: &str, directory: &Path, former: &Path) -> String {
+    let again = |line: &str| {
+        let (key, paths) = line.split_once('=')?;
+        let (source, place) = paths.split_once(':').unwrap_or((paths, paths));
+        let place: PathBuf =
+            former.iter().chain(Path::new(place).strip_prefix(directory).ok()?).collect();
+        Some(format!("{key}={source}:{}\n", place.display()))
+    };
+    mounts.lines().filter_map(again).collect()
+}
+
+/// Returns the value of `ExecStart`. A program that the release has is named by its path, and systemd finds all others.
+/// `:` keeps systemd from replacing variables.
+pub fn command(tree: &Path, directory: &Path, command: &[String]) -> String {
+    let Some((program, arguments)) = command.split_first() else { return String::new() };
+    let is_own = program.contains('/') || tree.join(program).is_file();
+    let program = if is_own { directory.join(program) } else { program.into() };
+    let first = quoted(&format!(":{}", program.display()));
+    let words = [first].into_iter().chain(arguments.iter().map(|word| quoted(word)));
+    words.collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the path of the unit file.
+pub fn path(unit: &UnitConfig) -> PathBuf {
+    Path::new(UNITS).join(&unit.name)
+}
+
+/// Writes the unit file, and lets systemd start a new unit at boot. Returns whether anything has changed, so that systemd
+/// must read it.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn put(unit: &UnitConfig, text: &str) -> io::Result<bool> {
+    let path = path(unit);
+    if !path.exists() {
+        // Before the file, because an administrator may disable the unit later.
+        let wants = Path::new(UNITS).join(WANTED_BY);
+        Access::Public.directory(&wants)?;
+        match symlink(&path, wants.join(&unit.name)) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            _ => {}
+        }
+    }
+    write(&unit.name, text)
+}
+
+/// Removes the unit file. A process of the unit runs on.
+///
+/// # Errors
+/// A file cannot be removed.
+pub fn remove(unit: &UnitConfig) -> io::Result<()> {
+    remove_named(&unit.name)
+}
+
+/// Like [`remove`], for a unit of which only the name is known.
+pub(crate) fn remove_named(name: &str) -> io::Result<()> {
+    let files = [Path::new(UNITS).join(WANTED_BY).join(name), Path::new(UNITS).join(name)];
+    files.iter().filter(|file| file.symlink_metadata().is_ok()).try_for_each(std::fs::remove_file)
+}
+
+/// Makes the drop-in files of the unit `first` apply to `second`, too.
+///
+/// # Errors
+/// The link between their directories cannot be made.
+pub fn share_drop_ins(first: &UnitConfig, second: &UnitConfig) -> io::Result<()> {
+    let [first, second] =
+        [first, second].map(|unit| Path::new(UNITS).join(format!("{}.d", unit.name)));
+    Access::Public.directory(&first)?;
+    if second.exists() { Ok(()) } else { symlink(first, second) }
+}
+
+/// Writes the file of any unit, and returns whether it has changed.
+pub(super) fn write(name: &str, text: &str) -> io::Result<bool> {
+    let text = &*baton_host::older_systemd::fitted(text)?;
+    let path = Path::new(UNITS).join(name);
+    if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
+        return Ok(false);
+    }
+    write_atomically_with(Access::Public, &path, text.as_bytes()).map_err(io::Error::other)?;
+    Ok(true)
+}
+
+/// Returns the text of a file for `EnvironmentFile=`.
+pub fn variables<'a>(variables: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+    let variables: BTreeMap<_, _> = variables.collect();
+    let line = |(name, value): (&str, &str)| {
+        let mut escaped = String::with_capacity(value.len());
+        for sign in value.chars() {
+            if matches!(sign, '"' | '\\' | '`' | '$') {
+                escaped.push('\\');
+            }
+            escaped.push(sign);
+        }
+        format!("{name}=\"{escaped}\"\n")
+    };
+    variables.into_iter().map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_command_keeps_its_words_and_finds_the_releases_own_program() {
+        let tree = tempfile::tempdir().unwrap();
+        std::fs::write(tree.path().join("server"), "").unwrap();
+        let command = |words: &[&str]| {
+            let words: Vec<_> = words.iter().map(|word| (*word).to_owned()).collect();
+            command(tree.path(), Path::new("/srv/shop"), &words)
+        };
+        assert_eq!(command(&["./server", "a b"]), r#"":/srv/shop/./server" "a b""#);
+        assert_eq!(command(&["server"]), r#"":/srv/shop/server""#);
+        assert_eq!(command(&["python3", "100%", "\n"]), r#"":python3" "100%%" "\x0a""#);
+    }
+
+    #[test]
+    fn the_unit_hides_the_daemons_files_and_shows_those_of_the_release() {
+        let unit = UnitConfig::adopted("baton-web.service", "/srv/shop", &["uploads".to_owned()]);
+        let run = Run { command: vec!["./server".to_owned()], ..Run::by_unit() };
+        let program = Program {
+            title: "shop v1".to_owned(),
+            tree: Path::new("/var/lib/baton/releases/shop/ab/tree"),
+            run: &Run { stop_timeout: Duration::from_millis(1500), ..run },
+            writable: String::new(),
+            former_directory: None,
+            user: "baton-web",
+            home: None,
+            data_dir: Path::new("/var/lib/baton"),
+            variables: Path::new("/var/lib/baton/run/web/variables"),
+        };
+        let text = text(&unit.unwrap(), &program, "");
+        let mounts = "\nTemporaryFileSystem=/var/lib/baton:ro\n\
+             BindReadOnlyPaths=/var/lib/baton/releases/shop/ab/tree:/srv/shop\nBindPaths=/srv/shop/uploads\n";
+        assert!(text.contains(mounts), "{text}");
+        assert!(text.contains("\nUser=baton-web\nNoNewPrivileges=yes\n"), "{text}");
+        assert!(text.contains("\nTimeoutStopSec=1500ms\n"), "{text}");
+    }
+
+    #[test]
+    fn a_release_gets_no_rights_of_root() {
+        let mut unit = UnitConfig::adopted("baton-web.service", "/srv/shop", &[]).unwrap();
+        let run = |program: &str, variable: &str| Run {
+            command: vec![program.to_owned()],
+            env: [(variable.to_owned(), "x".to_owned())].into(),
+            ..Run::by_unit()
+        };
+        assert!(check(&unit, &run("+sh", "A")).unwrap_err().contains("./+sh"));
+        check(&unit, &run("sh", "LD_PRELOAD")).unwrap();
+        unit.environment.command = vec!["vault".to_owned()];
+        assert!(check(&unit, &run("sh", "LD_PRELOAD")).unwrap_err().contains("LD_PRELOAD"));
+        check(&unit, &run("./+sh", "LDAP_HOST")).unwrap();
+    }
+
+    #[test]
+    fn variables_keep_their_values() {
+        let text = variables([("B", "a \"$b\""), ("A", "\\")].into_iter());
+        assert_eq!(text, "A=\"\\\\\"\nB=\"a \\\"\\$b\\\"\"\n");
+    }
+}

@@ -1,0 +1,180 @@
+//! Tasks and jobs of releases on this host. Such a command survives the daemon, and the next daemon finds out how it has ended.
+
+use std::path::{Path, PathBuf};
+
+use baton_protocol::agent::jobs::JobAction;
+use baton_protocol::agent::task::TaskAction;
+use baton_protocol::failpoint::{self, Failpoint};
+use baton_protocol::fleet::task::{TaskOutcome, TaskRun};
+use baton_protocol::id::{GroupName, ReleaseId};
+use baton_protocol::limits::JOB_STOP_WITHIN;
+use tokio::time::{Instant, sleep_until};
+
+use super::launch::{Launcher, Occasion, TaskLaunch};
+use super::leftovers;
+use super::secrets::Secrets;
+use super::shim::exec::{ExecError, News, ServiceHandle, ShimProgram};
+use super::shim::message::{Ended, Exited, Start, State};
+use super::supervisor::unit::UnitSupervisor;
+
+/// Directory of the shims that run tasks, beside those of the services. No group can have this name.
+const TASKS: &str = ".tasks";
+
+/// Number of the signal that asks a task to end after its timeout, and the time that it then has.
+const STOP: (i32, std::time::Duration) = (15, JOB_STOP_WITHIN);
+
+/// Program that runs tasks of a group.
+pub enum TaskRunner {
+    /// Shim of the task's own.
+    Shim(ShimProgram, PathBuf),
+    /// systemd, with the settings of the group's service.
+    Unit(Box<UnitSupervisor>),
+}
+
+/// Order to run a command of a release, or to find out how it has ended.
+pub struct Order {
+    pub(crate) group: GroupName,
+    occasion: Occasion,
+    release: ReleaseId,
+    /// Whether no daemon has started the command yet.
+    is_new: bool,
+}
+
+impl From<TaskAction> for Order {
+    fn from(action: TaskAction) -> Self {
+        let is_new = matches!(action, TaskAction::Start(..));
+        let (TaskAction::Start(permit, run) | TaskAction::Find(permit, run)) = action;
+        let TaskRun { group, release, name, .. } = run;
+        Self { group, occasion: Occasion::Task(permit, name), release, is_new }
+    }
+}
+
+impl From<JobAction> for Order {
+    fn from(action: JobAction) -> Self {
+        let is_new = matches!(action, JobAction::Start(..));
+        let (JobAction::Start(run, release) | JobAction::Find(run, release)) = action;
+        Self { group: run.group.clone(), occasion: Occasion::Job(run), release, is_new }
+    }
+}
+
+/// Carries out an order, and returns how the command has ended.
+pub async fn carry_out(order: Order, launcher: Launcher, mut runner: TaskRunner) -> TaskOutcome {
+    let Order { group, occasion, release, is_new } = order;
+    if is_new {
+        failpoint::reach(Failpoint::TaskRecorded);
+    }
+    tracing::info!(%group, is_new, "running the {occasion}");
+    let outcome = match (launcher.load_task(occasion.clone(), release), &mut runner) {
+        (Err(reason), _) if is_new => TaskOutcome::Failed { reason },
+        (Err(reason), _) => TaskOutcome::Unknown { reason },
+        (Ok(task), TaskRunner::Unit(unit)) if is_new => unit.run_task(&task).await,
+        (Ok(task), TaskRunner::Unit(unit)) => unit.find_task(&task).await,
+        (Ok(task), TaskRunner::Shim(program, run_dir)) => {
+            let program = if matches!(occasion, Occasion::Job(_)) {
+                program.for_jobs()
+            } else {
+                program.clone()
+            };
+            let handle = ServiceHandle::new(directory(run_dir, &occasion), program);
+            run_in_shim(&handle, &launcher, &task, is_new).await
+        }
+    };
+    tracing::info!(%group, %outcome, "the {occasion} has ended");
+    failpoint::reach(Failpoint::TaskEnded);
+    outcome
+}
+
+/// Returns the directory of one start. Beside it are those of earlier starts.
+pub fn directory(run_dir: &Path, occasion: &Occasion) -> PathBuf {
+    match occasion {
+        Occasion::Task(permit, _) => run_dir.join(TASKS).join(permit.to_string()),
+        Occasion::Job(run) => leftovers::directory(run_dir, run),
+    }
+}
+
+async fn run_in_shim(
+    handle: &ServiceHandle,
+    launcher: &Launcher,
+    task: &TaskLaunch,
+    is_new: bool,
+) -> TaskOutcome {
+    if is_new {
+        if let Err(reason) = begin(handle.dir(), task, None) {
+            return TaskOutcome::Failed { reason };
+        }
+        if let Err(error) = handle.start(start_of(launcher, task)).await {
+            return match error {
+                ExecError::Refused(_) | ExecError::NoShim { .. } => {
+                    TaskOutcome::Failed { reason: error.to_string() }
+                }
+                _ => TaskOutcome::Unknown { reason: error.to_string() },
+            };
+        }
+        failpoint::reach(Failpoint::TaskStarted);
+    } else if !handle.dir().exists() {
+        return TaskOutcome::Unknown { reason: lost() };
+    }
+    let mut news = handle.events();
+    let until = Instant::now() + task.timeout;
+    loop {
+        let exited = tokio::select! {
+            news = news.recv() => match news {
+                Some(News::Exited(exited)) => exited,
+                Some(News::Connected(status)) => match status.state {
+                    State::Exited(exited) => exited,
+                    State::Idle => return TaskOutcome::Unknown { reason: lost() },
+                    State::Running(_) | State::Ending(_) => continue,
+                },
+                Some(News::Lost(_)) => continue,
+                None => return TaskOutcome::Unknown { reason: lost() },
+            },
+            () = sleep_until(until) => {
+                let (signal, grace) = STOP;
+                let _ = handle.stop(signal, grace).await;
+                let reason = format!("killed after {:?}", task.timeout);
+                return TaskOutcome::Unknown { reason };
+            }
+        };
+        return outcome(&exited, &launcher.secrets);
+    }
+}
+
+fn start_of(launcher: &Launcher, task: &TaskLaunch) -> Start {
+    let TaskLaunch { launch, command, .. } = task;
+    Start {
+        release: launch.release,
+        version: launch.version.clone(),
+        group: launcher.group.clone(),
+        tree: launch.tree.clone(),
+        command: command.clone(),
+        env: launch.spec.run.env.clone(),
+    }
+}
+
+/// Deletes the directories of the starts before that in `dir`, as far as nothing is left of them. Records the start of a job, in this `unit`.
+pub fn begin(dir: &Path, task: &TaskLaunch, unit: Option<&str>) -> Result<(), String> {
+    for earlier in
+        leftovers::entries(dir.parent().unwrap_or(dir)).filter(|it| !leftovers::is_open(it))
+    {
+        let _ = std::fs::remove_dir_all(earlier);
+    }
+    match &task.occasion {
+        Occasion::Task(..) => Ok(()),
+        Occasion::Job(run) => leftovers::begin(dir, run, task.launch.release, unit, task.timeout),
+    }
+}
+
+fn outcome(exited: &Exited, secrets: &Secrets) -> TaskOutcome {
+    let lines = secrets.hide(&exited.last_lines.join("\n"));
+    let reason = format!("{}\n{lines}", exited.ended).trim_end().to_owned();
+    match exited.ended {
+        Ended::Code(0) => TaskOutcome::Succeeded,
+        Ended::Code(_) => TaskOutcome::Failed { reason },
+        Ended::Signal(_) | Ended::Unknown => TaskOutcome::Unknown { reason },
+    }
+}
+
+/// Describes a task of which nothing is left.
+pub(crate) fn lost() -> String {
+    "the server or its daemon went down in the meantime".to_owned()
+}
