@@ -2,7 +2,6 @@
 
 pub mod admission;
 pub mod adoption;
-pub mod balancer;
 pub mod build;
 pub mod daemon;
 pub mod deploy;

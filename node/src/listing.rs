@@ -15,12 +15,14 @@ use baton_protocol::membership::Address;
 use baton_protocol::time::Instant;
 use futures::StreamExt as _;
 
-use crate::balancer::configuration::mandate::{self, Mandate};
-use crate::balancer::configuration::relist::Relisting;
-use crate::balancer::reach::Target;
-use crate::balancer::{Balancer as _, haproxy::Reader, nginx::Steering};
 use crate::driver::NodeHandle;
 use baton_api::client::Client;
+use baton_balancer::Balancer as _;
+use baton_balancer::configuration::mandate::{self, Mandate};
+use baton_balancer::configuration::relist::Relisting;
+use baton_balancer::haproxy::Reader;
+use baton_balancer::nginx::Steering;
+use baton_balancer::reach::Target;
 use baton_host::clock;
 use baton_host::config::BalancerKind;
 use baton_host::connection::who_answers;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Outcome};
-use baton_node::balancer::configuration::{self, Applied, RELOAD, Request};
-use baton_node::balancer::nginx;
+use baton_balancer::configuration::{self, Applied, RELOAD, Request};
+use baton_balancer::nginx;
 use serde_json::json;
 
 use crate::context::Shared;

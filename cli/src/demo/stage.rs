@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use baton_api::exit::Exit;
 use baton_api::view::{GroupView, RolloutView, Transfer};
+use baton_balancer::program::find;
 use baton_files::access::Access;
-use baton_node::balancer::program::find;
 use baton_users::load::{Load, Served};
 use tokio::time::sleep;
 

@@ -54,12 +54,13 @@ use baton_protocol::trust::credential::Signer;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::balancer::Sight;
-use crate::balancer::nginx::Steering;
-use crate::balancer::{self, HaProxy, haproxy, state_file};
 use crate::disk;
 use crate::disk::STATE_FILE;
 use crate::net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
+use baton_balancer as balancer;
+use baton_balancer::Sight;
+use baton_balancer::nginx::Steering;
+use baton_balancer::{HaProxy, haproxy, state_file};
 use baton_host::config::{BalancerConfig, Config};
 use baton_host::store::Store;
 use baton_host::{clock, keys};

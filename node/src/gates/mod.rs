@@ -17,8 +17,8 @@ use futures::future::join_all;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::balancer::reach::Target;
 use baton_api::http_client;
+use baton_balancer::reach::Target;
 use baton_host::config::{GateCheck, GateConfig};
 use baton_host::program;
 use baton_service::command;

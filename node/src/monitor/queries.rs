@@ -11,11 +11,11 @@ use tokio::sync::Semaphore;
 use super::health::{self, SelfCheck};
 use super::notifications::Notifier;
 use super::{Monitor, data, fitness, output};
-use crate::balancer::invitation::Invitation;
 use crate::driver::{AnswerQuery, LEADER_ANSWERS_WITHIN, QueryReply};
 use baton_api::Question;
 use baton_api::health::{MeshHealth, NodeHealth};
 use baton_api::settings::BalancerSetup;
+use baton_balancer::invitation::Invitation;
 use baton_host::config::Config;
 use baton_service::fitness::Fitness;
 

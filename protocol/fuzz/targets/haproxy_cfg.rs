@@ -3,35 +3,35 @@
 #![no_main]
 #![allow(dead_code, unused_imports)]
 
-#[path = "../../../node/src/balancer/configuration/additions.rs"]
+#[path = "../../../node/balancer/src/configuration/additions.rs"]
 mod additions;
-#[path = "../../../node/src/balancer/configuration/backend.rs"]
+#[path = "../../../node/balancer/src/configuration/backend.rs"]
 mod backend;
 #[path = "../../../node/api/src/view/balanced.rs"]
 mod balanced;
 #[path = "../../../node/api/src/balancer_kind.rs"]
 mod balancer_kind;
-#[path = "../../../node/src/balancer/configuration/canary.rs"]
+#[path = "../../../node/balancer/src/configuration/canary.rs"]
 mod canary;
-#[path = "../../../node/src/balancer/configuration/edit.rs"]
+#[path = "../../../node/balancer/src/configuration/edit.rs"]
 mod edit;
-#[path = "../../../node/src/balancer/configuration/existing.rs"]
+#[path = "../../../node/balancer/src/configuration/existing.rs"]
 mod existing;
-#[path = "../../../node/src/balancer/configuration/files.rs"]
+#[path = "../../../node/balancer/src/configuration/files.rs"]
 mod files;
-#[path = "../../../node/src/balancer/configuration/health_check.rs"]
+#[path = "../../../node/balancer/src/configuration/health_check.rs"]
 mod health_check;
-#[path = "../../../node/src/balancer/configuration/references.rs"]
+#[path = "../../../node/balancer/src/configuration/references.rs"]
 mod references;
 #[path = "../../../node/files/src/saved.rs"]
 mod saved;
-#[path = "../../../node/src/balancer/configuration/section.rs"]
+#[path = "../../../node/balancer/src/configuration/section.rs"]
 mod section;
-#[path = "../../../node/src/balancer/configuration/servers.rs"]
+#[path = "../../../node/balancer/src/configuration/servers.rs"]
 mod servers;
-#[path = "../../../node/src/balancer/configuration/settings.rs"]
+#[path = "../../../node/balancer/src/configuration/settings.rs"]
 mod settings;
-#[path = "../../../node/src/balancer/configuration/syntax.rs"]
+#[path = "../../../node/balancer/src/configuration/syntax.rs"]
 mod syntax;
 
 mod api {

@@ -9,10 +9,10 @@ use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
 use baton_protocol::slot::{ServerName, Slot};
 
-use crate::balancer::checks::Checks;
-use crate::balancer::configuration::mandate::Mandate;
-use crate::balancer::{HaProxy, first_of};
 use baton_api::health::{BalancerFault, BalancerProblem, BalancerRemark};
+use baton_balancer::checks::Checks;
+use baton_balancer::configuration::mandate::Mandate;
+use baton_balancer::{HaProxy, first_of};
 use baton_host::config::{BalancerKind, Config};
 
 /// Weight that each server line needs. The agent's answer is a percentage of it.

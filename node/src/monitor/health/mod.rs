@@ -17,9 +17,9 @@ use baton_protocol::time::Instant;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::balancer::HaProxy;
 use crate::follow::state;
 use baton_api::health::{BalancerRemark, NodeHealth, ServiceProblem};
+use baton_balancer::HaProxy;
 use baton_files::paths::current_link;
 use baton_host::clock::wall_ms;
 use baton_host::config::Config;

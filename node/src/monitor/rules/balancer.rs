@@ -1,9 +1,9 @@
 //! Check of the balancer beside a node.
 
 use super::{Finding, Observations};
-use crate::balancer::FAILS_CHECK;
 use baton_api::health::{BalancerFault, BalancerProblem};
 use baton_api::view::GroupView;
+use baton_balancer::FAILS_CHECK;
 use baton_host::config::BalancerKind;
 
 /// Names mistakes in the configuration of a balancer. `baton lb` corrects most of them.

@@ -6,12 +6,12 @@ use baton_protocol::id::{GateName, GroupName, NodeName};
 use baton_protocol::node::Operation;
 
 use super::{Body, Monitored, Node, Query, Reply, look, operate, parsed};
-use crate::balancer::configuration::mandate::Mandate;
-use crate::balancer::state_file;
 use baton_api::output::{OutputPage, OutputQuery};
 use baton_api::problem::Problem;
 use baton_api::request::{Accepted, ByPerson, GroupRequest, Lines};
 use baton_api::view;
+use baton_balancer::configuration::mandate::Mandate;
+use baton_balancer::state_file;
 use baton_service::environment::ServiceEnvironment;
 use baton_service::output::{LINES_MAX, USUAL_LINES};
 
@@ -22,7 +22,7 @@ pub(crate) async fn balancer(
     let name: GroupName = parsed(&group)?;
     let socket = node.balancer.haproxy.clone();
     let backend =
-        node.balancer.backends.get(&name).map(|it| crate::balancer::first_of(it).to_owned());
+        node.balancer.backends.get(&name).map(|it| baton_balancer::first_of(it).to_owned());
     let balancer = node.balancer.groups().find(|(group, _)| **group == name).map(|(_, kind)| kind);
     let state_file = state_file::path(&socket, &name);
     let list =

@@ -13,13 +13,13 @@ use baton_protocol::node::Operation;
 use baton_protocol::trust::key::SecretKey;
 
 use super::{Body, Node, Reply, look, operate, parsed};
-use crate::balancer::invitation::Invitation;
 use crate::reload::Reloader;
 use baton_api::problem::Problem;
 use baton_api::request::Accepted;
 use baton_api::settings::{
     self, BalancerSetup, Builds, DefinitionRequest, SettingsChanged, SettingsRequest, VariableView,
 };
+use baton_balancer::invitation::Invitation;
 use baton_files::file::replace_private;
 use baton_host::keys;
 use baton_service::systemd::{environment, unit_file};

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::{Child, Command};
 
 use baton_api::view::{BalancerServer, BalancerView};
+use baton_balancer::configuration::files::{Files, difference, in_form_of};
+use baton_balancer::configuration::{Edit, Request, lookup};
 use baton_files::saved;
-use baton_node::balancer::configuration::files::{Files, difference, in_form_of};
-use baton_node::balancer::configuration::{Edit, Request, lookup};
 use baton_tests::haproxy::find;
 use baton_tests::mesh::wait;
 use baton_tests::ports::free_port;

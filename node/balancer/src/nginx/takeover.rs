@@ -9,7 +9,7 @@ use baton_protocol::slot::ServerName;
 use super::files::Shares;
 use super::layout;
 use super::syntax::{Directive, Texts};
-use crate::balancer::configuration::Lookup;
+use crate::configuration::Lookup;
 
 /// Options of a server that baton sets itself.
 const BATONS: [&str; 3] = ["weight=", "down", "backup"];

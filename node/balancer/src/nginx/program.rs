@@ -27,7 +27,7 @@ pub(super) struct Program {
 
 impl Program {
     pub(super) fn find() -> Result<Self, String> {
-        let path = crate::balancer::program::named("nginx").ok_or("nginx is not installed here")?;
+        let path = crate::program::named("nginx").ok_or("nginx is not installed here")?;
         let said =
             Command::new(&path).arg("-V").output().map_err(|error| format!("nginx: {error}"))?;
         let program = Self { path, options: String::from_utf8_lossy(&said.stderr).into_owned() };

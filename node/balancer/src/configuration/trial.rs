@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use baton_protocol::agent::balancer::AgentLink;
 use baton_protocol::slot::Slot;
 
-use crate::balancer::FAILS_CHECK;
-use crate::balancer::checks::{CheckedServer, Checks};
+use crate::FAILS_CHECK;
+use crate::checks::{CheckedServer, Checks};
 use baton_api::client::Client;
 use baton_api::exit::Exit;
 use baton_api::request::Which;

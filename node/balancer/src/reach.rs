@@ -24,16 +24,18 @@ const ACCEPTS_WITHIN: Duration = Duration::from_millis(1500);
 const AT_ONCE_MAX: usize = 32;
 
 /// Server as a node knows it.
-pub(crate) struct Target<'a> {
-    pub(crate) node: NodeId,
+pub struct Target<'a> {
+    /// Key that it must prove.
+    pub node: NodeId,
     /// Addresses of its daemon, as `host:port`.
-    pub(crate) announced: Vec<&'a str>,
-    pub(crate) ports: Ports,
+    pub announced: Vec<&'a str>,
+    /// Ports that are needed there.
+    pub ports: Ports,
 }
 
 impl Target<'_> {
     /// Returns the place of the announced address at which this machine is to reach the server.
-    pub(crate) async fn choose(&self, present: Option<usize>, claim: Claim) -> usize {
+    pub async fn choose(&self, present: Option<usize>, claim: Claim) -> usize {
         let in_use = present.and_then(|at| ip_of(self.announced.get(at)?));
         let first_private =
             self.announced.iter().filter_map(|it| ip_of(it)).find(|it| reach::is_private(*it));

@@ -14,7 +14,7 @@ use super::layout::{self, Layout};
 use super::site_logs::{self, is_off};
 use super::syntax::Directive;
 use super::takeover;
-use crate::balancer::configuration::Lookup;
+use crate::configuration::Lookup;
 
 /// Beginning of the remark on a configuration that has no line for the group yet.
 pub(super) const UNUSED: &str = "no site uses the upstream";

@@ -24,13 +24,14 @@ const SCRIPT: &str = r#"if "$@" >"$0.running" 2>&1; then mv "$0.running" "$0.don
 /// Question of another node: how far the setup for a group is. The first one begins it.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Invitation {
-    pub(crate) set_up_balancer: GroupName,
+pub struct Invitation {
+    /// Group that the balancer is to get.
+    pub set_up_balancer: GroupName,
 }
 
 impl Invitation {
     /// Refuses a setup that no operator has asked for, or that would give users to a server which nobody has admitted.
-    pub(crate) fn check(&self, this: &Node) -> Result<(), String> {
+    pub fn check(&self, this: &Node) -> Result<(), String> {
         let (fleet, name) = (this.fleet(), &self.set_up_balancer);
         let group = fleet.groups().get(name);
         if !group
@@ -53,7 +54,7 @@ impl Invitation {
     }
 
     /// Takes the next step. Blocks.
-    pub(crate) fn answer(&self, config: &Config) -> BalancerSetup {
+    pub fn answer(&self, config: &Config) -> BalancerSetup {
         self.step(config).unwrap_or_else(|why| BalancerSetup::Failed { why })
     }
 

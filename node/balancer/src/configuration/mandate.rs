@@ -12,7 +12,7 @@ use baton_protocol::id::GroupName;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-use crate::balancer::nginx::Shares;
+use crate::nginx::Shares;
 use baton_files::access::Access;
 use baton_files::file;
 use baton_host::config::BalancerKind;
@@ -21,33 +21,35 @@ const DIRECTORY: &str = "balancer";
 
 /// Backend that the node keeps up to date.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Mandate {
-    pub(crate) balancer: BalancerKind,
+pub struct Mandate {
+    /// Program that has the backend.
+    pub balancer: BalancerKind,
     /// Options that the servers had in an upstream that baton has taken over.
-    pub(crate) server_options: Vec<String>,
+    pub server_options: Vec<String>,
     /// Order and weights that they had there, if a hash goes by these.
     #[serde(default)]
-    pub(crate) shares: Shares,
+    pub shares: Shares,
     /// Whether the group has other balancers, too.
     #[serde(default)]
-    pub(crate) is_shared: bool,
+    pub is_shared: bool,
     /// Configuration file that has the backend.
-    pub(crate) file: PathBuf,
+    pub file: PathBuf,
     /// Main backend of the group.
-    pub(crate) backend: String,
+    pub backend: String,
     /// Other backends that are drained with it.
-    pub(crate) further: Vec<String>,
-    pub(crate) no_cookie: bool,
+    pub further: Vec<String>,
+    /// Whether the users of a canary get no cookie.
+    pub no_cookie: bool,
     /// Command that makes HAProxy load the file.
-    pub(crate) reload: String,
+    pub reload: String,
     /// Ports that the servers had at the `--apply`. No server gets in with others.
-    pub(crate) ports: Vec<Ports>,
+    pub ports: Vec<Ports>,
     /// Servers that the backend has.
-    pub(crate) list: List,
+    pub list: List,
     /// Texts of the file before and after a change whose trial has not ended.
-    pub(crate) untried: Option<[String; 2]>,
+    pub untried: Option<[String; 2]>,
     /// Reasons why the list does not follow the group, each with the command that helps.
-    pub(crate) problems: Vec<(String, String)>,
+    pub problems: Vec<(String, String)>,
 }
 
 fn path(data_dir: &Path, group: &GroupName) -> PathBuf {
@@ -56,7 +58,7 @@ fn path(data_dir: &Path, group: &GroupName) -> PathBuf {
 
 impl Mandate {
     /// Returns the mandate for a group, if there is one.
-    pub(crate) fn load(data_dir: &Path, group: &GroupName) -> io::Result<Option<Self>> {
+    pub fn load(data_dir: &Path, group: &GroupName) -> io::Result<Option<Self>> {
         match fs::read(path(data_dir, group)) {
             Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -64,7 +66,8 @@ impl Mandate {
         }
     }
 
-    pub(crate) fn store(&self, data_dir: &Path, group: &GroupName) -> io::Result<()> {
+    /// Replaces the group's mandate on the disk.
+    pub fn store(&self, data_dir: &Path, group: &GroupName) -> io::Result<()> {
         file::replace(&path(data_dir, group), &serde_json::to_string_pretty(self)?)
     }
 
@@ -77,7 +80,7 @@ impl Mandate {
 }
 
 /// Waits until neither a command nor the daemon changes a balancer's files. They wait in turn until the result is dropped.
-pub(crate) fn lock(data_dir: &Path) -> io::Result<File> {
+pub fn lock(data_dir: &Path) -> io::Result<File> {
     let directory = data_dir.join(DIRECTORY);
     Access::Private.directory(&directory)?;
     let file = Access::Private.kept_file(directory.join("lock"))?;

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
 use super::files::{self, Files};
-use crate::balancer::{processes, program};
+use crate::{processes, program};
 use baton_api::exit::Failed;
 use baton_files::file::{commit, prepare};
 use baton_files::saved;

@@ -14,16 +14,16 @@ use super::group::{EmptyList, Group};
 use super::program::Program;
 use super::syntax::Texts;
 use super::workers::{Held, Workers};
-use crate::balancer::configuration::mandate;
-use crate::balancer::configuration::relist::Relisting;
-use crate::balancer::{Balancer, Sight};
+use crate::configuration::mandate;
+use crate::configuration::relist::Relisting;
+use crate::{Balancer, Sight};
 use baton_host::shutdown;
 
 /// Pause after a test or a reload has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
 /// nginx as a [`Balancer`].
-pub(crate) struct Steering {
+pub struct Steering {
     data_dir: PathBuf,
     groups: Vec<Group>,
     /// Program, and the file that names its master process.
@@ -66,7 +66,8 @@ pub(super) fn test_or_renew(
 }
 
 impl Steering {
-    pub(crate) fn new(data_dir: &Path, groups: &BTreeSet<GroupName>) -> Self {
+    /// Takes up the servers that the files of these groups have.
+    pub fn new(data_dir: &Path, groups: &BTreeSet<GroupName>) -> Self {
         Self {
             data_dir: data_dir.to_owned(),
             groups: groups.iter().map(Group::new).collect(),

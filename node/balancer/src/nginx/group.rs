@@ -18,8 +18,8 @@ use super::program::{self, Program};
 use super::review::Review;
 use super::syntax::{self, Texts};
 use super::workers::Held;
-use crate::balancer::configuration::lookup;
-use crate::balancer::configuration::mandate::Mandate;
+use crate::configuration::lookup;
+use crate::configuration::mandate::Mandate;
 use baton_files::file;
 use baton_host::config::BalancerKind;
 

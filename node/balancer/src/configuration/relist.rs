@@ -10,16 +10,20 @@ use super::installation::Installation;
 use super::mandate::Mandate;
 use super::trial::{LOADS_WITHIN, Trial, Verdict};
 use super::{Edit, Request, lookup, server_list, settings};
-use crate::balancer::checks::{Checks, loaded_by};
+use crate::checks::{Checks, loaded_by};
 use baton_api::client::Client;
 use baton_api::view::BalancerView;
 
 /// Backend of one group, while the lock is held.
-pub(crate) struct Relisting<'a> {
-    pub(crate) client: &'a Client,
-    pub(crate) data_dir: &'a Path,
-    pub(crate) group: &'a GroupName,
-    pub(crate) mandate: Mandate,
+pub struct Relisting<'a> {
+    /// Client for the node on this machine.
+    pub client: &'a Client,
+    /// Data directory of that node.
+    pub data_dir: &'a Path,
+    /// Group whose servers the backend has.
+    pub group: &'a GroupName,
+    /// Mandate as it is to be stored.
+    pub mandate: Mandate,
 }
 
 impl Relisting<'_> {
@@ -105,7 +109,7 @@ impl Relisting<'_> {
     ///
     /// # Errors
     /// HAProxy does not get the old file.
-    pub(crate) fn undo(&mut self) -> Result<(), String> {
+    pub fn undo(&mut self) -> Result<(), String> {
         let Some([before, after]) = self.mandate.untried.clone() else { return Ok(()) };
         let haproxy = Installation::of(&self.mandate.file).map_err(|it| it.message)?;
         if haproxy.read().map_err(|it| it.message)? == after {
@@ -116,7 +120,8 @@ impl Relisting<'_> {
         self.store()
     }
 
-    pub(crate) fn store(&self) -> Result<(), String> {
+    /// Stores the mandate.
+    pub fn store(&self) -> Result<(), String> {
         let stored = self.mandate.store(self.data_dir, self.group);
         stored.map_err(|error| format!("{}: {error}", self.data_dir.display()))
     }

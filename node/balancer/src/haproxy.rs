@@ -42,9 +42,11 @@ const INFO: &str = "show info\n";
 
 /// Stats socket of one HAProxy, and the backend that holds the servers of each group. Further ones follow it, each after a `+`.
 #[derive(Clone, Debug)]
-pub(crate) struct HaProxy {
-    pub(crate) socket: PathBuf,
-    pub(crate) backends: BTreeMap<GroupName, String>,
+pub struct HaProxy {
+    /// Its stats socket.
+    pub socket: PathBuf,
+    /// Backends of each group.
+    pub backends: BTreeMap<GroupName, String>,
 }
 
 /// Answers of HAProxy to [`STATISTICS`] and [`SERVERS_STATE`].
@@ -54,14 +56,15 @@ pub(super) struct Answers {
 }
 
 /// HAProxy as a [`Balancer`]. It asks the agents for the weights by itself.
-pub(crate) struct Reader {
+pub struct Reader {
     haproxy: HaProxy,
     files: Vec<StateFile>,
     old: Counter,
 }
 
 impl Reader {
-    pub(crate) fn new(haproxy: HaProxy) -> Self {
+    /// Returns a reader that has not looked yet.
+    pub fn new(haproxy: HaProxy) -> Self {
         let file = |group| StateFile::new(state_file::path(&haproxy.socket, group));
         Self {
             files: haproxy.backends.keys().map(file).collect(),
@@ -143,7 +146,7 @@ impl HaProxy {
     }
 
     /// Returns the servers of a group's backend, and the configured weight of each.
-    pub(crate) async fn inspect(&self, group: &GroupName) -> (BalancerStatus, ConfiguredWeights) {
+    pub async fn inspect(&self, group: &GroupName) -> (BalancerStatus, ConfiguredWeights) {
         let backend = self.backends.get(group).map_or(group.as_str(), String::as_str);
         status_of(backend, &self.read().await)
     }
@@ -172,7 +175,7 @@ impl HaProxy {
 }
 
 /// Returns the main one of a group's backends.
-pub(crate) fn first_of(backends: &str) -> &str {
+pub fn first_of(backends: &str) -> &str {
     backends.split('+').next().unwrap_or(backends)
 }
 

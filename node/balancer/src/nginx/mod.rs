@@ -25,4 +25,4 @@ mod workers;
 
 pub use apply::{Request, apply, difference};
 pub(crate) use files::Shares;
-pub(crate) use steering::Steering;
+pub use steering::Steering;

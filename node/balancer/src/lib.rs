@@ -5,12 +5,12 @@
 
 pub mod checks;
 pub mod configuration;
-pub(crate) mod haproxy;
-pub(crate) mod invitation;
+pub mod haproxy;
+pub mod invitation;
 pub mod nginx;
 pub mod processes;
 pub mod program;
-pub(crate) mod reach;
+pub mod reach;
 pub mod state_file;
 mod stats;
 
@@ -25,7 +25,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 
 use configuration::relist::Relisting;
-pub(crate) use haproxy::{HaProxy, first_of};
+pub use haproxy::{HaProxy, first_of};
 pub use stats::FAILS_CHECK;
 
 /// Pause between two readings.
@@ -39,14 +39,18 @@ const HURRIED_FOR: Duration = Duration::from_secs(3);
 const HURRIED_PAUSE_FACTOR: u32 = 10;
 
 /// Result of one look at a balancer for one group.
-pub(crate) struct Sight {
-    pub(crate) group: GroupName,
-    pub(crate) status: BalancerStatus,
-    pub(crate) remarks: Vec<Remark>,
+pub struct Sight {
+    /// Group that was looked for.
+    pub group: GroupName,
+    /// State of its servers.
+    pub status: BalancerStatus,
+    /// Lines of the configuration that work against baton.
+    pub remarks: Vec<Remark>,
 }
 
 /// Load balancer on this machine.
-pub(crate) trait Balancer {
+#[allow(async_fn_in_trait)] // each balancer has a thread of its own
+pub trait Balancer {
     /// Sees to it that the balancer has the weights which the agents name. Returns for each group which servers the balancer has,
     /// what it sends to each, and how many of their requests have failed.
     async fn look(&mut self) -> Vec<Sight>;
@@ -60,7 +64,7 @@ pub(crate) trait Balancer {
 
 /// Looks at a balancer again and again, until the receiver is dropped. That takes a thread, because a look can wait for the
 /// balancer's program. After a signal of `hurry`, the looks follow each other closely for a while.
-pub(crate) fn watch(
+pub fn watch(
     mut balancer: impl Balancer + Send + 'static,
     tell: mpsc::Sender<Sight>,
     hurry: Arc<Notify>,

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::files::Files;
 use super::installation::Installation;
 use super::syntax::{words, written_words};
-use crate::balancer::checks::Checks;
+use crate::checks::Checks;
 use baton_api::view::BalancerView;
 
 /// Returns the socket at which to read HAProxy; `None` if the configuration has none that the node could use.
