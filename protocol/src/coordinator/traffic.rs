@@ -157,9 +157,15 @@ impl Evidence {
                 "on {lb}: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg, or baton lb nginx -g {name} --apply"
             )
         };
+        let definition = fleet.groups().get(name).and_then(|it| it.settings.definition.as_ref());
+        let is_defined = definition
+            .is_some_and(|it| !it.balancers.is_empty() && it.layout.second_port.is_some());
         ports.balanced().find_map(|slot| {
             let called = server_name(fleet, name, node, slot)?;
             self.readings(now, fleet, name).find_map(|(lb, servers)| match servers.get(&called) {
+                None if is_defined && slot == Slot::Second => Some(format!(
+                    "{lb}'s balancer does not have {called} yet. Its node adds a new second port within seconds; if not, on {lb}: baton doctor"
+                )),
                 None => Some(format!("{lb}'s balancer has no server {called}; to add it, {}", apply(lb))),
                 Some(_) if !ports.has_second() => None,
                 // A shift to the other slot would end the maintenance that a person has ordered.

@@ -62,7 +62,7 @@ pub async fn apply(caller: &Caller, request: &Request, file: &Path) -> Result<Ap
         lock.map_err(|error| Failed::error(format!("{}: {error}", caller.data_dir.display())))?;
     let (client, group, haproxy) = (&caller.client, &request.group, Installation::of(file)?);
     let original = haproxy.read()?;
-    let (mut view, socket) = request.view_for(caller, &haproxy, &original).await?;
+    let (mut view, socket) = request.view_for(caller, &haproxy, &original, None).await?;
     reader::check_kind(&view, BalancerKind::Haproxy)?;
     let (was_read, reads) = (view.read_here, view.read_here || reader::can_let_node_read(caller));
     let other_socket = socket.clone().filter(|socket| *socket != view.socket);
@@ -91,7 +91,7 @@ pub async fn apply(caller: &Caller, request: &Request, file: &Path) -> Result<Ap
             reader::wait_until_seen(client, &view).await?;
             reader::wait_until_reported(client, group).await?;
         }
-        (view, _) = request.view_for(caller, &change.haproxy, &edited.text).await?;
+        (view, _) = request.view_for(caller, &change.haproxy, &edited.text, Some(&view)).await?;
         // The backend is known by now, also if several have the group's servers.
         let again = Request { backend: Some(edited.backend.clone()), ..request.clone() };
         if again.edited(caller, &change.haproxy, &edited.text, &view).await?.text == edited.text {

@@ -49,7 +49,7 @@ pub use servers::Lookup;
 
 /// Returns the text of the backend.
 pub async fn backend(caller: &Caller, request: &Request) -> Result<String, Failed> {
-    let (name, view) = (request.name(), request.view(caller).await?);
+    let (name, view) = (request.name(), request.view(caller, None).await?);
     let check = HealthCheck { asked: request.httpchk.as_deref(), ..HealthCheck::default() };
     let backend = backend::text(name, &view, &check).map_err(Failed::refused)?;
     Ok(canary::placed(&backend, name, &view, !request.no_cookie).trim_end().to_owned())
@@ -59,17 +59,25 @@ pub async fn backend(caller: &Caller, request: &Request) -> Result<String, Faile
 pub async fn difference(caller: &Caller, request: &Request, file: &Path) -> Result<String, Failed> {
     let haproxy = Installation::of(file)?;
     let before = haproxy.read()?;
-    let (view, _) = request.view_for(caller, &haproxy, &before).await?;
+    let (view, _) = request.view_for(caller, &haproxy, &before, None).await?;
     let edited = request.edited(caller, &haproxy, &before, &view).await?;
     edited.warnings.iter().for_each(|warning| caller.console.warn(&format!("warning: {warning}")));
     Ok(haproxy.difference(&edited.text))
 }
 
 impl Request {
-    async fn view(&self, caller: &Caller) -> Result<BalancerView, Failed> {
+    /// Returns the group. Its servers keep the addresses of an `earlier` view.
+    async fn view(
+        &self,
+        caller: &Caller,
+        earlier: Option<&BalancerView>,
+    ) -> Result<BalancerView, Failed> {
         let mut view = caller.client.balancer(&self.group).await?;
         view.is_http2 |= self.http2;
-        let has = reach::in_view(&view);
+        let has = match earlier {
+            Some(earlier) => reach::in_view(&BalancerView { read_here: true, ..earlier.clone() }),
+            None => reach::in_view(&view),
+        };
         reach::readdress(&mut view, &caller.client.nodes().await?, has).await;
         Ok(view)
     }
@@ -80,8 +88,9 @@ impl Request {
         caller: &Caller,
         haproxy: &Installation,
         own: &str,
+        earlier: Option<&BalancerView>,
     ) -> Result<(BalancerView, Option<PathBuf>), Failed> {
-        let mut view = self.view(caller).await?;
+        let mut view = self.view(caller, earlier).await?;
         view.watched |= reader::can_let_node_read(caller);
         let socket = socket::choose(haproxy, own, &view).await;
         // A node that reads HAProxy, and whose configuration stays, keeps the file beside its own socket.

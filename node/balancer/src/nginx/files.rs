@@ -21,11 +21,11 @@ pub(super) struct Header {
     pub(super) name: &'static str,
     /// Value, with `@` for the beginning of the group's variables.
     value: &'static str,
-    /// Values that mean the same to a service; none if all do.
+    /// Values that mean the same to a service. The first one is what baton advises.
     pub(super) alike: &'static [&'static str],
 }
 
-const HOSTS: &[&str] = &["$host", "$http_host", "$host:$server_port"];
+const HOSTS: &[&str] = &["$http_host", "$host", "$host:$server_port"];
 
 pub(super) const HEADERS: [Header; 7] = [
     Header { name: "Host", value: "$host$@_port", alike: HOSTS },
@@ -38,7 +38,11 @@ pub(super) const HEADERS: [Header; 7] = [
     },
     Header { name: "X-Real-IP", value: "$remote_addr", alike: &["$remote_addr"] },
     Header { name: "Upgrade", value: "$http_upgrade", alike: &["$http_upgrade"] },
-    Header { name: "Connection", value: "$@_upgrade", alike: &[] },
+    Header {
+        name: "Connection",
+        value: "$@_upgrade",
+        alike: &["$http_connection", "$connection_upgrade", "upgrade", "Upgrade", ""],
+    },
 ];
 
 /// Paths of a group's files.
@@ -217,8 +221,12 @@ impl Files<'_> {
                 let _ = writeln!(text, "log_format {name}_log{number} {format};");
             }
             let condition = log.condition.as_deref().unwrap_or("1");
-            let key = |site: &String| {
-                format!("\"~*^\\\\Q{}\\\\E$\" {condition}; ", site.replace(['"', '\n'], ""))
+            // nginx tries no pattern on an empty name.
+            let key = |site: &String| match site.as_str() {
+                "" => format!("\"\" {condition}; "),
+                site => {
+                    format!("\"~*^\\\\Q{}\\\\E$\" {condition}; ", site.replace(['"', '\n'], ""))
+                }
             };
             let keys = String::from_iter(sites.iter().map(key));
             let others = if sites.is_empty() { condition } else { "0" };

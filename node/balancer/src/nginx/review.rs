@@ -56,14 +56,27 @@ fn headers<'a>(block: &Block<'a>) -> Vec<&'a Directive<'a>> {
     block.in_force("proxy_set_header", |it| !is_batons(it.file))
 }
 
-/// Returns the lines that give a block the header `Host`, and keep its other headers; none if it has that header.
-fn with_host(block: &Block<'_>, host: &str) -> Option<String> {
-    let theirs = headers(block);
+fn sets(headers: &[&Directive<'_>], name: &str) -> bool {
+    headers.iter().any(|it| it.word(1).eq_ignore_ascii_case(name))
+}
+
+/// Returns the lines that give a location further headers, and keep those that it inherits.
+fn with_headers(block: &Block<'_>, new: &[(&str, &str)]) -> String {
     let is_own =
         |it: &Directive<'_>| block.location().block.iter().any(|own| std::ptr::eq(own, it));
-    let repeated = theirs.iter().filter(|it| !is_own(it)).map(|it| format!(" {}", it.text()));
-    let has_host = theirs.iter().any(|it| it.word(1).eq_ignore_ascii_case("host"));
-    (!has_host).then(|| format!("proxy_set_header Host {host};{}", String::from_iter(repeated)))
+    let repeated =
+        headers(block).into_iter().filter(|it| !new.is_empty() && !is_own(it)).map(Directive::text);
+    let new = new.iter().map(|(name, value)| format!("proxy_set_header {name} {value};"));
+    String::from_iter(new.chain(repeated).map(|it| format!(" {it}")))
+}
+
+/// Whether an edit of a line would also reach a block with other headers, because both include its file.
+fn is_shared(line: &Directive<'_>, block: &Block<'_>, blocks: &[Block<'_>]) -> bool {
+    let texts = |it: &Block<'_>| Vec::from_iter(headers(it).into_iter().map(Directive::text));
+    let has_line = |it: &&Block<'_>| {
+        it.own.block.iter().any(|it| it.file == line.file && it.span == line.span)
+    };
+    blocks.iter().filter(has_line).any(|it| texts(it) != texts(block))
 }
 
 impl Review<'_> {
@@ -71,7 +84,8 @@ impl Review<'_> {
     pub(super) fn remarks(&self) -> Vec<Remark> {
         let Some(upstream) = &self.layout.upstream else { return Vec::new() };
         let (blocks, users) = (Block::all(self.config), layout::users(self.config, upstream));
-        let mut all = Vec::from_iter(blocks.iter().filter_map(|it| self.way_around(it, upstream)));
+        let mut all =
+            Vec::from_iter(blocks.iter().filter_map(|it| self.way_around(it, &blocks, upstream)));
         if users.is_empty() && all.is_empty() {
             let problem = format!("{UNUSED} {upstream}");
             let fix = "write into a location of your site, in place of lines such as try_files, and reload nginx:";
@@ -81,7 +95,7 @@ impl Review<'_> {
                 format!("{fix}  {}", include(&self.places.location)),
             ));
         }
-        all.extend(blocks.iter().flat_map(|it| self.beside_include(it, upstream)));
+        all.extend(blocks.iter().flat_map(|it| self.beside_include(it, &blocks, upstream)));
         all.extend(blocks.iter().filter_map(|it| self.beside_small_includes(it)));
         all.extend(users.iter().flat_map(|it| self.uncounted(it)));
         all.extend(users.iter().filter_map(|it| self.without_cookie(it)));
@@ -93,42 +107,65 @@ impl Review<'_> {
     }
 
     /// Names a line that sends requests to servers of the group, and not through its upstream.
-    fn way_around(&self, block: &Block<'_>, upstream: &str) -> Option<Remark> {
+    fn way_around(
+        &self,
+        block: &Block<'_>,
+        blocks: &[Block<'_>],
+        upstream: &str,
+    ) -> Option<Remark> {
         let Pass { directive, scheme, target, rest } = block.pass()?;
+        let mut settings = block.outwards().flat_map(|it| it.all("set"));
+        let setting = settings.find(|it| it.word(1) == target);
+        let address =
+            setting.map_or(target, |it| it.word(2).rsplit("://").next().unwrap_or_default());
         let mut upstreams = self.config.all("http").flat_map(|it| it.all("upstream"));
-        let is_around = match upstreams.find(|it| it.word(1).eq_ignore_ascii_case(target)) {
+        let is_around = match upstreams.find(|it| it.word(1).eq_ignore_ascii_case(address)) {
             Some(other) => {
                 takeover::is_free(other)
                     && !takeover::members(other, self.list, self.lookup).is_empty()
             }
-            None => takeover::node_at(target, self.list, self.lookup).is_some(),
+            None => takeover::node_at(address, self.list, self.lookup).is_some(),
         };
         let is_own = block.own.block.iter().any(|it| std::ptr::eq(it, directive));
         if !is_around || !is_own {
             return None;
         }
-        let new = format!("{} {scheme}{upstream}{rest};", directive.word(0));
+        let (line, new) = match setting {
+            Some(line) => (line, line.text().replacen(address, upstream, 1)),
+            None => (directive, format!("{} {scheme}{upstream}{rest};", directive.word(0))),
+        };
         // nginx takes its default `Host` from the line, and the redirects that it rewrites.
-        let kept =
-            with_host(block, target).filter(|_| directive.word(0) == "proxy_pass").map(|lines| {
-                let has_rule = !block.in_force("proxy_redirect", |_| true).is_empty();
-                match (has_rule || rest.contains('$'), rest) {
-                    (true, _) => lines,
-                    (false, "") => format!("{lines} proxy_redirect {scheme}{target}/ /;"),
-                    (false, _) => format!(
-                        "{lines} proxy_redirect {scheme}{target}{rest} {};",
-                        block.pattern().1
-                    ),
-                }
-            });
-        let fix = match kept {
-            None => replace(directive, &new),
-            Some(kept) if block.own.word(0) == "location" => {
-                replace(directive, &format!("{new} {kept}"))
+        let (theirs, is_http) = (headers(block), directive.word(0) == "proxy_pass");
+        let names_target = theirs
+            .iter()
+            .any(|it| it.word(2).contains("$proxy_host") || it.word(2).contains("$proxy_port"));
+        let mut others = blocks
+            .iter()
+            .filter(|it| std::ptr::eq(it.location(), block.location()))
+            .filter_map(Block::pass);
+        let is_alone = others.all(|it| std::ptr::eq(it.directive, directive)) && setting.is_none();
+        let redirect = match rest {
+            _ if rest.contains('$') || !block.in_force("proxy_redirect", |_| true).is_empty() => {
+                String::new()
             }
-            Some(kept) => {
-                format!("{}\n    {}", replace(directive, &new), add(block.location(), &kept))
-            }
+            "" => format!(" proxy_redirect {scheme}{target}/ /;"),
+            _ => format!(" proxy_redirect {scheme}{target}{rest} {};", block.pattern().1),
+        };
+        let kept = with_headers(block, &[("Host", target)]) + &redirect;
+        let fix = if !is_http
+            || (sets(&theirs, "Host") && !names_target && !is_shared(line, block, blocks))
+        {
+            replace(line, &new)
+        } else if names_target || !is_alone || is_shared(line, block, blocks) {
+            let caveat = "where the header Host is nginx's default or $proxy_host, it then becomes";
+            format!(
+                "{caveat} {upstream}. If the service needs {address}, set that there. Then {}",
+                replace(line, &new)
+            )
+        } else if block.own.word(0) == "location" {
+            replace(line, &(new + &kept))
+        } else {
+            format!("{}\n    {}", replace(line, &new), add(block.location(), kept.trim_start()))
         };
         let effect = if self.layout.is_used { Effect::Around } else { Effect::Unused };
         let problem = format!(
@@ -138,20 +175,37 @@ impl Review<'_> {
     }
 
     /// Names the lines that the include for a whole location doubles or cancels.
-    fn beside_include(&self, block: &Block<'_>, upstream: &str) -> Vec<Remark> {
+    fn beside_include(
+        &self,
+        block: &Block<'_>,
+        blocks: &[Block<'_>],
+        upstream: &str,
+    ) -> Vec<Remark> {
         let Some(line) = block.own.include_of(&self.places.location) else { return Vec::new() };
-        let host = with_host(block, "$host").map(|it| format!(" {it}")).unwrap_or_default();
-        let own_form = replace(line, &format!("proxy_pass http://{upstream};{host}"));
         let theirs = headers(block);
+        // The service keeps what it has got from the include, WebSockets above all.
+        let missing = HEADERS.iter().filter(|it| !sets(&theirs, it.name));
+        let missing = Vec::from_iter(missing.filter_map(|it| Some((it.name, *it.alike.first()?))));
+        let own_form = format!(
+            "proxy_pass http://{upstream}; proxy_http_version 1.1;{}",
+            with_headers(block, &missing)
+        );
+        let is_shared = is_shared(line, block, blocks);
+        let own_form = match is_shared {
+            true => format!(
+                "other places with other headers share {line}. Here, write in its place:  {own_form}"
+            ),
+            false => replace(line, &own_form),
+        };
         let are_own = block.own.all("proxy_set_header").any(|it| !is_batons(it.file));
         let usual = |header: &Directive<'_>| {
             let known = HEADERS.iter().find(|it| it.name.eq_ignore_ascii_case(header.word(1)));
-            known.map(|it| it.alike.is_empty() || it.alike.contains(&header.word(2)))
+            known.map(|it| it.alike.contains(&header.word(2)))
         };
         let hidden =
             Vec::from_iter(theirs.iter().filter(|it| usual(it).is_none()).map(|it| it.text()));
         // Beside the include, a site can add headers, and cannot change those of baton.
-        let fix = match are_own || theirs.iter().any(|it| usual(it) == Some(false)) {
+        let fix = match are_own || is_shared || theirs.iter().any(|it| usual(it) == Some(false)) {
             true => own_form.clone(),
             false => add(line, &hidden.join(" ")),
         };

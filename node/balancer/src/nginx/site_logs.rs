@@ -104,6 +104,13 @@ fn repeated(
         };
         sites.push((name.trim_start_matches('.').to_lowercase(), logs));
     }
+    // The include can tell its users apart only by the name of their site, and not by one that nginx fills in.
+    let is_clear = |(name, logs): &(String, Vec<SiteLog>)| {
+        sites.iter().all(|(other, its)| its == logs || (other != name && !name.contains('$')))
+    };
+    if !sites.iter().all(is_clear) {
+        return None;
+    }
     let mut all = BTreeMap::<_, BTreeSet<_>>::new();
     for (name, log) in sites.iter().flat_map(|(name, logs)| logs.iter().map(move |it| (name, it))) {
         let is_for_all = sites.iter().all(|(_, logs)| logs.contains(log));
@@ -149,7 +156,9 @@ fn variables<'a>(http: &'a Directive<'a>) -> BTreeSet<&'a str> {
         names.extend(defined.strip_prefix('$').map(name_at));
         let captures = it.words.iter().flat_map(|word| word.split("(?").skip(1));
         names.extend(
-            captures.filter_map(|it| it.trim_start_matches('P').strip_prefix('<')).map(name_at),
+            captures
+                .filter_map(|it| it.trim_start_matches('P').strip_prefix(['<', '\'']))
+                .map(name_at),
         );
     }
     names

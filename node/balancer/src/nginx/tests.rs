@@ -29,6 +29,7 @@ fn texts(site: &str) -> Texts {
         ("/etc/nginx/sites/shop", &site),
         ("/etc/nginx/baton/web.conf", "proxy_pass http://x; proxy_connect_timeout 5s; access_log /l/baton;"),
         ("/etc/nginx/baton/web.count", "access_log /l/baton;"),
+        ("/etc/nginx/snippet", "proxy_pass http://old;"),
         ("/etc/nginx/baton/web.servers", "hash $a; server 10.0.0.1:80;"),
     ]
     .map(|(path, text)| (PathBuf::from(path), text.to_owned()))
@@ -75,7 +76,15 @@ fn the_include_repeats_a_log_only_where_it_must_and_without_a_name_of_the_person
     assert!(logs("server { location / { access_log /l/own; BATON } }").unwrap().is_empty());
     let two = "server { server_name A b; access_log LOGS/a; location / { BATON } } server { server_name c; location / { BATON } }";
     assert_eq!(logs(two).unwrap(), ["a  for a", "all  for c"]);
+    assert_eq!(
+        logs(
+            "server { access_log LOGS/a; location / { BATON } location /b { access_log /dev/null; BATON } }"
+        ),
+        None
+    );
+    assert_eq!(logs(&two.replace("server_name c", "server_name $hostname")), None);
     for (before, log) in [
+        ("log_format f $sub; server { server_name \"~(?'sub'.*)\"; }", "LOGS/a f"),
         ("", "/srv/shop/a"),
         ("map $status $loud { default 1; }", "LOGS/a combined if=$loud"),
         ("log_format f '${Tenant}x'; server { set $tenant 1; }", "LOGS/a f"),
@@ -128,6 +137,22 @@ fn a_site_without_a_fault_gets_no_remark() {
 fn each_remark_has_its_edit() {
     for (site, remark) in [
         ("", "Unused: write into a location"),
+        (
+            "location / { BATON limit_except GET { proxy_pass http://old; } }",
+            "Around: where the header Host",
+        ),
+        (
+            "location / { proxy_set_header Host $proxy_host; proxy_pass http://old; }",
+            "Unused: where the header Host",
+        ),
+        (
+            "set $to 10.0.0.1:8000; location / { proxy_set_header Host a; proxy_pass http://$to; }",
+            "Unused: replace `set $to 10.0.0.1:8000;` by:  set $to x;",
+        ),
+        (
+            "location / { proxy_set_header X-Tenant a; include snippet; } location /b { include snippet; }",
+            "Unused: where the header Host",
+        ),
         (
             "location / { BATON } location /a { proxy_pass http://old; proxy_set_header host a; }",
             "Around: replace `proxy_pass http://old;` by:  proxy_pass http://x;",

@@ -269,6 +269,7 @@ fn nginx_starts_whatever_a_person_renames_and_a_hidden_failure_is_not_called_jud
         "log_format short '$status $request';\nserver {\nlisten 80;\naccess_log /var/log/nginx/shop.log short buffer=4k;\n\
          error_page 502 /sorry.html;\nlocation = /sorry.html { return 503; }\nlocation / { include /etc/nginx/baton/web.conf; }\n}\n",
     );
+    web.put_file(&file_of("other"), "server { listen 80; server_name other; location / { include /etc/nginx/baton/web.conf; } }");
     web.output("systemctl reload nginx");
     let line = format!("`error_page 502 /sorry.html;` ({site}:5)");
     web.wait_for(&format!("baton status | grep -F '{line}'"));
