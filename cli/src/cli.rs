@@ -1,5 +1,7 @@
 //! Command line: defines the commands, and runs them.
 
+mod place;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -15,10 +17,10 @@ use crate::commands::{
 };
 use crate::context::Shared;
 use crate::laptop::Laptop;
-use crate::laptop::place::Place;
 use crate::laptop::relay::{self, Relay};
 use crate::output::tell_line;
 use crate::{demo, help};
+use place::Place;
 
 /// Deploys to your own servers, with no moment of downtime and no cluster manager.
 ///
@@ -163,35 +165,6 @@ enum Command {
     DemoReaper(demo::reaper::Args),
 }
 
-impl Command {
-    /// Returns whether the command needs the node of this machine.
-    fn needs_node(&self) -> bool {
-        let is_free = matches!(
-            self,
-            Self::Deploy(_)
-                | Self::Connect(_)
-                | Self::Plan(_)
-                | Self::Sign(_)
-                | Self::Release(release::Command::Sign(_))
-                | Self::Config(config::Command::Example { .. })
-                | Self::New(_)
-                | Self::Install(_)
-                | Self::Package(_)
-                | Self::Completions { .. }
-                | Self::Man { .. }
-                | Self::Demo(_)
-                | Self::DemoService(_)
-                | Self::DemoReaper(_)
-        );
-        let names_server = match self {
-            Self::Logs(arguments) => arguments.names_server(),
-            Self::Run(arguments) => arguments.names_server(),
-            _ => false,
-        };
-        !is_free && !names_server
-    }
-}
-
 /// Parses the command line, and runs the command.
 pub fn run() -> ExitCode {
     let matches = help::with_headings(Cli::command()).get_matches();
@@ -202,7 +175,7 @@ pub fn run() -> ExitCode {
     };
     let is_daemon = matches!(cli.command, Command::Daemon(_));
     // Run on a worker: between this thread and a worker, each message would cost a context switch.
-    let done = runtime.block_on(runtime.spawn(act(cli, Place::of(&matches))));
+    let done = runtime.block_on(runtime.spawn(act(cli)));
     let code = done.unwrap_or_else(|panic| Err(Failed::error(panic))).unwrap_or_else(report);
     // Tasks that still block must not keep the program from ending. The daemon also kills the commands that it runs.
     runtime.shutdown_timeout(if is_daemon { SHUTDOWN_WITHIN } else { Duration::ZERO });
@@ -214,12 +187,14 @@ fn report(failed: Failed) -> ExitCode {
     failed.exit.into()
 }
 
-async fn act(Cli { mut shared, command }: Cli, place: Place) -> Result<ExitCode, Failed> {
+async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
     tokio::spawn(relay::hang_up_with_connection());
     if let Command::Env(command) = &command {
         command.check_arguments()?;
     }
-    if !matches!(place, Place::Local) {
+    let place = command.place();
+    let needs_node = place.needs_node();
+    if !matches!(place, Place::Local(_)) {
         shared.laptop = Laptop::find(&shared)?;
     }
     let entered = match (&shared.laptop, place) {
@@ -238,7 +213,7 @@ async fn act(Cli { mut shared, command }: Cli, place: Place) -> Result<ExitCode,
     if let Some((relay, server)) = entered {
         return relay.status(&server).await.map(code_of);
     }
-    if !shared.remote.is_empty() && shared.laptop.is_none() && command.needs_node() {
+    if !shared.remote.is_empty() && shared.laptop.is_none() && needs_node {
         return Err(Failed::refused(
             "from outside the mesh, a key can only deploy: --remote and BATON_REMOTE work with baton deploy and baton plan alone. \
              Run this command on a server, or over ssh: baton connect USER@SERVER",
@@ -293,7 +268,7 @@ async fn act(Cli { mut shared, command }: Cli, place: Place) -> Result<ExitCode,
         Command::Daemon(arguments) => daemon::run(shared, *arguments).await,
         Command::Config(command) => config::run(shared, command).await,
         Command::New(arguments) => new::run(shared, arguments),
-        Command::Install(_) => install::run(shared, &Cli::command()),
+        Command::Install(_) => install::run(shared, Cli::command()).await,
         Command::Package(arguments) => install::package(&arguments, &Cli::command()),
         Command::Connect(arguments) => connect::run(shared, arguments),
         Command::Receive => relayed::receive(),

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_files::access::Access;
+use baton_host::daemon;
 use baton_node::VERSION;
 use flate2::Compression;
 use serde_json::json;
@@ -17,22 +18,25 @@ use crate::package::{self, Contents, Format, INSTALLED, Program, System};
 /// For a baton from the archive or from cargo. The program makes a .deb or an .rpm of itself, and hands that to apt or rpm. On other
 /// systems, it writes the files itself. baton init and baton join do this when they find no unit.
 ///
-/// This takes no permit. To replace baton in a mesh, use baton upgrade.
+/// It fails if the daemon does not start. This takes no permit. To replace baton in a mesh, use baton upgrade.
 ///
 /// Example:  sudo ./baton install
 #[derive(Debug, clap::Args)]
 pub struct Arguments {}
 
-pub fn run(shared: &Shared, command: &clap::Command) -> Outcome {
+pub async fn run(shared: &Shared, command: clap::Command) -> Outcome {
     if !rustix::process::geteuid().is_root() {
         return Err(Failed::refused(
             "only root can install baton on a server: repeat this with sudo. A laptop needs only the program, anywhere in its PATH",
         ));
     }
     let system = System::here()?;
-    let contents = Program::running().and_then(|it| Contents::new(it, command, &[]));
+    let contents = Program::running().and_then(|it| Contents::new(it, &command, &[]));
     package::install(&contents.map_err(Failed::error)?, &system)?;
     let words = format!("baton {VERSION} is installed as {INSTALLED}");
+    let started = daemon::await_start().await;
+    started
+        .map_err(|why| Failed::error(format!("{words}, but its daemon does not start: {why}")))?;
     done(shared.output, json!({"version": VERSION, "program": INSTALLED}), &words);
     Ok(Exit::Done)
 }

@@ -18,11 +18,11 @@ use crate::output::{print_line, show};
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(subcommand)]
-    command: Option<Command>,
+    pub command: Option<Command>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+pub enum Command {
     /// Show the level, and when it will rise. `baton level` alone does the same.
     Show,
     /// Raise the level to that of this server's daemon. This cannot be undone: older daemons are refused from then on.

@@ -1,9 +1,8 @@
 //! Commands on a machine outside the mesh. They run on a server, over one ssh connection.
 //!
-//! * [`projects`]: the servers that this machine remembers; [`place`]: where each command runs
+//! * [`projects`]: the servers that this machine remembers
 //! * [`relay`]: a command on the server, from both sides; [`transfer`]: files to the server and back
 
-pub mod place;
 pub mod projects;
 pub mod relay;
 pub mod transfer;

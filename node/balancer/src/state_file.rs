@@ -4,6 +4,7 @@
 //! also warns if the file is missing, and then does not start with `zero-warning`. So the file always exists, if only empty.
 
 use baton_files::access::Access;
+use baton_files::file::Replacement;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
@@ -103,11 +104,8 @@ impl StateFile {
     }
 
     fn replace(&self, text: &str) -> io::Result<()> {
-        // The directory belongs to HAProxy's user. Only a new file is sure not to be a link to some other file.
-        let new = self.path.with_extension("new");
-        let _ = fs::remove_file(&new);
-        Access::Public.new_file(&new)?.write_all(text.as_bytes())?;
-        fs::rename(new, &self.path)
+        Replacement { access: Some(Access::Public), is_durable: false }
+            .write(&self.path, text.as_bytes())
     }
 }
 

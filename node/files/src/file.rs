@@ -64,54 +64,101 @@ pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
     Err(rustix::io::Errno::LOOP.into())
 }
 
-/// Makes a file that only its owner can read, from its first byte on, and syncs it. Whatever had its name is removed, so that no link
-/// is followed.
-pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = Access::Private.new_file(path)?;
-    file.write_all(bytes)?;
-    file.sync_all().map(|()| file)
+/// Way in which a file is replaced. Readers, and a process that is killed, leave either the old or the new bytes.
+#[derive(Clone, Copy)]
+pub struct Replacement {
+    /// Mode of the new file; `None` for the owner and the mode of the old one.
+    pub access: Option<Access>,
+    /// Whether the new bytes must outlast a power cut. Without that, the file can be empty after one.
+    pub is_durable: bool,
 }
 
-/// Writes the new text of `file` beside it, durably and with the same owner and permissions. Returns the path of the new file, which
-/// the caller gives to [`commit`] or removes.
-pub fn prepare(file: &Path, text: &str) -> io::Result<PathBuf> {
-    let mut path = OsString::from(file);
-    path.push(".baton-new");
-    let new = write_private(path.as_ref(), &super::saved::encode(text))?;
-    let old = std::fs::metadata(file).ok();
+/// Change of the disk during a replacement, for the store's simulation of power cuts.
+#[allow(missing_docs)]
+pub enum Step<'a> {
+    Removed(&'a Path),
+    Written(&'a Path),
+    Synced(&'a Path),
+    Renamed(&'a Path, &'a Path),
+}
+
+impl Replacement {
+    /// Replacement of a person's file.
+    pub const AS_IT_WAS: Self = Self { access: None, is_durable: true };
+
+    /// Returns the durable replacement by a file with this mode.
+    pub const fn with(access: Access) -> Self {
+        Self { access: Some(access), is_durable: true }
+    }
+
+    /// Gives `file` these bytes, or creates it.
+    pub fn write(self, file: &Path, bytes: &[u8]) -> io::Result<()> {
+        self.write_checked(file, bytes, |_| Ok(()), |_| {})
+    }
+
+    /// Like [`Self::write`], if `check` accepts the new file, which lies beside the old one until then. `seen` gets each step.
+    pub fn write_checked(
+        self,
+        file: &Path,
+        bytes: &[u8],
+        check: impl FnOnce(&Path) -> io::Result<()>,
+        mut seen: impl FnMut(Step<'_>),
+    ) -> io::Result<()> {
+        let mut new = OsString::from(file);
+        new.push(".baton-new");
+        let new = Path::new(&new);
+        // The directory may belong to another user. Only a new file is sure not to be a link to some other file.
+        match std::fs::remove_file(new) {
+            Ok(()) => seen(Step::Removed(new)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Err(_) => {}
+        }
+        let mut open = self.access.unwrap_or(Access::Private).new_file(new)?;
+        open.write_all(bytes)?;
+        if self.access.is_none() {
+            take_over(&open, file)?;
+        }
+        seen(Step::Written(new));
+        if self.is_durable {
+            open.sync_all()?;
+            seen(Step::Synced(new));
+        }
+        if let Err(refusal) = check(new) {
+            return std::fs::remove_file(new).and(Err(refusal));
+        }
+        std::fs::rename(new, file)?;
+        seen(Step::Renamed(new, file));
+        if self.is_durable {
+            let directory =
+                file.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new("."));
+            File::open(directory)?.sync_all()?;
+            seen(Step::Synced(directory));
+        }
+        Ok(())
+    }
+}
+
+/// Gives a new file the owner and the mode of an old one; if there is none, a mode for all readers.
+fn take_over(new: &File, old: &Path) -> io::Result<()> {
+    let old = std::fs::metadata(old).ok();
     if let Some(old) = &old {
         // A service may read its file by its group. Only root can give a file away, so for other users this is an attempt.
-        let _ = std::os::unix::fs::fchown(&new, Some(old.uid()), Some(old.gid()));
+        let _ = std::os::unix::fs::fchown(new, Some(old.uid()), Some(old.gid()));
     }
     new.set_permissions(
         old.map_or(Permissions::from_mode(Access::Public.file_mode()), |it| it.permissions()),
-    )?;
-    new.sync_all().map(|()| path.into())
+    )
 }
 
-/// Puts a prepared file in the place of `file`, durably.
-pub fn commit(new: &Path, file: &Path) -> io::Result<()> {
-    std::fs::rename(new, file)?;
-    let directory = file.parent().filter(|it| *it != Path::new(""));
-    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
-}
-
-/// Replaces the text of `file`, or creates it.
+/// Replaces the text of a person's file, or creates it.
 pub fn replace(file: &Path, text: &str) -> io::Result<()> {
-    commit(&prepare(file, text)?, file)
+    Replacement::AS_IT_WAS.write(file, &super::saved::encode(text))
 }
 
 /// Replaces a file by one that nobody but its owner can read at any moment. A missing directory is made in the same way.
 pub fn replace_private(file: &Path, text: &str) -> io::Result<()> {
     Access::Private.directory(file.parent().unwrap_or(file))?;
-    let mut new = OsString::from(file);
-    new.push(".baton-new");
-    write_private(new.as_ref(), text.as_bytes())?.sync_all()?;
-    commit(new.as_ref(), file)
+    Replacement::with(Access::Private).write(file, text.as_bytes())
 }
 
 #[cfg(test)]

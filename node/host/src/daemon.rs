@@ -1,15 +1,17 @@
 //! Daemon on this machine: its systemd unit, if one is installed, and the wait for its admission.
 
+use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::keys::MeshFile;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
-use baton_api::systemctl::{DAEMON_UNIT, systemctl};
+use baton_api::systemctl::{DAEMON_UNIT, systemctl, systemctl_output};
 use baton_api::view::Status;
 use baton_files::error::StoreError;
-use baton_files::paths::DATA_DIR;
+use baton_files::paths::{DATA_DIR, SOCKET};
 
 /// Instruction for starting the daemon where no unit is installed.
 pub const BY_HAND: &str = "baton daemon, as root, under your init system";
@@ -68,6 +70,36 @@ const ADMITTED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Interval at which the daemon's status is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Time in which a daemon that was just started answers or ends.
+const STARTS_WITHIN: Duration = Duration::from_secs(30);
+
+/// Waits until the daemon of the unit answers. It is no fault if it rests: without a mesh, without systemd, or by a person's choice.
+///
+/// # Errors
+/// It has failed, for this reason.
+pub async fn await_start() -> Result<(), String> {
+    let (begun, socket) = (Instant::now(), Path::new(DATA_DIR).join(SOCKET));
+    while begun.elapsed() < STARTS_WITHIN {
+        let state = systemctl_output(&["show", "--property=SubState", "--value", DAEMON_UNIT]);
+        match state.as_deref().map(str::trim) {
+            Err(_) | Ok("dead" | "") => return Ok(()),
+            Ok("failed" | "auto-restart") => break,
+            _ if UnixStream::connect(&socket).is_ok() => return Ok(()),
+            _ => tokio::time::sleep(LOOK_EVERY).await,
+        }
+    }
+    // Only the daemon's own lines, and not those of systemd about it.
+    let mut journal = Command::new("journalctl");
+    let said = journal
+        .args(["--output=cat", "--lines=1", &format!("_SYSTEMD_UNIT={DAEMON_UNIT}")])
+        .output();
+    let said = said.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
+    Err(format!(
+        "{}\nFor more: journalctl -u baton -n 20",
+        said.trim().trim_start_matches("baton: ")
+    ))
+}
 
 /// Waits until the daemon is a member, and returns its name in the mesh.
 pub async fn admitted(caller: &Caller) -> Result<String, Failed> {

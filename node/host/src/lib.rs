@@ -1,9 +1,11 @@
 //! A Linux machine with baton on it: its configuration, its keys, its store of releases, and what its kernel tells.
 //!
 //! * [`config`]: `node.toml`; [`keys`]: the node's files of keys; [`store`]: the releases on its disk; [`daemon`]: baton's own unit
+//! * [`anchor`]: the way through directories that other users can change
 //! * [`connection`]: TCP and TLS with a key; [`quota`]: bounds on connections; [`clock`]: time since the boot
 //! * [`user`], [`processes`], [`mounts`], [`tcp_table`], [`program`], [`shutdown`], [`older_systemd`]: facts of the machine
 
+pub mod anchor;
 pub mod clock;
 pub mod config;
 pub mod connection;

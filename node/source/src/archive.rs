@@ -1,14 +1,15 @@
-//! Archives from outside, such as the assets of a GitHub release. They are unpacked by `tar`, often as root, so their list of
-//! files is checked first. Links that lead out of the directory are refused later, when it becomes a release.
+//! Archives from outside, such as the assets of a GitHub release. They are often unpacked as root, so their list of files is checked
+//! first. Links that lead out of the directory are refused later, when it becomes a release.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read as _, Seek as _};
-use std::path::{Path, PathBuf};
+use std::io::{self, BufReader, Read, Seek as _};
+use std::path::{Component, Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use baton_api::exit::Failed;
 use baton_api::view::bytes;
 use baton_files::access::{self, Access};
+use tar::EntryType;
 
 /// Largest size of the unpacked files. GitHub takes assets of up to 2 GiB, and programs seldom shrink to less than an eighth. An
 /// archive with more was most likely made to fill the disk.
@@ -17,20 +18,26 @@ const UNPACKED_BYTES_MAX: u64 = 16 * 1024 * 1024 * 1024;
 /// Largest number of entries, as in a release.
 const ENTRIES_MAX: usize = 1_000_000;
 
-/// Largest part of the messages of `tar` that is shown, in bytes.
+/// Largest size of a tar archive: its files, and up to 4 KiB of headers for each.
+const TAR_BYTES_MAX: u64 = UNPACKED_BYTES_MAX + 4096 * ENTRIES_MAX as u64;
+
+/// First bytes of a compressed file, and the program that reads it. The name of a file need not tell: `docker save | gzip >image.tar`.
+const COMPRESSIONS: [(&[u8], &str); 4] =
+    [(b"\x1f\x8b", "gzip"), (b"\xfd7zXZ", "xz"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"BZh9", "bzip2")];
+
+/// Largest part of the messages of a program that is shown, in bytes.
 const MESSAGE_BYTES_MAX: u64 = 2_000;
 
 /// Format of an archive.
 pub struct Format {
     /// End of the file's name.
     ending: &'static str,
-    /// Program that reads the format, and its Debian package.
-    program: &'static str,
-    package: &'static str,
+    /// Program that the format needs, and its Debian package.
+    needs: Option<(&'static str, &'static str)>,
 }
 
 const fn format(ending: &'static str, program: &'static str, package: &'static str) -> Format {
-    Format { ending, program, package }
+    Format { ending, needs: Some((program, package)) }
 }
 
 static FORMATS: [Format; 6] = [
@@ -38,7 +45,7 @@ static FORMATS: [Format; 6] = [
     format(".tgz", "gzip", "gzip"),
     format(".tar.xz", "xz", "xz-utils"),
     format(".tar.zst", "zstd", "zstd"),
-    format(".tar", "tar", "tar"),
+    Format { ending: ".tar", needs: None },
     format(".zip", BSDTAR, "libarchive-tools"),
 ];
 
@@ -53,7 +60,7 @@ impl Format {
             let endings = endings.join(", ");
             return Err(Failed::refused(format!("{name} is no archive; baton unpacks {endings}")));
         };
-        let (program, package) = (format.program, format.package);
+        let Some((program, package)) = format.needs else { return Ok(format) };
         let version = Command::new(program).arg("--version").output();
         let text = format!("{name} cannot be unpacked without {program}: apt install {package}");
         version.map(|_| format).map_err(|_| Failed::refused(text))
@@ -71,22 +78,46 @@ pub struct Archive {
 impl Archive {
     /// Checks the list of files. A zip archive is first written to a tar archive beside it.
     pub fn open(path: &Path, format: &Format) -> Result<Self, Failed> {
-        let tar = match format.program {
-            BSDTAR => convert(path)?,
+        let tar = match format.needs {
+            Some((BSDTAR, _)) => convert(path)?,
             _ => path.to_owned(),
         };
-        let size_bytes = check(&tar)?;
+        let size_bytes = read(&tar, |it| check(it))?;
         Ok(Self { tar, size_bytes })
     }
 
     /// Writes the files into an empty directory.
     pub fn unpack(&self, into: &Path) -> Result<(), Failed> {
-        let mut extract = tar(&self.tar);
-        // The owner, special mode bits and times of the archive mean nothing here.
-        extract.args(["--extract", "--no-same-owner", "--no-same-permissions", "--touch"]);
-        let (child, messages) = start(extract.arg("--directory").arg(into))?;
-        ended(child, messages)
+        read(&self.tar, |input| {
+            // The owner, special mode bits and times of the archive mean nothing here.
+            let mut archive = tar::Archive::new(input);
+            archive.set_mask(0o022);
+            archive.set_preserve_mtime(false);
+            archive.unpack(into).map_err(unreadable)
+        })
     }
+}
+
+/// Gives the bytes of a tar archive to a function, without their compression.
+fn read<T>(
+    path: &Path,
+    with: impl FnOnce(&mut dyn Read) -> Result<T, Failed>,
+) -> Result<T, Failed> {
+    let failed = |error| Failed::error(format!("{}: {error}", path.display()));
+    let (mut file, mut first) = (File::open(path).map_err(failed)?, Vec::new());
+    (&file).take(8).read_to_end(&mut first).and_then(|_| file.rewind()).map_err(failed)?;
+    let Some((_, program)) = COMPRESSIONS.iter().find(|(start, _)| first.starts_with(start)) else {
+        return with(&mut BufReader::new(file));
+    };
+    let (mut child, messages) = start(Command::new(program).args(["-d", "-c"]).stdin(file))?;
+    let output = child.stdout.take().ok_or_else(|| Failed::error("a pipe is missing"))?;
+    let mut output = BufReader::new(output).take(TAR_BYTES_MAX);
+    // The program compares its checksum only at the end.
+    let result = with(&mut output)
+        .and_then(|it| io::copy(&mut output, &mut io::sink()).map(|_| it).map_err(unreadable));
+    drop(output);
+    let ended = ended(child, messages);
+    result.and_then(|it| ended.map(|()| it))
 }
 
 /// Writes the files of a zip archive to a tar archive, and returns its path.
@@ -96,7 +127,7 @@ fn convert(zip: &Path) -> Result<PathBuf, Failed> {
     let mut command = Command::new(BSDTAR);
     // Absolute names are kept, so that the check finds them.
     command.args(["--create", "--absolute-paths", "--format=pax", "--file=-", &source]);
-    let (mut child, messages) = start(&mut command)?;
+    let (mut child, messages) = start(command.stdin(Stdio::null()))?;
     let written = Access::Private.file(&to).and_then(|mut file| match child.stdout.take() {
         // The sizes that a zip archive states may be wrong, so the real one is limited.
         Some(output) => io::copy(&mut output.take(UNPACKED_BYTES_MAX), &mut file),
@@ -111,17 +142,53 @@ fn convert(zip: &Path) -> Result<PathBuf, Failed> {
 }
 
 /// Checks the list of files. Returns their size.
-fn check(archive: &Path) -> Result<u64, Failed> {
-    let mut list = tar(archive);
-    list.args(["--list", "--verbose", "--numeric-owner", "--absolute-names", "--quoting-style=c"]);
-    let (mut child, messages) = start(&mut list)?;
-    let checked = child.stdout.take().map_or(Ok(0), |lines| check_lines(BufReader::new(lines)));
-    if checked.is_err() {
-        let _ = child.kill();
+fn check(input: impl Read) -> Result<u64, Failed> {
+    let (mut archive, mut size) = (tar::Archive::new(input), 0_u64);
+    for (count, entry) in archive.entries().map_err(unreadable)?.enumerate() {
+        let mut entry = entry.map_err(unreadable)?;
+        size = size.saturating_add(entry.size());
+        if size > UNPACKED_BYTES_MAX {
+            return Err(refused(&too_large()));
+        }
+        if count >= ENTRIES_MAX {
+            return Err(refused(&format!("it has more than {ENTRIES_MAX} files")));
+        }
+        if let Some(why) = fault(&mut entry).map_err(unreadable)? {
+            let name = String::from_utf8_lossy(&entry.path_bytes()).escape_debug().to_string();
+            return Err(refused(&format!("{name} {why}")));
+        }
     }
-    let ended = ended(child, messages);
-    let size = checked.map_err(|why| refused(&why))?;
-    ended.map(|()| size)
+    Ok(size)
+}
+
+/// Says why an entry is not to be unpacked.
+fn fault(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<&'static str>> {
+    use EntryType::{Continuous, Directory, GNUSparse, Link, Regular, Symlink};
+    let kind = entry.header().entry_type();
+    // `git archive` begins with such a comment.
+    if kind.is_pax_global_extensions() {
+        return Ok(None);
+    }
+    let leads_out = entry
+        .path()?
+        .components()
+        .any(|it| !matches!(it, Component::Normal(_) | Component::CurDir));
+    let mut extensions = entry.pax_extensions()?.into_iter().flatten().flatten();
+    Ok(match kind {
+        _ if leads_out => Some("leads out of the directory"),
+        // The library would take the map of the holes for the content.
+        _ if extensions.any(|it| it.key_bytes().starts_with(b"GNU.sparse.")) => Some(
+            "is a sparse file in the format pax. Make the archive with --format=gnu, or without --sparse",
+        ),
+        Regular | Continuous | GNUSparse | Directory | Symlink | Link => None,
+        _ => Some("is neither a file, a directory nor a link"),
+    })
+}
+
+fn unreadable(error: io::Error) -> Failed {
+    let cause = std::error::Error::source(&error).map(|it| format!(": {it}")).unwrap_or_default();
+    let why = format!("{error}{cause}").replace(char::is_control, "?");
+    Failed::refused(format!("the archive cannot be unpacked: {why}"))
 }
 
 fn refused(why: &str) -> Failed {
@@ -132,61 +199,11 @@ fn too_large() -> String {
     format!("its files have more than {}", bytes(UNPACKED_BYTES_MAX))
 }
 
-fn check_lines(lines: impl io::BufRead) -> Result<u64, String> {
-    let (mut size, mut count) = (0_u64, 0);
-    for line in lines.lines() {
-        let line = line.map_err(|error| error.to_string())?;
-        size = size.saturating_add(check_entry(&line)?);
-        count += 1;
-        if size > UNPACKED_BYTES_MAX {
-            return Err(too_large());
-        }
-        if count > ENTRIES_MAX {
-            return Err(format!("it has more than {ENTRIES_MAX} files"));
-        }
-    }
-    Ok(size)
-}
-
-/// Checks a line from the list of `tar`, such as `-rw-r--r-- 0/0 123 2026-12-24 12:00 "bin/shop"`. Returns the size of the file.
-fn check_entry(line: &str) -> Result<u64, String> {
-    let unknown = || format!("tar lists {line}");
-    let (fields, quoted) = line.split_once('"').ok_or_else(unknown)?;
-    let name = unquoted(quoted).ok_or_else(unknown)?;
-    if name.starts_with('/') || name.split('/').any(|part| part == "..") {
-        return Err(format!("{name} leads out of the directory"));
-    }
-    if !line.starts_with(['-', 'd', 'l', 'h']) {
-        return Err(format!("{name} is neither a file, a directory nor a link"));
-    }
-    let size = fields.split_ascii_whitespace().nth(2).and_then(|size| size.parse().ok());
-    size.ok_or_else(unknown)
-}
-
-/// Returns the text before the closing quote. Escapes stay as they are: they hide neither slashes nor dots.
-fn unquoted(text: &str) -> Option<&str> {
-    let mut is_escaped = false;
-    let end = text.find(|c| {
-        let is_end = c == '"' && !is_escaped;
-        is_escaped = c == '\\' && !is_escaped;
-        is_end
-    });
-    text.get(..end?)
-}
-
-fn tar(archive: &Path) -> Command {
-    let mut tar = Command::new("tar");
-    // The list is parsed, and options from the environment could change it.
-    tar.env("LC_ALL", "C").env_remove("TAR_OPTIONS");
-    tar.arg("--warning=none").arg("--file").arg(archive);
-    tar
-}
-
 /// Starts a program whose messages go to a file: an archive can cause more than a pipe holds.
 fn start(command: &mut Command) -> Result<(Child, File), Failed> {
     let messages = access::unnamed_file().map_err(Failed::error)?;
     let copy = messages.try_clone().map_err(Failed::error)?;
-    let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(copy).spawn();
+    let child = command.stdout(Stdio::piped()).stderr(copy).spawn();
     let name = command.get_program().display().to_string();
     child.map(|child| (child, messages)).map_err(|error| Failed::error(format!("{name}: {error}")))
 }
@@ -205,27 +222,66 @@ fn ended(mut child: Child, mut messages: File) -> Result<(), Failed> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
-    #[test]
-    fn only_files_directories_and_links_below_the_directory_are_unpacked() {
-        let entry = |mode: &str, size: &str, name: &str| {
-            check_entry(&format!("{mode} 0/0  {size} 2026-12-24 12:00 {name}"))
-        };
-        assert_eq!(entry("-rwsr-xr-x", "1234", r#""a \"b\" -> ..c/d..\\""#), Ok(1234));
-        assert_eq!(entry("lrwxrwxrwx", "0", r#""a/latest" -> "../b""#), Ok(0));
-        let refused = |mode, size, name| entry(mode, size, name).unwrap_err();
-        assert!(refused("-rw-r--r--", "1", r#""../evil""#).contains("leads out"));
-        assert!(refused("-rw-r--r--", "1", r#""a/../../evil""#).contains("leads out"));
-        assert!(refused("-rw-r--r--", "1", r#""/etc/passwd""#).contains("leads out"));
-        assert!(refused("crw-r--r--", "1,3", r#""null""#).contains("neither a file"));
-        assert!(refused("-rw-r--r--", "x", r#""a""#).contains("tar lists"));
+    /// Returns the header of an entry, with a name that the library would refuse to write.
+    fn entry(kind: EntryType, name: &str, size: u64) -> Vec<u8> {
+        let mut header = tar::Header::new_gnu();
+        header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+        header.set_entry_type(kind);
+        header.set_size(size);
+        header.set_cksum();
+        header.as_bytes().to_vec()
     }
 
     #[test]
-    fn an_archive_that_would_fill_the_disk_is_refused() {
-        let line = format!("-rw-r--r-- 0/0 {} 2026-12-24 12:00 \"a\"\n", UNPACKED_BYTES_MAX / 2);
-        assert_eq!(check_lines(line.repeat(2).as_bytes()), Ok(UNPACKED_BYTES_MAX));
-        assert!(check_lines(line.repeat(3).as_bytes()).unwrap_err().contains("16.0 GiB"));
+    fn only_files_directories_and_links_below_the_directory_are_unpacked() {
+        let checked =
+            |kind, name, size| check(entry(kind, name, size).as_slice()).map_err(|it| it.message);
+        assert_eq!(checked(EntryType::Regular, "./a/..c/d..", 0), Ok(0));
+        assert_eq!(checked(EntryType::Symlink, "a/latest", 0), Ok(0));
+        for (kind, name, size, why) in [
+            (EntryType::Regular, "../evil", 0, "leads out"),
+            (EntryType::Regular, "a/../../evil", 0, "leads out"),
+            (EntryType::Regular, "/etc/passwd", 0, "leads out"),
+            (EntryType::Char, "null", 0, "neither a file"),
+            (EntryType::Regular, "large", UNPACKED_BYTES_MAX + 1, "16.0 GiB"),
+        ] {
+            assert!(checked(kind, name, size).unwrap_err().contains(why), "{name}");
+        }
+    }
+
+    #[test]
+    fn an_archive_of_tar_arrives_whole_or_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let unpacked = |script: &str| {
+            let script = format!("rm -rf in out && mkdir in out && cd in && {script}");
+            assert!(
+                Command::new("sh")
+                    .args(["-c", &script])
+                    .current_dir(&dir)
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+            let archive = Archive::open(&dir.path().join("a.tar"), Format::of(".tar")?)?;
+            archive.unpack(&dir.path().join("out"))
+        };
+        unpacked("mkdir d && echo one >d/a && chmod 4777 d/a && ln d/a b && ln -s d/a c && tar -czf ../a.tar .").unwrap();
+        let out = dir.path().join("out");
+        assert_eq!(
+            ["b", "c"].map(|it| std::fs::read_to_string(out.join(it)).unwrap()),
+            ["one\n"; 2]
+        );
+        assert_eq!(out.join("d/a").metadata().unwrap().permissions().mode() & 0o7777, 0o755);
+
+        assert!(
+            unpacked("echo one >a && tar -cz a | head -c -6 >../a.tar").is_err(),
+            "its end is missing"
+        );
+        let through_link = "ln -s .. up && tar -cf ../a.tar up && echo >x && tar -rf ../a.tar --transform s,x,up/evil, x";
+        assert!(unpacked(through_link).is_err() && !dir.path().join("evil").exists());
     }
 }

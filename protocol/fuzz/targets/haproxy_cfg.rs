@@ -23,8 +23,6 @@ mod files;
 mod health_check;
 #[path = "../../../node/balancer/src/configuration/references.rs"]
 mod references;
-#[path = "../../../node/files/src/saved.rs"]
-mod saved;
 #[path = "../../../node/balancer/src/configuration/section.rs"]
 mod section;
 #[path = "../../../node/balancer/src/configuration/servers.rs"]
@@ -34,14 +32,12 @@ mod settings;
 #[path = "../../../node/balancer/src/configuration/syntax.rs"]
 mod syntax;
 
-mod api {
-    pub(crate) use crate::balanced as view;
-}
+// The included files name the crate of the API, of which they need only two files.
+extern crate self as baton_api;
 
-mod host {
-    pub(crate) use crate::saved;
-}
+use balanced as view;
 
+use baton_files::saved;
 use balanced::{BalancerServer, BalancerView};
 use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::slot::Slot;

@@ -7,29 +7,14 @@
 mod balancer_kind;
 #[path = "../../../node/host/src/config/mod.rs"]
 mod config;
-#[path = "../../../node/files/src/engine.rs"]
-mod engine;
-#[path = "../../../node/files/src/file.rs"]
-mod file;
-#[path = "../../../node/files/src/saved.rs"]
-mod saved;
 
-mod host {
-    pub(crate) use crate::{engine, file, saved};
-}
-
-mod store {
-    pub fn current_link(
-        data_dir: &std::path::Path,
-        group: &baton_protocol::id::GroupName,
-    ) -> std::path::PathBuf {
-        data_dir.join(group.as_str())
-    }
-}
+// The included files name the crate of the API, of which they need only one file.
+extern crate self as baton_api;
 
 use std::io::Write as _;
 use std::os::fd::AsRawFd as _;
 
+use baton_files::saved;
 use libfuzzer_sys::fuzz_target;
 use rustix::fs::{MemfdFlags, memfd_create};
 

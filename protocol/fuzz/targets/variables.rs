@@ -7,13 +7,8 @@
 mod entries;
 #[path = "../../../node/service/src/variables/oddities.rs"]
 mod oddities;
-#[path = "../../../node/files/src/saved.rs"]
-mod saved;
 
-mod host {
-    pub(crate) use crate::saved;
-}
-
+use baton_files::saved;
 use libfuzzer_sys::fuzz_target;
 use oddities::Reader;
 

@@ -1,4 +1,4 @@
-//! Decisions do no I/O, and their randomness is given: `protocol` gets neither by way of a library.
+//! Libraries that a crate must not have. Decisions do no I/O, and their randomness is given; a client needs no Linux.
 
 use std::process::Command;
 
@@ -6,10 +6,10 @@ use baton_tests::programs::run;
 
 use crate::ROOT;
 
-/// Returns those of `crates` on which `protocol` depends, directly or not.
-fn dependencies_among(crates: &[&str], options: &[&str]) -> Vec<String> {
+/// Returns those of `crates` on which a package depends, directly or not.
+fn dependencies_among(package: &str, crates: &[&str], options: &[&str]) -> Vec<String> {
     let mut tree = Command::new(env!("CARGO"));
-    tree.current_dir(ROOT).args(["tree", "--locked", "--package", "baton-protocol"]);
+    tree.current_dir(ROOT).args(["tree", "--locked", "--package", package]);
     let tree = run(tree.args(["--edges", "normal", "--prefix", "none"]).args(options)).code(0);
     assert!(tree.stdout.contains("\nblake3 "), "{}", tree.stdout);
     let names = tree.stdout.lines().filter_map(|line| line.split(' ').next());
@@ -19,12 +19,19 @@ fn dependencies_among(crates: &[&str], options: &[&str]) -> Vec<String> {
 #[test]
 fn protocol_has_no_library_for_sockets() {
     let sockets = ["tokio", "mio", "socket2", "libp2p", "async-io", "async-std", "smol", "hyper"];
-    assert_eq!(dependencies_among(&sockets, &[]), [""; 0]);
+    assert_eq!(dependencies_among("baton-protocol", &sockets, &[]), [""; 0]);
 }
 
 /// raft needs `rand` only for its election timeout, which `consensus/election.rs` replaces after every step.
 #[test]
 fn only_raft_brings_randomness_into_protocol() {
     let randomness = ["getrandom", "rand", "fastrand", "uuid"];
-    assert_eq!(dependencies_among(&randomness, &["--prune", "raft"]), [""; 0]);
+    assert_eq!(dependencies_among("baton-protocol", &randomness, &["--prune", "raft"]), [""; 0]);
+}
+
+/// `baton-source` depends on `baton-api`, and that on `baton-files`.
+#[test]
+fn the_crates_of_a_client_have_no_library_of_the_daemon() {
+    let of_daemon = ["baton-host", "libp2p", "aws-lc-sys", "zbus", "redb", "netlink-sys"];
+    assert_eq!(dependencies_among("baton-source", &of_daemon, &[]), [""; 0]);
 }

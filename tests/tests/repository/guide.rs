@@ -53,8 +53,22 @@ fn commands() -> Vec<Shown> {
     found
 }
 
-/// Returns a line without what differs from run to run: numbers, ids and the width of columns.
+/// Returns a line without what differs from run to run: numbers, ids and the width of columns. Counts of servers stay.
 fn lasting(line: &str) -> String {
+    let mut words = Vec::from_iter(line.split(' ').map(str::to_owned));
+    for at in (2..words.len()).filter(|_| !line.contains("request")) {
+        let is_few = |word: &str| {
+            word.trim_matches(['(', ')', ',', ':']).parse().is_ok_and(|it: u8| it <= 20)
+        };
+        if words[at - 1] == "of" && is_few(&words[at - 2]) && is_few(&words[at]) {
+            for word in [at - 2, at] {
+                let letter =
+                    |it: char| it.to_digit(10).map_or(it, |it| char::from(b'G' + it as u8));
+                words[word] = words[word].chars().map(letter).collect();
+            }
+        }
+    }
+    let line = words.join(" ");
     let mut kept = String::new();
     for piece in line.split_inclusive(|it: char| !it.is_ascii_alphanumeric()) {
         let word = piece.trim_end_matches(|it: char| !it.is_ascii_alphanumeric());
@@ -101,6 +115,11 @@ fn fault(shown: &Shown, record: &[&str]) -> Option<String> {
 fn shown_output_may_differ_only_in_numbers_ids_spacing_and_omissions() {
     assert!(is_same("web1  runs 1f2e3d4c  since 2.5s", "web1 runs abcdef01 since 12s"));
     assert!(is_same("done: … on v1 …", "done: 2 of 2 on v1 after 3 s"));
+    assert!(
+        !is_same("done: 2 of 2 on v1", "done: 1 of 2 on v1")
+            && !is_same("web2 (1 of 5)", "web2 (1 of 3)")
+    );
+    assert!(is_same("failed requests: 0 of 12", "failed requests: 1 of 19"));
     assert!(!is_same("done: 2 of 2", "done: 2 of 2 on v1"));
     assert!(!is_same("… baton nodes remove …", "next: baton server remove web2"));
 }

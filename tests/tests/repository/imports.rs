@@ -1,4 +1,4 @@
-//! Imports that the folders of `node` and the commands of `cli` may have. ARCHITECTURE.md has the reasons.
+//! Imports that the folders of the daemon and the commands of `cli` may have. The compiler keeps the crates apart. ARCHITECTURE.md has the reasons.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,16 +61,23 @@ fn in_cycles(mut graph: Graph) -> Graph {
 fn the_folders_of_node_have_no_cycle() {
     let mut graph = graph("node/src/", "crate::");
     assert_eq!(in_cycles(graph.clone()), Graph::new());
-    graph.get_mut("store").unwrap().insert("driver".to_owned());
-    assert!(in_cycles(graph).contains_key("store"), "a cycle would be seen");
+    graph.get_mut("net").unwrap().insert("driver".to_owned());
+    assert!(in_cycles(graph).contains_key("net"), "a cycle would be seen");
 }
 
 #[test]
 fn the_driver_knows_neither_the_api_nor_what_is_built_on_it() {
     let imports = &graph("node/src/", "crate::")["driver"];
     assert!(imports.contains("net"), "{imports:?}");
-    for forbidden in ["api", "server", "web", "monitor", "source", "deploy", "follow", "caller"] {
+    for forbidden in ["server", "web", "monitor", "build", "deploy", "follow"] {
         assert!(!imports.contains(forbidden), "the driver imports {forbidden}");
+    }
+    for (path, code) in modules("node/src/driver/") {
+        let of_api = names_after(&code, "baton_api::");
+        assert!(
+            of_api.iter().all(|it| it == "wall_clock") && !code.contains("baton_source"),
+            "{path:?}"
+        );
     }
 }
 
@@ -84,31 +91,5 @@ fn no_command_imports_another_and_nothing_but_the_parser_imports_one() {
             ["cli", "commands"].contains(&&*path[0]) || !code.contains("commands::"),
             "{path:?}"
         );
-    }
-}
-
-#[test]
-fn the_client_needs_nothing_that_only_linux_has() {
-    let portable = [
-        "api",
-        "balancer_kind",
-        "connection",
-        "exit",
-        "wall_clock",
-        "host::paths",
-        "host::systemctl",
-    ];
-    let is_portable = |path: &str| portable.iter().any(|it| path.starts_with(it));
-    let is_shipped = |path: &[String]| path.last().is_some_and(|name| name != "tests");
-    for (path, code) in modules("node/src/")
-        .into_iter()
-        .filter(|(path, _)| is_portable(&path.join("::")) && is_shipped(path))
-    {
-        for import in code.split("crate::").skip(1) {
-            assert!(is_portable(import), "{path:?} imports {}", import.lines().next().unwrap());
-        }
-        for word in ["rustix::", "libc::", "zbus::", "os::linux", "/proc/"] {
-            assert!(!code.contains(word), "{path:?} uses {word}");
-        }
     }
 }

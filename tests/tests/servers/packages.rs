@@ -167,3 +167,14 @@ fn needrestart_restarts_no_service_that_baton_deploys() {
     let deferred = said.split_once("being deferred").unwrap().1;
     assert!(deferred.contains("baton-web.service") && deferred.contains("blog.service"), "{said}");
 }
+
+#[test]
+fn baton_install_fails_if_the_daemon_does_not_start() {
+    let Some(lab) = Lab::start(["web1"]) else { return };
+    let web = &lab["web1"];
+    web.install_package(&baton_tests::package::debian_package());
+    web.output("cp /usr/bin/baton . && ./baton install && baton init acme && ./baton install");
+    web.output("sed -i '1i lisen = 1' /etc/baton/node.toml");
+    let said = web.shell("./baton install").code(1).stderr;
+    assert!(said.contains("its daemon does not start") && said.contains("lisen"), "{said}");
+}

@@ -14,11 +14,41 @@ use tracing_subscriber::registry::LookupSpan;
 
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
+/// Beginnings of targets as filters name them, and as the code that logs has them.
+const MOVED: [(&str, &str); 7] = [
+    ("baton_node::balancer", "baton_balancer"),
+    ("baton_node::service", "baton_service"),
+    ("baton_node::store", "baton_host::store"),
+    ("baton_node::store::image", "baton_files::image"),
+    ("baton_node::keys", "baton_host::keys"),
+    ("baton_node::connection", "baton_host::connection"),
+    ("baton_node::host::http_client", "baton_api::http_client"),
+];
+
+/// Returns a filter in which `baton_node` also stands for the crates below that one.
+fn with_crates(filter: &str) -> String {
+    let parts = |directive| {
+        str::split_at(directive, directive.find(['[', '=']).unwrap_or(str::len(directive)))
+    };
+    let mut directives =
+        Vec::from_iter(filter.split(',').map(parts).filter(|(target, _)| !target.is_empty()));
+    // Of two directives for one target, the later one counts. That must be the more exact one.
+    directives.sort_by_key(|(target, _)| target.len());
+    let twins = directives.iter().flat_map(|(target, rest)| {
+        MOVED.iter().filter_map(move |(old, new)| {
+            let below = target.strip_prefix(old).or(old.starts_with(target).then_some(""))?;
+            Some(format!("{new}{below}{rest}"))
+        })
+    });
+    Vec::from_iter(twins.chain([filter.to_owned()])).join(",")
+}
+
 /// Starts the log. `RUST_LOG` chooses what it contains.
 pub fn start(format: LogFormat) {
-    let quiet = |_| EnvFilter::new("info,libp2p_swarm=warn,libp2p_tcp=warn");
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::try_from_default_env().unwrap_or_else(quiet));
+    let chosen = std::env::var(EnvFilter::DEFAULT_ENV).ok();
+    let chosen = chosen.and_then(|it| EnvFilter::try_new(with_crates(&it)).ok());
+    let quiet = || EnvFilter::new("info,libp2p_swarm=warn,libp2p_tcp=warn");
+    let log = tracing_subscriber::fmt().with_env_filter(chosen.unwrap_or_else(quiet));
     let log = log.with_ansi(stderr().is_terminal()).with_writer(stderr);
     match (format, Journal::of_stderr()) {
         (LogFormat::Json, _) => log.json().flatten_event(true).init(),
@@ -121,4 +151,29 @@ impl Visit for Fields {
 /// Removes line ends, after which the text of a peer would be a field of its own.
 fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether a filter lets through a line of `debug` from the code for nginx, and one from the store.
+    fn shown(filter: &str) -> [bool; 2] {
+        let log = tracing_subscriber::fmt().with_env_filter(with_crates(filter)).finish();
+        tracing::subscriber::with_default(log, || {
+            [
+                tracing::enabled!(target: "baton_balancer::nginx::steering", Level::DEBUG),
+                tracing::enabled!(target: "baton_host::store::disk", Level::DEBUG),
+            ]
+        })
+    }
+
+    #[test]
+    fn a_filter_for_a_module_of_the_daemon_holds_in_the_crate_that_has_the_module() {
+        assert_eq!(shown("info"), [false, false]);
+        assert_eq!(shown("info,baton_node=debug"), [true, true]);
+        assert_eq!(shown("baton_node::balancer::nginx=debug"), [true, false]);
+        assert_eq!(shown("baton_node::balancer=warn,baton_node=debug"), [false, true]);
+        assert_eq!(shown("baton_node=debug,baton_host::store=warn"), [true, false]);
+    }
 }

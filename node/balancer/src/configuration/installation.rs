@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::SystemTime;
@@ -12,7 +13,7 @@ use std::time::SystemTime;
 use super::files::{self, Files};
 use crate::{processes, program};
 use baton_api::exit::Failed;
-use baton_files::file::{commit, prepare};
+use baton_files::file::Replacement;
 use baton_files::saved;
 
 /// Largest file in bytes. Ten thousand backends fit into it.
@@ -98,12 +99,14 @@ impl Installation {
         let file = &self.file;
         let failed =
             |error| Failed::error(format!("{} cannot be written: {error}", file.display()));
-        let new = prepare(file, &files::in_form_of(&self.saved, text)).map_err(failed)?;
-        let done = self.check(&new, text).and_then(|()| commit(&new, file).map_err(failed));
-        if done.is_err() {
-            let _ = fs::remove_file(&new); // the error says more
-        }
-        done
+        let bytes = saved::encode(&files::in_form_of(&self.saved, text));
+        let mut refusal = None;
+        let check = |new: &Path| {
+            refusal = self.check(new, text).err();
+            if refusal.is_some() { Err(io::ErrorKind::InvalidData.into()) } else { Ok(()) }
+        };
+        let written = Replacement::AS_IT_WAS.write_checked(file, &bytes, check, |_| {});
+        refusal.map_or(written.map_err(failed), Err)
     }
 
     fn check(&self, new: &Path, text: &str) -> Result<(), Failed> {
@@ -144,7 +147,7 @@ fn read(file: &Path) -> Result<String, Failed> {
     saved::read(file, FILE_BYTES_MAX).map_err(|error| unreadable(file, &error))
 }
 
-fn unreadable(file: &Path, error: &std::io::Error) -> Failed {
+fn unreadable(file: &Path, error: &io::Error) -> Failed {
     Failed::refused(format!("{} cannot be read: {error}", file.display()))
 }
 

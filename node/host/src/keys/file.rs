@@ -13,6 +13,7 @@ use data_encoding::HEXLOWER;
 
 use super::{KeyError, random};
 use baton_files::access::Access;
+use baton_files::file::Replacement;
 
 /// Maximum number of bytes read from a file. Every such file is far smaller.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -43,15 +44,15 @@ pub(super) fn read(path: &Path) -> Result<Option<(String, u32)>, KeyError> {
 pub(super) fn put(data_dir: &Path, path: &Path, text: &str, place: Place) -> Result<(), KeyError> {
     let failed = |error| KeyError::Io { path: path.to_owned(), verb: "written", error };
     make_dir(data_dir, Access::Passable).map_err(failed)?;
+    if matches!(place, Place::Over) {
+        return Replacement::with(Access::Private).write(path, text.as_bytes()).map_err(failed);
+    }
     // Random, so that two processes that create a key at once do not share it.
     let beside = HEXLOWER.encode(random()?.get(..8).unwrap_or_default());
     let beside = data_dir.join(format!(".new-{beside}"));
-    let put = write_synced(&beside, text).and_then(|()| match place {
-        // Unlike a rename, a link refuses to replace.
-        Place::New => fs::hard_link(&beside, path),
-        Place::Over => fs::rename(&beside, path),
-    });
-    // After a rename this file is already gone. If it cannot be removed it does no harm.
+    // Unlike a rename, a link refuses to replace.
+    let put = write_synced(&beside, text).and_then(|()| fs::hard_link(&beside, path));
+    // If this file cannot be removed, it does no harm.
     let _ = fs::remove_file(&beside);
     match put {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {

@@ -8,13 +8,14 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::Path;
 
 use baton_protocol::artifact::path::SafePath;
-use rustix::fs::{AtFlags, FallocateFlags, fallocate, linkat};
+use rustix::fs::{FallocateFlags, fallocate};
 
-use super::open_tree::OpenTree;
 #[cfg(test)]
 use super::power_cut::{Change, note};
+use crate::anchor::Anchor;
 use baton_files::access::Access;
 use baton_files::error::{At, StoreError};
+use baton_files::file::{Replacement, Step};
 use baton_files::walk::entries;
 
 /// Mode of everything that is not complete yet. No other user needs access to it.
@@ -143,16 +144,6 @@ pub(super) fn set_len(file: &File, path: &Path, len: u64) -> Result<(), StoreErr
     Ok(())
 }
 
-/// Creates an empty file, or empties an existing one.
-fn create(path: &Path, access: Access) -> Result<File, StoreError> {
-    let file = access.file(path).at("make", path)?;
-    #[cfg(test)]
-    note(Change::MakeFile(path.to_owned(), access.file_mode()));
-    #[cfg(test)]
-    note(Change::SetLen(path.to_owned(), 0));
-    Ok(file)
-}
-
 /// Opens a file to be filled, and creates it if it is not there.
 pub(super) fn open_to_fill(path: &Path) -> Result<File, StoreError> {
     let mut options = OpenOptions::new();
@@ -178,14 +169,19 @@ pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
 
 /// Like [`write_atomically`], for a file that other users may need.
 pub fn write_atomically_with(access: Access, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
-    let new = path.with_extension("new");
-    let file = create(&new, access)?;
-    file.write_all_at(bytes, 0).at("write", &new)?;
-    #[cfg(test)]
-    note(Change::Write(new.clone(), 0, bytes.to_vec()));
-    sync(&file, &new)?;
-    rename(&new, path)?;
-    path.parent().map_or(Ok(()), sync_dir)
+    let seen = |_step: Step<'_>| {
+        #[cfg(test)]
+        match _step {
+            Step::Removed(path) => note(Change::Remove(path.to_owned())),
+            Step::Written(path) => {
+                note(Change::MakeFile(path.to_owned(), access.file_mode()));
+                note(Change::Write(path.to_owned(), 0, bytes.to_vec()));
+            }
+            Step::Synced(path) => note(Change::Sync(path.to_owned())),
+            Step::Renamed(from, to) => note(Change::Rename(from.to_owned(), to.to_owned())),
+        }
+    };
+    Replacement::with(access).write_checked(path, bytes, |_| Ok(()), seen).at("write", path)
 }
 
 /// Reads exactly `len` bytes from `offset` on; `None` if the file ends before.
@@ -264,14 +260,17 @@ pub(super) fn hard_link(from: &Path, to: &Path) -> bool {
 }
 
 /// Like [`hard_link`], for the same entry of two trees.
-pub(super) fn link_entry(from: &OpenTree, to: &OpenTree, entry: &SafePath) -> bool {
+pub(super) fn link_entry(from: &Anchor, to: &Anchor, entry: &SafePath) -> bool {
     let path = entry.as_str();
-    if let Err(error) = linkat(&from.top, path, &to.top, path, AtFlags::empty()) {
+    if let Err(error) = to.hard_link(from, path) {
         tracing::trace!(path, %error, "no hard link");
         return false;
     }
     #[cfg(test)]
-    note(Change::HardLink(from.path(entry), to.path(entry)));
+    note(Change::HardLink(
+        from.real_path().unwrap().join(path),
+        to.real_path().unwrap().join(path),
+    ));
     true
 }
 

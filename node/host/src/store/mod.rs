@@ -23,7 +23,6 @@ mod disk;
 mod files;
 mod layout;
 mod mountable;
-mod open_tree;
 mod owner;
 mod pack;
 mod partial;

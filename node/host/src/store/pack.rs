@@ -20,10 +20,10 @@ use baton_protocol::time::UnixTime;
 
 use super::cut::copy_and_cut;
 use super::layout::{HEADER, MANIFEST, TREE};
-use super::open_tree::OpenTree;
 use super::prepare::make_dirs;
 use super::tree::Tree;
 use super::{Store, disk, stamps};
+use crate::anchor::Anchor;
 use baton_files::error::{At, in_tree};
 use baton_files::error::{SourceError, StoreError};
 use baton_files::parallel;
@@ -177,7 +177,7 @@ impl Store {
             !self.list().iter().any(|it| it.service == service && it.version == request.version);
         let predecessor = is_new.then(|| self.predecessor(&service, params)).flatten();
         let stamped = Vec::from_iter(found.entries.iter().zip(&found.stamps));
-        let open = OpenTree::open(&tree)?;
+        let open = Anchor::open(&tree).at("open", &tree)?;
         let entries = parallel::map_items(&stamped, |(entry, stamp)| {
             match predecessor.as_ref().and_then(|it| it.link(entry, **stamp, &open)) {
                 Some(linked) => {

@@ -17,11 +17,11 @@ use baton_protocol::swarm::Bitmap;
 
 use super::check::{Finding, Verified, examine_open, good_offsets};
 use super::layout::{MANIFEST, TREE};
-use super::open_tree::OpenTree;
 use super::owner::is_restricted;
 use super::partial::{Filled, locked};
 use super::tree::Tree;
 use super::{Store, disk, read_manifest};
+use crate::anchor::Anchor;
 use baton_files::error::StoreError;
 use baton_files::error::{At, in_tree};
 use baton_files::parallel;
@@ -52,11 +52,12 @@ impl Store {
         // The repair of a release starts from the release itself.
         let previous = self.staged_tree(tree.release).ok().or_else(|| self.newest_tree(service));
         let previous =
-            previous.as_ref().and_then(|it| Some((&*it.manifest, OpenTree::open(&it.dir).ok()?)));
-        let (entries, open) = (tree.manifest.entries(), OpenTree::open(&tree.dir)?);
+            previous.as_ref().and_then(|it| Some((&*it.manifest, Anchor::open(&it.dir).ok()?)));
+        let (entries, open) =
+            (tree.manifest.entries(), Anchor::open(&tree.dir).at("open", &tree.dir)?);
         let found = parallel::map_items(entries, |entry| {
             let left = if is_resumed { resume(&tree, entry)? } else { None };
-            left.map_or_else(|| begin(&open, entry, previous.as_ref()), Ok)
+            left.map_or_else(|| begin((&open, &tree.dir), entry, previous.as_ref()), Ok)
         })?;
         self.check_space(found.iter().map(|file| file.needed).sum())?;
         let mut good = BTreeSet::new();
@@ -195,12 +196,12 @@ fn resume(tree: &Tree, entry: &ManifestEntry) -> Result<Option<Found>, StoreErro
 ///
 /// No other file is linked, although it may have the same content: its older time would tell browsers that they have it already.
 fn begin(
-    tree: &OpenTree,
+    (tree, dir): (&Anchor, &Path),
     entry: &ManifestEntry,
-    previous: Option<&(&Manifest, OpenTree)>,
+    previous: Option<&(&Manifest, Anchor)>,
 ) -> Result<Found, StoreError> {
     let EntryKind::File { size, chunks, .. } = &entry.kind else { return Ok(Found::default()) };
-    let (path, empty) = (tree.path(&entry.path), Found { needed: *size, ..Found::default() });
+    let (path, empty) = (in_tree(dir, &entry.path), Found { needed: *size, ..Found::default() });
     let old = previous.and_then(|(manifest, old)| Some((old, manifest.get(entry.path.as_str())?)));
     let Some((previous, old)) = old.filter(|(_, old)| !old.kind.chunks().is_empty()) else {
         return Ok(empty);
@@ -208,7 +209,7 @@ fn begin(
     // A restricted file is given to the user of its service, who could then change it in both releases.
     if old == entry && !is_restricted(entry) && disk::link_entry(previous, tree, &entry.path) {
         // The link changes the stamp of the file, so it comes first.
-        let finding = tree.read(&entry.path).map(|file| examine_open(&file, &path, entry));
+        let finding = tree.open_file(&entry.path).map(|file| examine_open(&file, &path, entry));
         if let Ok(Finding::Intact(stamp)) = finding {
             let good = dedup::offsets(chunks).map(|it| it.0).collect();
             return Ok(Found { good, is_linked: true, stamp, ..Found::default() });
@@ -216,7 +217,7 @@ fn begin(
         disk::remove_file(&path)?;
     }
     let file = disk::open_to_fill(&path)?;
-    if !previous.read(&entry.path).is_ok_and(|old| disk::share_blocks(&old, &file, &path)) {
+    if !previous.open_file(&entry.path).is_ok_and(|old| disk::share_blocks(&old, &file, &path)) {
         return Ok(empty);
     }
     disk::set_len(&file, &path, *size)?;

@@ -16,10 +16,10 @@ use baton_protocol::id::ServiceName;
 use rustix::fs::{FileType, StatFs, StatVfsMountFlags, statfs, statvfs};
 
 use super::layout::STAMPS;
-use super::open_tree::OpenTree;
 use super::owner::is_restricted;
 use super::tree::Tree;
 use super::{Store, disk};
+use crate::anchor::Anchor;
 use baton_files::error::StoreError;
 use baton_files::error::in_tree;
 use baton_files::stamp::{SETTLED_AFTER, Stamp};
@@ -62,7 +62,7 @@ pub(super) fn has_own_ctime(file: &Path) -> bool {
 /// Release that was packed here before.
 pub(super) struct Predecessor {
     tree: Arc<Tree>,
-    files: OpenTree,
+    files: Anchor,
     /// Stamp of each entry of its manifest.
     stamps: Vec<Option<Stamp>>,
     /// Time of the packing, in seconds and nanoseconds.
@@ -79,7 +79,7 @@ impl Store {
         let file = tree.dir.with_file_name(STAMPS);
         let packed_at =
             file.metadata().map(|it| (it.mtime().into(), it.mtime_nsec().into())).ok()?;
-        let files = OpenTree::open(&tree.dir).ok()?;
+        let files = Anchor::open(&tree.dir).ok()?;
         let stamps: Vec<Option<Stamp>> = codec::decode_large(&fs::read(file).ok()?).ok()?;
         (stamps.len() == tree.manifest.entries().len()).then_some(Predecessor {
             tree,
@@ -97,7 +97,7 @@ impl Predecessor {
         &self,
         found: &ManifestEntry,
         stamp: Stamp,
-        tree: &OpenTree,
+        tree: &Anchor,
     ) -> Option<ManifestEntry> {
         let entries = self.tree.manifest.entries();
         let at = entries.binary_search_by(|it| it.path.cmp(&found.path)).ok()?;

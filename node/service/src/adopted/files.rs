@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use crate::directory::Changes as _;
 use crate::directory::{Anchor, Limits};
 use baton_files::access::Access;
 use baton_files::file::has_same_bytes;

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use super::anchor::Anchor;
+use super::anchor::Changes as _;
 use super::home::{Kept, Reason, numbers_before};
 use super::site::Site;
 use super::{Directory, step};

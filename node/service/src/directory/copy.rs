@@ -11,6 +11,7 @@ use std::sync::OnceLock;
 
 use baton_protocol::id::ReleaseId;
 
+use super::anchor::Changes as _;
 use super::anchor::{Anchor, Limits};
 use super::record::{Content, Record, key};
 use super::site::{Site, View};

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, open};
 
+use super::anchor::Changes as _;
 use super::anchor::{Anchor, Limits, make_directory};
 use super::{Directory, step};
 pub(super) use baton_files::paths::is_database;

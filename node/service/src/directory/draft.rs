@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use baton_protocol::id::ReleaseId;
 
+use super::anchor::Changes as _;
 use super::record::Hashes;
 use super::site::Site;
 use super::{Directory, Linking, NEW};

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::anchor::Anchor;
+use super::anchor::Changes as _;
 use super::record::{content_of, walk};
 use super::site::Site;
 use super::{Directory, OWN, database, step};

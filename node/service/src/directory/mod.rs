@@ -53,7 +53,7 @@ use baton_protocol::artifact::manifest::Manifest;
 use baton_protocol::artifact::path::SafePath;
 use baton_protocol::id::ReleaseId;
 
-pub(crate) use anchor::{Anchor, Limits};
+pub(crate) use anchor::{Anchor, Changes, Limits};
 pub(crate) use draft::Draft;
 pub use notes::Notes;
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::ReleaseId;
 
 use super::anchor::Anchor;
+use super::anchor::Changes as _;
 use super::site::Site;
 use super::{Directory, Linking, NEW, step};
 

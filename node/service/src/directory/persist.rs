@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
 use baton_protocol::id::GroupName;
 
+use super::anchor::Changes as _;
 use super::anchor::{Anchor, make_directory};
 use super::database::{self, is_database};
 use super::{Directory, Linking, step};

@@ -6,6 +6,7 @@ use std::path::Path;
 use baton_protocol::id::ReleaseId;
 
 use super::anchor::Anchor;
+use super::anchor::Changes as _;
 use super::home::{Kept, Reason, is_same_file, numbers_before};
 use super::record::Content;
 use super::site::Site;

@@ -2,11 +2,13 @@
 
 use std::fs;
 use std::io;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::id::ReleaseId;
 
 use super::anchor::Anchor;
+use super::anchor::Changes as _;
 use super::record::{Hashes, Record};
 use super::{CURRENT, Directory, step};
 use baton_files::access::Access;
@@ -107,7 +109,9 @@ impl Site<'_> {
     pub(super) fn write_record(&self, view: View, record: &Record) -> io::Result<()> {
         let (new, bytes) = (self.views.join(NEW_RECORD), serde_json::to_vec(record)?);
         step::take()?;
-        baton_files::file::write_private(&new, &bytes)?;
+        self.views.clear(NEW_RECORD)?;
+        let mut file = Access::Private.new_file(&new)?;
+        file.write_all(&bytes).and_then(|()| file.sync_all())?;
         step::replace(&new, &self.views.join(view.record_name()))
     }
 

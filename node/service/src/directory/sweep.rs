@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::anchor::Anchor;
+use super::anchor::Changes as _;
 use super::home::{Reason, is_same_file};
 use super::record::{Content, Record, content_of, key, walk};
 use super::site::{LOCK, NEW_RECORD, Site, View};

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use baton_protocol::id::ReleaseId;
 
+use super::anchor::Changes as _;
 use super::site::{Site, View};
 use super::sweep::Moment;
 use super::{CURRENT, Directory, Linking, NEW, step};

@@ -13,6 +13,7 @@ use baton_protocol::id::ReleaseId;
 use rustix::fs::{Mode, OFlags, open, statvfs};
 
 use super::anchor::Anchor;
+use super::anchor::Changes as _;
 use super::copy::Copied;
 use super::record::{Content, Record, key, walk};
 use super::site::{Site, View};

@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
+use super::anchor::Changes as _;
 use super::anchor::{Anchor, Limits, make_directory};
 use super::home::FILES;
 use super::record::Record;

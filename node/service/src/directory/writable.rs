@@ -11,6 +11,7 @@ use baton_protocol::artifact::manifest::{EntryKind, Manifest};
 use baton_protocol::id::ReleaseId;
 
 use super::Directory;
+use super::anchor::Changes as _;
 use super::anchor::{Anchor, Limits};
 use super::persist::{self, STAGING};
 use super::site::Site;

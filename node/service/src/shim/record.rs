@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::identity::Identity;
 use super::message::{Containment, Exited, Start};
 use baton_files::access::Access;
+use baton_files::file::Replacement;
 
 /// Service of a directory, as it was last known.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,9 +39,9 @@ pub(super) struct Started {
 
 impl Record {
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        let fresh = dir.join("record.new");
-        Access::Private.write(&fresh, codec::encode(self))?;
-        fs::rename(fresh, dir.join("record"))
+        // No process of the record outlasts a power cut.
+        let replacement = Replacement { access: Some(Access::Private), is_durable: false };
+        replacement.write(&dir.join("record"), &codec::encode(self))
     }
 
     /// Reads the record of `dir`; `None` if there never was one.

@@ -133,7 +133,7 @@ fn units_restart_together_while_drained_and_one_that_leaves_loses_its_drop_in() 
     web.output("sed -i /^together/d /etc/baton/node.toml");
     restart_daemon(web);
     web.wait_for("! systemctl cat chat | grep baton");
-    web.output("systemctl restart chat && ! grep baton/releases /proc/$(systemctl show -P MainPID chat)/mountinfo");
+    web.output("systemctl restart chat && cat /proc/$(systemctl show -P MainPID chat)/mountinfo >mounts && ! grep baton/releases mounts");
 }
 
 #[test]

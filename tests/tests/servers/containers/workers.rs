@@ -119,5 +119,5 @@ fn adopted_units_are_replaced_together_and_given_back() {
     web.output("cp /srv/shop/baton.toml shop");
     update_and_fail(web, |version| files(web, version));
     web.output("baton unadopt -g web --last && ! systemctl cat shop shop-mail | grep baton");
-    web.output("! grep baton/releases /proc/$(systemctl show -P MainPID shop-mail)/mountinfo");
+    web.output("cat /proc/$(systemctl show -P MainPID shop-mail)/mountinfo >mounts && ! grep baton/releases mounts");
 }

@@ -1,0 +1,163 @@
+//! Place at which each command runs.
+
+use super::Command;
+use crate::commands::{config, env, key, level, release, server};
+use crate::laptop::relay::Feed;
+
+/// Place of a command that is typed on a laptop. On a server, all commands run there.
+#[derive(Debug)]
+pub enum Place {
+    /// This machine, whatever it remembers.
+    Local(Needs),
+    /// The command has work on both machines, or chooses its server itself.
+    Divided(Needs),
+    /// The first server that answers.
+    AnyServer(Feed),
+    /// The server of `--ssh`, because the command is about the machine on which it runs.
+    NamedServer(Feed),
+}
+
+/// Need of a command that no laptop passes on.
+#[derive(Debug)]
+pub enum Needs {
+    /// The node of this machine, for which `--remote` is no substitute.
+    Node,
+    Nothing,
+}
+
+impl Place {
+    pub fn needs_node(&self) -> bool {
+        !matches!(self, Self::Local(Needs::Nothing) | Self::Divided(Needs::Nothing))
+    }
+}
+
+impl Command {
+    /// Returns the place. A command gets the laptop's standard input only if it reads a secret or runs a person's command: a script may
+    /// read its own lines from there.
+    #[deny(clippy::wildcard_enum_match_arm)] // a new command must not run as root on some server by default
+    pub(super) fn place(&self) -> Place {
+        use Place::{AnyServer, Divided, Local, NamedServer};
+        let unless = |names_server: bool| if names_server { Needs::Nothing } else { Needs::Node };
+        match self {
+            Self::New(_)
+            | Self::Install(_)
+            | Self::Package(_)
+            | Self::Connect(_)
+            | Self::Demo(_)
+            | Self::DemoService(_)
+            | Self::DemoReaper(_)
+            | Self::Completions { .. }
+            | Self::Man { .. }
+            | Self::Config(config::Command::Example { .. })
+            | Self::Release(release::Command::Sign(_))
+            | Self::Sign(_) => Local(Needs::Nothing),
+
+            Self::Daemon(_)
+            | Self::Init(_)
+            | Self::Receive
+            | Self::SetupStep
+            | Self::Level(level::Arguments { command: Some(level::Command::Highest) }) => {
+                Local(Needs::Node)
+            }
+
+            Self::Deploy(_) | Self::Plan(_) => Divided(Needs::Nothing),
+            Self::Logs(arguments) => Divided(unless(arguments.names_server())),
+            Self::Run(arguments) => Divided(unless(arguments.names_server())),
+            Self::Release(release::Command::Seed(_) | release::Command::Get(_))
+            | Self::Seed(_)
+            | Self::Get(_)
+            | Self::Export(_)
+            | Self::Import(_)
+            | Self::Env(env::Command::Import { .. })
+            | Self::Server(server::Arguments { command: Some(server::Command::Add { .. }) })
+            | Self::Upgrade(_)
+            | Self::Web(_) => Divided(Needs::Node),
+
+            Self::Guard(_) => NamedServer(Feed::Own),
+            Self::Join(_) | Self::Recover(_) | Self::Key(key::Command::Use) => {
+                NamedServer(Feed::Secret)
+            }
+            Self::Leave(_)
+            | Self::Adopt(_)
+            | Self::Unadopt(_)
+            | Self::Lb(_)
+            | Self::Migrate(_)
+            | Self::Config(config::Command::Reload)
+            | Self::Follow(_)
+            | Self::Unfollow(_)
+            | Self::Release(release::Command::Scrub(_))
+            | Self::Scrub(_) => NamedServer(Feed::Nothing),
+
+            Self::Env(env::Command::Set { .. }) => AnyServer(Feed::Secret),
+            Self::Env(env::Command::Unset { .. } | env::Command::List { .. })
+            | Self::Key(
+                key::Command::New { .. } | key::Command::List | key::Command::Remove { .. },
+            )
+            | Self::Level(level::Arguments {
+                command: None | Some(level::Command::Show | level::Command::Raise),
+            })
+            | Self::Server(server::Arguments {
+                command:
+                    None
+                    | Some(
+                        server::Command::List
+                        | server::Command::Show { .. }
+                        | server::Command::Remove { .. }
+                        | server::Command::Replace { .. }
+                        | server::Command::Allow { .. }
+                        | server::Command::Quarantine { .. },
+                    ),
+            })
+            | Self::Release(release::Command::List)
+            | Self::Releases
+            | Self::Rollback(_)
+            | Self::Status
+            | Self::Restart(_)
+            | Self::Drain(_)
+            | Self::Return(_)
+            | Self::Doctor
+            | Self::Top(_)
+            | Self::Rollout(_)
+            | Self::Group(_)
+            | Self::Token(_)
+            | Self::Task(_)
+            | Self::Job(_)
+            | Self::Gate(_)
+            | Self::Permit(_)
+            | Self::Events(_)
+            | Self::Notify(_)
+            | Self::Audit => AnyServer(Feed::Nothing),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use crate::cli::Cli;
+
+    #[test]
+    fn old_names_have_the_place_of_the_new_ones() {
+        let place = |line: &str| {
+            format!(
+                "{:?}",
+                Cli::try_parse_from(format!("baton {line}").split(' ')).unwrap().command.place()
+            )
+        };
+        for (old, new) in [
+            ("releases", "release list"),
+            ("seed build", "release seed build"),
+            ("sign build", "release sign build"),
+            ("get v1 --to build", "release get v1 --to build"),
+            ("scrub", "release scrub"),
+            ("unfollow", "follow remove"),
+            ("credential use", "key use"),
+            ("nodes add web3", "server add web3"),
+            ("node", "daemon"),
+        ] {
+            assert_eq!(place(old), place(new), "{old}");
+        }
+        assert_ne!(place("seed build"), place("scrub"));
+    }
+}
