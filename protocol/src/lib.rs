@@ -10,6 +10,7 @@ pub mod agent;
 pub mod artifact;
 pub mod assertion;
 pub mod backoff;
+pub mod baton_toml;
 pub mod codec;
 pub mod consensus;
 pub mod coordinator;

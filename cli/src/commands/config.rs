@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_host::config::Config;
-use baton_protocol::artifact::service;
+use baton_protocol::baton_toml::service;
 use serde_json::json;
 
 use crate::context::Shared;

@@ -6,7 +6,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use baton_protocol::agent::controller::{Balance, ServiceAction};
-use baton_protocol::artifact::service::OnTimeout;
+use baton_protocol::baton_toml::service::OnTimeout;
 use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
 

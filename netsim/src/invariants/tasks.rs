@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::artifact::task::TaskTime;
+use baton_protocol::baton_toml::task::TaskTime;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::command::{CloseProof, Command};
 use baton_protocol::fleet::permit::Permit;

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use baton_protocol::agent::releases::Contents;
 use baton_protocol::artifact::header::{ChunkRef, Header};
-use baton_protocol::artifact::job::JobTitle;
 use baton_protocol::artifact::origin::Origin;
-use baton_protocol::artifact::service::{Drain, OnTimeout, Probe, Readiness, Run, ServiceSpec};
-use baton_protocol::artifact::task::TaskTitle;
+use baton_protocol::baton_toml::job::JobTitle;
+use baton_protocol::baton_toml::service::{Drain, OnTimeout, Probe, Readiness, Run, ServiceSpec};
+use baton_protocol::baton_toml::task::TaskTitle;
 use baton_protocol::fleet::group::Ports;
 use baton_protocol::id::{
     BootId, ChunkHash, GateName, GroupName, LogIndex, MeshId, MeshName, NodeId, Sequence, Version,

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use baton_protocol::artifact::task::{TaskTime, TaskTitle};
+use baton_protocol::baton_toml::task::{TaskTime, TaskTitle};
 use baton_protocol::fleet::command::{Direction, Order};
 use baton_protocol::fleet::policy::PolicyChange;
 use baton_protocol::fleet::rollout::RolloutPhase;

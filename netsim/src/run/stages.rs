@@ -4,7 +4,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::artifact::task::{TaskTime, TaskTitle};
+use baton_protocol::baton_toml::task::{TaskTime, TaskTitle};
 use baton_protocol::fleet::command::Order;
 use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::fleet::rollout::RolloutPhase;

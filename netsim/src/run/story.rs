@@ -6,7 +6,7 @@ use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::service::OnTimeout;
+use baton_protocol::baton_toml::service::OnTimeout;
 use baton_protocol::fleet::policy::{Cap, PolicyChange, Strategy};
 use baton_protocol::fleet::rollout::RolloutPhase;
 use baton_protocol::level::Level;

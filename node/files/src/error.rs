@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use baton_protocol::artifact::header::HeaderError;
 use baton_protocol::artifact::manifest::ManifestError;
 use baton_protocol::artifact::path::{PathError, SafePath};
-use baton_protocol::artifact::service::{LEAST_FILE, SpecError};
+use baton_protocol::baton_toml::service::{LEAST_FILE, SpecError};
 use baton_protocol::id::{ReleaseId, ServiceName, Version};
 
 /// Reason why the store could not do what it was asked.

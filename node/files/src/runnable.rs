@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use baton_protocol::artifact::service::{self, ServiceFile, ServiceSpec, SpecError};
-use baton_protocol::artifact::task::TaskTitle;
+use baton_protocol::baton_toml::service::{self, ServiceFile, ServiceSpec, SpecError};
+use baton_protocol::baton_toml::task::TaskTitle;
 use baton_protocol::id::ServiceName;
 use baton_protocol::limits::SERVICE_FILE_BYTES_MAX;
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::service::ServiceSpec;
+use baton_protocol::baton_toml::service::ServiceSpec;
 use baton_protocol::id::GroupName;
 use baton_protocol::level::Level;
 use baton_protocol::slot::Slot;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_protocol::artifact::container::ContainerSpec;
-use baton_protocol::artifact::service::{Probe, Readiness, ServiceSpec, fill};
+use baton_protocol::baton_toml::container::ContainerSpec;
+use baton_protocol::baton_toml::service::{Probe, Readiness, ServiceSpec, fill};
 use baton_protocol::fleet::job::RunId;
 use baton_protocol::id::{GroupName, PermitId, ReleaseId, TaskName, Version};
 use baton_protocol::node::settings::OpenRevision;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use baton_protocol::artifact::service::ServiceSpec;
+use baton_protocol::baton_toml::service::ServiceSpec;
 use baton_protocol::id::{ReleaseId, RevisionId};
 use baton_protocol::node::settings::{Offer, OpenRevision};
 

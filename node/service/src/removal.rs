@@ -5,7 +5,7 @@
 use std::io;
 use std::path::Path;
 
-use baton_protocol::artifact::service::Run;
+use baton_protocol::baton_toml::service::Run;
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::Slot;
 

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::service::Run;
+use baton_protocol::baton_toml::service::Run;
 use baton_protocol::codec;
 use serde::{Deserialize, Serialize};
 

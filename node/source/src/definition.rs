@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::service::{self, ServiceFile, ServiceSpec};
+use baton_protocol::baton_toml::service::{self, ServiceFile, ServiceSpec};
 use baton_protocol::id::GroupName;
 
 use super::Source;

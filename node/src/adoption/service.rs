@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use baton_protocol::agent::port::foreign;
-use baton_protocol::artifact::service::{Probe, Readiness};
+use baton_protocol::baton_toml::service::{Probe, Readiness};
 
 use super::{Request, kept};
 use baton_api::exit::Failed;

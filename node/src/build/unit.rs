@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use baton_protocol::artifact::service::BuildSpec;
+use baton_protocol::baton_toml::service::BuildSpec;
 use baton_protocol::id::{GroupName, Version};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tokio::time::timeout;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::service::Probe;
+use baton_protocol::baton_toml::service::Probe;
 use baton_protocol::id::GroupName;
 
 use baton_api::caller::Caller;

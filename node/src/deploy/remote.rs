@@ -310,7 +310,7 @@ async fn checked_source(caller: &Caller, request: &Request) -> Result<Source, Fa
 #[cfg(test)]
 mod tests {
     use baton_host::store::{PackRequest, Store};
-    use baton_protocol::artifact::service::LEAST_FILE;
+    use baton_protocol::baton_toml::service::LEAST_FILE;
     use baton_protocol::fleet::command::{Direction, NewRollout};
     use baton_protocol::id::{Generation, LogIndex, NodeId, Sequence};
     use baton_protocol::trust::credential::Rights;

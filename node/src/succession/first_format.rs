@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_protocol::artifact::header::SignedHeader;
-use baton_protocol::artifact::service::Run;
+use baton_protocol::baton_toml::service::Run;
 use baton_protocol::codec;
 use baton_protocol::consensus::LogEntry;
 use baton_protocol::disk::{Key, Write};

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::artifact::header::{ChunkRef, Header, SignedHeader};
-use crate::artifact::service::ServiceSpec;
+use crate::baton_toml::service::ServiceSpec;
 use crate::id::{MeshId, ReleaseId, ServiceName};
 use crate::swarm::{Bitmap, ObjectId, Part, Want};
 use crate::text;

@@ -11,7 +11,7 @@
 use core::fmt;
 use core::time::Duration;
 
-use crate::artifact::service::Drain;
+use crate::baton_toml::service::Drain;
 use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 

@@ -4,9 +4,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::build::BuildRecord;
-use super::job::JobTitle;
 use super::origin::Origin;
-use super::task::TaskTitle;
+use crate::baton_toml::job::JobTitle;
+use crate::baton_toml::task::TaskTitle;
 use crate::codec::{self, DecodeError, Field};
 use crate::first_format::{FirstHeader, or_first};
 use crate::id::{ChunkHash, ReleaseId, Sequence, ServiceName, Version};

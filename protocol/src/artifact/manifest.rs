@@ -13,7 +13,7 @@ use super::dedup::{self, ChunkPlace};
 use super::header::{ChunkRef, Header};
 use super::links;
 use super::path::{PathError, SafePath};
-use super::service::{ServiceSpec, SpecError};
+use crate::baton_toml::service::{ServiceSpec, SpecError};
 use crate::codec::Field;
 use crate::codec::{self, DecodeError};
 use crate::first_format::{FirstManifest, or_first};

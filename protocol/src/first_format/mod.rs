@@ -15,7 +15,7 @@ use crate::agent::journal::{Journal, JournalStep};
 use crate::artifact::chunker::Params;
 use crate::artifact::header::{ChunkRef, Header, Signature, SignedHeader};
 use crate::artifact::manifest::{ManifestEntry, Unverified};
-use crate::artifact::service::{Drain, Readiness, Run, ServiceSpec};
+use crate::baton_toml::service::{Drain, Readiness, Run, ServiceSpec};
 use crate::codec::{self, DecodeError};
 use crate::id::{KeyId, MeshId, MeshName, ReleaseId, Sequence, ServiceName, Version};
 use crate::level::Level;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::artifact::task::TaskTime;
+use crate::baton_toml::task::TaskTime;
 use crate::codec::Field;
 use crate::fleet::Fleet;
 use crate::fleet::absence::ABSENT_AFTER_MIN;

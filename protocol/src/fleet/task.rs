@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::artifact::task::{TaskTime, TaskTitle};
+use crate::baton_toml::task::{TaskTime, TaskTitle};
 use crate::codec::{self, Field};
 use crate::fleet::Fleet;
 use crate::fleet::command::Decision;

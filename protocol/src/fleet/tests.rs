@@ -18,7 +18,7 @@ use super::rollout::RolloutPhase;
 use super::signed_command::{Author, LogCommand, SignedCommand};
 use super::{Applied, Fleet};
 use crate::artifact::header::{ChunkRef, Header};
-use crate::artifact::task::TaskTitle;
+use crate::baton_toml::task::TaskTitle;
 use crate::codec;
 use crate::consensus::{CommittedEntry, VoterSet};
 use crate::id::{

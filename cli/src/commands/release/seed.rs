@@ -3,7 +3,7 @@
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_node::build;
 use baton_node::deploy::seeding;
-use baton_protocol::artifact::service;
+use baton_protocol::baton_toml::service;
 use baton_protocol::id::{ServiceName, Version};
 use baton_source::Source;
 use clap::builder::ArgPredicate;

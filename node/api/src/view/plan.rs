@@ -5,8 +5,8 @@ use std::path::Path;
 
 use baton_protocol::agent::balancer::AgentLink;
 use baton_protocol::agent::report::MemoryShortage;
-use baton_protocol::artifact::service::ServiceSpec;
-use baton_protocol::artifact::task::TaskTitle;
+use baton_protocol::baton_toml::service::ServiceSpec;
+use baton_protocol::baton_toml::task::TaskTitle;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::command::{Direction, NewRollout};
 use baton_protocol::fleet::event::Refusal;

@@ -4,7 +4,7 @@ use core::fmt;
 
 use baton_protocol::agent::gates::{GateReading, GateResult};
 use baton_protocol::agent::report::{Condition, ServiceReport};
-use baton_protocol::artifact::task::TaskTime;
+use baton_protocol::baton_toml::task::TaskTime;
 use baton_protocol::coordinator::judge::SHARED_FAILURE;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::{Group, Ports, Standing};

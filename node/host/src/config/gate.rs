@@ -4,7 +4,7 @@ use core::fmt;
 use core::str::FromStr;
 use std::time::Duration;
 
-use baton_protocol::artifact::duration;
+use baton_protocol::baton_toml::duration;
 use baton_protocol::limits::GATE_TIMEOUT_MAX;
 
 /// Gate that this node measures.

@@ -252,7 +252,7 @@ impl Store {
 mod tests {
     use std::fs;
 
-    use baton_protocol::artifact::service::LEAST_FILE;
+    use baton_protocol::baton_toml::service::LEAST_FILE;
 
     use super::super::tests::{listing, noise, pack, temp, write};
     use super::*;

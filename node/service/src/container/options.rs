@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_protocol::artifact::container::ContainerSpec;
-use baton_protocol::artifact::service::Run;
+use baton_protocol::baton_toml::container::ContainerSpec;
+use baton_protocol::baton_toml::service::Run;
 use baton_protocol::id::ReleaseId;
 use tokio::time::timeout;
 

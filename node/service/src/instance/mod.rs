@@ -14,7 +14,7 @@ use baton_protocol::agent::controller::{Balance, ServiceAction};
 use baton_protocol::agent::port::PortCheck;
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::agent::warm_up::WarmUp;
-use baton_protocol::artifact::service::{Probe, Run};
+use baton_protocol::baton_toml::service::{Probe, Run};
 use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::{GroupName, ReleaseId, RevisionId};

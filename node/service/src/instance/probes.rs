@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use baton_protocol::agent::service::{ServiceEvent, pause_until_ready};
-use baton_protocol::artifact::service::Probe;
+use baton_protocol::baton_toml::service::Probe;
 use baton_protocol::id::ReleaseId;
 
 use super::{COUNT_EVERY, Service};

@@ -2,8 +2,8 @@
 
 use std::num::NonZeroU16;
 
-use baton_protocol::artifact::question::HttpQuestion;
-use baton_protocol::artifact::service::http_port;
+use baton_protocol::baton_toml::question::HttpQuestion;
+use baton_protocol::baton_toml::service::http_port;
 use http_body_util::{BodyExt, Empty};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;

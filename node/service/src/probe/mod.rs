@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use baton_protocol::agent::service::REFUSED;
-use baton_protocol::artifact::service::{Probe, Readiness};
+use baton_protocol::baton_toml::service::{Probe, Readiness};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::timeout;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use baton_protocol::agent::service::WorkerState;
-use baton_protocol::artifact::service::Run;
+use baton_protocol::baton_toml::service::Run;
 use baton_protocol::id::ReleaseId;
 use tokio::process::Command;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};

@@ -10,7 +10,7 @@ pub(super) mod shim_workers;
 pub mod unit;
 
 use baton_protocol::agent::service::WorkerState;
-use baton_protocol::artifact::service::Run;
+use baton_protocol::baton_toml::service::Run;
 use baton_protocol::id::ReleaseId;
 
 use super::launch::{Audience, Launch};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use baton_protocol::agent::service::WorkerState;
-use baton_protocol::artifact::service::Run;
+use baton_protocol::baton_toml::service::Run;
 use baton_protocol::id::{GroupName, ReleaseId};
 use baton_protocol::limits::REASON_BYTES_MAX;
 use baton_protocol::text;

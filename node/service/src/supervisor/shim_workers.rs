@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::agent::service::WorkerState;
-use baton_protocol::artifact::service::Run;
+use baton_protocol::baton_toml::service::Run;
 use baton_protocol::id::GroupName;
 use tokio_util::task::AbortOnDropHandle;
 

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use baton_protocol::artifact::service::Run;
+use baton_protocol::baton_toml::service::Run;
 
 use super::environment;
 use super::unit_file::{Program, frame};

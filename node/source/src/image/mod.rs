@@ -9,7 +9,7 @@ use std::io::{self, BufReader, BufWriter, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_protocol::artifact::service;
+use baton_protocol::baton_toml::service;
 use baton_protocol::id::Version;
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-use baton_protocol::artifact::service::{Probe, ServiceFile, parse};
+use baton_protocol::baton_toml::service::{Probe, ServiceFile, parse};
 
 use super::knowledge::{Condition, Rule};
 use super::*;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use baton_protocol::artifact::task::TaskTitle;
+use baton_protocol::baton_toml::task::TaskTitle;
 use baton_protocol::id::{GroupName, ServiceName};
 
 use super::{Body, Node, Reply, look};

@@ -8,7 +8,7 @@ use core::time::Duration;
 use crate::agent::balancer::{AgentLink, Traffic};
 use crate::agent::report::WAITS_FOR_CONNECTIONS;
 use crate::agent::service::Connections;
-use crate::artifact::service::{DRAIN_TIMEOUT, OnTimeout, ServiceSpec};
+use crate::baton_toml::service::{DRAIN_TIMEOUT, OnTimeout, ServiceSpec};
 use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 

@@ -3,7 +3,7 @@
 use crate::agent::releases::ReleaseManager;
 use crate::agent::report::{Condition, MemoryShortage, OVERRIDES_MAX};
 use crate::agent::service::{Process, RestartPolicy, ServiceEvent};
-use crate::artifact::service::ServiceSpec;
+use crate::baton_toml::service::ServiceSpec;
 use crate::fleet::canary::Weight;
 use crate::id::{ReleaseId, RevisionId, Round};
 use crate::limits::REASON_BYTES_MAX;

@@ -47,7 +47,7 @@ use crate::agent::releases::ReleaseManager;
 use crate::agent::report::{CrashReport, FilesReport, NOTES_MAX};
 use crate::agent::service::{Process, ServiceEvent};
 use crate::agent::shutdown;
-use crate::artifact::service::ServiceSpec;
+use crate::baton_toml::service::ServiceSpec;
 use crate::failpoint::{self, Failpoint};
 use crate::fleet::command::Command;
 use crate::fleet::group::Standing;

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use crate::agent::balancer::Traffic;
-use crate::artifact::service::ServiceSpec;
+use crate::baton_toml::service::ServiceSpec;
 use crate::failpoint::{self, Failpoint};
 use crate::fleet::command::{CloseProof, Command};
 use crate::fleet::permit::PermitPhase;

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use crate::artifact::service::ServiceSpec;
+use crate::baton_toml::service::ServiceSpec;
 use crate::limits::EVIDENCE_AGE_MAX;
 use crate::time::Instant;
 

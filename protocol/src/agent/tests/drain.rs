@@ -6,7 +6,7 @@ use crate::agent::Input;
 use crate::agent::balancer::{AgentLink, Traffic, TrafficUpdate};
 use crate::agent::controller::{Balance, ServiceAction};
 use crate::agent::service::ServiceEvent;
-use crate::artifact::service::parse;
+use crate::baton_toml::service::parse;
 use crate::id::{Round, Term};
 use crate::slot::Slot;
 

@@ -14,7 +14,7 @@ use crate::agent::report::Condition;
 use crate::agent::service::{Connections, ServiceEvent};
 use crate::agent::{Agent, Input, Output};
 use crate::artifact::header::{ChunkRef, Header, SignedHeader};
-use crate::artifact::service::ServiceSpec;
+use crate::baton_toml::service::ServiceSpec;
 use crate::codec;
 use crate::disk::{Key, Token};
 use crate::fleet::command::{CloseProof, Command};

@@ -7,7 +7,7 @@ use crate::agent::controller::{Balance, ServiceAction};
 use crate::agent::maintenance::HeldMaintenance;
 use crate::agent::report::Condition;
 use crate::agent::service::ServiceEvent;
-use crate::artifact::service::parse;
+use crate::baton_toml::service::parse;
 use crate::fleet::command::{CloseProof, Command};
 use crate::fleet::group::Standing;
 use crate::fleet::maintenance::WorkState;

@@ -9,7 +9,7 @@ use crate::agent::controller::{HeldPermit, ServiceAction};
 use crate::agent::journal::JournalStep;
 use crate::agent::report::Condition;
 use crate::agent::service::ServiceEvent;
-use crate::artifact::service::parse;
+use crate::baton_toml::service::parse;
 use crate::fleet::command::Command;
 use crate::fleet::group::Standing;
 use crate::fleet::permit::PermitPhase;

@@ -2,7 +2,7 @@ use core::time::Duration;
 
 use super::*;
 use crate::artifact::header::SignedHeader;
-use crate::artifact::service::{Drain, Probe, Readiness, Run};
+use crate::baton_toml::service::{Drain, Probe, Readiness, Run};
 use crate::id::Sequence;
 use crate::time::UnixTime;
 

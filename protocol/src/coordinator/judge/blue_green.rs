@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{RolloutEvaluation, RolloutProgress, WORDS_BYTES_MAX};
 use crate::agent::balancer::Traffic;
 use crate::agent::report::Condition;
-use crate::artifact::task::TaskTime;
+use crate::baton_toml::task::TaskTime;
 use crate::fleet::command::{Decision, Verdict};
 use crate::fleet::switch::SwitchStep;
 use crate::id::{NodeId, ReleaseId};

@@ -31,7 +31,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::agent::report::{Condition, Report, ServiceReport};
-use crate::artifact::task::TaskTime;
+use crate::baton_toml::task::TaskTime;
 use crate::coordinator::evidence::Evidence;
 use crate::coordinator::maintenance::silent_voters;
 use crate::fleet::Fleet;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{RolloutEvaluation, RolloutProgress};
-use crate::artifact::task::TaskTime;
+use crate::baton_toml::task::TaskTime;
 use crate::fleet::command::Decision;
 use crate::id::NodeId;
 

@@ -1,7 +1,7 @@
 //! Choice of the server that runs the next task of a release.
 
 use super::RolloutEvaluation;
-use crate::artifact::task::TaskTime;
+use crate::baton_toml::task::TaskTime;
 use crate::fleet::cap::{Allowance, has_room};
 use crate::fleet::command::Decision;
 use crate::id::NodeId;

@@ -204,7 +204,7 @@ mod tests {
     use core::time::Duration;
 
     use super::*;
-    use crate::artifact::job::JobTitle;
+    use crate::baton_toml::job::JobTitle;
 
     #[test]
     fn skipped_runs_do_not_push_the_last_failure_out_of_the_history() {

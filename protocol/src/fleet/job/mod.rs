@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::artifact::job::JobTitle;
+use crate::baton_toml::job::JobTitle;
 use crate::codec::Variant;
 use crate::fleet::Fleet;
 use crate::fleet::freeze::TimeZone;

@@ -191,7 +191,8 @@ fn forms_of_jobs_and_removals() -> Vec<(&'static str, Vec<u8>)> {
     mesh.raise_level();
     mesh.steer(Order::Abort).unwrap();
     let (name, schedule) = ("mail".parse().unwrap(), "* * * * *".parse().unwrap());
-    let title = crate::artifact::job::JobTitle { name, schedule, timeout: Duration::from_secs(9) };
+    let title =
+        crate::baton_toml::job::JobTitle { name, schedule, timeout: Duration::from_secs(9) };
     let release = mesh.register_changed(3, |header| header.jobs.push(title));
     mesh.roll_out(release);
     mesh.complete();

@@ -1,7 +1,7 @@
 //! Pages and JSON schemas of the two configuration files. The keys come from their examples, and the types from their parsers.
 
 use baton_host::config::{Config, ConfigError};
-use baton_protocol::artifact::service;
+use baton_protocol::baton_toml::service;
 use serde_json::{Value, json};
 
 use super::{compare, compare_page, table};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use baton_host::config::Config;
-use baton_protocol::artifact::service;
+use baton_protocol::baton_toml::service;
 use baton_tests::programs::{baton, run};
 use baton_tests::released::{DIRECTORY, FIRST, FOURTH, SECOND, THIRD};
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! Readers of single values, and of the two files in TOML.
 
 use baton_host::config::{Config, LogFormat};
-use baton_protocol::artifact::service;
+use baton_protocol::baton_toml::service;
 use baton_protocol::fleet::freeze::FreezeWindow;
 use baton_protocol::fleet::policy::Cap;
 use baton_protocol::id::Version;

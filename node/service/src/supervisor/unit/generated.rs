@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::service::Run;
+use baton_protocol::baton_toml::service::Run;
 use baton_protocol::id::ReleaseId;
 
 use super::UnitSupervisor;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use baton_protocol::artifact::service::Run;
+use baton_protocol::baton_toml::service::Run;
 use baton_protocol::fleet::task::TaskOutcome;
 use tokio::time::sleep;
 

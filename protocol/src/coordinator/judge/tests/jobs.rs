@@ -1,7 +1,7 @@
 //! Runs of a job that is due each minute, as the leader decides them.
 
 use super::*;
-use crate::artifact::job::JobTitle;
+use crate::baton_toml::job::JobTitle;
 use crate::fleet::job::{JobCommand, OpenRun, RunId, RunReport};
 use crate::fleet::task::TaskOutcome;
 use crate::id::Nonce;

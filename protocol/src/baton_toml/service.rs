@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use super::container::ContainerSpec;
 use super::job::{JobSpec, JobTitle};
-use super::path::SafePath;
 use super::question::HttpQuestion;
-pub use super::service_file::{
-    BuildSpec, EXAMPLE, LEAST_FILE, ServiceFile, SpecError, fill, http_port, parse, variables,
-};
 use super::task::{TaskSpec, TaskTitle};
 pub use super::template::TemplateError;
+use crate::artifact::path::SafePath;
+pub use crate::baton_toml::reader::{
+    BuildSpec, EXAMPLE, LEAST_FILE, ServiceFile, SpecError, fill, http_port, parse, variables,
+};
 use crate::codec::{Field, Variant};
 use crate::id::WorkerName;
 

@@ -82,7 +82,7 @@ impl HttpQuestion {
 
 #[cfg(test)]
 mod tests {
-    use crate::artifact::service::{fill, parse};
+    use crate::baton_toml::service::{fill, parse};
 
     const PROBE: &str = "[ready]\nhttp = 'https://127.0.0.1/'\n";
 

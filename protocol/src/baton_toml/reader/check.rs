@@ -5,11 +5,11 @@ use std::path::Path;
 
 use super::addresses::check_http;
 use super::{SPAN_MAX, SpecError};
-use crate::artifact::container::{ContainerError, check_variable};
-use crate::artifact::job::JobSpec;
 use crate::artifact::path::SafePath;
-use crate::artifact::question::{HttpQuestion, QuestionError};
-use crate::artifact::service::{Probe, ServiceSpec};
+use crate::baton_toml::container::{ContainerError, check_variable};
+use crate::baton_toml::job::JobSpec;
+use crate::baton_toml::question::{HttpQuestion, QuestionError};
+use crate::baton_toml::service::{Probe, ServiceSpec};
 use crate::limits::{JOBS_MAX, TASKS_MAX, WORKERS_MAX, WRITABLE_MAX};
 
 impl ServiceSpec {

@@ -1,7 +1,7 @@
 //! Files as people write them, and the words with which wrong ones are refused.
 
 use super::*;
-use crate::artifact::template::TemplateError;
+use crate::baton_toml::template::TemplateError;
 
 const LEAST: &str = "[run]\ncommand = ['bin/web']\n[ready]\ntcp = '127.0.0.1:80'\n";
 

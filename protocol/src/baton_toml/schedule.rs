@@ -76,7 +76,7 @@ impl Schedule {
         times.map(|it| UnixTime(it.0.timestamp().as_second().unsigned_abs()))
     }
 
-    pub(super) fn is_too_long(&self) -> bool {
+    pub(crate) fn is_too_long(&self) -> bool {
         self.0.len() > SCHEDULE_BYTES_MAX
     }
 

@@ -1,11 +1,11 @@
 //! Reasons why a `baton.toml` is refused.
 
 use super::LEAST_FILE;
-use crate::artifact::container::ContainerError;
-use crate::artifact::duration::DurationError;
-use crate::artifact::keys::UnknownKey;
-use crate::artifact::question::QuestionError;
-use crate::artifact::template::TemplateError;
+use crate::baton_toml::container::ContainerError;
+use crate::baton_toml::duration::DurationError;
+use crate::baton_toml::keys::UnknownKey;
+use crate::baton_toml::question::QuestionError;
+use crate::baton_toml::template::TemplateError;
 use crate::id::{IdError, WorkerName};
 use crate::limits::{JOBS_MAX, SERVICE_FILE_BYTES_MAX, TASKS_MAX, WORKERS_MAX};
 

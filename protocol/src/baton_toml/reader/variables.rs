@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::SpecError;
 use super::addresses::no_ip_port;
-use crate::artifact::service::{Drain, Probe, ServiceSpec};
-use crate::artifact::template::{self, TemplateError};
+use crate::baton_toml::service::{Drain, Probe, ServiceSpec};
+use crate::baton_toml::template::{self, TemplateError};
 
 /// Replaces each `${name}` in the definition by the node's value for it.
 ///

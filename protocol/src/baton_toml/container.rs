@@ -82,7 +82,7 @@ pub fn check_variable(name: &str, value: &str) -> Result<(), ContainerError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::artifact::service::{fill, parse};
+    use crate::baton_toml::service::{fill, parse};
 
     fn file(rest: &str) -> String {
         format!("[ready]\nhttp = 'http://127.0.0.1:80/'\n[container]\n{rest}")

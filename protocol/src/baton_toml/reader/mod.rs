@@ -18,11 +18,11 @@ use serde::Deserialize;
 
 use super::container::ContainerSpec;
 use super::job::{JobSpec, JobTitle};
-use super::path::SafePath;
 use super::question::HttpQuestion;
 use super::service::{DRAIN_TIMEOUT, Drain, OnTimeout, Probe, Readiness, Run, ServiceSpec};
 use super::task::{TaskSpec, TaskTime, TaskTitle};
 use super::{duration, keys, template};
+use crate::artifact::path::SafePath;
 use crate::id::{IdError, ServiceName, WorkerName};
 use crate::limits::SERVICE_FILE_BYTES_MAX;
 
