@@ -147,8 +147,8 @@ mod tests {
         };
         for (old, new) in [
             ("releases", "release list"),
-            ("seed build", "release seed build"),
-            ("sign build", "release sign build"),
+            ("seed build --version v1", "release seed build --version v1"),
+            ("sign build --version v1", "release sign build --version v1"),
             ("get v1 --to build", "release get v1 --to build"),
             ("scrub", "release scrub"),
             ("unfollow", "follow remove"),
@@ -158,6 +158,6 @@ mod tests {
         ] {
             assert_eq!(place(old), place(new), "{old}");
         }
-        assert_ne!(place("seed build"), place("scrub"));
+        assert_ne!(place("releases"), place("scrub"));
     }
 }

@@ -43,7 +43,7 @@ const INFO: &str = "show info\n";
 /// Stats socket of one HAProxy, and the backend that holds the servers of each group. Further ones follow it, each after a `+`.
 #[derive(Clone, Debug)]
 pub struct HaProxy {
-    /// Its stats socket.
+    /// Stats socket of HAProxy.
     pub socket: PathBuf,
     /// Backends of each group.
     pub backends: BTreeMap<GroupName, String>,

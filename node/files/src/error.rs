@@ -1,4 +1,4 @@
-//! Errors of the store. Each one says where it happened and why.
+//! Errors of a directory that is to be released, and of the store. Each one says where it happened and why.
 
 use std::io;
 use std::path::{Path, PathBuf};

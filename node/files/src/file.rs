@@ -1,4 +1,4 @@
-//! Comparison of files, and the replacement of a configuration file. After a crash, the file has either the old or the new text.
+//! Comparison of files, and the one way to replace a file. After a crash, the file has either the old or the new bytes.
 
 use crate::access::Access;
 use std::ffi::OsString;

@@ -16,9 +16,9 @@ pub struct Way {
 /// Claim of the address that is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// It stays unless more ports answer at another one.
+    /// The address stays unless more ports answer at another one.
     Stays,
-    /// It also gives way to a preferred one at which the service answers, so that all balancers come to the same.
+    /// The address also gives way to a preferred one at which the service answers, so that all balancers come to the same.
     Yields,
 }
 

@@ -8,7 +8,7 @@ use crate::fleet::policy::Strategy;
 /// Remarks on one group that a node keeps.
 pub const REMARKS_MAX: usize = 100;
 
-/// One such line.
+/// Line that works against baton.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Remark {
     /// Consequence of the line.

@@ -70,13 +70,13 @@ fn with_headers(block: &Block<'_>, new: &[(&str, &str)]) -> String {
     String::from_iter(new.chain(repeated).map(|it| format!(" {it}")))
 }
 
-/// Whether an edit of a line would also reach a block with other headers, because both include its file.
-fn is_shared(line: &Directive<'_>, block: &Block<'_>, blocks: &[Block<'_>]) -> bool {
+/// Whether an edit of a line would reach blocks with different headers, because they include its file.
+fn is_shared(line: &Directive<'_>, blocks: &[Block<'_>]) -> bool {
     let texts = |it: &Block<'_>| Vec::from_iter(headers(it).into_iter().map(Directive::text));
     let has_line = |it: &&Block<'_>| {
         it.own.block.iter().any(|it| it.file == line.file && it.span == line.span)
     };
-    blocks.iter().filter(has_line).any(|it| texts(it) != texts(block))
+    BTreeSet::from_iter(blocks.iter().filter(has_line).map(texts)).len() > 1
 }
 
 impl Review<'_> {
@@ -153,10 +153,10 @@ impl Review<'_> {
         };
         let kept = with_headers(block, &[("Host", target)]) + &redirect;
         let fix = if !is_http
-            || (sets(&theirs, "Host") && !names_target && !is_shared(line, block, blocks))
+            || (sets(&theirs, "Host") && !names_target && !is_shared(line, blocks))
         {
             replace(line, &new)
-        } else if names_target || !is_alone || is_shared(line, block, blocks) {
+        } else if names_target || !is_alone || is_shared(line, blocks) {
             let caveat = "where the header Host is nginx's default or $proxy_host, it then becomes";
             format!(
                 "{caveat} {upstream}. If the service needs {address}, set that there. Then {}",
@@ -190,7 +190,7 @@ impl Review<'_> {
             "proxy_pass http://{upstream}; proxy_http_version 1.1;{}",
             with_headers(block, &missing)
         );
-        let is_shared = is_shared(line, block, blocks);
+        let is_shared = is_shared(line, blocks);
         let own_form = match is_shared {
             true => format!(
                 "other places with other headers share {line}. Here, write in its place:  {own_form}"
