@@ -3,14 +3,17 @@
 use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::systemctl::{DAEMON_UNIT, systemctl};
 use baton_files::access::Access;
+use baton_files::paths::DATA_DIR;
 use baton_host::daemon;
+use baton_host::keys::MeshFile;
 use baton_node::VERSION;
 use flate2::Compression;
 use serde_json::json;
 
 use crate::context::Shared;
-use crate::output::{done, print_line};
+use crate::output::{done, print_line, tell_line};
 use crate::package::{self, Contents, Format, INSTALLED, Program, System};
 
 /// Install this program on this server, with the units of its daemon.
@@ -37,6 +40,12 @@ pub async fn run(shared: &Shared, command: clap::Command) -> Outcome {
     let started = daemon::await_start().await;
     started
         .map_err(|why| Failed::error(format!("{words}, but its daemon does not start: {why}")))?;
+    let is_member = matches!(MeshFile::mesh_in(DATA_DIR.as_ref()), Ok(Some(_)));
+    if is_member && systemctl(&["is-active", DAEMON_UNIT]).is_err() {
+        tell_line(
+            "warning: this server is in a mesh, and its daemon is turned off. To start it: systemctl unmask baton && systemctl enable --now baton",
+        );
+    }
     done(shared.output, json!({"version": VERSION, "program": INSTALLED}), &words);
     Ok(Exit::Done)
 }

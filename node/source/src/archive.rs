@@ -188,7 +188,10 @@ fn fault(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<&'static st
 fn unreadable(error: io::Error) -> Failed {
     let cause = std::error::Error::source(&error).map(|it| format!(": {it}")).unwrap_or_default();
     let why = format!("{error}{cause}").replace(char::is_control, "?");
-    Failed::refused(format!("the archive cannot be unpacked: {why}"))
+    // The library has no kind of error for these.
+    let is_cut = why.contains("EOF") || why.contains("entire block");
+    let hint = if is_cut { ". The file ends too early, or is no tar archive" } else { "" };
+    Failed::refused(format!("the archive cannot be unpacked: {why}{hint}"))
 }
 
 fn refused(why: &str) -> Failed {

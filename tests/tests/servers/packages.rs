@@ -174,7 +174,11 @@ fn baton_install_fails_if_the_daemon_does_not_start() {
     let web = &lab["web1"];
     web.install_package(&baton_tests::package::debian_package());
     web.output("cp /usr/bin/baton . && ./baton install && baton init acme && ./baton install");
-    web.output("sed -i '1i lisen = 1' /etc/baton/node.toml");
+    assert!(
+        web.output("systemctl mask --now baton && ./baton install 2>&1")
+            .contains("its daemon is turned off")
+    );
+    web.output("systemctl unmask baton && sed -i '1i lisen = 1' /etc/baton/node.toml");
     let said = web.shell("./baton install").code(1).stderr;
     assert!(said.contains("its daemon does not start") && said.contains("lisen"), "{said}");
 }
