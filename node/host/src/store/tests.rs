@@ -31,6 +31,8 @@ pub(super) fn temp() -> TempDir {
 pub(super) fn write(dir: &Path, path: &str, bytes: &[u8], mode: u32) {
     let path = dir.join(path);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
+    // Only root can write to a file that is read-only.
+    let _ = fs::set_permissions(&path, fs::Permissions::from_mode(0o600));
     fs::write(&path, bytes).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
 }
