@@ -23,7 +23,7 @@ const TAR_BYTES_MAX: u64 = UNPACKED_BYTES_MAX + 4096 * ENTRIES_MAX as u64;
 
 /// First bytes of a compressed file, and the program that reads it. The name of a file need not tell: `docker save | gzip >image.tar`.
 const COMPRESSIONS: [(&[u8], &str); 4] =
-    [(b"\x1f\x8b", "gzip"), (b"\xfd7zXZ", "xz"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"BZh9", "bzip2")];
+    [(b"\x1f\x8b", "gzip"), (b"\xfd7zXZ", "xz"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"BZh", "bzip2")];
 
 /// Largest part of the messages of a program that is shown, in bytes.
 const MESSAGE_BYTES_MAX: u64 = 2_000;

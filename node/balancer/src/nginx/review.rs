@@ -1,6 +1,6 @@
 //! Lines of a person's configuration that work against baton, or that one of its includes doubles or cancels.
 //!
-//! Each remark has the smallest edit that helps. After it, the service gets the same paths and headers as the site meant it to.
+//! Each remark has an edit that helps. It leaves the service its paths and headers, or the remark says what changes.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -222,7 +222,9 @@ impl Review<'_> {
         let ends_with_status =
             |it: &&Directive<'_>| it.words.last().is_some_and(|it| it.starts_with('='));
         all.extend(block.own.all("try_files").filter(ends_with_status).map(|it| {
-            let problem = format!("{it} keeps all requests from the service that name no file");
+            let problem = format!(
+                "{it} answers each request that names no file, so the service never gets it"
+            );
             remark(Effect::Harm, problem, format!("remove {it}"))
         }));
         for name in ["proxy_http_version", "proxy_connect_timeout"] {
