@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::{SettingsChanged, SettingsRequest};
-use baton_api::view::{GroupView, ServiceState};
+use baton_api::view::{GroupView, Outlook, ServiceState};
 use baton_node::deploy::plan::planned;
 use baton_node::deploy::wait::wait;
 use baton_protocol::id::{GroupName, NodeName};
@@ -16,12 +16,16 @@ use tokio::time::sleep;
 use crate::context::Shared;
 use crate::output::{done, tell_line};
 use crate::value::parse_duration;
+use crate::views::causes::Causes;
 
 /// Time for servers to take up a group, for which their daemons start again.
 const JOINED_WITHIN: Duration = Duration::from_secs(40);
 
 /// Time for which a new server may be down before it is named as failed. A release has a minute to get ready by default.
 const DOWN_AT_MOST: Duration = Duration::from_secs(120);
+
+/// The same once its service is known to fail. Its restarts take half a minute.
+const FAILS_AT_MOST: Duration = Duration::from_secs(40);
 
 /// Time for new servers to fetch the release and to prove it.
 const SERVING_WITHIN: Duration = Duration::from_secs(3600);
@@ -183,6 +187,7 @@ pub async fn await_serving(
 ) -> Result<String, Failed> {
     let names = Vec::from_iter(servers.iter().map(NodeName::to_string));
     let (mut down_since, until) = (None, Instant::now() + SERVING_WITHIN);
+    let (mut causes, mut failing_since) = (Causes::default(), None);
     loop {
         let status = shared.client().status().await.ok().filter(|it| it.silent.is_some());
         let view = status.and_then(|it| it.groups.into_iter().find(|it| it.name == group.as_str()));
@@ -194,6 +199,24 @@ pub async fn await_serving(
         let down = Vec::from_iter(names.iter().filter(is_down).cloned());
         down_since = down_since.or(Some(Instant::now())).filter(|_| !down.is_empty());
         if let Some(view) = view {
+            let mut obstacles = view.obstacles.iter().filter(|(name, _)| names.contains(name));
+            for (name, obstacle) in obstacles.clone() {
+                causes
+                    .news(name, Some(&obstacle.cause))
+                    .into_iter()
+                    .for_each(|it| shared.tell(|| it));
+            }
+            if let Some((name, obstacle)) =
+                obstacles.find(|(_, it)| it.outlook != Outlook::Starting)
+                && (failing_since.get_or_insert_with(Instant::now).elapsed() >= FAILS_AT_MOST
+                    || obstacle.outlook == Outlook::GivenUp)
+            {
+                let message = format!(
+                    "{group} is not in service yet on {name}: {}\nMend that. For the next step: baton doctor",
+                    obstacle.cause
+                );
+                return Err(Failed { exit: Exit::Paused, message });
+            }
             let (servers, is_one) = (names.join(", "), names.len() == 1);
             let Some(version) = view.version else {
                 return Ok(format!("{group} has {servers}, and no release yet"));

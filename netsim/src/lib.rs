@@ -70,6 +70,8 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::WatchSkipped => return scenario!("release-crashes-under-watch.toml"),
         Mutant::RefusalsIgnored => return scenario!("site-vanishes.toml"),
         Mutant::ShutdownBlamed => return scenario!("holders-shut-down.toml"),
+        Mutant::VisitIgnored => return scenario!("front-page-fails.toml"),
+        Mutant::SharedPageBlamed => return scenario!("front-page-fails-everywhere.toml"),
         Mutant::ErrorsIgnored => return scenario!("release-errs.toml"),
         Mutant::SharedErrorsBlamed | Mutant::AlarmLeftOut => {
             return scenario!("errors-everywhere.toml");
@@ -102,7 +104,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 88] = [
+pub const MUTANTS: [Mutant; 90] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -191,4 +193,6 @@ pub const MUTANTS: [Mutant; 88] = [
     Mutant::StaleSettingsStay,
     Mutant::SecretForAnyMember,
     Mutant::VariablesByAnyOperator,
+    Mutant::VisitIgnored,
+    Mutant::SharedPageBlamed,
 ];

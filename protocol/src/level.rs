@@ -53,7 +53,7 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 14] = [
+const FEATURES: [(Level, &str); 15] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -86,6 +86,10 @@ const FEATURES: [(Level, &str); 14] = [
         "each VOLUME of an image, and each path of persist in a container, outlives a deployment",
     ),
     (Level::FIFTH, "a run of a job whose background processes are killed counts as interrupted"),
+    (
+        Level::FIFTH,
+        "a new instance is visited before it gets users, and baton.toml can have ready.pages",
+    ),
 ];
 
 impl Default for Level {

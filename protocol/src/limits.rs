@@ -91,6 +91,12 @@ pub const WORKERS_MAX: usize = 16;
 /// Directories in `writable` of one release.
 pub const WRITABLE_MAX: usize = 16;
 
+/// Paths of `[ready] pages`.
+pub const PAGES_MAX: usize = 16;
+
+/// Bytes of one of these paths.
+pub const PAGE_BYTES_MAX: usize = 256;
+
 /// Maximum number of scheduled jobs that a release brings. Each is in the release's header.
 pub const JOBS_MAX: usize = 64;
 

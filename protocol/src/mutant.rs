@@ -184,6 +184,10 @@ pub enum Mutant {
     SecretForAnyMember,
     /// An operator who may not release a service sets its variables.
     VariablesByAnyOperator,
+    /// A new instance gets users whatever its visit has found.
+    VisitIgnored,
+    /// A release is blamed for a page that fails on the old one, too.
+    SharedPageBlamed,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no
     /// bug to detect, but a lie that must do no harm.
     AuthorsUnchecked,

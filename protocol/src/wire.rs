@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::balancer::TrafficUpdate;
 use crate::agent::report::Report;
+use crate::agent::visit::VisitWord;
 use crate::codec::Variant;
 use crate::consensus::VoterMessage;
 use crate::fleet::command::Candidate;
@@ -69,6 +70,8 @@ pub enum Message {
     SharedFailure(GroupName, #[serde(with = "Variant::<4>")] bool),
     /// Addresses of a member that the roster does not have yet.
     Addresses(NodeId, #[serde(with = "Variant::<4>")] Vec<Address>),
+    /// From the leader to a server of a group whose new instance fails its visit, or is out of a balancer's reach.
+    Visit(GroupName, #[serde(with = "Variant::<5>")] VisitWord),
 }
 
 #[cfg(test)]

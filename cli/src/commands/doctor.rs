@@ -1,6 +1,7 @@
 //! `baton doctor`: finds common mistakes, and names the command that corrects each.
 
 use baton_api::exit::{Exit, Outcome};
+use baton_api::view::SiteView;
 use baton_node::monitor::rules::{self, Examination, Finding};
 
 use crate::context::Shared;
@@ -20,10 +21,15 @@ fn in_words(report: &Examination) -> String {
         false => "all is well, as far as baton can see".to_owned(),
     });
     let advice = report.advice.iter().map(|it| format!("good to know: {it}"));
-    report
-        .findings
-        .iter()
-        .map(Finding::to_text)
+    let is_told = |site: &&SiteView| {
+        let mut findings = report.findings.iter();
+        site.problem
+            .as_ref()
+            .is_some_and(|problem| findings.any(|it| it.problem.ends_with(problem)))
+    };
+    let sites = report.sites.values().flatten().filter(|it| !is_told(it)).map(ToString::to_string);
+    sites
+        .chain(report.findings.iter().map(Finding::to_text))
         .chain(verdict)
         .chain(advice)
         .collect::<Vec<_>>()

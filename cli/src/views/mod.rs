@@ -1,5 +1,6 @@
 //! Tables and reports that several commands print.
 
+pub mod causes;
 pub mod data;
 pub mod groups;
 pub mod rollout;

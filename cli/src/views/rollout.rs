@@ -18,6 +18,7 @@ use serde_json::json;
 
 use crate::output::{Format, done, in_one_line, or_dash, print_line};
 use crate::progress::bar;
+use crate::views::causes::Causes;
 use crate::views::gate_in_words;
 
 /// Pause between two lines about the traffic.
@@ -35,8 +36,9 @@ pub struct Report {
     /// Results of gates that were reported last, by gate and server.
     gates: BTreeMap<(String, String), GateState>,
     traffic_told_at: Instant,
-    /// Notes on users' files that were reported.
+    /// Notes on users' files that were reported, and warnings of visits.
     notes: BTreeSet<String>,
+    causes: Causes,
 }
 
 impl Report {
@@ -50,6 +52,7 @@ impl Report {
             gates: BTreeMap::new(),
             traffic_told_at: Instant::now(),
             notes: BTreeSet::new(),
+            causes: Causes::default(),
         }
     }
 
@@ -75,6 +78,19 @@ impl Report {
         notes.filter(|note| self.notes.insert(note.clone())).collect()
     }
 
+    /// Returns the warnings of visits, each for the first server that has it, and what holds up the servers.
+    fn new_findings(&mut self, view: &RolloutView) -> Vec<String> {
+        let mut lines = Vec::new();
+        for node in &view.nodes {
+            let new = node.warnings.iter().filter(|it| self.notes.insert((*it).clone()));
+            lines.extend(new.map(|it| format!("warning: on {}, {}", node.name, first_line(it))));
+            let cause =
+                node.cause.as_deref().filter(|_| node.failure.is_none() && view.reason.is_none());
+            lines.extend(self.causes.news(&node.name, cause));
+        }
+        lines
+    }
+
     fn newly_left_open(&mut self, view: &RolloutView) -> Vec<String> {
         let counts = view.nodes.iter().filter_map(|node| Some((&node.name, node.left_open?)));
         let new = counts
@@ -98,8 +114,13 @@ impl Report {
 
 impl RolloutReport for Report {
     fn update(&mut self, view: &RolloutView) {
-        let remarks =
-            [self.new_notes(view), self.newly_left_open(view), self.due_traffic(view)].concat();
+        let remarks = [
+            self.new_notes(view),
+            self.new_findings(view),
+            self.newly_left_open(view),
+            self.due_traffic(view),
+        ]
+        .concat();
         if let Some(bar) = &self.bar {
             remarks.iter().for_each(|line| bar.suspend(|| print_line(line)));
             bar.set_length(view.nodes.len() as u64);
@@ -272,7 +293,9 @@ fn last_word(view: &RolloutView) -> String {
         .iter()
         .filter(|_| view.phase == RolloutState::Done)
         .find_map(|it| Some(format!("warning: on {}, {}", it.name, it.foreign_port.as_ref()?)));
-    [port, errors, left, Some(result(view)), correction]
+    let sites = Vec::from_iter(view.sites.iter().map(ToString::to_string)).join("\n");
+    let sites = Some(sites).filter(|it| !it.is_empty());
+    [port, errors, left, sites, Some(result(view)), correction]
         .into_iter()
         .flatten()
         .collect::<Vec<_>>()
@@ -356,6 +379,8 @@ mod tests {
             left_open: None,
             foreign_port: None,
             notes: Vec::new(),
+            warnings: Vec::new(),
+            cause: None,
             ready_in: None,
             prepared: false,
             instances: Vec::new(),

@@ -104,6 +104,8 @@ pub(crate) enum Follow {
     Assets(ReleaseId),
     /// The daemon runs this hook.
     Hook(TrafficHook),
+    /// The daemon makes the visit with this number.
+    Visit(u64),
 }
 
 impl Service {
@@ -227,6 +229,7 @@ impl Service {
                 };
                 Follow::Nothing
             }
+            ServiceAction::Visit(order) => Follow::Visit(order.number),
             ServiceAction::RunHook(hook) => Follow::Hook(*hook),
             ServiceAction::SetActive(_) | ServiceAction::CopyAhead { .. } => Follow::Nothing,
             ServiceAction::SetWeight(weight) => {

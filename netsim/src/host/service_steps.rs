@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use baton_protocol::agent::controller::ServiceAction;
 use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::agent::visit::{Answer, Tour};
 use baton_protocol::id::ReleaseId;
 use baton_protocol::node::Input;
 use baton_protocol::slot::Slot;
@@ -31,6 +32,9 @@ const WAVER_WITHIN: Duration = Duration::from_secs(4);
 const CRASHES_AFTER: Duration = Duration::from_secs(30);
 /// Longest time in which a host copies the static files of a release.
 const ASSETS_WITHIN: Duration = Duration::from_secs(5);
+
+/// Longest time of a visit.
+const VISIT_WITHIN: Duration = Duration::from_millis(50);
 
 impl World {
     /// Carries out an action on the service of `host`.
@@ -66,6 +70,11 @@ impl World {
                     Duration::from_millis(1),
                     Event::News(host, News::Seen { daemon_run, slot, event }),
                 );
+            }
+            Follow::Visit(number) => {
+                let (delay, tour) = (self.within(VISIT_WITHIN), self.front_page(host, slot));
+                let event = ServiceEvent::Visited(number, Tour::of_front_page(tour));
+                self.after(delay, Event::News(host, News::Seen { daemon_run, slot, event }));
             }
             Follow::Assets(release) => {
                 let (delay, event) =
@@ -127,6 +136,17 @@ impl World {
         self.catalog.get(&release).map(|made| made.behavior)
     }
 
+    /// Returns the answer of an instance to a visit. The front page needs the database, and fails in a burst that spares no request.
+    fn front_page(&self, host: Host, slot: Slot) -> Answer {
+        let (share, until) = self.around.burst;
+        let is_down = self.now < self.around.database_from || (self.now < until && share == 1_000);
+        match self.behavior(host, slot) {
+            None => Answer::Silence("connection refused".to_owned()),
+            Some(it) if it == ReleaseBehavior::Broken || is_down => Answer::Status(500),
+            Some(_) => Answer::Status(200),
+        }
+    }
+
     pub(crate) fn service_step(&mut self, host: Host, process: u64, step: Step) {
         let machine = &self.hosts[host];
         let Some(slot) = machine.slots().find(|slot| machine.instance(*slot).number == process)
@@ -145,9 +165,12 @@ impl World {
             let delay = self.pace(Duration::from_millis(200), Duration::from_secs(4));
             let delay = self.hosts[host].started_on_socket(self.now, slot, delay);
             match self.behavior(host, slot) {
-                Some(ReleaseBehavior::Good | ReleaseBehavior::Errs | ReleaseBehavior::Hangs) => {
-                    self.step_after(delay, host, slot, Step::Ready)
-                }
+                Some(
+                    ReleaseBehavior::Good
+                    | ReleaseBehavior::Errs
+                    | ReleaseBehavior::Broken
+                    | ReleaseBehavior::Hangs,
+                ) => self.step_after(delay, host, slot, Step::Ready),
                 Some(ReleaseBehavior::Slow) => {
                     self.step_after(SLOW_START + delay, host, slot, Step::Ready)
                 }

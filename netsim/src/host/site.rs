@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use baton_protocol::agent::controller::ServiceAction;
 use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::agent::visit::{Answer, Tour, VisitOrder};
 use baton_protocol::node::Input;
 use baton_protocol::slot::Slot;
 
@@ -30,6 +31,10 @@ impl World {
             }
             ServiceAction::Stop => {
                 self.tell_of_site(host, ServiceEvent::Exited { reason: "stopped".to_owned() })
+            }
+            ServiceAction::Visit(VisitOrder { number, .. }) => {
+                let tour = Tour::of_front_page(Answer::Status(200));
+                self.tell_of_site(host, ServiceEvent::Visited(number, tour));
             }
             _ => {}
         }

@@ -34,6 +34,8 @@ pub(crate) enum ReleaseBehavior {
     Wavers,
     /// Gets ready, and answers requests with errors. Only a gate or the error guard notices that.
     Errs,
+    /// Gets ready, and fails every request, also that for its front page.
+    Broken,
     /// Gets ready, and stops answering on all servers once most of them run it.
     Hangs,
     /// Gets ready, and ends half a minute after each start.

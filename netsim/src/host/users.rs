@@ -75,10 +75,9 @@ impl Load {
         (around, catalog): (Surroundings, &Catalog),
         rng: &mut Rng,
     ) -> Served {
-        let errs = service
-            .release()
-            .and_then(|it| catalog.get(&it))
-            .is_some_and(|it| it.behavior == ReleaseBehavior::Errs);
+        let errs = service.release().and_then(|it| catalog.get(&it)).is_some_and(|it| {
+            matches!(it.behavior, ReleaseBehavior::Errs | ReleaseBehavior::Broken)
+        });
         let unready =
             if service.listens() && now < around.database_from { NEED_DATABASE } else { 1_000 };
         let causes = [

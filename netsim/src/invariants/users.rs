@@ -1,4 +1,4 @@
-//! Rules that are judged by what the users get: Error guard, Shared failure, the progress of the Way back, and All is well.
+//! Rules that are judged by what the users get: Visit, Error guard, Shared failure, the progress of the Way back, and All is well.
 //!
 //! Each forbids a state to last. They hold only while the mesh is able to see and to act.
 
@@ -30,7 +30,17 @@ const REQUESTS_MIN: usize = 100;
 /// Forbidden state: its description, the seconds for which it is tolerated, and the function that finds it.
 type Rule = (&'static str, u64, fn(&World, &Group) -> bool);
 
-const RULES: [Rule; 6] = [
+const RULES: [Rule; 8] = [
+    (
+        "rule Visit: a server asks for users with a release whose front page fails",
+        0,
+        serves_broken_page,
+    ),
+    (
+        "rule Visit: a good release is taken back for a page that fails everywhere",
+        0,
+        blames_for_shared_page,
+    ),
     (
         "rule Error guard: a rollout goes on while its release fails many requests",
         20,
@@ -136,6 +146,22 @@ fn behaves(world: &World, group: &Group, behavior: ReleaseBehavior) -> bool {
         .active()
         .and_then(|it| world.catalog.get(&it.release))
         .is_some_and(|it| it.behavior == behavior)
+}
+
+fn serves_broken_page(world: &World, _: &Group) -> bool {
+    let is_broken = |it: &Service| {
+        let made = it.release().and_then(|release| world.catalog.get(&release));
+        it.answer == AgentAnswer::Up
+            && made.is_some_and(|it| it.behavior == ReleaseBehavior::Broken)
+    };
+    world.hosts.iter().any(|host| host.slots().any(|slot| is_broken(host.instance(slot))))
+}
+
+fn blames_for_shared_page(world: &World, group: &Group) -> bool {
+    let reason = group.active().and_then(|it| it.back());
+    world.now < world.around.burst.1
+        && reason.is_some_and(|it| it.contains("/ answers 500"))
+        && behaves(world, group, ReleaseBehavior::Good)
 }
 
 fn spreads_errors(world: &World, group: &Group) -> bool {

@@ -347,11 +347,12 @@ fn spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
             stop_timeout: Duration::from_secs(10),
         },
         ready: Readiness {
-            probe: Probe::Tcp("127.0.0.1:80".to_owned()),
+            probe: Probe::Http("http://127.0.0.1:80/ready".to_owned()),
             interval: Duration::from_millis(500),
             timeout: Duration::from_secs(1),
             deadline: Duration::from_secs(20),
             question: Default::default(),
+            pages: None,
         },
         drain: Drain {
             listen: Some("127.0.0.1:80".to_owned()),

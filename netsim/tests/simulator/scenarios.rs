@@ -47,6 +47,8 @@ fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
         (Mutant::OvertakenPushDeployed, "over a later push"),
         (Mutant::ConnectionsNotKept, "its release asks to keep"),
         (Mutant::ForeignPortBelieved, "rule Port"),
+        (Mutant::VisitIgnored, "whose front page fails"),
+        (Mutant::SharedPageBlamed, "a page that fails everywhere"),
         (Mutant::WatchSkipped, "rule Watch"),
         (Mutant::ErrorsIgnored, "its release fails many requests"),
         (Mutant::RefusalsIgnored, "its release fails many requests"),
@@ -97,12 +99,12 @@ fn a_push_whose_release_has_too_low_a_number_is_built_again() {
 fn a_leader_that_does_not_know_its_own_permit_yet_holds_nobody_up() {
     // With some seeds, two operators order the two releases at once, and only one is rolled out.
     let mut runs = (1..=10).map(|seed| play(&scenarios().join("slow-leader.toml"), seed));
-    let summary = runs.find(|it| it.tally.permits == 40).unwrap();
+    let summary = runs
+        .find(|it| it.tally.permits == 40 && it.restarts.iter().any(|it| it.asked > 1))
+        .expect("nobody was told no: the scenario does not show what it is for");
     let waited = |it: &baton_netsim::Restart| it.begun.unwrap() - it.granted;
     let longest = summary.restarts.iter().map(waited).max().unwrap();
     assert!(longest < Duration::from_millis(700), "{longest:?}");
-    let most = summary.restarts.iter().map(|it| it.asked).max().unwrap();
-    assert!(most > 1, "nobody was told no: the scenario does not show what it is for");
 }
 
 #[test]

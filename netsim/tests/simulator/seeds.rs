@@ -158,6 +158,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::JobBesideItself
         | Mutant::JobMissedSilently
         | Mutant::ConnectionsNotKept
+        | Mutant::VisitIgnored
+        | Mutant::SharedPageBlamed
         | Mutant::ErrorsIgnored
         | Mutant::RefusalsIgnored
         | Mutant::ShutdownBlamed

@@ -29,7 +29,7 @@ use super::settings::{
 use super::view::{
     AuditView, BalancerView, CredentialView, Fetch, GateView, GroupView, JobView, MaintenanceView,
     NodeView, Overview, PastRollout, PermitView, Plan, ReleaseView, RolloutView, SeedView,
-    SeededView, ServerData, Status, TokenView, Transfer,
+    SeededView, ServerData, SiteView, Status, TokenView, Transfer,
 };
 use crate::exit::Failed;
 
@@ -141,6 +141,8 @@ routes! {
     POST "/v1/groups/{group}/build-variables" build_variables(group) -> Option<PathBuf>;
     "Compare earlier builds with one for a group"
     GET "/v1/groups/{group}/builds" builds(group) -> Builds;
+    "Ask for the front page through each balancer"
+    GET "/v1/groups/{group}/sites" sites(group) -> Vec<SiteView>;
     "List past rollouts"
     GET "/v1/groups/{group}/rollouts" past_rollouts(group) -> Vec<PastRollout>;
     "Restart the services"

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use baton_protocol::agent::balancer::{AgentLink, BalancerStatus, Server};
 use baton_protocol::agent::listing::List;
+use baton_protocol::agent::visit::Site;
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -20,12 +21,16 @@ use tokio::time::timeout;
 use super::Balancer;
 use super::Sight;
 use super::configuration::relist::Relisting;
+use super::entrance::{self, Found};
 use super::processes::Counter;
 use super::state_file::{self, StateFile};
 use super::stats::{self, ConfiguredWeights};
 
 /// Timeout of one reading. HAProxy answers within milliseconds.
 const LOOK_WITHIN: Duration = Duration::from_secs(1);
+
+/// Pause between two readings of the sites.
+const SITES_EVERY: Duration = Duration::from_secs(5);
 
 /// Bytes of an answer that are read: some 600 for each server, for the largest accepted number of servers.
 const ANSWER_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -60,23 +65,43 @@ pub struct Reader {
     haproxy: HaProxy,
     files: Vec<StateFile>,
     old: Counter,
+    data_dir: PathBuf,
+    sites: BTreeMap<GroupName, Site>,
+    sites_due: Instant,
 }
 
 impl Reader {
     /// Returns a reader that has not looked yet.
-    pub fn new(haproxy: HaProxy) -> Self {
+    pub fn new(haproxy: HaProxy, data_dir: &Path) -> Self {
         let file = |group| StateFile::new(state_file::path(&haproxy.socket, group));
         Self {
             files: haproxy.backends.keys().map(file).collect(),
             haproxy,
             old: Counter::default(),
+            data_dir: data_dir.to_owned(),
+            sites: BTreeMap::new(),
+            sites_due: Instant::now(),
         }
+    }
+
+    /// Reads the sites from HAProxy's file, because its socket does not tell them.
+    fn read_sites(&mut self) {
+        if Instant::now() < self.sites_due {
+            return;
+        }
+        let site = |group: &GroupName| match entrance::find(&self.data_dir, group) {
+            Found::At(entrance) => Some((group.clone(), entrance.site)),
+            Found::Missing(_) | Found::Unknown => None,
+        };
+        self.sites = self.haproxy.backends.keys().filter_map(site).collect();
+        self.sites_due = Instant::now() + SITES_EVERY;
     }
 }
 
 impl Balancer for Reader {
     async fn look(&mut self) -> Vec<Sight> {
-        let (Self { haproxy, files, old }, mut readings) = (self, Vec::new());
+        self.read_sites();
+        let (Self { haproxy, files, old, sites, .. }, mut readings) = (self, Vec::new());
         let answers = haproxy.read().await;
         for ((group, backends), file) in haproxy.backends.iter().zip(files) {
             let ((mut status, _), backend) = (status_of(backends, &answers), first_of(backends));
@@ -92,7 +117,9 @@ impl Balancer for Reader {
                 }
                 _ => file.keep(),
             }
-            readings.push(Sight { group: group.clone(), status, remarks: Vec::new() });
+            let is_http = matches!(&status, BalancerStatus::Seen(all) if all.values().any(|it| it.requests.is_some()));
+            let site = is_http.then(|| sites.get(group).cloned().unwrap_or_default());
+            readings.push(Sight { group: group.clone(), status, remarks: Vec::new(), site });
         }
         readings
     }

@@ -1,10 +1,11 @@
 //! Load balancers beside this node.
 //!
 //! * `haproxy`, `stats`, `checks`, `processes`, `state_file`: reading HAProxy; `configuration`: changing its file
-//! * `nginx`: steering and reading nginx; `reach`: the address that a balancer gets for a server
+//! * `nginx`: steering and reading nginx; `reach`: the address that a balancer gets for a server; `entrance`: the one at which users come in
 
 pub mod checks;
 pub mod configuration;
+pub mod entrance;
 pub mod haproxy;
 pub mod invitation;
 pub mod nginx;
@@ -20,6 +21,7 @@ use std::time::Duration;
 use baton_protocol::agent::balancer::BalancerStatus;
 use baton_protocol::agent::listing::List;
 use baton_protocol::agent::remark::Remark;
+use baton_protocol::agent::visit::Site;
 use baton_protocol::id::GroupName;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
@@ -46,6 +48,8 @@ pub struct Sight {
     pub status: BalancerStatus,
     /// Lines of the configuration that work against baton.
     pub remarks: Vec<Remark>,
+    /// Site in front of the group, if the balancer reaches that by HTTP.
+    pub site: Option<Site>,
 }
 
 /// Load balancer on this machine.

@@ -5,12 +5,14 @@
 //! * `supervisor`: owners of the processes, by [`systemd`] or by a [`shim`]
 //! * [`directory`]: the release as other programs of the server see it; `preparation`, `writable`: what a release needs there
 //! * [`adopted`]: the own files of a service that ran before baton; [`container`]: releases that are images
-//! * [`probe`]: whether a service answers; [`drain`]: the connections that it still has; `boot`, `shutdown`: its start and its end with the machine;
+//! * [`probe`]: whether a service answers; [`visit`]: whether its pages work;
+//!   [`drain`]: the connections that it still has; `boot`, `shutdown`: its start and its end with the machine;
 //!   `removal`: its end with its group
 //! * `hooks`, `tasks`, [`environment`]: commands beside the service; `command`: a short command whose end is waited for
 //! * [`agent_check`], `check_request`, `http_check`: the agent that tells balancers whether to send to it
 //! * `variables`: its files of variables; `fitness`: what this server has against a release
-//! * `settings`: changes of its configuration; [`secrets`]: values that no report may quote; [`logs`], [`output`]: its output
+//! * `settings`: changes of its configuration; [`secrets`]: values that no report may quote; [`logs`], [`output`]: its output;
+//!   [`excerpt`]: the lines of it that name a cause
 
 pub mod adopted;
 pub mod agent_check;
@@ -23,6 +25,7 @@ pub mod data;
 pub mod directory;
 pub mod drain;
 pub mod environment;
+pub mod excerpt;
 pub mod fitness;
 pub(crate) mod hooks;
 mod http_check;
@@ -49,4 +52,5 @@ pub mod supervisor;
 pub mod systemd;
 pub mod tasks;
 pub mod variables;
+pub mod visit;
 mod writable;

@@ -230,7 +230,7 @@ impl Services {
     /// Returns the last lines of a service's output. Blocks.
     pub fn tail(&self, group: &GroupName, lines: usize) -> Vec<String> {
         if let Some(units) = self.under_systemd(group) {
-            return systemd::journal::tail(units.unit_patterns().iter().map(String::as_str), lines);
+            return crate::output::tail(group, units, lines);
         }
         // A shim writes to its directory at each start.
         let mut dirs = shim_workers::directories(&self.run_dir, group);

@@ -5,6 +5,7 @@
 //! * `sources`: the hash of the files before the build; `unit`: runs the command, as a user of its own; `guard`: cleans up after it
 
 mod guard;
+mod journal;
 mod sources;
 mod unit;
 

@@ -15,11 +15,13 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tokio::time::timeout;
 
 use super::guard::unit_of;
+use super::journal::Journal;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::systemctl::escaped;
 use baton_api::wall_clock::since_1970;
 use baton_host::user;
+use baton_service::excerpt;
 use baton_service::secrets::Secrets;
 use baton_service::systemd::Systemd;
 use baton_service::systemd::journal::last_lines;
@@ -132,8 +134,13 @@ pub(super) async fn run(caller: &Caller, job: Job<'_>) -> Result<(), Failed> {
     let ended = match running.stdout.take() {
         None => running.wait().await,
         Some(output) => {
-            let mut shown =
-                pin!(show(|line| caller.console.warn(&secrets.hide(line)), output, &mut lines));
+            let journal = Journal::open(group);
+            let print = |line: &str| {
+                let line = secrets.hide(line);
+                caller.console.warn(&line);
+                journal.write(&line);
+            };
+            let mut shown = pin!(show(print, output, &mut lines));
             tokio::select! {
                 () = &mut shown => running.wait().await,
                 ended = running.wait() => {
@@ -144,14 +151,14 @@ pub(super) async fn run(caller: &Caller, job: Job<'_>) -> Result<(), Failed> {
             }
         }
     };
-    let lines = VecDeque::from_iter(lines.iter().map(|line| secrets.hide(line)));
+    let lines = excerpt::of(lines.iter().map(|line| secrets.hide(line)), LINES);
     match ended.map_err(Failed::error)?.success() {
         true => Ok(()),
         false if started.elapsed() >= build.timeout => {
             let reason = format!("not done after {} s", build.timeout.as_secs());
-            Err(failure(&reason, lines.into()))
+            Err(failure(&reason, lines))
         }
-        false => Err(explain(&unit, lines.into(), errors).await),
+        false => Err(explain(&unit, lines, errors).await),
     }
 }
 
@@ -199,7 +206,7 @@ async fn show(warn: impl Fn(&str), output: impl AsyncRead + Unpin, last: &mut Ve
         // A progress bar writes over its line again and again.
         let line = line.trim_end().rsplit('\r').next().unwrap_or_default();
         warn(line);
-        if last.len() == LINES {
+        if last.len() == excerpt::READ_MAX {
             last.pop_front();
         }
         last.push_back(line.to_owned());
@@ -256,11 +263,11 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_lines_are_kept_and_progress_bars_only_once() {
-        let output: String = (0..20).map(|number| format!("line {number}\n")).collect();
+        let output: String = (0..300).map(|number| format!("line {number}\n")).collect();
         let output = format!("{output}10 %\r100 %\nlast");
         let mut lines = VecDeque::new();
         show(|_| {}, output.as_bytes(), &mut lines).await;
-        assert_eq!(lines.len(), LINES);
-        assert_eq!(lines.iter().skip(7).collect::<Vec<_>>(), ["line 19", "100 %", "last"]);
+        assert_eq!(lines.len(), excerpt::READ_MAX);
+        assert_eq!(lines.iter().skip(197).collect::<Vec<_>>(), ["line 299", "100 %", "last"]);
     }
 }

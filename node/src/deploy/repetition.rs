@@ -5,12 +5,14 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use baton_protocol::fleet::command::Order;
+
 use super::{Request, Typed};
 use crate::build;
-use baton_api::caller::Caller;
+use baton_api::caller::{Caller, person};
 use baton_api::exit::{Exit, Failed};
-use baton_api::request::{Accepted, Which};
-use baton_api::view::Plan;
+use baton_api::request::{Accepted, OrderRequest, Which};
+use baton_api::view::{Plan, RolloutState};
 use baton_files::access::Access;
 use baton_files::file::replace_private;
 use baton_source::upload::cache::Cache;
@@ -85,17 +87,20 @@ impl Turn {
     }
 }
 
-/// Returns the rollout that is in the way of a laptop's plan, if it is that of the wanted release.
+/// Returns the rollout that is in the way of a plan, if it is that of the wanted release: for a laptop any, and otherwise one that has
+/// failed. That one is resumed, because a person who repeats a deployment may have mended its cause.
 pub(super) async fn under_way(
     caller: &Caller,
     request: &Request,
     plan: &Plan,
     release: &str,
 ) -> Option<Accepted> {
-    if request.typed == Typed::Here || plan.conflict.is_none() {
+    let rollout = caller.client.rollout(&request.group, &Which::default()).await.ok()?;
+    let has_failed =
+        rollout.phase == RolloutState::Paused && rollout.awaits_correction && !rollout.back;
+    if plan.conflict.is_none() || (request.typed == Typed::Here && !has_failed) {
         return None;
     }
-    let rollout = caller.client.rollout(&request.group, &Which::default()).await.ok()?;
     let releases = caller.client.releases().await.ok()?;
     let version = releases.iter().find(|it| it.id == release).map_or(release, |it| &it.version);
     if rollout.phase.is_over()
@@ -105,6 +110,11 @@ pub(super) async fn under_way(
     {
         return None;
     }
-    caller.tell(|| format!("the rollout of {version} is under way already"));
+    let resume = OrderRequest { order: Order::Resume, person: person() };
+    // A task that is not settled refuses this, and the reason of the pause says what to do about it.
+    match has_failed && caller.client.steer(&request.group, &resume).await.is_ok() {
+        true => caller.tell(|| format!("the rollout of {version} had failed, and is tried again")),
+        false => caller.tell(|| format!("the rollout of {version} is under way already")),
+    }
     Some(Accepted { rollout: Some(rollout.id), ..Accepted::default() })
 }

@@ -38,13 +38,17 @@ pub async fn wait(
     let (mut seen_at, mut reason) = (Instant::now(), None);
     loop {
         match caller.client.rollout(group, &Which { id: id.clone() }).await {
-            Ok(view) => {
+            Ok(mut view) => {
                 seen_at = Instant::now();
                 report.update(&view);
                 reason = view.reason.as_deref().map(|it| format!(" ({})", first_line(it)));
                 // Keep the id: a later rollout of this group is somebody else's.
                 id.get_or_insert_with(|| view.id.clone());
                 if let Some(exit) = exit_of(view.phase, view.back, view.paused_by_person) {
+                    if exit == Exit::Done {
+                        // The rollout is done, whatever becomes of this question. An older daemon does not know it.
+                        view.sites = caller.client.sites(group).await.unwrap_or_default();
+                    }
                     report.finish(&view);
                     return Ok(exit);
                 }

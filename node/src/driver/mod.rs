@@ -237,7 +237,7 @@ fn read_balancer(
         }
     }
     if !haproxy.backends.is_empty() {
-        balancer::watch(haproxy::Reader::new(haproxy), tell.clone(), hurry)?;
+        balancer::watch(haproxy::Reader::new(haproxy, data_dir), tell.clone(), hurry)?;
     }
     if !config.nginx.is_empty() {
         // Each look at nginx is also a health check of its servers, so these keep their pace.
@@ -347,9 +347,12 @@ impl Driver {
                 Some((measurement, result)) = from.gates.recv() => {
                     self.feed(Input::Measured(measurement, result));
                 }
-                Some(Sight { group, status, remarks }) = from.readings.recv() => {
+                Some(Sight { group, status, remarks, site }) = from.readings.recv() => {
                     if self.node.agent().remarks().get(&group).map_or(&[][..], Vec::as_slice) != remarks {
                         self.feed(Input::Remarks(group.clone(), remarks));
+                    }
+                    if self.node.agent().site(&group) != site.as_ref() {
+                        self.feed(Input::Site(group.clone(), site));
                     }
                     self.feed(Input::Balancer(group, status));
                 }

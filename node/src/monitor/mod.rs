@@ -2,7 +2,8 @@
 //!
 //! * `overview`: the state that `baton status` and the web page show; `health`: self-checks, for `baton doctor`
 //! * `events`: what has happened; `notifications`: sends it to people; `metrics`: figures for Prometheus
-//! * `queries`: questions between the monitors of two nodes; `fitness`: the one that a plan asks; `output`: that of `baton logs`
+//! * `queries`: questions between the monitors of two nodes; `fitness`: the one that a plan asks; `output`: that of `baton logs`;
+//!   `site`: what a user gets
 
 pub(crate) mod data;
 pub(crate) mod events;
@@ -14,6 +15,7 @@ mod output;
 pub(crate) mod overview;
 pub(crate) mod queries;
 pub mod rules;
+pub(crate) mod site;
 
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::health::{self, SelfCheck};
 use super::notifications::Notifier;
-use super::{Monitor, data, fitness, output};
+use super::{Monitor, data, fitness, output, site};
 use crate::driver::{AnswerQuery, LEADER_ANSWERS_WITHIN, QueryReply};
 use baton_api::Question;
 use baton_api::health::{MeshHealth, NodeHealth};
@@ -68,6 +68,17 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
                 serde_json::to_vec(&Fitness::of(&config, &group)).unwrap_or_default()
             });
             return QueryReply::Later(Box::pin(async move { look.await.unwrap_or_default() }));
+        }
+        if let Some(group) = site::group_in(question) {
+            let Ok(place) = Arc::clone(&looks).try_acquire_owned() else {
+                return QueryReply::Never;
+            };
+            let is_http = node.agent().site(&group).is_some();
+            let seen = site::answer(config.data_dir.clone(), group, is_http);
+            return QueryReply::Later(Box::pin(async move {
+                let _place = place;
+                serde_json::to_vec(&seen.await).unwrap_or_default()
+            }));
         }
         if let Ok(invitation) = serde_json::from_slice::<Invitation>(question) {
             let Ok(place) = Arc::clone(&looks).try_acquire_owned() else {

@@ -65,6 +65,7 @@ pub(super) fn all() -> Api {
         .add(routes::server_data(), members::data)
         .add(routes::reload(), settings::reload)
         .add(routes::past_rollouts(), rollouts::past_rollouts)
+        .add(routes::sites(), rollouts::sites)
         .add(routes::restart(), rollouts::restart)
         .add(routes::leave_group(), groups::leave)
         .add(routes::measure_gate(), groups::measure_gate)

@@ -7,6 +7,7 @@ use crate::agent::gates::GatedStages;
 use crate::agent::maintenance::HeldMaintenance;
 use crate::agent::retention::History;
 use crate::agent::task::HeldTask;
+use crate::agent::visit::VisitRule;
 use crate::artifact::header::SignedHeader;
 use crate::fleet::Fleet;
 use crate::fleet::group::{Group, GroupMember, Standing};
@@ -138,6 +139,8 @@ impl DesiredState {
                 false if fleet.may_read(name, node) => Access::Awaited,
                 false => Access::Denied,
             },
+            visit: visit_rule(fleet, group, held.is_some()),
+            site: group.rollouts.iter().rev().find_map(|it| it.findings.site.clone()),
         };
         let active = group.active();
         let of_rollout = active.map(|it| [Some(it.release), it.previous]).into_iter().flatten();
@@ -152,6 +155,19 @@ impl DesiredState {
         let service = group.service.clone().or_else(|| name.as_str().parse().ok());
         let history = service.map(|service| (name.clone(), History::of(group, service)));
         self.histories.extend(history);
+    }
+}
+
+/// Returns the weight of the visit. The permit of an aborted rollout keeps its rule, so that an abort lets no failed instance in.
+fn visit_rule(fleet: &Fleet, group: &Group, holds_permit: bool) -> VisitRule {
+    let rollout =
+        group.rollouts.iter().next_back().filter(|it| holds_permit || !it.phase.is_over());
+    match rollout {
+        _ if fleet.level() < Level::FIFTH || group.is_going_back() => VisitRule::Off,
+        Some(it) if it.is_back() => VisitRule::Off,
+        Some(it) if it.skips_guard || group.policy.error_guard_off => VisitRule::Warns,
+        Some(_) => VisitRule::Decides,
+        None => VisitRule::Off,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::Field;
 use crate::fleet::canary::Weight;
 use crate::id::{Incarnation, PermitId, ReleaseId};
 use crate::slot::Slot;
@@ -19,6 +20,9 @@ pub struct Journal {
     pub step: JournalStep,
     /// Weight of the service in its balancers. It applies after a restart, until the node knows the log again.
     pub weight: Weight,
+    /// Status that the front page had before the step under the last permit, if it was visited and worked.
+    #[serde(with = "Field::<5>")]
+    pub old_front_page: Option<u16>,
 }
 
 impl Journal {

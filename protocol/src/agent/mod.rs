@@ -8,7 +8,8 @@
 //! * [`log_wait`]: the start of services after a boot; [`listing`]: the servers that the balancer beside this node is to have,
 //!   and [`reach`] their addresses; [`remark`]: lines of its configuration that work against baton
 //! * [`jobs`]: runs of scheduled jobs; [`removed_groups`]: the end of a service
-//! * [`balancer`]: traffic that load balancers send to a service, and their [`requests`]; [`gates`]: checks that a release must pass
+//! * [`balancer`]: traffic that load balancers send to a service, and their [`requests`]; [`gates`]: checks that a release must pass;
+//!   [`visit`]: whether the pages of a new instance work
 //! * [`shutdown`]: the drain when the machine shuts down; [`warm_up`]: when probes on a shared socket count; [`port`]: whether
 //!   another program answers them. The runtime of each instance drives these three itself
 
@@ -36,6 +37,7 @@ pub mod steering;
 pub mod task;
 #[cfg(test)]
 mod tests;
+pub mod visit;
 pub mod warm_up;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -73,6 +75,7 @@ use removed_groups::{Remains, RemovedGroups};
 use report::Report;
 use service::{Process, ServiceEvent};
 use task::{TaskAction, TaskHolder};
+use visit::{Site, VisitWord};
 
 /// Time without progress after which a release's missing chunks are requested anew. The swarm recovers from losses
 /// sooner; this covers what it does not notice.
@@ -119,6 +122,10 @@ pub enum Input {
     BalancerStatus(GroupName, BalancerStatus),
     /// All remarks on the configuration of that balancer.
     Remarks(GroupName, Vec<Remark>),
+    /// Site that the balancer has in front of a group, if it reaches that by HTTP.
+    Site(GroupName, Option<Site>),
+    /// Word of the leader about the visits of a group.
+    VisitWord(GroupName, VisitWord),
     /// Result of a measurement.
     Measured(Measurement, GateResult),
     /// Traffic from the balancers of a group, as reported by the leader while this node held this permit, or none.
@@ -192,6 +199,7 @@ pub struct Agent {
     progress: BTreeMap<ReleaseId, (u16, Instant)>,
     readings: BTreeMap<GroupName, LatestReading>,
     remarks: BTreeMap<GroupName, Vec<Remark>>,
+    sites: BTreeMap<GroupName, Site>,
     gates: GateMonitor,
     round: Round,
     last_report: Option<Report>,
@@ -248,6 +256,7 @@ impl Agent {
             progress: BTreeMap::new(),
             readings: BTreeMap::new(),
             remarks: BTreeMap::new(),
+            sites: BTreeMap::new(),
             gates: GateMonitor::new(gates),
             round: Round::default(),
             last_report: None,
@@ -297,6 +306,7 @@ impl Agent {
             out_under: self.out_under(),
             balancers: readings.map(|(name, it)| (name.clone(), it.reading.clone())).collect(),
             gates: self.gates.readings(),
+            sites: self.sites.clone(),
             remarks: self
                 .remarks
                 .iter()
@@ -316,6 +326,11 @@ impl Agent {
     /// Returns the remarks on the balancer beside this node.
     pub fn remarks(&self) -> &BTreeMap<GroupName, Vec<Remark>> {
         &self.remarks
+    }
+
+    /// Returns the site that this balancer has in front of a group.
+    pub fn site(&self, group: &GroupName) -> Option<&Site> {
+        self.sites.get(group)
     }
 
     /// Whether a service is to go to another release, and will prepare for that once any server has had its turn.
@@ -722,6 +737,13 @@ impl Machine for Agent {
             Input::Remarks(name, mut remarks) => {
                 remarks.truncate(REMARKS_MAX);
                 self.remarks.insert(name, remarks);
+            }
+            Input::Site(name, site) => {
+                self.sites.remove(&name);
+                self.sites.extend(site.map(|it| (name, it)));
+            }
+            Input::VisitWord(name, word) => {
+                self.with_controller(now, &name, |it, at| it.receive_visit_word(at, word));
             }
             Input::Measured(measurement, result) => self.gates.measured(now, measurement, result),
             Input::TrafficUpdate(permit, name, update) => {

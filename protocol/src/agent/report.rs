@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::agent::balancer::{BalancerReading, BalancerStatus};
 use crate::agent::gates::GateReadings;
 use crate::agent::remark::Remark;
+use crate::agent::visit::{Site, VisitReport};
 use crate::codec::Field;
 use crate::id::{GroupName, Incarnation, PermitId, ReleaseId, RevisionId, RolloutId, Round};
 use crate::slot::Slot;
@@ -38,11 +39,16 @@ pub struct Report {
     /// Lines in the configuration of the local balancer that work against baton.
     #[serde(with = "Field::<5>")]
     pub remarks: BTreeMap<GroupName, Vec<Remark>>,
+    /// Site that this balancer has in front of each group that it reaches by HTTP.
+    #[serde(with = "Field::<5>")]
+    pub sites: BTreeMap<GroupName, Site>,
 }
 
 impl Report {
-    /// Removes what a mesh below the fifth level cannot carry of a balancer.
+    /// Removes what a mesh below the fifth level cannot carry.
     pub(super) fn lower_to_fourth(&mut self) {
+        self.services.values_mut().for_each(|it| it.visit = VisitReport::default());
+        self.sites.clear();
         self.remarks.clear();
         for reading in self.balancers.values_mut() {
             if let BalancerStatus::Seen(servers) = &mut reading.status {
@@ -121,6 +127,9 @@ pub struct ServiceReport {
     /// Facts about the group's settings on this server.
     #[serde(with = "Field::<4>")]
     pub settings: SettingsReport,
+    /// Facts from the visits of the service.
+    #[serde(with = "Field::<5>")]
+    pub visit: VisitReport,
 }
 
 /// Facts about the settings of a group on one server.
@@ -188,6 +197,7 @@ impl ServiceReport {
             has_hooks: false,
             files: FilesReport::default(),
             settings: SettingsReport::default(),
+            visit: VisitReport::default(),
         }
     }
 
@@ -267,7 +277,13 @@ pub enum Condition {
 /// Step of a service whose process is not ready yet, and still has time for that.
 pub(super) const STARTING: &str = "starting";
 
-/// The same for a release of files, whose copy takes a while if it has many.
+/// The same under a permit.
+pub(super) const PROBING: &str = "probing";
+
+/// Step of a service whose pages fail, and which still has time to mend that.
+pub(super) const FAILING_VISIT: &str = "failing its visit";
+
+/// Step of a release of files that is not ready yet. Its copy takes a while if it has many.
 pub(super) const SWITCHING: &str = "switching its files";
 
 /// Words in the step of a drain that has waited for open connections for a while.
@@ -308,6 +324,21 @@ impl Condition {
         match self {
             Self::Moving { step } => step.starts_with(STARTING) || step.starts_with(SWITCHING),
             other => matches!(other, Self::Settling | Self::Unseen),
+        }
+    }
+
+    /// Returns what keeps the service from getting ready, if it has been seen to fail.
+    pub fn cause(&self) -> Option<&str> {
+        match self {
+            Self::Unready { reason } | Self::Dead { reason } | Self::SwitchedOff { reason } => {
+                Some(reason)
+            }
+            Self::Moving { step } => {
+                let (name, rest) = step.split_once(" (")?;
+                let (cause, _) = rest.rsplit_once(')')?;
+                [STARTING, PROBING, FAILING_VISIT].contains(&name).then_some(cause)
+            }
+            _ => None,
         }
     }
 

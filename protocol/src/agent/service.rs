@@ -1,10 +1,12 @@
 //! State of one service's process, and the policy for restarting it.
 
+use core::net::IpAddr;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::agent::report::MemoryShortage;
+use crate::agent::visit::Tour;
 use crate::backoff::Backoff;
 use crate::id::{ReleaseId, RevisionId};
 use crate::time::Instant;
@@ -100,6 +102,10 @@ pub enum ServiceEvent {
     StartedWith(RevisionId),
     /// Names of the group's settings for which this server has values of its own.
     Overrides(Vec<String>),
+    /// Result of the visit with this number.
+    Visited(u64, Tour),
+    /// The process listens only on this address, which no other machine can reach. This comes before its first successful probe.
+    ListensLocally(IpAddr),
 }
 
 /// Count of the established connections to a service.
@@ -191,6 +197,8 @@ impl Process {
             | ServiceEvent::StartedWith(_)
             | ServiceEvent::Overrides(_)
             | ServiceEvent::Workers(_)
+            | ServiceEvent::Visited(..)
+            | ServiceEvent::ListensLocally(_)
             | ServiceEvent::AssetsShared(..)
             | ServiceEvent::HookEnded(_) => {}
         }

@@ -68,6 +68,8 @@ fn desired(groups: &[GroupName]) -> Input {
         upcoming: None,
         goes_back: false,
         shares_failures: false,
+        visit: Default::default(),
+        site: None,
     };
     let assignments = groups.iter().map(|name| (name.clone(), assignment.clone())).collect();
     Input::DesiredState(Box::new(DesiredState {
@@ -167,6 +169,8 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
         upcoming: None,
         goes_back: false,
         shares_failures: false,
+        visit: Default::default(),
+        site: None,
     };
     let assignments = [(web(), assignment)].into();
     Input::DesiredState(Box::new(DesiredState {

@@ -10,6 +10,7 @@ use super::job::{JobSpec, JobTitle};
 use super::question::HttpQuestion;
 use super::task::{TaskSpec, TaskTitle};
 pub use super::template::TemplateError;
+use crate::agent::visit::FRONT_PAGE;
 use crate::artifact::path::SafePath;
 pub use crate::baton_toml::reader::{
     BuildSpec, EXAMPLE, LEAST_FILE, ServiceFile, SpecError, fill, http_port, parse, variables,
@@ -118,13 +119,28 @@ pub struct Readiness {
     /// Details of a probe by HTTP.
     #[serde(with = "Field::<3>")]
     pub question: HttpQuestion,
+    /// Paths that must work, beside the front page that each visit asks for. An empty list turns the visit off.
+    #[serde(with = "Field::<5>")]
+    pub pages: Option<Vec<String>>,
 }
 
 impl Readiness {
     /// Returns the default settings for a probe.
     pub fn by(probe: Probe) -> Self {
         let [interval, timeout, deadline] = [1, 2, 60].map(Duration::from_secs);
-        Self { probe, interval, timeout, deadline, question: HttpQuestion::default() }
+        Self { probe, interval, timeout, deadline, question: HttpQuestion::default(), pages: None }
+    }
+
+    /// Returns the pages of a visit; `None` if there is no visit. `has_site` says that a balancer reaches the service by HTTP.
+    pub fn visited(&self, has_site: bool) -> Option<Vec<String>> {
+        let is_on = match (&self.pages, &self.probe) {
+            (Some(pages), _) => !pages.is_empty(),
+            (None, Probe::Http(_)) => true,
+            (None, Probe::Grpc(_)) => false,
+            (None, Probe::Tcp(_) | Probe::Command(_) | Probe::Nothing(())) => has_site,
+        };
+        let further = self.pages.iter().flatten().filter(|it| *it != FRONT_PAGE).cloned();
+        is_on.then(|| [FRONT_PAGE.to_owned()].into_iter().chain(further).collect())
     }
 
     /// Returns the path at which a balancer gets the same answer with a plain request, if there is one.

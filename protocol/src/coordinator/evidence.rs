@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::agent::report::{Condition, Report, ServiceReport};
 use crate::coordinator::errors::history::RequestHistory;
 use crate::coordinator::outage::Outage;
+use crate::coordinator::visits::Doubts;
 use crate::fleet::Fleet;
 use crate::fleet::group::Group;
 use crate::fleet::roster::Member;
@@ -36,6 +37,7 @@ pub struct Evidence {
     doubles: BTreeMap<NodeId, Instant>,
     pub(super) requests: BTreeMap<GroupName, RequestHistory>,
     pub(super) outages: BTreeMap<GroupName, Outage>,
+    pub(super) doubts: BTreeMap<GroupName, Doubts>,
 }
 
 impl Evidence {
@@ -49,6 +51,7 @@ impl Evidence {
             doubles: BTreeMap::new(),
             requests: BTreeMap::new(),
             outages: BTreeMap::new(),
+            doubts: BTreeMap::new(),
         }
     }
 

@@ -21,6 +21,7 @@ mod returns;
 mod services;
 pub mod traffic;
 pub mod users;
+pub mod visits;
 pub mod voters;
 mod weights;
 
@@ -29,6 +30,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::agent::balancer::TrafficUpdate;
 use crate::agent::report::{Condition, Report, ServiceReport};
+use crate::agent::visit::VisitWord;
 use crate::consensus::ReplicationProgress;
 use crate::fleet::Fleet;
 use crate::fleet::command::Command;
@@ -104,6 +106,8 @@ pub enum Output {
     Tell(NodeId, Option<PermitId>, GroupName, TrafficUpdate),
     /// Word for a node whose service fails its probe: whether the failure is shared.
     SharedFailure(NodeId, GroupName, bool),
+    /// Word for a node about the visits of a group.
+    Visit(NodeId, GroupName, VisitWord),
 }
 
 /// Coordinator of the current leader.
@@ -380,6 +384,7 @@ impl Coordinator {
         self.granting = self.granting.filter(|since| now.since(*since) < DECISION_LOST_AFTER);
         self.look_at = None;
         self.tell_failing(now, fleet);
+        self.follow_visits(now, fleet);
         // Broken servers go first: a rollback does not wait for maintenance.
         let goes_back = |group: &Group| group.active().is_some_and(Rollout::is_back);
         let first = self.is_maintenance_next && !fleet.groups().values().any(goes_back);

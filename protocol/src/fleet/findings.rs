@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::requests::RequestCount;
+use crate::agent::visit::Site;
 use crate::codec::Field;
 use crate::fleet::Fleet;
 use crate::fleet::group::Group;
@@ -21,7 +22,7 @@ use crate::mutant::{self, Mutant};
 pub struct Findings {
     /// Requests so far, if the error guard watches the rollout.
     pub errors: Option<ErrorRecord>,
-    /// Whether the rollout is paused because something has failed, and not for an approval or a freeze window.
+    /// Whether the rollout has stopped because something has failed, and not for an approval or a freeze window.
     pub has_failed: bool,
     /// Silent servers without which the rollout has ended.
     pub left_behind: BTreeSet<NodeId>,
@@ -30,6 +31,9 @@ pub struct Findings {
     /// Line of a balancer's configuration because of which the error guard does not see all requests.
     #[serde(with = "Field::<5>")]
     pub uncounted: Option<String>,
+    /// Site that a balancer has in front of the group. Visits send its name.
+    #[serde(with = "Field::<5>")]
+    pub site: Option<Site>,
 }
 
 /// Requests by which the error guard judges a release.
@@ -88,6 +92,7 @@ impl Fleet {
             }
             RolloutPhase::Blocked { .. } => {
                 group.stable.is_none()
+                    || (self.level >= Level::FIFTH && rollout.findings.has_failed)
                     || group.health.alarms.contains_key(&AlarmKind::SharedFailure)
             }
             _ => false,

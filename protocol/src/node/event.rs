@@ -9,6 +9,7 @@ use crate::agent::remark::Remark;
 use crate::agent::removed_groups::Remains;
 use crate::agent::service::ServiceEvent;
 use crate::agent::task::TaskAction;
+use crate::agent::visit::Site;
 use crate::artifact::header::SignedHeader;
 use crate::disk::{Batch, Token};
 use crate::fleet::command::{Direction, Order};
@@ -70,6 +71,8 @@ pub enum Input {
     Balancer(GroupName, BalancerStatus),
     /// All remarks on the configuration of that balancer.
     Remarks(GroupName, Vec<Remark>),
+    /// Site that the balancer has in front of a group, if it reaches that by HTTP.
+    Site(GroupName, Option<Site>),
     /// The runtime has measured a gate.
     Measured(Measurement, GateResult),
     /// This machine has other addresses now.

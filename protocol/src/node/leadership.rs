@@ -5,6 +5,7 @@ use core::time::Duration;
 use crate::agent;
 use crate::agent::balancer::TrafficUpdate;
 use crate::agent::report::Report;
+use crate::agent::visit::VisitWord;
 use crate::consensus::VoterRole;
 use crate::coordinator::{self, Coordinator};
 use crate::gossip::{self, Head};
@@ -152,6 +153,21 @@ impl Node {
             self.agent.handle(now, agent::Input::SharedFailure(group, is_shared));
         } else if self.sessions.is_member(node) {
             self.send(node, &Message::SharedFailure(group, is_shared));
+        }
+    }
+
+    /// Gives a node, as the leader, a word about the visits of a group.
+    pub(super) fn tell_visitor(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        group: GroupName,
+        word: VisitWord,
+    ) {
+        if node == self.config.node {
+            self.agent.handle(now, agent::Input::VisitWord(group, word));
+        } else if self.sessions.is_member(node) {
+            self.send(node, &Message::Visit(group, word));
         }
     }
 

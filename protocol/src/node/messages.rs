@@ -107,6 +107,11 @@ impl Node {
                     self.agent.handle(now, agent::Input::SharedFailure(group, is_shared));
                 }
             }
+            Message::Visit(group, word) => {
+                if self.leader == Some(from) {
+                    self.agent.handle(now, agent::Input::VisitWord(group, word));
+                }
+            }
             Message::Query(number, question) => {
                 self.outputs.push_back(Output::Query { from, number, question });
             }

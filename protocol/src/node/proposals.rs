@@ -120,6 +120,11 @@ impl Node {
         {
             return Err("its balancer is not seen to send to it yet".to_owned());
         }
+        if let Command::Enroll { group, .. } = command
+            && !coordinator.may_enroll(now, self.replica.fleet(), by, group)
+        {
+            return Err("its balancer cannot reach it".to_owned());
+        }
         let refusal = coordinator.refuse_return(now, self.replica.fleet(), command)?;
         self.append(now, signed, refusal);
         Ok(())

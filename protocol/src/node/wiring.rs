@@ -268,6 +268,9 @@ impl Node {
                 coordinator::Output::SharedFailure(node, group, is_shared) => {
                     self.tell_failing(now, node, group, is_shared);
                 }
+                coordinator::Output::Visit(node, group, word) => {
+                    self.tell_visitor(now, node, group, word);
+                }
                 coordinator::Output::Voters(step) => self.change_voters(now, step),
             }
         }

@@ -8,7 +8,7 @@ use baton_api::client::Client;
 use baton_api::exit::Failed;
 use baton_api::output::{OutputLine, OutputPage, OutputQuery};
 use baton_protocol::id::GroupName;
-use baton_service::output::{LINES_MAX, USUAL_LINES};
+use baton_service::output::{LINES_MAX, USUAL_LINES, label};
 use futures::stream::{self, FuturesUnordered, StreamExt as _};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -66,10 +66,12 @@ impl Reader {
             return Ok(vec![only.clone()]);
         }
         let nodes = self.client.nodes().await?.into_iter();
-        Ok(nodes
-            .filter(|it| it.groups.iter().any(|name| name == self.group.as_str()))
-            .map(|it| it.name)
-            .collect())
+        let members = nodes.filter(|it| it.groups.iter().any(|name| name == self.group.as_str()));
+        let mut names = Vec::from_iter(members.map(|it| it.name));
+        // A build runs where the commands do.
+        let own = self.client.status().await?.node;
+        names.extend(own.filter(|it| !names.is_empty() && !names.contains(it)));
+        Ok(names)
     }
 
     /// Returns the last lines of each server.
@@ -201,7 +203,7 @@ impl Reader {
         let time = time_of(line)
             .map(|it| it.to_zoned(TimeZone::system()).strftime("%b %d %T ").to_string());
         let start = match form {
-            Form::Bare => String::new(),
+            Form::Bare => in_one_line(&label(line)).into_owned(),
             Form::Named => format!(
                 "{}{server:width$} {}: ",
                 time.unwrap_or_default(),

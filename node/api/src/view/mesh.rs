@@ -24,6 +24,7 @@ use super::job::jobs_of;
 use super::level::{LevelView, level};
 use super::maintenance::{MaintenanceView, maintenance};
 use super::notice::Notice;
+use super::obstacle::{Obstacle, obstacles};
 use super::overview::{ServiceState, service_state};
 use super::rollout::{RolloutState, RolloutView, phase_and_reason, rollout_summary};
 use super::spread::{SpreadingRelease, spreading};
@@ -198,6 +199,9 @@ pub struct GroupView {
     /// State of each member that is not proven to serve; known to the leader alone.
     #[serde(default)]
     pub states: BTreeMap<String, ServiceState>,
+    /// Obstacle of each new member that does not serve; known to the leader alone.
+    #[serde(default)]
+    pub obstacles: BTreeMap<String, Obstacle>,
     /// Number of all members.
     pub members: usize,
     /// Members that a person has quarantined.
@@ -517,6 +521,7 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
         let unadmitted = group.members.keys().filter(|node| fleet.is_shut_out(group_name, **node));
         GroupView {
             states: states.collect(),
+            obstacles: obstacles(this, now, (group_name, group)),
             settings: SettingsView::of(fleet, group),
             overrides: overrides.collect(),
             unadmitted: unadmitted.map(|node| fleet.called(*node)).collect(),

@@ -14,17 +14,19 @@ mod level;
 mod maintenance;
 mod mesh;
 mod notice;
+mod obstacle;
 mod overview;
 mod permit;
 mod plan;
 mod release;
 mod rollout;
+mod site;
 mod spread;
 mod traffic;
 mod words;
 
 pub use {
     action::*, audit::*, balanced::*, balancer::*, credential::*, data::*, history::*, job::*,
-    join_token::*, level::*, maintenance::*, mesh::*, notice::*, overview::*, permit::*, plan::*,
-    release::*, rollout::*, spread::*, traffic::*, words::*,
+    join_token::*, level::*, maintenance::*, mesh::*, notice::*, obstacle::*, overview::*,
+    permit::*, plan::*, release::*, rollout::*, site::*, spread::*, traffic::*, words::*,
 };

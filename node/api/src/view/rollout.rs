@@ -5,7 +5,7 @@ use core::fmt;
 use baton_protocol::agent::gates::{GateReading, GateResult};
 use baton_protocol::agent::report::{Condition, ServiceReport};
 use baton_protocol::baton_toml::task::TaskTime;
-use baton_protocol::coordinator::judge::SHARED_FAILURE;
+use baton_protocol::coordinator::judge::{SHARED_FAILURE, SHARED_PAGE};
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::{Group, Ports, Standing};
 use baton_protocol::fleet::rollout::{Rollout, RolloutPhase, is_approval};
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::action::{Action, actions};
 use super::plan::{PlannedStage, stages};
+use super::site::SiteView;
 use super::spread::{Spread, spread};
 use super::traffic::{self, ErrorGuardView, RolloutTraffic};
 
@@ -126,6 +127,9 @@ pub struct RolloutView {
     /// Orders that a person can give now.
     #[serde(default)]
     pub actions: Vec<Action>,
+    /// Front page through each balancer. Only a command that has waited for the end fills this in.
+    #[serde(default)]
+    pub sites: Vec<SiteView>,
     /// State of each member.
     pub nodes: Vec<RolloutNode>,
 }
@@ -286,6 +290,12 @@ pub struct RolloutNode {
     /// Notes on users' files that the node has moved or kept in this rollout; known to the leader alone.
     #[serde(default)]
     pub notes: Vec<String>,
+    /// Findings of the node's visit that have not stopped the rollout; known to the leader alone.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+    /// Reason why the node's new instance does not serve at the moment; known to the leader alone.
+    #[serde(default)]
+    pub cause: Option<String>,
     /// Slot whose instance passes its probe and is meant to get requests; known to the leader alone.
     #[serde(default)]
     pub ready_in: Option<Slot>,
@@ -443,6 +453,20 @@ pub fn rollout(
                 .filter(|(of, _)| *of == rollout.id)
                 .unwrap_or_default()
                 .1,
+            warnings: service
+                .and_then(|it| it.visit.warnings.clone())
+                .filter(|(of, _)| *of == rollout.id)
+                .unwrap_or_default()
+                .1,
+            cause: service
+                .filter(|_| {
+                    member.standing == Standing::New || fleet.permit_in(group_name, *node).is_some()
+                })
+                .and_then(|it| {
+                    let target = rollout.target().filter(|_| !rollout.phase.is_over())?;
+                    let of_spare = it.spare_on(target).and_then(Condition::cause);
+                    Some(of_spare.or_else(|| it.condition_on(target)?.cause())?.to_owned())
+                }),
             ready_in: service
                 .filter(|it| matches!(it.condition, Condition::Available | Condition::Settling))
                 .map(|it| it.slot),
@@ -483,7 +507,9 @@ pub fn rollout_summary(
         awaits_approval: phase == RolloutState::Paused
             && reason.as_deref().is_some_and(is_approval),
         awaits_dependency: phase == RolloutState::Blocked
-            && reason.as_ref().is_some_and(|it| it.starts_with(SHARED_FAILURE)),
+            && reason
+                .as_ref()
+                .is_some_and(|it| it.starts_with(SHARED_FAILURE) || it.starts_with(SHARED_PAGE)),
         awaits_correction: is_last && fleet.awaits_correction(group),
         replaced_by: rollout.replaced_by.map(|release| fleet.version_of(release)),
         goes_back: is_last && group.is_going_back(),
@@ -526,6 +552,7 @@ pub fn rollout_summary(
             .filter(|_| is_last)
             .map(|release| fleet.version_of(release)),
         actions: Vec::new(),
+        sites: Vec::new(),
         nodes: Vec::new(),
     };
     view.actions = actions(

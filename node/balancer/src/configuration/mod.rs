@@ -14,6 +14,7 @@ mod canary;
 mod edit;
 mod existing;
 pub mod files;
+pub(super) mod frontend;
 pub(super) mod handover;
 mod health_check;
 mod hosts;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use baton_protocol::agent::balancer::{OF_NGINX, Server, Weighting};
 use baton_protocol::agent::remark::Remark;
 use baton_protocol::agent::requests::RequestCount;
+use baton_protocol::agent::visit::Site;
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::ServerName;
 
@@ -110,6 +111,10 @@ impl Group {
             Review { config, places, layout, list, lookup, default_log, has_cookie }.remarks()
         };
         self.remarks = self.mandate.as_ref().map(remarks).unwrap_or_default();
+    }
+
+    pub(super) fn site(&self) -> Option<Site> {
+        self.layout.entrance.as_ref().map(|it| it.site.clone())
     }
 
     /// Returns the servers to which nginx sends.

@@ -4,6 +4,7 @@ use super::blocks::Block;
 use super::files::{Places, is_batons};
 use super::site_logs::Logging;
 use super::syntax::Directive;
+use crate::entrance::Entrance;
 
 /// Directives by which an upstream leaves the weighted round robin.
 const METHODS: [&str; 5] = ["least_conn", "ip_hash", "hash", "random", "least_time"];
@@ -22,6 +23,8 @@ pub(super) struct Layout {
     pub(super) is_used: bool,
     /// Whether baton's log gets any of those.
     pub(super) is_logged: bool,
+    /// Way into a site that reaches the group by HTTP.
+    pub(super) entrance: Option<Entrance>,
 }
 
 impl Layout {
@@ -40,6 +43,7 @@ impl Layout {
             is_used: !users.is_empty(),
             is_logged: users.iter().any(|it| logging.counts(it, places)),
             logging,
+            entrance: super::entrance::among(&users),
         }
     }
 

@@ -1,13 +1,15 @@
 //! nginx on this machine. Its free version can neither check servers nor change them while it runs. So the node asks the agents,
 //! writes the servers into a file, and reloads nginx.
 //!
-//! * `syntax`: what a configuration says; `blocks`: what its blocks inherit; `layout`: what it does with one group
+//! * `syntax`: what a configuration says; `blocks`: what its blocks inherit; `layout`: what it does with one group;
+//!   `entrance`: where its users come in
 //! * `site_logs`: where requests are counted; `review`: lines that work against baton; `takeover`: upstreams of other people
 //! * `files`: texts that baton writes; `program`: nginx's test and reload; `workers`: its processes; `log`: its counts
 //! * `probe`: questions to the servers; `steering`: the node's loop; `group`: its state for one group; `apply`: the command
 
 mod apply;
 mod blocks;
+mod entrance;
 mod files;
 mod group;
 mod layout;
@@ -24,5 +26,6 @@ mod tests;
 mod workers;
 
 pub use apply::{Request, apply, difference};
+pub(crate) use entrance::find as find_entrance;
 pub(crate) use files::Shares;
 pub use steering::Steering;

@@ -174,7 +174,12 @@ impl Balancer for Steering {
                 .and_then(|held| group.seen(held, &self.targets));
             let status = servers
                 .map_or_else(|reason| BalancerStatus::Unreadable { reason }, BalancerStatus::Seen);
-            Sight { group: group.name.clone(), status, remarks: group.remarks.clone() }
+            Sight {
+                group: group.name.clone(),
+                status,
+                remarks: group.remarks.clone(),
+                site: group.site(),
+            }
         };
         self.groups.iter().map(reading).collect()
     }

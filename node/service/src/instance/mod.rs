@@ -5,6 +5,7 @@ mod changes;
 mod port;
 mod probes;
 mod traffic;
+mod visits;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -183,6 +184,11 @@ impl<S: Supervisor> Service<S> {
         time::Instant::ZERO.after(self.began.elapsed())
     }
 
+    /// Returns the clients that can reach the present process.
+    fn audience(&self) -> Audience {
+        if self.warm_up.is_trial() { Audience::Probes } else { Audience::Users }
+    }
+
     async fn tell(&self, event: ServiceEvent) {
         let _ = self.setup.tell.send((self.setup.launcher.instance(), event)).await;
     }
@@ -211,15 +217,10 @@ impl<S: Supervisor> Service<S> {
 
     /// Records that a process of `release` runs which the daemon has not started.
     fn found(&mut self, release: ReleaseId) {
-        let is_trial = self.warm_up.is_trial();
         if !self.port.is_due() {
             self.port = PortCheck::Advised;
         }
-        match self
-            .setup
-            .launcher
-            .load_for(release, if is_trial { Audience::Probes } else { Audience::Users })
-        {
+        match self.setup.launcher.load_for(release, self.audience()) {
             Ok(launch) => self.running = Some(launch),
             Err(error) => {
                 tracing::error!(group = %self.setup.group, %error, "the running release cannot be read")
@@ -262,6 +263,7 @@ impl<S: Supervisor> Service<S> {
                 self.is_active = is_active;
                 self.become_current().await;
             }
+            ServiceAction::Visit(order) => self.start_visit(order),
             ServiceAction::RunHook(hook) => self.start_hook(hook.into()),
             ServiceAction::WatchConnections(on) => self.arrivals = on.then(Arrivals::default),
         }

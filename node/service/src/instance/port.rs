@@ -7,7 +7,6 @@ use baton_protocol::agent::service::ServiceEvent;
 
 use super::Service;
 use crate::kind::Start;
-use crate::launch::Audience;
 use crate::listener::{self, Family};
 use crate::supervisor::Supervisor;
 use baton_files::access::Access;
@@ -40,8 +39,7 @@ impl<S: Supervisor> Service<S> {
             return Ok(());
         };
         let launcher = &self.setup.launcher;
-        let audience = if self.warm_up.is_trial() { Audience::Probes } else { Audience::Users };
-        let port = launcher.port(audience).and_then(|it| it.parse().ok());
+        let port = launcher.port(self.audience()).and_then(|it| it.parse().ok());
         // A web server reads files, and an engine starts no container whose published port is taken.
         let Some(port) =
             port.filter(|_| running.kind.has_process() && running.isolated().is_none())
@@ -68,6 +66,12 @@ impl<S: Supervisor> Service<S> {
             // The next probe looks again.
             Err(_) => return Ok(()),
         };
+        let mut addresses = listeners.iter().map(|it| it.address.ip().to_canonical());
+        let local = addresses.clone().min().filter(|_| addresses.all(|it| it.is_loopback()));
+        // A socket that systemd passes on is the server's choice, and not the release's.
+        if let Some(address) = local.filter(|_| launcher.socket().is_none()) {
+            self.tell(ServiceEvent::ListensLocally(address)).await;
+        }
         match self.port.judge(&listeners, launcher.config.port_owner.as_deref()) {
             PortVerdict::Passed => Ok(()),
             PortVerdict::Failed(why) => Err(why),

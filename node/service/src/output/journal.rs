@@ -4,9 +4,11 @@ use std::io::{self, BufRead, BufReader, Read as _};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use baton_protocol::id::GroupName;
 use serde_json::Value;
 
-use super::Page;
+use super::{BUILD, Page, unit_of_builds};
+use crate::systemd::task;
 use baton_api::output::OutputPage;
 
 /// Time after which a search ends its page.
@@ -21,7 +23,7 @@ const ENTRY_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Exit code of `timeout` if the time is over.
 const TIMED_OUT: i32 = 124;
 
-pub(super) fn read(units: &[String], page: Page<'_>) -> io::Result<OutputPage> {
+pub(super) fn read(group: &GroupName, units: &[String], page: Page<'_>) -> io::Result<OutputPage> {
     let mut command = Command::new("timeout");
     command.args([
         ENDS_WITHIN,
@@ -29,7 +31,7 @@ pub(super) fn read(units: &[String], page: Page<'_>) -> io::Result<OutputPage> {
         "--quiet",
         "--all",
         "--output=json",
-        "--output-fields=MESSAGE,UNIT,_SYSTEMD_UNIT",
+        "--output-fields=MESSAGE,PRIORITY,UNIT,_SYSTEMD_UNIT",
     ]);
     command.args(units.iter().map(|it| format!("--unit={it}")));
     command.args(page.query.after.is_none().then_some("--reverse"));
@@ -38,7 +40,8 @@ pub(super) fn read(units: &[String], page: Page<'_>) -> io::Result<OutputPage> {
     let mut running =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     // `journalctl` ends when its output is closed.
-    let read = fill(BufReader::new(running.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?), page);
+    let read =
+        fill(BufReader::new(running.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?), group, page);
     match running.wait()?.code() {
         Some(TIMED_OUT) => Err(io::ErrorKind::TimedOut.into()),
         Some(126 | 127) => Err(io::ErrorKind::NotFound.into()),
@@ -51,7 +54,11 @@ fn start<'a>(page: &Page<'a>) -> Option<&'a str> {
 }
 
 /// Fills a page from entries in the order of the reading: from new to old, unless the query has `after`.
-fn fill(mut entries: impl BufRead, mut page: Page<'_>) -> io::Result<OutputPage> {
+fn fill(
+    mut entries: impl BufRead,
+    group: &GroupName,
+    mut page: Page<'_>,
+) -> io::Result<OutputPage> {
     let (start, is_forward, begun) = (start(&page), page.query.after.is_some(), Instant::now());
     let since = page.query.since.unwrap_or_default().saturating_mul(1_000_000);
     let (mut near, mut far, mut partial) = (None, start.unwrap_or_default().to_owned(), false);
@@ -68,8 +75,8 @@ fn fill(mut entries: impl BufRead, mut page: Page<'_>) -> io::Result<OutputPage>
             partial = is_forward;
             break;
         }
-        if !is_too_old {
-            page.offer(time, source(&entry), &message(&entry["MESSAGE"]));
+        if let Some(source) = source(&entry, group).filter(|_| !is_too_old) {
+            page.offer(time, &source, &message(&entry["MESSAGE"]));
         }
         cursor.clone_into(&mut far);
         partial = page.is_full() || begun.elapsed() >= SEARCHED_FOR;
@@ -82,13 +89,20 @@ fn fill(mut entries: impl BufRead, mut page: Page<'_>) -> io::Result<OutputPage>
     Ok(OutputPage { lines, first, last, partial })
 }
 
-/// Returns the short name of the unit that an entry is from, or that a message of systemd is about.
-fn source(entry: &Value) -> &str {
-    let own = entry["_SYSTEMD_UNIT"].as_str();
-    let unit =
-        own.filter(|it| *it != "init.scope").or(entry["UNIT"].as_str()).or(own).unwrap_or_default();
+/// Returns the short name of the unit that an entry is from, or that a message of systemd is about; `None` if it is not to be shown.
+fn source(entry: &Value, group: &GroupName) -> Option<String> {
+    let own = entry["_SYSTEMD_UNIT"].as_str().filter(|it| *it != "init.scope");
+    let unit = own.or(entry["UNIT"].as_str()).unwrap_or_default();
+    // systemd would add three lines to each run.
+    let is_routine = own.is_none() && entry["PRIORITY"] == "6";
+    if let Some((of, title)) = task::title_of(unit) {
+        return (of == group.as_str() && !is_routine).then_some(title);
+    }
+    if unit == unit_of_builds(group) {
+        return own.map(|_| BUILD.to_owned());
+    }
     let unit = unit.strip_suffix(".service").unwrap_or(unit);
-    unit.strip_prefix("baton-").unwrap_or(unit)
+    Some(unit.strip_prefix("baton-").unwrap_or(unit).to_owned())
 }
 
 /// Returns the bytes of a message. One with control characters is an array of numbers.
@@ -119,6 +133,7 @@ mod tests {
         let entry = |n: usize| json!({"__CURSOR": n.to_string(), "__REALTIME_TIMESTAMP": format!("{n}000000"), "_SYSTEMD_UNIT": "baton-web.service", "MESSAGE": messages[n]});
         fill(
             String::from_iter(numbers.into_iter().map(|n| format!("{}\n", entry(n)))).as_bytes(),
+            &"web".parse().unwrap(),
             page,
         )
         .unwrap()
@@ -150,6 +165,28 @@ mod tests {
                 pages.reverse();
             }
             assert!(pages.len() > 2 && Vec::from_iter(pages.iter().flat_map(texts)) == all);
+        }
+    }
+
+    #[test]
+    fn tasks_jobs_and_builds_have_their_names_and_those_of_other_groups_stay_out() {
+        let of = |unit| {
+            source(
+                &json!({"_SYSTEMD_UNIT": format!("baton-{unit}.service")}),
+                &"web".parse().unwrap(),
+            )
+        };
+        let units =
+            ["task-web:migrate:p7", "job-web.mail:2", "build-output@web", "job-web.eu.mail"];
+        let names = [Some("task migrate"), Some("job mail"), Some("build"), None];
+        assert_eq!(units.map(of), names.map(|it| it.map(str::to_owned)));
+    }
+
+    #[test]
+    fn a_pattern_knows_letters_beyond_ascii() {
+        for pattern in ["größe überschritten", r"^\w+ \w+$", "Ü.ER"] {
+            let query = OutputQuery { grep: Some(pattern.to_owned()), ..Default::default() };
+            assert_eq!(page(&[json!("GRÖßE ÜBERSCHRITTEN")], &query).lines.len(), 1, "{pattern}");
         }
     }
 

@@ -1,24 +1,28 @@
-//! Pages of a service's output, with both slots and the workers: from the `journal`, or from the `files` of shims.
+//! Pages of a service's output, with both slots, the workers, tasks, jobs and builds: from the `journal`, or from the `files` of shims.
 
 mod files;
 mod journal;
 
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::Slot;
-use regex_lite::{Regex, RegexBuilder};
+use regex::{Regex, RegexBuilder};
 
 use super::kind::{Init, ServiceKind, Start};
 use super::launch::state_dir;
 use super::supervisor::shim_workers;
+use super::systemd::task;
 use baton_api::output::{OutputLine, OutputPage, OutputQuery};
 use baton_api::text::without_colors;
-use baton_host::config::Config;
+use baton_host::config::{Config, GroupConfig};
 
 /// Lines that one request may ask for.
 pub const LINES_MAX: u32 = 10_000;
 
 /// Lines for a request that names no number.
 pub const USUAL_LINES: u32 = 50;
+
+/// Source of the lines of a build.
+const BUILD: &str = "build";
 
 /// Size at which a page ends. It shares a connection with the messages about permits.
 const PAGE_BYTES_MAX: usize = 128 * 1024;
@@ -30,7 +34,7 @@ const LINE_BYTES_MAX: usize = 16 * 1024;
 const TEXT_BYTES_MAX: usize = 4 * 1024;
 
 /// Memory of a compiled pattern. The time of a search grows with it.
-const PATTERN_BYTES_MAX: usize = 64 * 1024;
+const PATTERN_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Bytes that a line takes beyond its text.
 const LINE_OVERHEAD: usize = 100;
@@ -43,21 +47,52 @@ pub fn check(query: &OutputQuery) -> Result<(), String> {
     Page::new(query).map(drop)
 }
 
-/// Reads a page. It is empty if this server is not in the group. Blocks.
+/// Reads a page. A server outside the group may have built for it. Blocks.
 pub fn read(config: &Config, group: &GroupName, query: &OutputQuery) -> Result<OutputPage, String> {
-    let (page, Some(settings)) = (Page::new(query)?, config.groups.get(group)) else {
-        return Ok(OutputPage::default());
-    };
-    match ServiceKind::of(settings, Init::here()).map(ServiceKind::start) {
+    let (page, settings) = (Page::new(query)?, config.groups.get(group));
+    match settings.and_then(|it| ServiceKind::of(it, Init::here())).map(ServiceKind::start) {
         Some(Start::Shim) => {
             let mut directories = shim_workers::directories(&config.run_dir, group);
             directories.extend(Slot::BOTH.map(|slot| state_dir(&config.run_dir, &slot.of(group))));
             files::read(&directories, page)
                 .map_err(|error| format!("the output cannot be read: {error}"))
         }
-        _ => journal::read(&settings.unit_patterns(), page)
+        _ if settings.is_none() && Init::here() != Init::Systemd => Ok(OutputPage::default()),
+        _ => journal::read(group, &units(group, settings), page)
             .map_err(|error| format!("journalctl: {error}")),
     }
+}
+
+/// Returns the last lines of a group in the journal, the oldest first. Blocks.
+pub(crate) fn tail(group: &GroupName, settings: &GroupConfig, most: usize) -> Vec<String> {
+    let (units, mut lines, mut before) = (units(group, Some(settings)), Vec::new(), None);
+    while let Some(missing) = most.checked_sub(lines.len()).and_then(|it| u32::try_from(it).ok()) {
+        let query = OutputQuery { lines: Some(missing), before, ..OutputQuery::default() };
+        let page = Page::new(&query).ok().and_then(|it| journal::read(group, &units, it).ok());
+        let Some(page) = page.filter(|it| !it.lines.is_empty()) else { break };
+        lines.splice(..0, page.lines.iter().map(|it| format!("{}{}", label(it), it.text)));
+        if !page.partial {
+            break;
+        }
+        before = Some(page.first);
+    }
+    lines
+}
+
+/// Returns the words that stand before a line of a task, a job or a build where the service's own lines have none.
+pub fn label(line: &OutputLine) -> String {
+    let is_beside = line.source == BUILD || line.source.contains(' ');
+    if is_beside { format!("{}: ", line.source) } else { String::new() }
+}
+
+/// Returns the unit under which the journal has the output of a group's builds.
+pub fn unit_of_builds(group: &GroupName) -> String {
+    format!("baton-build-output@{group}.service")
+}
+
+fn units(group: &GroupName, settings: Option<&GroupConfig>) -> Vec<String> {
+    let own = settings.into_iter().flat_map(GroupConfig::unit_patterns);
+    own.chain(task::patterns(group)).chain([unit_of_builds(group)]).collect()
 }
 
 /// Page that is being filled.
@@ -81,6 +116,8 @@ impl<'a> Page<'a> {
             // As `journalctl --grep` does.
             let ignores_case = !text.chars().any(char::is_uppercase);
             let built = RegexBuilder::new(text).case_insensitive(ignores_case).size_limit(PATTERN_BYTES_MAX).build();
+            // The lines before the last one draw the place of the mistake.
+            let built = built.map_err(|it| it.to_string().rsplit("error: ").next().unwrap_or_default().to_owned());
             built.map_err(|error| format!("{text:?} is no regular expression: {error}. To find a sign such as ( or [, write \\ before it"))
         });
         Ok(Self { query, pattern: pattern.transpose()?, lines: Vec::new(), bytes: 0 })

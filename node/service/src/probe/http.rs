@@ -29,6 +29,19 @@ pub(super) async fn ask(
     user: Option<ProcessUser>,
     secrets: &Secrets,
 ) -> Result<(), String> {
+    let (response, _connection) = send(address, question, user).await?;
+    judge(response, question, secrets).await
+}
+
+/// Answer whose body arrives as long as the task beside it runs.
+pub(crate) type Answered = (Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>);
+
+/// Sends one `GET` on a connection of its own.
+pub(crate) async fn send(
+    address: &str,
+    question: &HttpQuestion,
+    user: Option<ProcessUser>,
+) -> Result<Answered, String> {
     let uri: Uri = address.parse().map_err(|error| format!("{address}: {error}"))?;
     let (scheme, usual_port) = if question.has_tls { ("https", "443") } else { ("http", "80") };
     if uri.scheme_str() != Some(scheme) {
@@ -62,14 +75,13 @@ pub(super) async fn ask(
         }
         None => Either::Right(stream),
     };
-    let (response, _connection) = exchange(stream, request).await.map_err(|error| {
+    exchange(stream, request).await.map_err(|error| {
         if error.is_parse() {
             return format!("{address} does not speak HTTP/1.1. For gRPC, write grpc under [ready], and else tcp or command ({})", in_full(&error));
         }
         // An engine accepts connections to a published port, even if nothing in the container listens there.
         format!("{address} closes the connection without an answer; does the service listen on another port? ({})", in_full(&error))
-    })?;
-    judge(response, question, secrets).await
+    })
 }
 
 /// Connects to a unix socket of the service. The daemon's own rights would also open those of Docker or of baton itself.
@@ -112,11 +124,10 @@ fn holds(process: u32, stream: &UnixStream) -> bool {
     listening.peek().is_some() && listening.all(|it| own.contains(&it))
 }
 
-/// Sends a request. The body of the answer arrives as long as the returned task runs.
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<Empty<Bytes>>,
-) -> hyper::Result<(Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>)> {
+) -> hyper::Result<Answered> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let connection = AbortOnDropHandle::new(tokio::spawn(connection));
     Ok((sender.send_request(request).await?, connection))

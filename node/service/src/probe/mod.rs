@@ -4,7 +4,7 @@
 //! * `grpc`: the standard health service
 
 mod grpc;
-mod http;
+pub(crate) mod http;
 mod page;
 mod tls;
 

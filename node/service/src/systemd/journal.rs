@@ -5,19 +5,18 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::excerpt;
+
 /// Pause that the journal gets to take a service's last lines.
 const JOURNAL_LAG: Duration = Duration::from_millis(200);
 
 /// Longest wait for a journal that is behind.
 const SYNC_WITHIN: Duration = Duration::from_secs(5);
 
-/// Lines about its own events that podman may write after the last line of a container.
-const PODMAN_EVENTS_MAX: usize = 16;
-
 /// Messages of systemd that are read for one report. Each line of an `env_file` may cause one that is left out.
 const SYSTEMD_MESSAGES_MAX: usize = 200;
 
-/// Returns the last lines that the processes of one start of a unit have written to the journal. If there are none,
+/// Returns an excerpt of what the processes of one start of a unit have written to the journal. If there are none,
 /// systemd's own lines say why no process was started.
 pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
     tokio::time::sleep(JOURNAL_LAG).await;
@@ -25,10 +24,10 @@ pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
     let of_processes = format!("_SYSTEMD_INVOCATION_ID={invocation}");
     let of_systemd = format!("INVOCATION_ID={invocation}");
     let read = tokio::task::spawn_blocking(move || {
-        let mut said = journal(&[&of_processes], lines + PODMAN_EVENTS_MAX);
-        said.extend(lines_of_no_start(&of_systemd, lines + PODMAN_EVENTS_MAX));
+        let mut said = journal(&[&of_processes], excerpt::READ_MAX);
+        said.extend(lines_of_no_start(&of_systemd, excerpt::READ_MAX));
         said.retain(|line| !is_event_of_podman(line) && !quotes_assignment(line));
-        match said.split_off(said.len().saturating_sub(lines)) {
+        match excerpt::of(said, lines) {
             said if said.is_empty() => lines_of_systemd(&of_systemd, lines),
             said => said,
         }
@@ -91,9 +90,10 @@ fn is_event_of_podman(line: &str) -> bool {
     matches!(subject, Some("container" | "image" | "volume"))
 }
 
-/// Returns the last lines in the journal about some units, the oldest first. Blocks.
-pub fn tail<'a>(units: impl Iterator<Item = &'a str>, lines: usize) -> Vec<String> {
-    journal(&units.flat_map(|unit| ["--unit", unit]).collect::<Vec<_>>(), lines)
+/// Returns the last lines that the processes of a unit have written since a time of the wall clock. Blocks.
+pub(crate) fn lines_since(unit: &str, since: Duration) -> Vec<String> {
+    let since = format!("--since=@{}.{:06}", since.as_secs(), since.subsec_micros());
+    journal(&[&since, &format!("_SYSTEMD_UNIT={unit}")], excerpt::READ_MAX)
 }
 
 pub(super) fn journal(filters: &[&str], lines: usize) -> Vec<String> {

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use super::journal;
+use crate::excerpt::{self, READ_MAX};
 use baton_api::systemctl::quoted;
 
 const BASH: &str = "/bin/bash";
@@ -13,9 +14,6 @@ const BASH: &str = "/bin/bash";
 /// the unit's stop signal to pass on the last lines. A program is looked up where systemd looks.
 const SCRIPT: &str = r#"exec 2> >({ trap '' TERM; while IFS= read -r line || [[ $line ]]; do printf '<4>%s\n' "$line"; done; } <&0 &); wait $!
 found=$(PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin; type -P -- "$0"); exec -a "$0" "${found:-$0}" "$@""#;
-
-/// Lines of the standard error that are read.
-const READ_MAX: usize = 200;
 
 /// Lines that are quoted from its start and from its end. Ruby and Java name the cause before a backtrace, and Python after it.
 const QUOTED: (usize, usize) = (3, 5);
@@ -42,10 +40,10 @@ pub async fn lines(unit: &str) -> Vec<String> {
 
 /// Returns the lines of `errors` that tell most, unless the `report` has them all.
 pub(crate) fn excerpt(errors: &str, report: &str) -> Option<String> {
-    let lines = Vec::from_iter(errors.lines().filter(|it| !it.trim().is_empty()));
+    let lines = excerpt::of(errors.lines().map(str::to_owned), READ_MAX);
     let (start, end) = (QUOTED.0, lines.len().saturating_sub(QUOTED.1));
     let chosen = lines.iter().enumerate().filter(|(at, _)| *at < start || *at >= end);
-    let shown = |(at, line): (usize, &&str)| {
+    let shown = |(at, line): (usize, &String)| {
         let gap = if at == end && end > start { "…\n" } else { "" };
         gap.chars().chain(line.chars().take(LINE_CHARS_MAX)).chain(['\n']).collect::<String>()
     };

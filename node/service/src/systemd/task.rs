@@ -54,9 +54,15 @@ pub enum TaskState {
 
 /// Returns the name of the unit. No two tasks share one. The runs of a job do, so that one journal has their output, unless the
 /// processes of earlier runs still hold units.
-pub(crate) fn free_unit_name(occasion: &Occasion, held: &[String]) -> String {
+pub(crate) fn free_unit_name(group: &GroupName, occasion: &Occasion, held: &[String]) -> String {
     let stem = match occasion {
-        Occasion::Task(permit, _) => format!("{TASK_PREFIX}{permit}"),
+        // A daemon of version 0.4 may have started the task.
+        Occasion::Task(permit, _)
+            if Path::new(&format!("{UNITS}/{TASK_PREFIX}{permit}.service")).exists() =>
+        {
+            format!("{TASK_PREFIX}{permit}")
+        }
+        Occasion::Task(permit, name) => format!("{TASK_PREFIX}{group}:{name}:{permit}"),
         Occasion::Job(run) => format!("{JOB_PREFIX}{}.{}", run.group, run.job),
     };
     let further = (2..=held.len() + 1).map(|number| format!("{stem}:{number}.service"));
@@ -70,6 +76,21 @@ pub(crate) fn free_unit_name(occasion: &Occasion, held: &[String]) -> String {
 /// Returns a value of `ExecStart` whose failure does not fail the unit, because systemd would then kill what the command has started.
 pub(crate) fn sparing_others(command: &str) -> String {
     command.replacen("\":", "\"-:", 1)
+}
+
+/// Returns the patterns of the units of a group's tasks and jobs. That of the jobs also matches a group whose name goes on after a dot.
+pub(crate) fn patterns(group: &GroupName) -> [String; 2] {
+    [format!("{TASK_PREFIX}{group}:*"), format!("{JOB_PREFIX}{group}.*")]
+}
+
+/// Returns the group of such a unit, and words such as "job report".
+pub(crate) fn title_of(unit: &str) -> Option<(&str, String)> {
+    let stem = unit.strip_suffix(".service")?;
+    if let Some((group, rest)) = stem.strip_prefix(TASK_PREFIX).and_then(|it| it.split_once(':')) {
+        return Some((group, format!("task {}", rest.split(':').next()?)));
+    }
+    let (group, name) = stem.strip_prefix(JOB_PREFIX)?.split(':').next()?.rsplit_once('.')?;
+    Some((group, format!("job {name}")))
 }
 
 /// Returns whether a unit is that of a task.

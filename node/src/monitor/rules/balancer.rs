@@ -3,6 +3,7 @@
 use super::{Finding, Observations};
 use baton_api::health::{BalancerFault, BalancerProblem};
 use baton_api::view::GroupView;
+use baton_api::view::SiteView;
 use baton_balancer::FAILS_CHECK;
 use baton_host::config::BalancerKind;
 
@@ -44,6 +45,19 @@ pub fn failed_checks(seen: &Observations) -> Vec<Finding> {
         .flat_map(|group| group.unavailable.iter().map(move |it| (group, it)));
     let failed = all.filter(|(_, (_, reason))| reason.contains(FAILS_CHECK));
     failed.map(|(group, (server, reason))| finding(group, server, reason)).collect()
+}
+
+/// Names the sites whose front page is out of order.
+pub fn broken_sites(group: &str, sites: &[SiteView]) -> Vec<Finding> {
+    let finding = |site: &SiteView| {
+        let (balancer, problem) =
+            (&site.balancer, site.address.as_ref().and(site.problem.as_ref())?);
+        let fix = format!(
+            "for the cause: baton logs -g {group}, and the error log of the balancer on {balancer}"
+        );
+        Some(Finding::of("site", group, format!("on {balancer}, {problem}"), fix))
+    };
+    sites.iter().filter_map(finding).collect()
 }
 
 /// Names the backends whose own HTTP check takes all servers out in a shared failure.

@@ -13,17 +13,19 @@ mod mesh;
 mod servers;
 mod state;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
 use baton_protocol::agent::reach::is_private;
+use futures::future::join_all;
 use serde::Serialize;
 
 use baton_api::caller::Caller;
 use baton_api::client::Client;
 use baton_api::exit::Failed;
 use baton_api::health::MeshHealth;
-use baton_api::view::Status;
+use baton_api::view::{SiteView, Status};
 
 /// Problem, and the way to correct it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -121,16 +123,26 @@ pub struct Examination {
     pub findings: Vec<Finding>,
     /// Limits of what baton can see or do here. They are no problems.
     pub advice: Vec<String>,
+    /// Front page of each group that has a release, through each of its balancers.
+    pub sites: BTreeMap<String, Vec<SiteView>>,
 }
 
 /// Checks this server, and with the help of the others the whole mesh.
 pub async fn examine(caller: &Caller) -> Result<Examination, Failed> {
     let (mut findings, mut advice) = (files::check(&caller.data_dir), Vec::new());
+    let mut sites = BTreeMap::new();
     match files::check_daemon(caller)? {
         Some(finding) => findings.push(finding),
         None => {
             let seen = Observations::collect(&caller.client).await?;
             findings.extend(judge(&seen));
+            sites = sites_of(&caller.client, &seen.status).await;
+            // Any other finding is more likely the cause.
+            if findings.is_empty() {
+                findings.extend(
+                    sites.iter().flat_map(|(group, all)| balancer::broken_sites(group, all)),
+                );
+            }
             advice.extend(seen.status.caveats());
             advice.extend(balancer::http_checks(&seen));
             advice.extend(balancer::advice(&seen));
@@ -138,7 +150,14 @@ pub async fn examine(caller: &Caller) -> Result<Examination, Failed> {
             advice.extend(servers::open_pages(&seen));
         }
     }
-    Ok(Examination { well: findings.is_empty(), findings, advice })
+    Ok(Examination { well: findings.is_empty(), findings, advice, sites })
+}
+
+async fn sites_of(client: &Client, status: &Status) -> BTreeMap<String, Vec<SiteView>> {
+    let groups = status.groups.iter().filter(|it| it.version.is_some() && !it.watchers.is_empty());
+    let asked =
+        groups.map(async |it| (it.name.clone(), client.sites(&it.name).await.unwrap_or_default()));
+    join_all(asked).await.into_iter().collect()
 }
 
 /// Status whose notices follow from the rules here.

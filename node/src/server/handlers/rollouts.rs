@@ -10,6 +10,7 @@ use baton_protocol::node::Operation;
 
 use super::{Body, Node, Query, Reply, look, operate, parsed};
 use crate::driver::NodeHandle;
+use crate::monitor::site;
 use baton_api::problem::{Problem, ProblemKind};
 use baton_api::request::{
     Accepted, ActionRequest, DeployRequest, LimitsRequest, OrderRequest, OverrideRequest,
@@ -197,4 +198,11 @@ pub(crate) async fn give_offered_order(
         }
     };
     done.map(|accepted| accepted.0)
+}
+
+pub(crate) async fn sites(
+    State(node): Node,
+    Path(group): Path<String>,
+) -> Reply<Vec<view::SiteView>> {
+    Ok(Json(site::of(&node, parsed(&group)?).await))
 }

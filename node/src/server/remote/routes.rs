@@ -25,6 +25,7 @@ use baton_api::problem::Problem;
 use baton_api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
 use baton_api::request::{Accepted, Which};
 use baton_api::routes;
+use baton_api::view::SiteView;
 use baton_api::view::{self, Plan, Planned, RolloutView, SeededView};
 use baton_host::store::ReleaseFile;
 use baton_host::{clock, keys};
@@ -63,6 +64,7 @@ pub(super) fn all() -> Calls<NodeHandle> {
         .add(routes::draft(), draft)
         .add(routes::order_from_outside(), order)
         .add(routes::rollout(), rollout)
+        .add(routes::sites(), sites)
 }
 
 /// Returns the rights of a caller.
@@ -238,4 +240,13 @@ async fn rollout(
 ) -> Reply<RolloutView> {
     check_group(&node, caller, &parsed(&group)?).await?;
     rollouts::rollout(State(node), Path(group), which).await
+}
+
+async fn sites(
+    State(node): Node,
+    Extension(caller): From,
+    Path(group): Path<String>,
+) -> Reply<Vec<SiteView>> {
+    check_group(&node, caller, &parsed(&group)?).await?;
+    rollouts::sites(State(node), Path(group)).await
 }

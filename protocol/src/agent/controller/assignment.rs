@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use crate::agent::visit::{Site, VisitRule};
 use crate::fleet::canary::CanaryStage;
 use crate::fleet::group::Standing;
 use crate::fleet::permit::PermitPhase;
@@ -59,6 +60,10 @@ pub struct Assignment {
     pub settings: WantedSettings,
     /// Whether the node can read the variables in them.
     pub access: Access,
+    /// Weight of the visit in the rollout under way.
+    pub visit: VisitRule,
+    /// Site that a balancer has in front of the service.
+    pub site: Option<Site>,
 }
 
 /// Access of a node to the variables of a group.

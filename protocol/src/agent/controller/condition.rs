@@ -1,6 +1,6 @@
 //! Status of the service, as the node reports it to the leader.
 
-use crate::agent::report::{Condition, STARTING, SWITCHING, ServiceReport};
+use crate::agent::report::{Condition, PROBING, STARTING, SWITCHING, ServiceReport};
 use crate::agent::service::Process;
 use crate::fleet::group::Standing;
 use crate::time::Instant;
@@ -32,6 +32,7 @@ impl ServiceController {
             files: self.files.clone(),
             has_hooks: self.assignment.has_hooks,
             settings: self.settings_report(),
+            visit: self.visit_report(),
         }
     }
 
@@ -70,6 +71,11 @@ impl ServiceController {
             ServiceState::Starting => moving(STARTING),
             // Reported with the proof, not after it, so that the next permit can follow as soon as the log has it.
             ServiceState::Probing { proven: true, .. } => Condition::Available,
+            ServiceState::Probing { .. }
+                if self.is_target_ready() && self.awaits_visit(&self.active) =>
+            {
+                moving(&self.active.visitor.step())
+            }
             ServiceState::Probing { .. } if self.waits_for_balancer(now) => {
                 self.hook_condition().unwrap_or(Condition::AwaitsBalancer)
             }
@@ -81,7 +87,11 @@ impl ServiceController {
                 moving("replacing its workers")
             }
             ServiceState::Probing { .. } if self.is_target_ready() => Condition::Settling,
-            ServiceState::Probing { .. } => moving("probing"),
+            ServiceState::Probing { .. } if self.active.process.is_failing() => {
+                let complaint = self.active.process.complaint();
+                moving(&format!("{PROBING} ({})", complaint.lines().next().unwrap_or_default()))
+            }
+            ServiceState::Probing { .. } => moving(PROBING),
             ServiceState::Failed { reason, .. } => Condition::Unready { reason: reason.clone() },
         }
     }
@@ -117,6 +127,7 @@ impl ServiceController {
             && matches!(self.active.process, Process::Running { .. })
             && self.active.ailment == Ailment::NeverReady
             && !self.active.restart.has_ended()
+            && self.active.visitor.failure().is_none()
             && now < self.starts_until
     }
 

@@ -14,6 +14,7 @@ use crate::time::Instant;
 use super::ailment::Ailment;
 use super::hooks::HookRun;
 use super::output::{Balance, ControllerOutput, ServiceAction};
+use super::visit::Visitor;
 use super::workers::WorkerHealth;
 
 /// Instance of a service.
@@ -42,6 +43,7 @@ pub(super) struct Instance {
     pub(super) weight: Weight,
     pub(super) hook: Option<HookRun>,
     pub(super) workers: WorkerHealth,
+    pub(super) visitor: Visitor,
 }
 
 impl Instance {
@@ -62,11 +64,14 @@ impl Instance {
             weight: Weight::FULL,
             hook: None,
             workers: WorkerHealth::default(),
+            visitor: Visitor::default(),
         }
     }
 
     /// Handles an event of the runtime. If the process `is_to_run`, its end is a failure.
     pub(super) fn observe(&mut self, now: Instant, event: &ServiceEvent, is_to_run: bool) {
+        let corrected = self.visitor.observe(event);
+        let event = corrected.as_ref().unwrap_or(event);
         let was_running = self.process.release().is_some();
         self.process.observe(now, event);
         self.ailment.observe(now, event);

@@ -10,7 +10,7 @@
 //!   `weight`: share of the users; `hooks`: commands that change the traffic; `ailment`: failed probes and crashes
 //! * `supervision`: without a permit; `catch_up`: after a missed rollout; `permit`: from the grant to the first disruptive step; `replacement`: from the
 //!   old release to the new one; `drain`: until no balancer sends to the old one; `readiness`: until the new one is proven
-//!   ready
+//!   ready; `visit`: whether its pages work
 //! * `instance`: the service in one slot; `side_by_side`: the new instance starts first, and takes over; `spare`: the instance
 //!   before and after its time in service; `assets`: static files of two releases; `workers`: processes without requests;
 //!   `files`: releases without a process; `settings`: revisions of the group's settings
@@ -35,6 +35,7 @@ mod state;
 mod supervision;
 pub(super) mod timing;
 mod traffic;
+mod visit;
 mod weight;
 pub mod withdrawal;
 mod workers;
@@ -67,6 +68,7 @@ use permit::ECHO_MAX;
 use readiness::start_deadline;
 use spare::SpareState;
 use state::{AfterRecording, ServiceState};
+use visit::Visits;
 use withdrawal::Usage;
 
 /// External state that the controller needs.
@@ -123,6 +125,7 @@ pub struct ServiceController {
     notes: Option<(RolloutId, Vec<String>)>,
     is_half_given_back: bool,
     files: FilesReport,
+    visits: Visits,
     /// End of the time that the process which was started last has to get ready.
     starts_until: Instant,
     /// Whether the machine shuts down. No step succeeds then, and no release is to blame for that.
@@ -174,6 +177,7 @@ impl ServiceController {
             notes: None,
             is_half_given_back: false,
             files: FilesReport::default(),
+            visits: Visits::default(),
             starts_until: Instant::ZERO,
             is_shutting_down: false,
             writes: 0,
@@ -207,6 +211,8 @@ impl ServiceController {
         }
         if assignment.attempt > self.assignment.attempt {
             self.spare.restart.reset();
+            self.active.visitor.forgive();
+            self.spare.visitor.forgive();
         }
         // A rollback asks for a shorter proof. Its end must not make the last servers unavailable again.
         if self.assignment.min_healthy < assignment.min_healthy && self.assignment.goes_back {
@@ -216,6 +222,7 @@ impl ServiceController {
         }
         if assignment.last_rollout != self.assignment.last_rollout {
             self.notes = None;
+            self.forget_visits();
         }
         self.assignment = assignment;
         self.advance(at);
@@ -230,6 +237,7 @@ impl ServiceController {
             (_, ServiceEvent::AssetsShared(release, result)) => {
                 self.assets_shared(at.now, *release, result)
             }
+            (_, ServiceEvent::Visited(number, tour)) => self.visited(at, slot, *number, tour),
             (_, ServiceEvent::Note(note)) => self.note(note),
             (_, ServiceEvent::HalfGivenBack(is_so)) => self.is_half_given_back = *is_so,
             (_, ServiceEvent::StartedWith(_) | ServiceEvent::Overrides(_)) => {

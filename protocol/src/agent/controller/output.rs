@@ -1,6 +1,7 @@
 //! Outputs of a service controller.
 
 use crate::agent::journal::Journal;
+use crate::agent::visit::VisitOrder;
 use crate::fleet::canary::Weight;
 use crate::fleet::command::Command;
 use crate::id::ReleaseId;
@@ -58,6 +59,8 @@ pub enum ServiceAction {
     },
     /// Say whether this is the active one of two slots. The group's link and its workers follow that one.
     SetActive(bool),
+    /// Ask the instance for its pages. Answered by `Visited`.
+    Visit(VisitOrder),
 }
 
 /// Command of the administrator that changes the traffic to a service.

@@ -57,6 +57,7 @@ impl ServiceController {
             && at.library.is_startable(held.release)
             && self.assignment.access == Access::Open;
         let Some(incarnation) = at.incarnation.filter(|_| may_ask) else { return };
+        let has_visited = !untouched || self.has_visited_old(at, held);
         if untouched && self.journal.step != JournalStep::Asked(held.id, incarnation) {
             // Without this record, a crash after `Begin` would leave a journal that cannot tell whether anything was
             // moved. The permit could then never be handed back.
@@ -65,7 +66,9 @@ impl ServiceController {
                 return;
             }
         }
-        self.ask(at, held, at.now);
+        if has_visited {
+            self.ask(at, held, at.now);
+        }
     }
 
     /// Whether nothing was moved under this permit, in any incarnation. If an earlier one has begun it, a journal
@@ -210,6 +213,9 @@ impl ServiceController {
     fn record_begun(&mut self, at: Context<'_>, permit: PermitId, asked_at: Instant) {
         failpoint::reach(Failpoint::Begun);
         let untouched = self.assignment.held.as_ref().is_some_and(|it| self.is_untouched(at, it));
+        if self.journal.begun() != Some(permit) {
+            self.journal.old_front_page = self.old_front_page(permit);
+        }
         self.journal.step = JournalStep::Begun(permit);
         self.aim_at(self.assignment.held.as_ref().map(|held| held.release));
         // The disk must have this before the first step. Otherwise a crash during the move would leave a journal that

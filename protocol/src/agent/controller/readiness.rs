@@ -34,7 +34,7 @@ impl ServiceController {
         if mutant::active(Mutant::CloseUnproven) && self.repeat_due(at.now) {
             return self.prove(at, target);
         }
-        if let Some(obstacle) = self.spare_obstacle(at) {
+        if let Some(obstacle) = self.spare_obstacle(at).or_else(|| self.active.visitor.failure()) {
             return self.give_up(at, obstacle);
         }
         let spec = self.spec(at.library);
@@ -50,6 +50,7 @@ impl ServiceController {
             return self.give_up(at, failure);
         }
         let proven = ready.is_some_and(|ready| at.now >= self.proven_at(ready, spec))
+            && !self.awaits_visit(&self.active)
             && self.is_sent_to(at.now)
             && self.active.workers.is_proven()
             && self.is_spare_settled(at.now);
@@ -81,7 +82,7 @@ impl ServiceController {
     /// Returns when a service that is ready since `ready` is proven. If no node reads the balancer, `balancer_delay`
     /// must have passed since it was told to send: a service whose drain was called off has been ready all along.
     pub(super) fn proven_at(&self, ready: Instant, spec: Option<&ServiceSpec>) -> Instant {
-        let healthy = ready.after(self.assignment.min_healthy);
+        let healthy = ready.max(self.active.visitor.passed_at()).after(self.assignment.min_healthy);
         if self.assignment.watched {
             return healthy;
         }
@@ -133,6 +134,7 @@ impl ServiceController {
             && self.active.process.ready_since(held.release).is_some()
             && self.spare_obstacle(at).is_none()
             && self.active.workers.failure().is_none()
+            && self.active.visitor.failure().is_none()
         {
             // The proof is late but valid. After an aborted rollout, nothing else could close this permit.
             self.overdue = None;

@@ -10,7 +10,6 @@ use crate::slot::SideBySide;
 use crate::time::Instant;
 
 use super::assignment::HeldPermit;
-use super::drain::balancer_delay;
 use super::output::ServiceAction;
 use super::readiness::start_deadline;
 use super::spare::SpareState;
@@ -92,6 +91,9 @@ impl ServiceController {
             let stuck = "its second instance cannot make room, because the balancer does not send to the first";
             return self.spare_obstacle(at).or_else(|| is_stuck.then(|| stuck.to_owned()));
         }
+        if let Some(failure) = self.spare.visitor.failure() {
+            return Some(failure);
+        }
         if self.spare.ready_since().is_some() {
             self.overdue = None;
             return None;
@@ -104,15 +106,10 @@ impl ServiceController {
 
     /// Returns whether anything is known that would lead the users to the other slot.
     pub(super) fn can_shift(&self, at: Context<'_>) -> bool {
-        let assignment = &self.assignment;
-        match assignment.side_by_side {
+        match self.assignment.side_by_side {
             None => false,
             Some(SideBySide::Socket) => true,
-            Some(SideBySide::Port(_)) => {
-                assignment.watched
-                    || assignment.has_hooks
-                    || !balancer_delay(self.spec(at.library)).is_zero()
-            }
+            Some(SideBySide::Port(_)) => self.is_balanced(at.library),
         }
     }
 
@@ -131,6 +128,7 @@ impl ServiceController {
         };
         self.spare_state != SpareState::Retiring
             && self.spare.process.ready_since(release).is_some_and(is_long)
+            && !self.awaits_visit(&self.spare)
     }
 
     fn prove_prepared(&mut self, at: Context<'_>, held: &HeldPermit) {

@@ -239,6 +239,9 @@ impl ServiceController {
             self.spare.ready_since().map(|ready| ready.after(self.assignment.min_healthy));
         let condition = match self.spare_state {
             SpareState::Retiring => Condition::Moving { step: "stopping".to_owned() },
+            _ if proven_at.is_some() && self.awaits_visit(&self.spare) => {
+                Condition::Moving { step: self.spare.visitor.step() }
+            }
             _ => self.spare.condition(now, proven_at),
         };
         Some(SpareReport { release, condition, in_use: self.spare_state == SpareState::InUse })

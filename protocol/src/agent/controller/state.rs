@@ -157,6 +157,7 @@ impl ServiceController {
         self.follow_weight(at);
         self.retarget(at);
         self.follow_withdrawal(at);
+        self.follow_visit(at);
         match self.state.clone() {
             _ if self.awaits_correction(at) => self.follow_relapse(at),
             ServiceState::Steady => self.steady(at),

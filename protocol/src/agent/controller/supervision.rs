@@ -29,8 +29,12 @@ impl ServiceController {
         // may count by now.
         if at.incarnation.is_some() {
             // The permit is closed, so nothing is asked or begun under it.
-            let journal =
-                Journal { step: JournalStep::Nothing, weight: self.active.weight, ..self.journal };
+            let journal = Journal {
+                step: JournalStep::Nothing,
+                weight: self.active.weight,
+                old_front_page: None,
+                ..self.journal
+            };
             if self.journal != journal {
                 self.journal = journal;
                 self.persist();

@@ -66,6 +66,8 @@ impl ServiceController {
             self.withdrawal_due(at.now),
             self.spare_due(at.now),
             self.active.ailment.due(),
+            self.active.visitor.due(),
+            self.spare.visitor.due(),
         ]);
         moments.flatten().filter(|moment| *moment > at.now).min()
     }

@@ -1,10 +1,12 @@
 //! Traffic of a service: what its balancers are told, and what they are seen to do.
 
 use crate::agent::balancer::{Traffic, TrafficUpdate};
+use crate::agent::releases::ReleaseManager;
 use crate::id::Round;
 use crate::limits::EVIDENCE_AGE_MAX;
 use crate::time::Instant;
 
+use super::drain::balancer_delay;
 use super::instance::Instance;
 use super::output::Balance;
 use super::withdrawal::Usage;
@@ -33,6 +35,13 @@ impl ServiceController {
         }
     }
 
+    /// Whether anything is known that follows the instructions to the balancers.
+    pub(super) fn is_balanced(&self, library: &ReleaseManager) -> bool {
+        self.assignment.watched
+            || self.assignment.has_hooks
+            || !balancer_delay(self.spec(library)).is_zero()
+    }
+
     /// Handles a traffic update from the leader.
     pub fn receive_traffic(&mut self, at: Context<'_>, update: TrafficUpdate) {
         self.traffic_update = Some((at.now, update));
@@ -43,6 +52,7 @@ impl ServiceController {
     pub(super) fn tell_balancer(&mut self, now: Instant, round: Round, balance: Balance) {
         let balance = match (self.usage, balance) {
             (Usage::Undecided, Balance::Up) => return,
+            (_, Balance::Up) if self.awaits_visit(&self.active) => return,
             _ if self.stays_withdrawn() => return,
             // A drain would let the clients with a cookie back in.
             (Usage::Withdrawn, _) | (_, Balance::Drain) if self.active.is_told(&Balance::Out) => {

@@ -155,6 +155,8 @@ impl Holder {
                 upcoming: None,
                 goes_back: false,
                 shares_failures: false,
+                visit: Default::default(),
+                site: None,
             },
             incarnation: INCARNATION,
             well: false,

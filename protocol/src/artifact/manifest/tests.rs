@@ -46,6 +46,7 @@ fn sample() -> Manifest {
             timeout: Duration::from_secs(2),
             deadline: Duration::from_secs(60),
             question: Default::default(),
+            pages: None,
         },
         drain: Drain {
             listen: Some("127.0.0.1:${port}".into()),

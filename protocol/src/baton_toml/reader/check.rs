@@ -10,7 +10,7 @@ use crate::baton_toml::container::{ContainerError, check_variable};
 use crate::baton_toml::job::JobSpec;
 use crate::baton_toml::question::{HttpQuestion, QuestionError};
 use crate::baton_toml::service::{Probe, ServiceSpec};
-use crate::limits::{JOBS_MAX, TASKS_MAX, WORKERS_MAX, WRITABLE_MAX};
+use crate::limits::{JOBS_MAX, PAGE_BYTES_MAX, PAGES_MAX, TASKS_MAX, WORKERS_MAX, WRITABLE_MAX};
 
 impl ServiceSpec {
     /// Refuses values that a node could not use, or that would harm it. This check is separate from parsing, because a
@@ -39,6 +39,7 @@ impl ServiceSpec {
         self.check_jobs()?;
         self.check_writable()?;
         self.ready.question.check()?;
+        self.check_pages()?;
         let workers = self.workers.values().map(|run| ("worker.stop_timeout", run.stop_timeout));
         if let Some((key, _)) =
             spans.into_iter().chain(tasks).chain(workers).find(|(_, span)| *span > SPAN_MAX)
@@ -53,6 +54,24 @@ impl ServiceSpec {
             Probe::Nothing(()) if !self.is_files => Err(SpecError::OneProbe),
             Probe::Tcp(_) | Probe::Grpc(_) | Probe::Command(_) | Probe::Nothing(()) => Ok(()),
         }
+    }
+
+    fn check_pages(&self) -> Result<(), SpecError> {
+        for (position, path) in self.ready.pages.iter().flatten().enumerate() {
+            let wanted = if position >= PAGES_MAX {
+                "among the first 16: name fewer pages"
+            } else if !path.starts_with('/') || path.starts_with("//") || path.contains('\\') {
+                "a path of the site, such as /login"
+            } else if path.len() > PAGE_BYTES_MAX || path.contains(char::is_control) {
+                "one line of at most 256 bytes"
+            } else if path.contains("${") {
+                "a path without variables"
+            } else {
+                continue;
+            };
+            return Err(SpecError::Address { key: "ready.pages", value: path.clone(), wanted });
+        }
+        Ok(())
     }
 
     fn check_jobs(&self) -> Result<(), SpecError> {

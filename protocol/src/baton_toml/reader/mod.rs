@@ -142,6 +142,8 @@ struct RawReady {
     interval: Option<String>,
     timeout: Option<String>,
     deadline: Option<String>,
+    #[serde(default, deserialize_with = "values::pages")]
+    pages: Option<Vec<String>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -221,7 +223,7 @@ const SECTIONS: [(&str, &[&str]); 10] = [
         "ready",
         &[
             "http", "tcp", "grpc", "command", "host", "headers", "status", "socket", "interval",
-            "timeout", "deadline",
+            "timeout", "deadline", "pages",
         ],
     ),
     ("drain", &["listen", "timeout", "on_timeout", "balancer_delay"]),
@@ -451,6 +453,8 @@ fn ready_of(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecError>
             }
         }
         (None, None, None, Some(command)) if !command.is_empty() => Probe::Command(command),
+        // Files need no probe, and `ServiceSpec::check` refuses any other release without one.
+        (None, None, None, None) if raw.pages.is_some() => Probe::Nothing(()),
         _ => return Err(SpecError::OneProbe),
     };
     Ok(Readiness {
@@ -459,6 +463,7 @@ fn ready_of(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecError>
         timeout: some_span("ready.timeout", raw.timeout, defaults.timeout)?,
         deadline: some_span("ready.deadline", raw.deadline, defaults.deadline)?,
         question,
+        pages: raw.pages,
     })
 }
 

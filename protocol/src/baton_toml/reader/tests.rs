@@ -131,6 +131,7 @@ fn the_example_names_every_key_and_says_the_defaults() {
         "#headers",
         "#status",
         "#socket",
+        "#pages",
         "#listen",
         "#stop_signal",
     ];
@@ -253,7 +254,7 @@ fn unknown_keys_are_named_with_the_nearest() {
     assert_eq!(
         said,
         "unknown key \"ready.tpc\"; did you mean \"ready.tcp\"? [ready] may have http, tcp, grpc, command, \
-             host, headers, status, socket, interval, timeout, deadline"
+             host, headers, status, socket, interval, timeout, deadline, pages"
     );
     assert!(refused(&format!("servcie = 'a'\n{LEAST}")).contains("\"service\""));
 }

@@ -72,6 +72,29 @@ pub(super) fn address<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Stri
     })
 }
 
+/// Reads the pages of a visit: a path or a list of them, with or without the first slash. `false` stands for none.
+pub(super) fn pages<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Vec<String>>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(
+        untagged,
+        expecting = "invalid type: write paths such as [\"/login\"], or [] for no visit"
+    )]
+    enum Pages {
+        One(String),
+        Several(Vec<String>),
+        Switch(bool),
+    }
+    let path = |text: String| match text.trim() {
+        text if text.starts_with('/') || text.contains("://") => text.to_owned(),
+        text => format!("/{text}"),
+    };
+    Pages::deserialize(input).map(|it| match it {
+        Pages::One(text) => Some(vec![path(text)]),
+        Pages::Several(texts) => Some(texts.into_iter().map(path).collect()),
+        Pages::Switch(is_on) => (!is_on).then(Vec::new),
+    })
+}
+
 /// Reads the name of a choice in any case.
 pub(super) fn choice<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     input: D,

@@ -73,11 +73,9 @@ impl RolloutEvaluation<'_> {
                 .map(|(_, count)| count)
                 .sum();
         }
-        let recovered = self
-            .evidence
-            .outage(self.name)
-            .and_then(|it| it.shared_at)
-            .map_or(0, |at| second(at) + 2);
+        let of_pages = self.evidence.doubts(self.name).and_then(|it| it.shared_at);
+        let shared_at = self.evidence.outage(self.name).and_then(|it| it.shared_at).max(of_pages);
+        let recovered = shared_at.map_or(0, |at| second(at) + 2);
         if !mutant::active(Mutant::ErrorsIgnored) {
             guard.compared = Comparison {
                 history,

@@ -145,7 +145,7 @@ impl RolloutEvaluation<'_> {
     }
 
     /// Finds a member on which the release died by itself after it had arrived, or, in a group's first rollout, one
-    /// that does not count yet.
+    /// that does not count yet. It is as good as dead there if it listens where no balancer can reach it.
     fn death(self, progress: &mut RolloutProgress) -> Option<(NodeId, String)> {
         if progress.is_early(self.now) {
             return None; // reports may be older than this attempt
@@ -161,7 +161,9 @@ impl RolloutEvaluation<'_> {
         on_release.find_map(|node| {
             let service = self.service(node)?;
             match &service.condition {
-                Condition::Dead { reason } if service.release == Some(self.rollout.release) => {
+                _ if service.release != Some(self.rollout.release) => None,
+                Condition::Dead { reason } => Some((node, reason.clone())),
+                Condition::Unready { reason } if service.visit.is_unreached => {
                     Some((node, reason.clone()))
                 }
                 _ => None,

@@ -5,7 +5,7 @@
 //!   `pace`: how long the rest will take
 //! * `budget`: whether the caps let one more member go; `blocker`: why a rollout does not move
 //! * `tasks`: which server runs the next task of the release; `assets`: whether all servers have its static files
-//! * `error_guard`: whether the release fails its users; `shared_failure`: whether something else does; `way_back`: the rollback
+//! * `error_guard`: whether the release fails its users; `shared_failure`, `visit`: whether something else does; `way_back`: the rollback
 //! * `failure`: whether the release has failed, so that the rollout turns back or pauses; `gates`: whether it may go on to the
 //!   next stage
 
@@ -25,6 +25,7 @@ mod starts;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod visit;
 mod way_back;
 
 use core::time::Duration;
@@ -52,6 +53,7 @@ use progress::Mark;
 pub use progress::RolloutProgress;
 pub use shared_failure::SHARED_FAILURE;
 use starts::Start;
+pub use visit::SHARED_PAGE;
 
 /// Maximum bytes of a service's own output in a reason, which also contains other text.
 const WORDS_BYTES_MAX: usize = REASON_BYTES_MAX - 500;
@@ -124,7 +126,8 @@ impl<'a> RolloutEvaluation<'a> {
             });
         Findings {
             errors: progress.guard.record,
-            has_failed: matches!(verdict, Some(Verdict::Pause { reason }) if !is_approval(reason)),
+            has_failed: matches!(verdict, Some(Verdict::Pause { reason }) if !is_approval(reason))
+                || self.shares_page(),
             left_behind: behind.unwrap_or_default(),
             switches_files: verdict == Some(&Verdict::Done)
                 && self.all_switch_to(self.rollout.release),
@@ -132,6 +135,7 @@ impl<'a> RolloutEvaluation<'a> {
                 .evidence
                 .uncounted(self.now, self.fleet, (self.name, self.group))
                 .filter(|_| self.fleet.level() >= Level::FIFTH),
+            site: self.evidence.site(self.name, self.group),
         }
     }
 
@@ -194,6 +198,13 @@ impl<'a> RolloutEvaluation<'a> {
         progress
             .starts
             .follow(self.now, self.permits().map(|permit| permit.node), |it| self.start(it));
+        if let Some(verdict) = self.shared_page() {
+            return Some(self.verdict(verdict));
+        }
+        if self.shares_page() {
+            progress.go_on_waiting(self.now);
+            return None;
+        }
         if let Some(verdict) = self.failure(progress).or_else(|| self.too_many_errors(progress)) {
             return self.condemn(progress, verdict);
         }
@@ -295,6 +306,9 @@ impl<'a> RolloutEvaluation<'a> {
     /// Watches a rollout whose servers have all arrived, runs its last tasks, and then completes it. The tasks come after the
     /// watch, as they may remove what the previous release needs.
     fn finish(self, progress: &mut RolloutProgress) -> Option<Decision> {
+        if self.out_of_reach().is_some() {
+            return self.with_block(progress, &BTreeSet::new(), self.decision());
+        }
         progress.arrived_at.get_or_insert(self.now);
         if self.watch_left(progress).is_some()
             || self.is_relapsing()

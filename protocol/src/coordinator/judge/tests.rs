@@ -143,6 +143,7 @@ impl Lead {
                     self.coordinator.handle(self.now, fleet, Input::Decided);
                 }
                 Output::Propose(_)
+                | Output::Visit(..)
                 | Output::Voters(_)
                 | Output::SharedFailure(..)
                 | Output::Tell(..) => {}

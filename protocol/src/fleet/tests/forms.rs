@@ -31,7 +31,7 @@ fn forms_of_health_and_rollbacks() -> Vec<(&'static str, Vec<u8>)> {
         has_failed: true,
         left_behind: [node(3)].into(),
         switches_files: true,
-        uncounted: None,
+        ..Findings::default()
     };
     let decision = Decision { verdict: Some(Verdict::Retry(())), findings, ..mesh.decision() };
     let limits = RollbackLimits { max_unavailable: Some(2), allow_downtime: true };

@@ -4,6 +4,8 @@ mod crashes;
 mod database;
 mod errors;
 mod port;
+mod site;
+mod visit;
 mod way_back;
 
 use crate::shop::{EIGHT, FOUR, Shop, THREE, within};

@@ -47,7 +47,7 @@ def app(request, answer):
     path = request["PATH_INFO"]
     lacks = NEEDS_DATABASE and path in ("/ready", "/cart") and not has_database()
     share = 1 if FAILS_LATE and os.path.exists("/etc/late") else FAILS
-    fails = lacks or (path != "/ready" and random.random() < share)
+    fails = lacks or (path not in ("/ready", "/") and random.random() < share)
     answer("500 Error" if fails else "200 OK", [("Content-Length", str(len(VERSION))), ("X-Server", socket.gethostname())])
     return [VERSION.encode()]
 "#;
@@ -109,9 +109,9 @@ impl Shop {
         self.0["lb1"].output("systemctl stop database");
     }
 
-    /// Sends 50 requests a second to a page that needs no database.
+    /// Sends 50 requests a second to a page that needs no database, and that no visit asks for.
     pub fn users(&self) -> Client {
-        Client::browse((self.0["lb1"].address, 80).into(), 50)
+        Client::browse_at((self.0["lb1"].address, 80).into(), "/page", 50)
     }
 
     /// Runs `baton` on `web1`, and returns all output. The command must end with this exit code.

@@ -25,7 +25,7 @@ impl UnitSupervisor {
     /// Starts a task, and returns how it has ended.
     pub(crate) async fn run_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
         let held = self.mark_of(task).map(|mark| leftovers::held_units(&mark)).unwrap_or_default();
-        let name = free_unit_name(&task.occasion, &held);
+        let name = free_unit_name(&self.launcher.group, &task.occasion, &held);
         if let Err(reason) = self.prepare_task(task, &name).await {
             return TaskOutcome::Failed { reason };
         }
@@ -43,7 +43,8 @@ impl UnitSupervisor {
     /// Waits for the end of a task that may have been started, and returns how it has ended.
     pub(crate) async fn find_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
         let name = self.mark_of(task).and_then(|mark| leftovers::unit_in(&mark));
-        let name = name.unwrap_or_else(|| free_unit_name(&task.occasion, &[]));
+        let name =
+            name.unwrap_or_else(|| free_unit_name(&self.launcher.group, &task.occasion, &[]));
         if self.mark_of(task).is_some_and(|mark| !mark.exists()) {
             return TaskOutcome::Unknown { reason: lost() };
         }

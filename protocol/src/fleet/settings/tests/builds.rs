@@ -4,8 +4,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::agent::balancer::Server;
+use crate::agent::journal::Journal;
 use crate::agent::remark::{Effect, Remark};
 use crate::agent::report::Report;
+use crate::agent::visit::VisitWord;
 use crate::artifact::build::{BuildRecord, Choice, EarlierBuild, Wish};
 use crate::artifact::header::Header;
 use crate::fleet::findings::Findings;
@@ -15,6 +17,7 @@ use crate::fleet::settings::edit::Reach;
 use crate::id::{ChunkHash, Nonce};
 use crate::level::Level;
 use crate::time::UnixTime;
+use crate::wire::Message;
 
 const RISE: Command = Command::RaiseLevel(Rise { level: Level::FIFTH, person: None });
 
@@ -165,6 +168,8 @@ fn the_forms_of_the_fifth_level_are_pinned() {
         ("report", codec::encode(&report)),
         ("server", codec::encode(&server)),
         ("findings", codec::encode(&findings)),
+        ("word", codec::encode(&Message::Visit(group, VisitWord::Unreached("lb1".into())))),
+        ("journal", codec::encode(&Journal { old_front_page: Some(200), ..Journal::default() })),
     ];
     assert!(values.iter().all(|(_, frame)| Level::of_frame(frame) == Level::FIFTH));
     crate::golden::holds("fifth.txt", include_str!("../../../../golden/fifth.txt"), &values);

@@ -1,0 +1,56 @@
+//! Obstacles that keep the new members of a group from serving.
+
+use std::collections::BTreeMap;
+
+use baton_protocol::agent::report::Condition;
+use baton_protocol::fleet::group::{Group, Standing};
+use baton_protocol::id::{GroupName, NodeId};
+use baton_protocol::node::Node;
+use baton_protocol::time::Instant;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Reason why a new member does not serve.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Obstacle {
+    /// Description, with the last lines of a service that has ended.
+    pub cause: String,
+    /// Chance that it passes by itself.
+    pub outlook: Outlook,
+}
+
+/// Chance that an obstacle passes by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Outlook {
+    /// The service still has time to get ready.
+    Starting,
+    /// The service has failed, and is tried again.
+    Failing,
+    /// Nothing changes without a person.
+    GivenUp,
+}
+
+/// Returns the obstacle of each new member that has one.
+pub(super) fn obstacles(
+    this: &Node,
+    now: Instant,
+    (name, group): (&GroupName, &Group),
+) -> BTreeMap<String, Obstacle> {
+    let fleet = this.fleet();
+    let obstacle = |node: NodeId| {
+        let evidence = this.coordinator()?.evidence();
+        if let Some(cause) = evidence.out_of_reach(now, fleet, name, node) {
+            return Some(Obstacle { cause, outlook: Outlook::Failing });
+        }
+        let service = evidence.service(now, fleet, name, node)?;
+        let outlook = match service.condition {
+            Condition::Moving { .. } => Outlook::Starting,
+            Condition::Unready { .. } if !service.visit.is_unreached => Outlook::Failing,
+            _ => Outlook::GivenUp,
+        };
+        Some(Obstacle { cause: service.condition.cause()?.to_owned(), outlook })
+    };
+    let new = group.members.iter().filter(|(_, it)| it.standing == Standing::New);
+    new.filter_map(|(node, _)| Some((fleet.called(*node), obstacle(*node)?))).collect()
+}

@@ -1,0 +1,50 @@
+//! Front page of a site, as the node beside its balancer has got it.
+
+use core::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Result of a request through one balancer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteView {
+    /// Server of the balancer.
+    pub balancer: String,
+    /// Address that was asked for; missing if no site leads to the group.
+    pub address: Option<String>,
+    /// Status of the page, after the redirects within the site; missing if there is none.
+    pub status: Option<u16>,
+    /// Reason why users get no page.
+    pub problem: Option<String>,
+    /// Time for the page and its files.
+    pub milliseconds: u64,
+    /// Number of the page's styles, scripts and images that were asked for.
+    pub files: usize,
+    /// Sentences about the first few that are missing.
+    pub missing: Vec<String>,
+}
+
+/// Writes one line, and a further one for each missing file.
+impl fmt::Display for SiteView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { balancer, milliseconds, files, .. } = self;
+        let (Some(address), Some(status), None) = (&self.address, self.status, &self.problem)
+        else {
+            return write!(
+                f,
+                "warning: on {balancer}, {}",
+                self.problem.as_deref().unwrap_or_default()
+            );
+        };
+        write!(f, "{address} answers {status} in {milliseconds} ms")?;
+        match (files, self.missing.len()) {
+            (0, _) => Ok(()),
+            (1, 0) => write!(f, ", with the file that it names"),
+            (_, 0) => write!(f, ", with its {files} styles, scripts and images"),
+            _ => self
+                .missing
+                .iter()
+                .try_for_each(|it| write!(f, "\nwarning: through {balancer}, {it}")),
+        }
+    }
+}

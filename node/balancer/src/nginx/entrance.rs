@@ -1,0 +1,54 @@
+//! Sites of nginx that lead to a group by HTTP.
+
+use baton_protocol::agent::visit::Site;
+use baton_protocol::id::GroupName;
+
+use super::blocks::Block;
+use super::files::Places;
+use super::layout::Layout;
+use super::program::Program;
+use super::syntax;
+use crate::entrance::{self, Entrance, Found};
+
+/// Looks for the entrance to a group in the files that nginx would load. Blocks.
+pub(crate) fn find(group: &GroupName) -> Found {
+    let Ok(program) = Program::find() else { return Found::Unknown };
+    let Ok(texts) = program.test() else { return Found::Unknown };
+    let (config, places) = (syntax::read(&texts), Places::of(group));
+    match Layout::of(&config, &places, program.default_log()) {
+        Layout { entrance: Some(entrance), .. } => Found::At(entrance),
+        Layout { upstream: Some(_), is_used: false, .. } => Found::Missing(format!(
+            "no site of nginx leads to {group} yet. Write `include {};` into a location of your site, and reload nginx",
+            places.location.display()
+        )),
+        _ => Found::Unknown,
+    }
+}
+
+/// Returns the entrance that most users take, among those to these blocks.
+pub(super) fn among(users: &[Block<'_>]) -> Option<Entrance> {
+    let by_http = users.iter().filter(|it| it.pass().is_some_and(|it| it.scheme == "http://"));
+    entrance::best(by_http.flat_map(|block| {
+        let names = block
+            .site()
+            .all("server_name")
+            .flat_map(|it| (1..it.words.len()).map(|at| it.word(at)));
+        let host = names.filter_map(entrance::plain_name).min_by_key(|it| it == "localhost");
+        let path = match block.pattern() {
+            ("" | "^~" | "=", path) if path.starts_with('/') => Some(path),
+            // A named location gets what `try_files` has not found.
+            ("", name) if name.starts_with('@') => Some("/"),
+            _ => None,
+        };
+        let mut listens = Vec::from_iter(block.site().all("listen").map(|it| it.words.clone()));
+        if listens.is_empty() {
+            listens.push(vec!["listen", "80"]);
+        }
+        listens.retain(|words| !words.iter().any(|it| matches!(*it, "proxy_protocol" | "quic")));
+        listens.into_iter().filter_map(move |words| {
+            let site = Site { host: host.clone(), is_https: words.contains(&"ssl") };
+            let address = entrance::local_address(words.get(1)?)?;
+            Some(Entrance { address, site, path: path?.to_owned() })
+        })
+    }))
+}

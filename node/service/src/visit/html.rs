@@ -1,0 +1,35 @@
+//! Files that a page names, and that a browser fetches to show it.
+
+use baton_protocol::agent::visit::Kind;
+use html5gum::{DefaultEmitter, Token, Tokenizer};
+use url::Url;
+
+/// Returns the styles, scripts and images of the page at `address`, in their order. The text may be cut short.
+pub(super) fn files(page: &[u8], address: &Url) -> impl Iterator<Item = (Kind, Url)> {
+    let mut emitter = DefaultEmitter::default();
+    // Otherwise tags in the text of a script would count.
+    emitter.naively_switch_states(true);
+    let mut base = address.clone();
+    Tokenizer::new_with_emitter(page, emitter).flatten().filter_map(move |token| {
+        let Token::StartTag(tag) = token else { return None };
+        let value = |name: &str| {
+            let text = String::from_utf8_lossy(tag.attributes.get(name.as_bytes())?);
+            Some(text.trim().to_owned()).filter(|it| !it.is_empty())
+        };
+        let is_style = || {
+            let rel = value("rel").unwrap_or_default();
+            rel.split_whitespace().any(|it| it.eq_ignore_ascii_case("stylesheet"))
+        };
+        let (kind, attribute) = match tag.name.as_slice() {
+            b"base" => {
+                base = base.join(&value("href")?).ok()?;
+                return None;
+            }
+            b"link" if is_style() => (Kind::Style, "href"),
+            b"script" => (Kind::Script, "src"),
+            b"img" => (Kind::Image, "src"),
+            _ => return None,
+        };
+        Some((kind, base.join(&value(attribute)?).ok()?))
+    })
+}

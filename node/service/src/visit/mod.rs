@@ -1,0 +1,191 @@
+//! Requests of a visit: pages, and the files that they name. It connects to one address only, sends only `GET` and no cookie, and
+//! follows no link. `protocol` judges the result.
+
+mod html;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use baton_protocol::agent::visit::{Answer, Kind, Stop};
+use baton_protocol::baton_toml::question::HttpQuestion;
+use baton_protocol::limits::PAGE_BYTES_MAX;
+use futures::StreamExt as _;
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use tokio::time::{Instant, sleep, timeout_at};
+use url::{Position, Url};
+
+use crate::probe::http;
+use baton_host::user::ProcessUser;
+
+/// Value of `User-Agent`.
+const AGENT: &str = "baton-visit";
+
+/// Bytes of an answer that are read.
+const BODY_BYTES_MAX: usize = 1024 * 1024;
+
+/// Time for the rest of an answer that has begun. It may be a stream without an end.
+const BODY_WITHIN: Duration = Duration::from_secs(2);
+
+/// Redirects that are followed for one path.
+const REDIRECTS_MAX: usize = 10;
+
+/// Styles and scripts that a visit asks for, and images.
+const FILES_MAX: usize = 32;
+const IMAGES_MAX: usize = 8;
+
+/// Files that are asked for at once.
+const AT_ONCE_MAX: usize = 4;
+
+/// Visitor of one site at one address.
+#[derive(Clone)]
+pub struct Visitor {
+    /// Host and port to connect to.
+    pub authority: String,
+    /// Way there, and headers. Only `host` and `x-forwarded-proto` are sent.
+    pub question: HttpQuestion,
+    /// User whose unix socket may be used.
+    pub user: Option<ProcessUser>,
+    /// Time limit for an answer, with its redirects. The files get twice as much together, and later ones are left out.
+    pub within: Duration,
+}
+
+/// End of the requests for one path.
+struct Fetched {
+    stop: Stop,
+    /// Address and beginning of a page of HTML.
+    html: Option<(Url, Vec<u8>)>,
+}
+
+impl Visitor {
+    /// Asks for the pages one after the other, and then for their files. A page without an answer ends the visit.
+    pub async fn visit(&self, pages: &[String]) -> Vec<Stop> {
+        let (mut stops, mut files) = (Vec::new(), Vec::<(Kind, Url)>::new());
+        for path in pages {
+            let Fetched { stop, html } = match self.address_of(path) {
+                Ok(url) => self.fetch(Kind::Page, path.clone(), url).await,
+                Err(error) => {
+                    let answer = Answer::Silence(format!("the name of the site: {error}"));
+                    let (path, kind) = (path.clone(), Kind::Page);
+                    Fetched { stop: Stop { path, kind, answer, is_redirected: false }, html: None }
+                }
+            };
+            let is_silent = matches!(stop.answer, Answer::Silence(_));
+            stops.push(stop);
+            if is_silent {
+                return stops;
+            }
+            for (kind, url) in html.iter().flat_map(|(at, page)| html::files(page, at)) {
+                let most = if kind == Kind::Image { IMAGES_MAX } else { FILES_MAX };
+                let alike =
+                    files.iter().filter(|it| (it.0 == Kind::Image) == (kind == Kind::Image));
+                if alike.count() < most
+                    && self.is_own(&url)
+                    && url.path().len() <= PAGE_BYTES_MAX
+                    && files.iter().all(|(_, known)| known.path() != url.path())
+                {
+                    files.push((kind, url));
+                }
+            }
+        }
+        files.sort_by_key(|(kind, _)| *kind);
+        let asked = futures::stream::iter(files)
+            .map(|(kind, url)| self.fetch(kind, url.path().to_owned(), url))
+            .buffered(AT_ONCE_MAX)
+            .take_until(sleep(self.within * 2));
+        stops.extend(asked.map(|it| it.stop).collect::<Vec<_>>().await);
+        stops
+    }
+
+    /// Returns the address of a path, as users know it.
+    fn address_of(&self, path: &str) -> Result<Url, url::ParseError> {
+        let header = |name: &str| self.question.headers.get(name).map(String::as_str);
+        let is_https = self.question.has_tls || header("x-forwarded-proto") == Some("https");
+        let scheme = if is_https { "https" } else { "http" };
+        Url::parse(&format!("{scheme}://{}{path}", header("host").unwrap_or(&self.authority)))
+    }
+
+    /// Whether an address belongs to the site. A service that ignores `Host` names its own address.
+    fn is_own(&self, url: &Url) -> bool {
+        let is_of_site = self.address_of("/").is_ok_and(|site| {
+            url.host() == site.host() && (url.port().is_none() || url.port() == site.port())
+        });
+        matches!(url.scheme(), "http" | "https")
+            && (is_of_site || url.authority() == self.authority)
+    }
+
+    async fn fetch(&self, kind: Kind, path: String, mut url: Url) -> Fetched {
+        let (until, mut asked, mut html) = (Instant::now() + self.within, Vec::new(), None);
+        let answer = loop {
+            let (response, _connection) = match timeout_at(until, self.send(kind, &url)).await {
+                Ok(Ok(answered)) => answered,
+                Ok(Err(why)) => break Answer::Silence(why),
+                Err(_) => break Answer::Silence(format!("not within {:?}", self.within)),
+            };
+            asked.push(target(&url).to_owned());
+            let (head, body) = response.into_parts();
+            let header =
+                |name| head.headers.get(name).map(|it| String::from_utf8_lossy(it.as_bytes()));
+            let next = header("location").filter(|_| head.status.is_redirection());
+            let next = next.and_then(|it| url.join(&it).ok()).filter(|it| self.is_own(it));
+            let Some(next) = next else {
+                let is_html =
+                    header("content-type").is_some_and(|it| it.to_lowercase().contains("html"));
+                // A file is read too, because some services log an error if their client leaves early.
+                let bytes = beginning(body).await;
+                let is_page = is_html && head.status.is_success();
+                if is_page && kind != Kind::Page && bytes.trim_ascii_start().starts_with(b"<") {
+                    break Answer::Page;
+                }
+                html = is_page.then_some((url, bytes));
+                break Answer::Status(head.status.as_u16());
+            };
+            let is_again = asked.iter().any(|it| it == target(&next));
+            // A service that wants HTTPS may learn of it by another header than the one that is sent.
+            let is_upgrade = header("location")
+                .is_some_and(|it| it.to_lowercase().starts_with("https:"))
+                && !self.question.has_tls
+                && (is_again || url.scheme() == "http");
+            if is_upgrade {
+                break Answer::Status(head.status.as_u16());
+            }
+            if is_again || asked.len() > REDIRECTS_MAX {
+                break Answer::Loop;
+            }
+            url = next;
+        };
+        let is_redirected = asked.len() > 1 || matches!(answer, Answer::Status(300..400));
+        Fetched { stop: Stop { path, kind, answer, is_redirected }, html }
+    }
+
+    async fn send(&self, kind: Kind, url: &Url) -> Result<http::Answered, String> {
+        let mut question = self.question.clone();
+        question.headers.retain(|name, _| matches!(name.as_str(), "host" | "x-forwarded-proto"));
+        let accept = if kind == Kind::Page { "text/html,*/*;q=0.8" } else { "*/*" };
+        let own = [("user-agent", AGENT), ("accept", accept)];
+        question.headers.extend(own.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let scheme = if question.has_tls { "https" } else { "http" };
+        let origin = format!("{scheme}://{}", self.authority);
+        let address = format!("{origin}{}", target(url));
+        // A query may hold a secret.
+        let sent = http::send(&address, &question, self.user.clone()).await;
+        sent.map_err(|why| why.replace(&address, &origin))
+    }
+}
+
+/// Returns the path with its query.
+fn target(url: &Url) -> &str {
+    &url[Position::BeforePath..Position::AfterQuery]
+}
+
+async fn beginning(mut body: Incoming) -> Vec<u8> {
+    let (mut bytes, until) = (Vec::new(), Instant::now() + BODY_WITHIN);
+    while bytes.len() < BODY_BYTES_MAX
+        && let Ok(Some(Ok(frame))) = timeout_at(until, body.frame()).await
+    {
+        bytes.extend_from_slice(frame.data_ref().map_or(&[][..], |it| it));
+    }
+    bytes.truncate(BODY_BYTES_MAX);
+    bytes
+}

@@ -1,0 +1,98 @@
+//! Visits of a service that the test plays.
+
+use std::sync::{Arc, Mutex};
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+
+use super::*;
+
+/// Beginning of a page whose end is written again and again, until the client leaves.
+const ENDLESS: &str = "200 OK\r\ncontent-type: text/html\r\n\r\n<p>";
+
+/// Visits `/` of a service that answers each path by `answer`. Returns the findings, and the requests that have arrived.
+async fn visit(answer: fn(&str) -> String) -> (Vec<String>, Vec<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (authority, requests) = (listener.local_addr().unwrap().to_string(), Arc::default());
+    let arrived: Arc<Mutex<Vec<String>>> = Arc::clone(&requests);
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let mut request = [0; 2048];
+            let count = stream.read(&mut request).await.unwrap();
+            let request = String::from_utf8_lossy(&request[..count]).into_owned();
+            let text = answer(request.split(' ').nth(1).unwrap());
+            arrived.lock().unwrap().push(request);
+            tokio::spawn(async move {
+                let mut next = format!("HTTP/1.1 {text}");
+                for round in 0..100_000 {
+                    if stream.write_all(next.as_bytes()).await.is_err() || text != ENDLESS {
+                        return;
+                    }
+                    next = String::from_iter(
+                        (0..500).map(|it| format!("<img src=/{round}-{it}.png>")),
+                    );
+                }
+            });
+        }
+    });
+    let headers = [("host", "shop.example"), ("cookie", "admin=1")];
+    let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let question = HttpQuestion { headers, ..HttpQuestion::default() };
+    let visitor = Visitor { authority, question, user: None, within: Duration::from_secs(60) };
+    let stops = visitor.visit(&["/".to_owned()]).await;
+    (stops.iter().map(ToString::to_string).collect(), requests.lock().unwrap().clone())
+}
+
+fn page(html: &str) -> String {
+    format!("200 OK\r\ncontent-type: text/html\r\n\r\n{html}")
+}
+
+fn redirect(to: &str) -> String {
+    format!("302 Found\r\nset-cookie: a=b\r\nlocation: {to}\r\n\r\n")
+}
+
+#[tokio::test]
+async fn only_the_files_of_the_same_site_are_asked_for_and_without_cookies() {
+    let (found, requests) = visit(|path| match path {
+        "/" => redirect("http://shop.example/en/home"),
+        "/en/home" => page(
+            "<LINK REL='Preload StyleSheet' href=a.css?v=1&amp;w=2><link rel=icon href=/i.ico><a href=/delete>x</a>\
+             <!-- <script src=/old.js></script> --><script>document.write('<img src=/no.png>')</script>\
+             <script src=//cdn.example/x.js></script><img src='data:,x'><img src=http://shop.example:81/p.png>\
+             <base href=/static/><script src=' app.js '></script><img src=ü.png><img src=''>",
+        ),
+        "/en/a.css?v=1&w=2" => "200 OK\r\n\r\np {}".to_owned(),
+        "/static/app.js" => page("<!doctype html>"),
+        _ => "404 Not Found\r\n\r\n".to_owned(),
+    })
+    .await;
+    let wanted = [
+        "/ answers 200",
+        "the style sheet /en/a.css answers 200",
+        "the script /static/app.js answers with a page in place of the file",
+        "the image /static/%C3%BC.png answers 404",
+    ];
+    assert_eq!((found, requests.len()), (wanted.map(String::from).to_vec(), 5));
+    for request in requests {
+        assert!(request.starts_with("GET ") && request.contains("host: shop.example\r\n"));
+        assert!(request.contains("user-agent: baton-visit") && !request.contains("cookie"));
+    }
+}
+
+#[tokio::test]
+async fn a_redirect_to_https_or_to_another_host_is_no_loop() {
+    assert_eq!(visit(|_| redirect("/")).await.0, ["/ redirects in a loop"]);
+    assert_eq!(visit(|it| redirect(&format!("{it}a"))).await.0, ["/ redirects in a loop"]);
+    for answer in
+        [|_: &str| redirect("https://shop.example/"), |_: &str| redirect("//sso.example/")]
+    {
+        let (found, requests) = visit(answer).await;
+        assert_eq!((found, requests.len()), (vec!["/ answers 302".to_owned()], 1));
+    }
+}
+
+#[tokio::test]
+async fn a_page_of_a_gigabyte_with_millions_of_images_costs_nine_requests() {
+    let answer = |path: &str| if path == "/" { ENDLESS } else { "200 OK\r\n\r\n" }.to_owned();
+    assert_eq!(visit(answer).await.1.len(), 1 + IMAGES_MAX);
+}

@@ -1,0 +1,40 @@
+//! Copy of a build's output in the journal, for `baton logs`. The command writes it, and not the build, because it hides the secrets.
+
+use std::io::Write as _;
+use std::process::{Child, Command, Stdio};
+
+use baton_protocol::id::GroupName;
+
+use baton_service::output::unit_of_builds;
+
+/// Writer to the journal, under a unit that names the group.
+pub(super) struct Journal(Option<Child>);
+
+impl Journal {
+    /// Begins the copy. A build goes on without one, as its command prints each line.
+    pub(super) fn open(group: &GroupName) -> Self {
+        let mut command = Command::new("systemd-run");
+        command.args([
+            "--quiet",
+            "--collect",
+            "--pipe",
+            &format!("--unit={}", unit_of_builds(group)),
+        ]);
+        command.args(["systemd-cat", "--identifier=build", "--level-prefix=false"]);
+        Self(command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok())
+    }
+
+    /// Adds a line.
+    pub(super) fn write(&self, line: &str) {
+        if let Some(mut input) = self.0.as_ref().and_then(|it| it.stdin.as_ref()) {
+            let _ = writeln!(input, "{line}");
+        }
+    }
+}
+
+impl Drop for Journal {
+    /// Closes the input, which ends the unit.
+    fn drop(&mut self) {
+        self.0.as_mut().map(Child::wait);
+    }
+}

@@ -1,0 +1,91 @@
+//! Question what a user gets from a group: the node beside each balancer asks for the front page through its own site.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use baton_protocol::agent::reach::is_private;
+use baton_protocol::agent::visit::{Answer, NEW_ANSWERS_WITHIN};
+use baton_protocol::baton_toml::question::HttpQuestion;
+use baton_protocol::id::GroupName;
+use futures::future::join_all;
+
+use crate::driver::NodeHandle;
+use baton_api::view::SiteView;
+use baton_balancer::entrance::{self, Entrance, Found};
+use baton_service::visit::Visitor;
+
+/// Beginning of the question. The name of the group follows.
+const QUESTION: &str = "site ";
+
+/// Time limit for an answer: that of the page, that of its files, and a reading of the configuration.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(35);
+
+/// Missing files that are named.
+const MISSING_MAX: usize = 5;
+
+/// Returns the group that a question is about, if it is this one.
+pub(super) fn group_in(question: &[u8]) -> Option<GroupName> {
+    str::from_utf8(question).ok()?.strip_prefix(QUESTION)?.parse().ok()
+}
+
+/// Asks the nodes beside the balancers of a group. One that is not connected, has an older baton, or knows no address says nothing.
+pub(crate) async fn of(node: &NodeHandle, group: GroupName) -> Vec<SiteView> {
+    let question = format!("{QUESTION}{group}").into_bytes();
+    let watchers = node.look(move |this, _| {
+        let all = this.fleet().groups().get(&group).into_iter().flat_map(|it| &it.watchers);
+        let near =
+            all.filter(|it| **it == this.id() || this.connected().any(|other| other == **it));
+        Vec::from_iter(near.map(|it| (*it, this.fleet().called(*it))))
+    });
+    let answers = watchers.await.unwrap_or_default().into_iter().map(async |(id, balancer)| {
+        let answer = node.ask(id, question.clone(), ANSWERS_WITHIN).await?;
+        Some(SiteView { balancer, ..serde_json::from_slice::<Option<SiteView>>(&answer).ok()?? })
+    });
+    join_all(answers).await.into_iter().flatten().collect()
+}
+
+/// Answers the question. `is_http` says that the balancer is seen to reach the group by HTTP.
+pub(super) async fn answer(data_dir: PathBuf, group: GroupName, is_http: bool) -> Option<SiteView> {
+    match tokio::task::spawn_blocking(move || entrance::find(&data_dir, &group)).await.ok()? {
+        Found::At(entrance) if is_http => Some(visit(entrance).await),
+        Found::Missing(fix) => Some(SiteView { problem: Some(fix), ..SiteView::default() }),
+        Found::At(_) | Found::Unknown => None,
+    }
+}
+
+async fn visit(Entrance { address, site, path }: Entrance) -> SiteView {
+    let (scheme, usual_port) = if site.is_https { ("https", 443) } else { ("http", 80) };
+    let mut host = site.host.unwrap_or_else(|| name_of(address.ip()));
+    if address.port() != usual_port {
+        host += &format!(":{}", address.port());
+    }
+    let (url, headers) = (format!("{scheme}://{host}{path}"), [("host".to_owned(), host)].into());
+    let question = HttpQuestion { headers, has_tls: site.is_https, ..HttpQuestion::default() };
+    let (authority, began) = (address.to_string(), Instant::now());
+    let visitor = Visitor { authority, question, user: None, within: NEW_ANSWERS_WITHIN };
+    let stops = visitor.visit(&[path]).await;
+    let (page, files) = stops.split_first().map_or((None, &[][..]), |(it, rest)| (Some(it), rest));
+    let missing = files.iter().filter(|it| !it.answer.works()).take(MISSING_MAX);
+    SiteView {
+        balancer: String::new(),
+        status: page.and_then(|it| {
+            if let Answer::Status(status) = it.answer { Some(status) } else { None }
+        }),
+        problem: page.filter(|it| it.answer.is_broken()).map(|it| format!("{url} {}", it.answer)),
+        address: Some(url),
+        milliseconds: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
+        files: files.len(),
+        missing: missing.map(ToString::to_string).collect(),
+    }
+}
+
+/// Returns the address by which others know a site without a name, which this machine reaches at `local`.
+fn name_of(local: IpAddr) -> String {
+    let own = if_addrs::get_if_addrs().unwrap_or_default().into_iter().map(|it| it.ip());
+    let own = own.filter(|it| it.is_ipv4() && !it.is_loopback()).min_by_key(|it| is_private(*it));
+    match own.filter(|_| local.is_loopback()).unwrap_or(local) {
+        IpAddr::V4(ip) => ip.to_string(),
+        IpAddr::V6(ip) => format!("[{ip}]"),
+    }
+}

@@ -1,0 +1,153 @@
+//! Verdict on a visit: only a change for the worse fails a release.
+
+use super::{Answer, Kind, Stop, Tour};
+
+/// Findings of one visit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verdict {
+    /// Findings that fail the release.
+    pub faults: Vec<String>,
+    /// Pages among them, if all are pages whose failure another server may share.
+    pub doubted: Vec<String>,
+    /// Other findings.
+    pub warnings: Vec<String>,
+}
+
+/// Circumstances of a visit.
+#[derive(Clone, Copy, Debug)]
+pub struct Comparison<'a> {
+    /// Visit of the old instance, if there was one.
+    pub before: Option<&'a Tour>,
+    /// Paths of `[ready] pages`.
+    pub named: &'a [String],
+    /// Whether a balancer may serve files that the instance does not have.
+    pub has_balancer: bool,
+}
+
+enum Finding {
+    Fault(String),
+    Warning(String),
+}
+
+impl Comparison<'_> {
+    /// Judges the visit of a new instance.
+    pub fn judge(self, tour: &Tour) -> Verdict {
+        let (mut verdict, mut may_be_shared) = (Verdict::default(), true);
+        for stop in &tour.stops {
+            match if stop.kind == Kind::Page { self.page(stop) } else { self.file(stop) } {
+                Some(Finding::Fault(fault)) => {
+                    verdict.faults.push(fault);
+                    verdict.doubted.push(stop.path.clone());
+                    may_be_shared &= stop.kind == Kind::Page && stop.answer.is_broken();
+                }
+                Some(Finding::Warning(warning)) => verdict.warnings.push(warning),
+                None => {}
+            }
+        }
+        verdict.doubted.retain(|_| may_be_shared);
+        verdict
+    }
+
+    fn page(self, stop: &Stop) -> Option<Finding> {
+        if stop.answer.works() {
+            return None;
+        }
+        let old = self.before.and_then(|it| it.find(&stop.path)).map(|it| &it.answer);
+        let is_named = self.named.contains(&stop.path);
+        match old {
+            Some(Answer::Status(status @ ..500)) if stop.answer.is_broken() => {
+                Some(Finding::Fault(format!("{stop}, and answered {status} before")))
+            }
+            _ if is_named => {
+                let finding = format!("{stop}, and [ready] pages names it");
+                Some(match self.before {
+                    Some(_) => Finding::Fault(finding),
+                    None => Finding::Warning(finding),
+                })
+            }
+            Some(Answer::Status(status @ 200..400)) => {
+                Some(Finding::Warning(format!("{stop}, and answered {status} before")))
+            }
+            _ => stop.answer.is_broken().then(|| Finding::Warning(stop.to_string())),
+        }
+    }
+
+    /// A file is the instance's own matter if the old one has served others below the same first directory.
+    fn file(self, stop: &Stop) -> Option<Finding> {
+        let old = self.before.and_then(|it| it.find(&stop.path));
+        if stop.answer.works() || old.is_some_and(|it| !it.answer.works()) {
+            return None;
+        }
+        let mut beside = self.before.into_iter().flat_map(|it| &it.stops).filter(|it| {
+            it.kind != Kind::Page && first_directory(&it.path) == first_directory(&stop.path)
+        });
+        let is_missing = !matches!(stop.answer, Answer::Status(401 | 403 | 429));
+        match beside.any(|it| matches!(it.answer, Answer::Status(200..300))) {
+            true if stop.kind != Kind::Image && is_missing => {
+                Some(Finding::Fault(stop.to_string()))
+            }
+            false if self.has_balancer => None,
+            _ => Some(Finding::Warning(stop.to_string())),
+        }
+    }
+}
+
+/// Returns `static` for `/static/css/a.css`, and an empty name for `/a.css`.
+fn first_directory(path: &str) -> &str {
+    path.trim_start_matches('/').split_once('/').map_or("", |(first, _)| first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads words such as `/=200 /a.css=404`.
+    fn tour(words: &str) -> Tour {
+        let stop = |word: &str| {
+            let (path, answer) = word.split_once('=').unwrap();
+            let kind = match path.rsplit_once('.').map(|(_, end)| end) {
+                Some("css") => Kind::Style,
+                Some("png") => Kind::Image,
+                _ => Kind::Page,
+            };
+            let answer = match answer {
+                "loop" => Answer::Loop,
+                "page" => Answer::Page,
+                "none" => Answer::Silence("refused".to_owned()),
+                status => Answer::Status(status.parse().unwrap()),
+            };
+            Stop { path: path.to_owned(), kind, answer, is_redirected: false }
+        };
+        Tour { stops: words.split_whitespace().map(stop).collect(), output: String::new() }
+    }
+
+    #[test]
+    fn only_a_change_for_the_worse_fails_a_release() {
+        for (before, now, wanted) in [
+            (Some("/=200"), "/=500", "doubt"),
+            (Some("/=401"), "/=none", "doubt"),
+            (Some("/=301"), "/=loop", "doubt"),
+            (Some("/=200"), "/=301", "well"),
+            (Some("/=404"), "/=404", "well"),
+            (Some("/=200"), "/=404", "warning"),
+            (Some("/=500"), "/=500", "warning"),
+            (None, "/=500", "warning"),
+            (Some("/=200 /cart=404"), "/=200 /cart=404", "fault"),
+            (Some("/=200 /cart=500"), "/=200 /cart=500", "doubt"),
+            (None, "/=200 /cart=404", "warning"),
+            (Some("/=200 /s/1.css=200"), "/=200 /s/x/2.css=404", "fault"),
+            (Some("/=200 /1.png=200"), "/=200 /2.css=page", "fault"),
+            (Some("/=200 /s/1.css=200"), "/=200 /s/2.png=404", "warning"),
+            (Some("/=200 /s/1.css=200"), "/=200 /t/2.css=404", "well"),
+            (Some("/=200 /s/1.css=404"), "/=200 /s/2.css=404", "well"),
+            (Some("/=200 /s/1.css=200 /s/2.css=404"), "/=200 /s/2.css=404", "well"),
+        ] {
+            let (old, named) = (before.map(tour), ["/cart".to_owned()]);
+            let comparison = Comparison { before: old.as_ref(), named: &named, has_balancer: true };
+            let Verdict { faults, doubted, warnings } = comparison.judge(&tour(now));
+            let found = [("doubt", doubted), ("fault", faults), ("warning", warnings)];
+            let found = found.iter().find(|(_, all)| !all.is_empty());
+            assert_eq!(found.map_or("well", |(name, _)| name), wanted, "{before:?} {now}");
+        }
+    }
+}

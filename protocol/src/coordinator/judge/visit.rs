@@ -1,0 +1,48 @@
+//! Rollouts whose new instances cannot be served, through no fault of the release: a page fails everywhere, or a balancer is locked out.
+
+use super::RolloutEvaluation;
+use crate::fleet::command::Verdict;
+use crate::fleet::rollout::RolloutPhase;
+use crate::id::NodeId;
+use crate::level::Level;
+use crate::limits::PAGE_BYTES_MAX;
+use crate::text;
+
+/// Beginning of the reason for which such a rollout is blocked.
+pub const SHARED_PAGE: &str = "a page fails on other servers, too";
+
+impl RolloutEvaluation<'_> {
+    /// Whether a page fails on a new instance, and on those with which it is compared.
+    pub(super) fn shares_page(self) -> bool {
+        self.evidence.doubts(self.name).is_some_and(|it| it.shared.is_some())
+    }
+
+    /// Blocks the rollout while that is so, and unblocks it afterwards.
+    pub(super) fn shared_page(self) -> Option<Verdict> {
+        let says_so = matches!(&self.rollout.phase, RolloutPhase::Blocked { reason, .. } if reason.starts_with(SHARED_PAGE));
+        let Some(shared) = self.evidence.doubts(self.name)?.shared.as_ref() else {
+            return (says_so && self.evidence.has_listened(self.now)).then_some(Verdict::Unblock);
+        };
+        let reason = format!(
+            "{SHARED_PAGE}: {} on the new instance of {}, and on the one that serves on {}. Something that both depend on seems to be down, \
+             and the rollout goes on when that is back. A correction can be deployed meanwhile. For the cause: {}",
+            text::shorten(&shared.path, PAGE_BYTES_MAX),
+            self.called(shared.holder),
+            self.called(shared.witness),
+            self.log()
+        );
+        (!says_so).then_some(Verdict::Block { reason })
+    }
+
+    /// Names a server with the release whose service is ready, and to which a balancer cannot connect.
+    pub(super) fn out_of_reach(self) -> Option<String> {
+        if self.fleet.level() < Level::FIFTH || self.group.is_going_back() {
+            return None;
+        }
+        let has_release = |node: &NodeId| {
+            self.service(*node).is_some_and(|it| it.condition_on(self.rollout.release).is_some())
+        };
+        let mut updated = self.group.counted().chain(self.newcomers()).filter(has_release);
+        updated.find_map(|node| self.evidence.out_of_reach(self.now, self.fleet, self.name, node))
+    }
+}
