@@ -80,15 +80,18 @@ impl Activation {
                 format!("{verb} {}", Vec::from_iter(names.into_iter().cloned()).join(", "))
             })
         };
-        let mut words =
-            match Vec::from_iter([("set", set), ("unset", unset)].into_iter().filter_map(part)) {
-                parts if parts.is_empty() => format!("{group} has these settings already"),
-                parts => format!(
-                    "{}{} for {group}",
-                    if request.dry_run { "would " } else { "" },
-                    parts.join(" and ")
-                ),
-            };
+        let mut words = match Vec::from_iter(
+            [(if request.undo { "restore" } else { "set" }, set), ("unset", unset)]
+                .into_iter()
+                .filter_map(part),
+        ) {
+            parts if parts.is_empty() => format!("{group} has these settings already"),
+            parts => format!(
+                "{}{} for {group}",
+                if request.dry_run { "would " } else { "" },
+                parts.join(" and ")
+            ),
+        };
         let view = view_of(shared, group).await?;
         // So it is after `baton import`. The rollout cannot go on before a later command has named the servers.
         let has_no_servers = view.settings.defined

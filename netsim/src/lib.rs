@@ -72,6 +72,8 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::ShutdownBlamed => return scenario!("holders-shut-down.toml"),
         Mutant::VisitIgnored => return scenario!("front-page-fails.toml"),
         Mutant::SharedPageBlamed => return scenario!("front-page-fails-everywhere.toml"),
+        Mutant::HangsIgnored => return scenario!("pages-hang.toml"),
+        Mutant::SuspicionIgnored => return scenario!("quiet-site.toml"),
         Mutant::ErrorsIgnored => return scenario!("release-errs.toml"),
         Mutant::SharedErrorsBlamed | Mutant::AlarmLeftOut => {
             return scenario!("errors-everywhere.toml");
@@ -104,7 +106,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 90] = [
+pub const MUTANTS: [Mutant; 92] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -195,4 +197,6 @@ pub const MUTANTS: [Mutant; 90] = [
     Mutant::VariablesByAnyOperator,
     Mutant::VisitIgnored,
     Mutant::SharedPageBlamed,
+    Mutant::HangsIgnored,
+    Mutant::SuspicionIgnored,
 ];

@@ -53,7 +53,7 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 15] = [
+const FEATURES: [(Level, &str); 17] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -90,6 +90,8 @@ const FEATURES: [(Level, &str); 15] = [
         Level::FIFTH,
         "a new instance is visited before it gets users, and baton.toml can have ready.pages",
     ),
+    (Level::FIFTH, "the error guard notices requests that hang, redirects and slow answers"),
+    (Level::FIFTH, "baton env undo brings the previous values back"),
 ];
 
 impl Default for Level {

@@ -188,6 +188,10 @@ pub enum Mutant {
     VisitIgnored,
     /// A release is blamed for a page that fails on the old one, too.
     SharedPageBlamed,
+    /// Requests that get no answer count for nothing.
+    HangsIgnored,
+    /// Only a release that is clearly worse holds up a rollout.
+    SuspicionIgnored,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no
     /// bug to detect, but a lie that must do no harm.
     AuthorsUnchecked,

@@ -89,7 +89,9 @@ impl Command {
             | Self::Scrub(_) => NamedServer(Feed::Nothing),
 
             Self::Env(env::Command::Set { .. }) => AnyServer(Feed::Secret),
-            Self::Env(env::Command::Unset { .. } | env::Command::List { .. })
+            Self::Env(
+                env::Command::Unset { .. } | env::Command::Undo { .. } | env::Command::List { .. },
+            )
             | Self::Key(
                 key::Command::New { .. } | key::Command::List | key::Command::Remove { .. },
             )

@@ -79,6 +79,17 @@ pub enum Command {
         #[command(flatten)]
         options: NewValues,
     },
+    /// Bring back the values from before the last change of variables or vars, and restart the servers in turn.
+    ///
+    /// If changes still wait for a deployment, drops those instead. Variables for builds only stay as they are.
+    ///
+    /// Example:  baton env undo -g web
+    Undo {
+        #[command(flatten)]
+        group: GroupOption,
+        #[command(flatten)]
+        activation: Activation,
+    },
     /// List the names of the variables. No command shows their values.
     List {
         #[command(flatten)]
@@ -122,7 +133,7 @@ impl Command {
                 ))
             }
             Self::Set { names, .. } | Self::Unset { names, .. } => check_names(names),
-            Self::Import { .. } | Self::List { .. } => Ok(()),
+            Self::Import { .. } | Self::Undo { .. } | Self::List { .. } => Ok(()),
         }
     }
 }
@@ -208,6 +219,10 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             activation
                 .change(shared, &group, SettingsRequest { variables, ..Default::default() })
                 .await
+        }
+        Command::Undo { group, activation } => {
+            let request = SettingsRequest { undo: true, ..Default::default() };
+            activation.change(shared, &group.resolve(&client).await?, request).await
         }
         Command::Import { file, env_file, archive, options } => {
             if let Some(laptop) = &shared.laptop {

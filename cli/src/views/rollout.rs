@@ -39,6 +39,8 @@ pub struct Report {
     /// Notes on users' files that were reported, and warnings of visits.
     notes: BTreeSet<String>,
     causes: Causes,
+    /// Time at which the reason for a wait of the error guard was reported last.
+    suspicion_told_at: Option<Instant>,
 }
 
 impl Report {
@@ -53,6 +55,7 @@ impl Report {
             traffic_told_at: Instant::now(),
             notes: BTreeSet::new(),
             causes: Causes::default(),
+            suspicion_told_at: None,
         }
     }
 
@@ -87,6 +90,13 @@ impl Report {
             let cause =
                 node.cause.as_deref().filter(|_| node.failure.is_none() && view.reason.is_none());
             lines.extend(self.causes.news(&node.name, cause));
+        }
+        // While a server is on its way, the rollout does not wait for the guard.
+        let is_due = view.permits == 0
+            && self.suspicion_told_at.is_none_or(|it| it.elapsed() >= TRAFFIC_EVERY * 2);
+        if let Some(suspicion) = view.suspicion.as_ref().filter(|_| is_due) {
+            self.suspicion_told_at = Some(Instant::now());
+            lines.push(format!("the rollout waits for more requests: {suspicion}"));
         }
         lines
     }
@@ -186,10 +196,12 @@ fn headline(view: &RolloutView) -> String {
 /// Describes the traffic of each version in one line, if there is anything to tell.
 pub fn traffic(view: &RolloutView) -> Option<String> {
     let versions = &view.traffic.as_ref()?.versions;
-    let is_news = versions
-        .iter()
-        .any(|it| it.restarts > 0 || it.requests.is_some_and(|count| count.total() > 0));
-    is_news.then(|| versions.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+    let is_news = versions.iter().any(|it| {
+        it.restarts > 0
+            || it.requests.is_some_and(|count| count.total() + count.details.unanswered > 0)
+    });
+    let versions = Vec::from_iter(versions.iter().map(ToString::to_string)).join("; ");
+    is_news.then(|| format!("{versions} (during the rollout)"))
 }
 
 /// Names the current stage, if there are several, or the step of a blue-green rollout.

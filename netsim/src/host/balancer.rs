@@ -6,7 +6,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use baton_protocol::agent::balancer::{AgentLink, BalancerStatus, Server as Seen, Weighting};
-use baton_protocol::agent::requests::RequestCount;
+use baton_protocol::agent::requests::{Details, RequestCount};
 use baton_protocol::agent::steering::{Answer, Lane, weights};
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::node::Input;
@@ -356,8 +356,11 @@ impl World {
             self.judge.users.note(self.now, served);
             let refused = u64::from(served == Served::FailedByRelease && load.refuses);
             let failed = u64::from(served != Served::Well) - refused;
-            balancer.servers.entry((host, slot)).or_default().requests +=
-                RequestCount { served: 1 - failed, failed, refused };
+            let count = match served == Served::FailedByRelease && load.hangs {
+                true => Details { unanswered: 1, ..Details::default() }.into(),
+                false => RequestCount { refused, ..RequestCount::new(1 - failed, failed) },
+            };
+            balancer.servers.entry((host, slot)).or_default().requests += count;
         }
     }
 

@@ -73,7 +73,7 @@ impl World {
             }
             Follow::Visit(number) => {
                 let (delay, tour) = (self.within(VISIT_WITHIN), self.front_page(host, slot));
-                let event = ServiceEvent::Visited(number, Tour::of_front_page(tour));
+                let event = ServiceEvent::Visited(number, Tour::of_front_page("/", tour));
                 self.after(delay, Event::News(host, News::Seen { daemon_run, slot, event }));
             }
             Follow::Assets(release) => {

@@ -33,7 +33,7 @@ impl World {
                 self.tell_of_site(host, ServiceEvent::Exited { reason: "stopped".to_owned() })
             }
             ServiceAction::Visit(VisitOrder { number, .. }) => {
-                let tour = Tour::of_front_page(Answer::Status(200));
+                let tour = Tour::of_front_page("/", Answer::Status(200));
                 self.tell_of_site(host, ServiceEvent::Visited(number, tour));
             }
             _ => {}

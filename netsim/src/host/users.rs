@@ -28,6 +28,8 @@ pub(crate) struct Load {
     pub(crate) release_errors: u64,
     /// Whether that release answers them with 404, as a site does that has vanished.
     pub(crate) refuses: bool,
+    /// Whether that release lets them hang, until their clients leave.
+    pub(crate) hangs: bool,
     /// Host on which a further share fails with any release, and that share.
     pub(crate) bad_server: Option<(Host, u64)>,
     /// Time for which the first release serves before the next one is seeded.
@@ -42,6 +44,7 @@ impl Default for Load {
             errors: 0,
             release_errors: 1_000,
             refuses: false,
+            hangs: false,
             bad_server: None,
             before: Duration::ZERO,
         }

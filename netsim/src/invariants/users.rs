@@ -30,7 +30,12 @@ const REQUESTS_MIN: usize = 100;
 /// Forbidden state: its description, the seconds for which it is tolerated, and the function that finds it.
 type Rule = (&'static str, u64, fn(&World, &Group) -> bool);
 
-const RULES: [Rule; 8] = [
+const RULES: [Rule; 9] = [
+    (
+        "rule Error guard: the last old server leaves for a release that has served nobody",
+        0,
+        leaves_for_dead_release,
+    ),
     (
         "rule Visit: a server asks for users with a release whose front page fails",
         0,
@@ -141,11 +146,28 @@ pub(super) fn check_action(
     }
 }
 
+/// Whether a release that errs lets its requests hang. These count only after 20 s, in which a new instance may be cold.
+fn hangs(world: &World) -> bool {
+    world.shape.balancer.as_ref().and_then(|it| it.load.as_ref()).is_some_and(|it| it.hangs)
+}
+
 fn behaves(world: &World, group: &Group, behavior: ReleaseBehavior) -> bool {
     group
         .active()
         .and_then(|it| world.catalog.get(&it.release))
         .is_some_and(|it| it.behavior == behavior)
+}
+
+/// This holds only in scenarios in which users have come before the rollout, and none of their requests has failed.
+fn leaves_for_dead_release(world: &World, group: &Group) -> bool {
+    let load = world.shape.balancer.as_ref().and_then(|it| it.load.as_ref());
+    let is_plain =
+        load.is_some_and(|it| it.release_errors == 1_000 && it.errors == 0 && !it.before.is_zero());
+    let is_last = world.judge.users.reached.len() == group.counted().count();
+    is_plain
+        && is_last
+        && behaves(world, group, ReleaseBehavior::Errs)
+        && group.active().is_some_and(|it| !it.is_back() && !it.skips_guard)
 }
 
 fn serves_broken_page(world: &World, _: &Group) -> bool {
@@ -172,6 +194,7 @@ fn spreads_errors(world: &World, group: &Group) -> bool {
         it.phase == RolloutPhase::Forward && !it.skips_guard && it.previous.is_some_and(is_good)
     });
     is_guarded
+        && !hangs(world)
         && !way_back::goes_back(&world.judge.newest)
         && behaves(world, group, ReleaseBehavior::Errs)
         && world.judge.users.exceed(10, |it| it == Served::FailedByRelease)
@@ -195,10 +218,10 @@ fn takes_out_for_database(world: &World, _: &Group) -> bool {
 }
 
 fn keeps_in_for_release(world: &World, group: &Group) -> bool {
-    let hangs = |it: &SimulatedHost| {
+    let is_kept = |it: &SimulatedHost| {
         it.service.listens() && !it.service.is_ready() && it.service.answer == AgentAnswer::Up
     };
-    behaves(world, group, ReleaseBehavior::Hangs) && world.hosts.iter().any(hangs)
+    behaves(world, group, ReleaseBehavior::Hangs) && world.hosts.iter().any(is_kept)
 }
 
 /// `baton status` says "All is well" only if `Evidence::trouble` finds none.
@@ -209,5 +232,7 @@ fn overlooks_errors(world: &World, _: &Group) -> bool {
         let (fleet, group) = (daemon.fleet(), daemon.fleet().groups().get(&name)?);
         Some(daemon.coordinator()?.evidence().trouble(now, fleet, (&name, group)).is_none())
     };
-    world.judge.users.exceed(3, |it| it != Served::Well) && sees_no_trouble() == Some(true)
+    !hangs(world)
+        && world.judge.users.exceed(3, |it| it != Served::Well)
+        && sees_no_trouble() == Some(true)
 }

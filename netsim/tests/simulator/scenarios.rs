@@ -49,6 +49,8 @@ fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
         (Mutant::ForeignPortBelieved, "rule Port"),
         (Mutant::VisitIgnored, "whose front page fails"),
         (Mutant::SharedPageBlamed, "a page that fails everywhere"),
+        (Mutant::HangsIgnored, "the last old server leaves"),
+        (Mutant::SuspicionIgnored, "the last old server leaves"),
         (Mutant::WatchSkipped, "rule Watch"),
         (Mutant::ErrorsIgnored, "its release fails many requests"),
         (Mutant::RefusalsIgnored, "its release fails many requests"),

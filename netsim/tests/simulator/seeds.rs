@@ -160,6 +160,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::ConnectionsNotKept
         | Mutant::VisitIgnored
         | Mutant::SharedPageBlamed
+        | Mutant::HangsIgnored
+        | Mutant::SuspicionIgnored
         | Mutant::ErrorsIgnored
         | Mutant::RefusalsIgnored
         | Mutant::ShutdownBlamed

@@ -53,6 +53,9 @@ pub struct SettingsRequest {
     /// Whether the error guard leaves the rollout alone.
     #[serde(default)]
     pub no_error_guard: bool,
+    /// Whether the values from before the last change come back, in place of any new ones.
+    #[serde(default)]
+    pub undo: bool,
     /// Whether the answer only names what would change.
     #[serde(default)]
     pub dry_run: bool,

@@ -22,6 +22,7 @@ use super::Balancer;
 use super::Sight;
 use super::configuration::relist::Relisting;
 use super::entrance::{self, Found};
+use super::pace::Pace;
 use super::processes::Counter;
 use super::state_file::{self, StateFile};
 use super::stats::{self, ConfiguredWeights};
@@ -68,6 +69,7 @@ pub struct Reader {
     data_dir: PathBuf,
     sites: BTreeMap<GroupName, Site>,
     sites_due: Instant,
+    paces: BTreeMap<GroupName, BTreeMap<ServerName, Pace>>,
 }
 
 impl Reader {
@@ -81,6 +83,7 @@ impl Reader {
             data_dir: data_dir.to_owned(),
             sites: BTreeMap::new(),
             sites_due: Instant::now(),
+            paces: BTreeMap::new(),
         }
     }
 
@@ -101,7 +104,7 @@ impl Reader {
 impl Balancer for Reader {
     async fn look(&mut self) -> Vec<Sight> {
         self.read_sites();
-        let (Self { haproxy, files, old, sites, .. }, mut readings) = (self, Vec::new());
+        let (Self { haproxy, files, old, sites, paces, .. }, mut readings) = (self, Vec::new());
         let answers = haproxy.read().await;
         for ((group, backends), file) in haproxy.backends.iter().zip(files) {
             let ((mut status, _), backend) = (status_of(backends, &answers), first_of(backends));
@@ -109,6 +112,20 @@ impl Balancer for Reader {
                 && let Err(reason) = haproxy.add_old_requests(old, answers, backend, servers).await
             {
                 status = BalancerStatus::Unreadable { reason };
+            }
+            if let (Ok(answers), BalancerStatus::Seen(servers)) = (&answers, &mut status) {
+                let paces = paces.entry(group.clone()).or_default();
+                paces.retain(|name, _| servers.contains_key(name));
+                for (name, figures) in stats::figures(&answers.statistics, backend) {
+                    if let Some(count) = servers.get_mut(&name).and_then(|it| it.requests.as_mut())
+                    {
+                        *count = paces.entry(name).or_default().complete(
+                            Instant::now(),
+                            *count,
+                            figures,
+                        );
+                    }
+                }
             }
             // The file comes first: once the leader knows of a drain, a restart of HAProxy must not undo it.
             match (&answers, &status) {

@@ -1,14 +1,17 @@
 //! Load balancers beside this node.
 //!
-//! * `haproxy`, `stats`, `checks`, `processes`, `state_file`: reading HAProxy; `configuration`: changing its file
+//! * `haproxy`, `stats`, `pace`, `checks`, `processes`, `state_file`: reading HAProxy; `configuration`: changing its file
 //! * `nginx`: steering and reading nginx; `reach`: the address that a balancer gets for a server; `entrance`: the one at which users come in
+//! * `backlog`: requests that wait
 
+mod backlog;
 pub mod checks;
 pub mod configuration;
 pub mod entrance;
 pub mod haproxy;
 pub mod invitation;
 pub mod nginx;
+mod pace;
 pub mod processes;
 pub mod program;
 pub mod reach;

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use baton_protocol::agent::balancer::{AgentLink, Server, Weighting};
-use baton_protocol::agent::requests::RequestCount;
+use baton_protocol::agent::requests::{Details, RequestCount};
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::limits::{BALANCER_SERVERS_MAX, BALANCER_STATE_BYTES_MAX};
 use baton_protocol::slot::ServerName;
+
+use crate::pace::Figures;
 
 /// Weight of each server in HAProxy's configuration.
 pub(super) type ConfiguredWeights = BTreeMap<ServerName, u32>;
@@ -103,11 +105,11 @@ impl Columns {
                 .iter()
                 .try_fold(0, |sum: u64, place| sum.checked_add(field((*place)?)?.parse().ok()?))
         };
-        let [.., refused] = self.served;
-        let requests = sum(&self.served)
-            .zip(sum(&self.failed))
-            .zip(sum(&[refused]))
-            .map(|((served, failed), refused)| RequestCount { served, failed, refused });
+        let [.., redirected, refused] = self.served;
+        let requests = sum(&self.served).zip(sum(&self.failed)).and_then(|(served, failed)| {
+            let details = Details { redirected: sum(&[redirected])?, ..Details::default() };
+            Some(RequestCount { served, failed, refused: sum(&[refused])?, details })
+        });
         Some((
             name,
             Server {
@@ -121,6 +123,7 @@ impl Columns {
                 requests,
                 has_http_check,
                 waiting: 0,
+                failing_paths: Vec::new(),
                 address: self.address.and_then(field).and_then(|it| it.parse().ok()),
             },
         ))
@@ -210,6 +213,25 @@ pub(super) fn all(
         let (name, server) = columns.server(line, "", &ConfiguredWeights::new())?;
         Some((fields(line).nth(columns.backend)?.to_owned(), name, server))
     }))
+}
+
+/// Returns the figures of each server of a backend from an answer to `show stat`.
+pub(super) fn figures(answer: &str, backend: &str) -> BTreeMap<ServerName, Figures> {
+    let Ok((columns, lines)) = table(answer) else { return BTreeMap::new() };
+    let head = answer.lines().next().unwrap_or_default();
+    let places = ["stot", "wretr", "wredis", "hrsp_other", "rtime"]
+        .map(|name| head.split(',').position(|it| it == name));
+    let own = lines.lines().filter(|line| fields(line).nth(columns.backend) == Some(backend));
+    let figures = |line| {
+        let [all, retried, moved, odd, mean] =
+            places.map(|it| fields(line).nth(it?)?.parse::<u64>().ok());
+        let sent = [retried?, moved?, odd?].into_iter().fold(all?, u64::saturating_sub);
+        Some((
+            fields(line).nth(columns.name)?.parse().ok()?,
+            Figures { sent, mean: mean?.min(u32::MAX.into()) },
+        ))
+    };
+    own.filter_map(figures).collect()
 }
 
 /// Splits an answer to `show stat` into its head and its other lines. The error quotes other answers.

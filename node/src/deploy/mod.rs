@@ -141,7 +141,8 @@ pub async fn begin(
     // Packing can take long, so first refuse what would be refused for any release.
     let plan = plan::planned(&caller.client, group, None).await?;
     if let Some(release) = &known
-        && let Some(rollout) = repetition::under_way(caller, request, &plan, release).await
+        && let Some(rollout) =
+            repetition::under_way(caller, request, &plan, (release, direction)).await
     {
         return Ok(rollout);
     }
@@ -184,7 +185,9 @@ async fn order(
 ) -> Result<Accepted, Failed> {
     let (client, group) = (&caller.client, &request.group);
     let mut plan = plan::planned(client, group, Some(&release)).await?;
-    if let Some(rollout) = repetition::under_way(caller, request, &plan, &release).await {
+    if let Some(rollout) =
+        repetition::under_way(caller, request, &plan, (&release, direction)).await
+    {
         return Ok(rollout);
     }
     plan.frozen.take_if(|_| direction == Direction::Urgent);

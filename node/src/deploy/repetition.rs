@@ -5,7 +5,8 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use baton_protocol::fleet::command::Order;
+use baton_protocol::fleet::command::{Direction, Order};
+use baton_protocol::fleet::findings::GuardResult;
 
 use super::{Request, Typed};
 use crate::build;
@@ -93,11 +94,16 @@ pub(super) async fn under_way(
     caller: &Caller,
     request: &Request,
     plan: &Plan,
-    release: &str,
+    (release, direction): (&str, Direction),
 ) -> Option<Accepted> {
     let rollout = caller.client.rollout(&request.group, &Which::default()).await.ok()?;
-    let has_failed =
-        rollout.phase == RolloutState::Paused && rollout.awaits_correction && !rollout.back;
+    // To resume would overrule the error guard. A follower tries no release twice, and a resumed rollout keeps its options.
+    let has_failed = rollout.phase == RolloutState::Paused
+        && rollout.awaits_correction
+        && !rollout.back
+        && rollout.error_guard.as_ref().is_none_or(|it| it.result != Some(GuardResult::Failed))
+        && direction != Direction::Once
+        && !request.no_error_guard;
     if plan.conflict.is_none() || (request.typed == Typed::Here && !has_failed) {
         return None;
     }

@@ -65,7 +65,13 @@ pub struct Server {
     /// Address to which the balancer sends, if it tells that.
     #[serde(with = "Field::<5>")]
     pub address: Option<SocketAddr>,
+    /// Methods and paths that have failed most often in the last minute, each with its count, if the balancer tells them.
+    #[serde(with = "Field::<5>")]
+    pub failing_paths: Vec<(String, u32)>,
 }
+
+/// Paths that a server of a balancer reports, and that a finding names.
+pub const PATHS_MAX: usize = 3;
 
 impl Server {
     /// Returns the words that name the address after the server's name, as " at 10.0.0.2"; none if it is unknown.
@@ -87,6 +93,7 @@ impl Server {
             has_http_check: false,
             waiting: 0,
             address: None,
+            failing_paths: Vec::new(),
         }
     }
 }

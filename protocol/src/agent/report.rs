@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::agent::balancer::{BalancerReading, BalancerStatus};
 use crate::agent::gates::GateReadings;
 use crate::agent::remark::Remark;
+use crate::agent::requests::Details;
 use crate::agent::visit::{Site, VisitReport};
 use crate::codec::Field;
 use crate::id::{GroupName, Incarnation, PermitId, ReleaseId, RevisionId, RolloutId, Round};
@@ -52,7 +53,10 @@ impl Report {
         self.remarks.clear();
         for reading in self.balancers.values_mut() {
             if let BalancerStatus::Seen(servers) = &mut reading.status {
-                servers.values_mut().for_each(|server| server.address = None);
+                for server in servers.values_mut() {
+                    (server.address, server.failing_paths) = Default::default();
+                    server.requests.iter_mut().for_each(|it| it.details = Details::default());
+                }
             }
         }
     }

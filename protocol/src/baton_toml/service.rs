@@ -10,7 +10,7 @@ use super::job::{JobSpec, JobTitle};
 use super::question::HttpQuestion;
 use super::task::{TaskSpec, TaskTitle};
 pub use super::template::TemplateError;
-use crate::agent::visit::FRONT_PAGE;
+use crate::agent::visit::Site;
 use crate::artifact::path::SafePath;
 pub use crate::baton_toml::reader::{
     BuildSpec, EXAMPLE, LEAST_FILE, ServiceFile, SpecError, fill, http_port, parse, variables,
@@ -131,16 +131,17 @@ impl Readiness {
         Self { probe, interval, timeout, deadline, question: HttpQuestion::default(), pages: None }
     }
 
-    /// Returns the pages of a visit; `None` if there is no visit. `has_site` says that a balancer reaches the service by HTTP.
-    pub fn visited(&self, has_site: bool) -> Option<Vec<String>> {
+    /// Returns the pages of a visit; `None` if there is no visit. With a `site`, a balancer reaches the service by HTTP.
+    pub fn visited(&self, site: Option<&Site>) -> Option<Vec<String>> {
         let is_on = match (&self.pages, &self.probe) {
             (Some(pages), _) => !pages.is_empty(),
             (None, Probe::Http(_)) => true,
             (None, Probe::Grpc(_)) => false,
-            (None, Probe::Tcp(_) | Probe::Command(_) | Probe::Nothing(())) => has_site,
+            (None, Probe::Tcp(_) | Probe::Command(_) | Probe::Nothing(())) => site.is_some(),
         };
-        let further = self.pages.iter().flatten().filter(|it| *it != FRONT_PAGE).cloned();
-        is_on.then(|| [FRONT_PAGE.to_owned()].into_iter().chain(further).collect())
+        let front = Site::front_page_of(site);
+        let further = self.pages.iter().flatten().filter(|it| *it != front).cloned();
+        is_on.then(|| [front.to_owned()].into_iter().chain(further).collect())
     }
 
     /// Returns the path at which a balancer gets the same answer with a plain request, if there is one.

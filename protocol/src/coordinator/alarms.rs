@@ -5,19 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::errors::comparison::periods_of;
 use super::errors::history::{RequestHistory, second};
 use super::errors::statistics::{Assessment, Certainty, Measure, assess};
+use super::errors::symptom::Symptom;
 use super::evidence::Evidence;
 use crate::agent::requests::RequestCount;
 use crate::fleet::Fleet;
 use crate::fleet::group::Group;
-use crate::fleet::health::{AlarmKind, CRASH_COUNTS_FOR, CRASHES_MAX, HealthRecord};
-use crate::fleet::rollout::{Rollout, RolloutPhase};
+use crate::fleet::health::{AlarmKind, BLAMED_FOR, CRASH_COUNTS_FOR, CRASHES_MAX, HealthRecord};
+use crate::fleet::rollout::Rollout;
 use crate::id::{GroupName, LogIndex, NodeId, ReleaseId};
 use crate::mutant::{self, Mutant};
 use crate::text;
 use crate::time::{Instant, UnixTime};
 
-/// Seconds after the end of a rollout in which a rise of errors is put down to its release.
-const BLAMED_FOR: u64 = 1_800;
+/// Share of the requests that must hang for an alarm, whatever it was before. Clients give many up on a service with long polling.
+const HANGING_SHARE: f64 = 0.75;
 /// Measure of a service that is well whatever it was before. Twice this share is many errors: 20 %.
 const TOLERABLE: RequestCount = RequestCount::new(900_000, 100_000);
 /// Number of the latest seconds with requests that are judged. An alarm ends that long after its cause at most.
@@ -59,10 +60,11 @@ impl Checkup<'_> {
             }
         }
         // In a shared failure, the errors are no news.
-        let users = self
-            .shared_failure()
-            .or_else(|| self.errors(&running))
-            .or_else(|| self.vanished(&running));
+        let users = self.shared_failure().or_else(|| {
+            let (kind, finding) = self.errors(&running).or_else(|| self.symptoms())?;
+            let group = (self.name, self.group);
+            Some((kind, finding + &self.evidence.failing_paths(self.now, self.fleet, group, None)))
+        });
         let alarms: BTreeMap<_, _> = users.into_iter().chain(self.crash_loop(&running)).collect();
         let is_news = !crashes.is_empty() || !alarms.keys().eq(health.alarms.keys());
         is_news.then(|| HealthRecord { group: self.name.clone(), alarms, crashes })
@@ -120,14 +122,10 @@ impl Checkup<'_> {
             && let Some(found) = self.judge(AlarmKind::ErrorRise, all.values().copied(), before)
             && !is_one_server(history, from, count, running.len())
         {
-            let version = self.fleet.version_of(rollout.release);
-            return Some((
-                AlarmKind::ErrorRise,
-                format!(
-                    "{} requests have failed with {version}, and {before} before its rollout",
-                    found.tried
-                ),
-            ));
+            let change = self.change(rollout);
+            let finding =
+                format!("{} requests have failed with {change}, and {before} before", found.tried);
+            return Some((AlarmKind::ErrorRise, finding));
         }
         let kind = AlarmKind::ManyErrors;
         if let Some(found) = self.judge(kind, all.into_values(), TOLERABLE) {
@@ -140,35 +138,61 @@ impl Checkup<'_> {
         ))
     }
 
-    /// Finds that the release in service refuses most requests, which its predecessor did not.
-    fn vanished(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<(AlarmKind, String)> {
+    /// Finds that most requests go wrong in a way that they did not before the last change, or that most hang.
+    fn symptoms(self) -> Option<(AlarmKind, String)> {
         let history =
             self.evidence.requests(self.name).filter(|_| !self.group.policy.error_guard_off)?;
-        let (rollout, before) = self.suspect_rollout()?;
-        let from = second(self.now).saturating_sub(PERIODS as u64);
-        let all = history
-            .series(from, |node, it| it == rollout.release && running.get(&node) == Some(&it));
-        all.values().copied().sum::<RequestCount>().has_vanished(before).then_some(())?;
-        // The history forgets the previous release, and the alarm must outlast that.
-        let has_lost_users = history.has_lost_users((rollout.release, from), rollout.previous?);
-        (has_lost_users || self.is_on(AlarmKind::ErrorRise)).then_some(())?;
-        let found =
-            self.judge(AlarmKind::ErrorRise, all.values().map(|it| it.strict()), before.strict())?;
-        let version = self.fleet.version_of(rollout.release);
-        let finding = format!(
-            "{} requests have got answers such as 403 and 404 with {version}, and {} before its rollout",
-            found.tried,
-            before.strict()
-        );
-        Some((AlarmKind::ErrorRise, finding))
+        let (release, from) = (self.group.stable?, second(self.now).saturating_sub(PERIODS as u64));
+        let recent = |symptom: Symptom| history.warm((release, 0), symptom.excused_for(), from);
+        let judge = |kind, symptom: Symptom, usual| {
+            let series = history.by(symptom, (release, 0)).series(from, |_, it| it == release);
+            self.judge(kind, series.into_values(), usual)
+        };
+        let rise = |symptom: Symptom| {
+            let (rollout, before) = self.suspect_rollout()?;
+            let counts = match symptom {
+                // The history forgets the previous release, and the alarm must outlast that.
+                Symptom::Refused => {
+                    history.has_lost_users((release, from), rollout.previous?)
+                        || self.is_on(AlarmKind::ErrorRise)
+                }
+                Symptom::Redirected => !rollout.findings.redirects_are_meant,
+                Symptom::Unanswered | Symptom::Slow => true,
+            };
+            (counts && symptom.prevails(recent(symptom), before)).then_some(())?;
+            let before = symptom.as_failures(before);
+            let found = judge(AlarmKind::ErrorRise, symptom, before)?;
+            let (change, words) = (self.change(rollout), symptom.in_words());
+            let finding = format!(
+                "{} requests have failed with {change}, and {before} before, counting {words}",
+                found.tried
+            );
+            Some((AlarmKind::ErrorRise, finding))
+        };
+        Symptom::ALL.into_iter().find_map(rise).or_else(|| {
+            let (kind, hang) = (AlarmKind::ManyErrors, Symptom::Unanswered);
+            let found = (hang.share(recent(hang)) > HANGING_SHARE)
+                .then(|| judge(kind, hang, TOLERABLE))??;
+            Some((
+                kind,
+                format!("{} requests have failed, counting {}", found.tried, hang.in_words()),
+            ))
+        })
     }
 
-    /// Returns the rollout that has brought the release in service, and the requests before it, if a rise would be put down to it.
+    /// Returns words for what a rollout has brought.
+    fn change(self, rollout: &Rollout) -> String {
+        let version = self.fleet.version_of(rollout.release);
+        match &rollout.settings {
+            Some(step) if rollout.restart => format!("the new {}", step.names),
+            Some(step) => format!("{version} and the new {}", step.names),
+            None => version,
+        }
+    }
+
+    /// Returns the last change of the release or the settings, and the requests before it, if a rise would be put down to it.
     fn suspect_rollout(&self) -> Option<(&Rollout, RequestCount)> {
-        let rollout =
-            self.group.rollouts.iter().rfind(|it| {
-                it.phase == RolloutPhase::Done && it.previous.is_some() && !it.restart
-            })?;
+        let rollout = self.group.last_change()?;
         let is_recent =
             self.wall.0.abs_diff(rollout.ended_at?.0) < BLAMED_FOR && self.group.active().is_none();
         let errors =

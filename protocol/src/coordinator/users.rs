@@ -1,5 +1,8 @@
 //! Evidence about what the users get: requests that the balancers count, and probes that fail.
 
+use core::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -7,15 +10,19 @@ use super::errors::history::{CounterId, RequestHistory, second};
 use super::evidence::Evidence;
 use super::outage::Outage;
 use super::traffic::server_name;
-use crate::agent::balancer::{BalancerStatus, Server};
+use crate::agent::balancer::{BalancerStatus, PATHS_MAX, Server};
 use crate::agent::remark::{Effect, Remark};
 use crate::agent::report::ServiceReport;
 use crate::fleet::Fleet;
 use crate::fleet::group::{Group, Ports, Standing};
 use crate::fleet::rollout::Rollout;
 use crate::fleet::rollout::RolloutPhase;
-use crate::id::{GroupName, NodeId};
+use crate::id::{GroupName, NodeId, ReleaseId};
+use crate::text;
 use crate::time::Instant;
+
+/// Bytes of a method and its path in a finding.
+const PATH_BYTES_MAX: usize = 120;
 
 /// Reason why baton must not say that all is well with a group (rule All is well of `docs/safety.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -145,12 +152,45 @@ impl Evidence {
         })
     }
 
+    /// Returns words such as ". Most often: POST /cart, GET /" for the servers that run `release`, or for all; none if no path is known.
+    pub(super) fn failing_paths(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        group: (&GroupName, &Group),
+        release: Option<ReleaseId>,
+    ) -> String {
+        let mut counts = BTreeMap::<_, u32>::new();
+        for (_, server, service) in
+            group.1.watchers.iter().flat_map(|it| self.balanced(now, fleet, group, *it))
+        {
+            let is_chosen =
+                release.is_none() || service.is_some_and(|(it, _)| it.release == release);
+            for (path, count) in server.failing_paths.iter().take(PATHS_MAX).filter(|_| is_chosen) {
+                let sum = counts.entry(path).or_default();
+                *sum = sum.saturating_add(*count);
+            }
+        }
+        let mut paths = Vec::from_iter(counts);
+        paths.sort_by_key(|(_, count)| Reverse(*count));
+        let named =
+            paths.iter().take(PATHS_MAX).map(|(path, _)| text::shorten(path, PATH_BYTES_MAX));
+        match Vec::from_iter(named).join(", ") {
+            none if none.is_empty() => none,
+            paths => format!(". Most often: {paths}"),
+        }
+    }
+
     /// Counts the requests in the last report of `watcher`.
     pub(super) fn count_requests(&mut self, now: Instant, fleet: &Fleet, watcher: NodeId) {
         for (name, group) in fleet.groups().iter().filter(|(_, it)| it.watchers.contains(&watcher))
         {
             let mut history = self.requests.remove(name).unwrap_or_default();
             history.timeline.follow(second(now), group.active().map(|it| it.id));
+            // Requests with replaced settings say nothing about the present ones.
+            if let Some(done) = group.rollouts.last().filter(|it| it.phase == RolloutPhase::Done) {
+                history.succeed(done.release, done.counted_as());
+            }
             for (id, server, service) in self.balanced(now, fleet, (name, group), watcher) {
                 let updated = service
                     .zip(group.active())

@@ -34,6 +34,9 @@ pub struct Findings {
     /// Site that a balancer has in front of the group. Visits send its name.
     #[serde(with = "Field::<5>")]
     pub site: Option<Site>,
+    /// Whether a visit has seen a reason for which the release answers with more redirects.
+    #[serde(with = "Field::<5>")]
+    pub redirects_are_meant: bool,
 }
 
 /// Requests by which the error guard judges a release.

@@ -20,6 +20,8 @@ use crate::time::UnixTime;
 pub const CRASHES_MAX: usize = 32;
 /// Seconds for which a crash counts toward a crash loop.
 pub const CRASH_COUNTS_FOR: u64 = 600;
+/// Seconds after the end of a rollout in which a rise of errors is put down to it.
+pub const BLAMED_FOR: u64 = 1_800;
 /// Number of crashes that are a loop, on whichever servers.
 const LOOP_CRASHES: u32 = 3;
 
@@ -160,27 +162,6 @@ impl Fleet {
         health.crashes.drain(..health.crashes.len().saturating_sub(CRASHES_MAX));
         health.recorded.retain(|node, _| members.contains_key(node));
         Ok(Vec::new())
-    }
-
-    /// Describes an alarm in one line, with the command that helps now.
-    pub fn describe_alarm(
-        &self,
-        name: &GroupName,
-        group: &Group,
-        (kind, alarm): (&AlarmKind, &Alarm),
-    ) -> String {
-        let log = log_of(name, group.switches_files);
-        let next = match (kind, group.rollback_target()) {
-            (AlarmKind::SharedFailure, _) => {
-                format!("Check what they all depend on, such as the database: {log}")
-            }
-            _ if group.is_going_back() => "The group is going back".to_owned(),
-            (_, Some(earlier)) => {
-                format!("To go back to {}: baton rollback -g {name}", self.version_of(earlier))
-            }
-            (_, None) => format!("For the cause: {log}"),
-        };
-        format!("{}. {next}", alarm.finding)
     }
 }
 

@@ -20,6 +20,7 @@
 //! * [`cap`]: members out of service in each protected set; `takeover`: return after the majority of the voters was lost
 
 pub mod absence;
+mod advice;
 pub mod audit;
 pub mod authority;
 pub mod canary;

@@ -466,13 +466,13 @@ impl Fleet {
         let service = self.group(name)?.service.as_ref();
         let header = self.releases.get(&release).map(|it| &it.header);
         let header = header.filter(|it| self.level < Level::FOURTH || service == Some(&it.service));
-        let sequence = header.map(|it| it.sequence);
+        let (sequence, level) = (header.map(|it| it.sequence), self.level);
         let group = self.group_mut(name)?;
         (group.stable, group.switches_files) = (Some(release), switches_files);
         group.completed.retain(|earlier| *earlier != release);
         group.completed.push(release);
         group.sequence = group.sequence.max(sequence);
-        group.complete_settings();
+        group.complete_settings(level);
         self.end(name, RolloutPhase::Done, now)
     }
 

@@ -9,6 +9,7 @@ use baton_api::view::{PastRollout, RolloutState, RolloutView};
 use baton_node::deploy;
 use baton_node::deploy::wait::wait;
 use baton_protocol::fleet::command::{Direction, Order};
+use baton_protocol::id::GroupName;
 
 use super::{confirm, latest, order, past};
 use crate::context::Shared;
@@ -16,6 +17,9 @@ use crate::group_option::GroupOption;
 use crate::output::tell_line;
 use crate::value::parse_duration;
 use crate::views::rollout::follow;
+
+/// Time for which a rollback waits for its plan. Users may suffer meanwhile.
+const PLANNED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Return to the previous release, or to an older one.
 ///
@@ -76,6 +80,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     // A catch-up changes no release, so the rollout before it is the one to take back.
     if is_ordered || (to.is_none() && !last.over && !last.catches_up) {
         if !is_ordered {
+            warn_of_tasks(shared, &group, last.previous.as_deref()).await;
             order(shared, &group, Order::Rollback).await?;
         }
         set_limits().await?;
@@ -92,10 +97,21 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         Some(version) => version,
         None => before(&last, &past(shared, &group).await?)?,
     };
+    warn_of_tasks(shared, &group, Some(&version)).await;
     let started = deploy::start(&caller, group.clone(), version.clone(), Direction::Back).await?;
     shared.tell(|| format!("{group} goes back to {version}"));
     set_limits().await?;
     follow(&caller, shared.output, &group, started, no_wait, timeout).await
+}
+
+/// Names the tasks that have run since a version. Without a plan, the order that follows says what is wrong.
+async fn warn_of_tasks(shared: &Shared, group: &GroupName, version: Option<&str>) {
+    let client = shared.client();
+    let plan =
+        tokio::time::timeout(PLANNED_WITHIN, deploy::plan::planned(&client, group, version)).await;
+    if let Some(tasks) = plan.ok().and_then(Result::ok).and_then(|it| it.tasks_since) {
+        tell_line(&format!("warning: {tasks}"));
+    }
 }
 
 /// Returns the version that was in service before a rollout that is over. A repeated rollback must not bring back the release from

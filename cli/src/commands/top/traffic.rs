@@ -33,6 +33,9 @@ pub(super) fn lines(group: &GroupView, width: usize) -> Vec<String> {
     if let Some(guard) = under_way.and_then(|it| it.error_guard.as_ref()) {
         lines.extend(wrap(&format!("error guard: {}", guard.text), width));
     }
+    if let Some(suspicion) = under_way.and_then(|it| it.suspicion.as_ref()) {
+        lines.extend(wrap(&format!("waits for more requests: {suspicion}"), width));
+    }
     lines
 }
 

@@ -122,6 +122,9 @@ pub struct Plan {
     /// Paths of `persist` and volumes that would not outlast a release, each with its servers and its remedy.
     #[serde(default)]
     pub lost_data: Vec<String>,
+    /// Sentence about the tasks that have run since the group had this release.
+    #[serde(default)]
+    pub tasks_since: Option<String>,
     /// Servers on which the release would not start, each with the reason. The release is refused.
     #[serde(default)]
     pub unfit: BTreeMap<String, String>,
@@ -245,6 +248,7 @@ pub fn plan(
         own_files: Vec::new(),
         variables: Vec::new(),
         lost_data: Vec::new(),
+        tasks_since: release.and_then(|it| fleet.tasks_since(group, it)),
         unfit: BTreeMap::new(),
         blocked: None,
         is_provisional: false,

@@ -72,6 +72,9 @@ pub struct RolloutView {
     pub left_behind: Vec<String>,
     /// Judgment of the error guard, as of the last decision.
     pub error_guard: Option<ErrorGuardView>,
+    /// Reason why the error guard waits for more requests; known to the leader alone.
+    #[serde(default)]
+    pub suspicion: Option<String>,
     /// Traffic of each version; known to the leader alone.
     pub traffic: Option<RolloutTraffic>,
     /// Rest of the watch after the last server; known to the leader alone.
@@ -514,7 +517,8 @@ pub fn rollout_summary(
         replaced_by: rollout.replaced_by.map(|release| fleet.version_of(release)),
         goes_back: is_last && group.is_going_back(),
         left_behind: rollout.findings.left_behind.iter().map(|node| fleet.called(*node)).collect(),
-        error_guard: traffic::error_guard(fleet, group, rollout),
+        error_guard: traffic::error_guard(this, group, rollout),
+        suspicion: judged.and_then(|(it, progress)| it.suspicion(progress)),
         traffic: traffic::of_last_rollout(this, now, (name, group)).filter(|_| is_last),
         watch_left_seconds: judged
             .filter(|_| phase == RolloutState::Forward)

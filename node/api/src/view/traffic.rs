@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_protocol::agent::balancer::Weighting;
 use baton_protocol::agent::requests::RequestCount;
 use baton_protocol::coordinator::errors::history::{answering_release, second};
+use baton_protocol::coordinator::errors::symptom::Symptom;
 use baton_protocol::coordinator::evidence::Evidence;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::canary::Weight;
@@ -21,6 +22,9 @@ use serde::{Deserialize, Serialize};
 
 /// Seconds for which the requests of a group are shown.
 const RECENT_SECONDS: u64 = 60;
+
+/// Share of failed requests up to which a release is clean.
+const CLEAN_SHARE: f64 = 0.01;
 
 /// Traffic of one version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -41,7 +45,16 @@ impl fmt::Display for VersionTraffic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.version)?;
         self.weight_percent.iter().try_for_each(|it| write!(f, "weight {it} %, "))?;
-        self.requests.iter().try_for_each(|it| write!(f, "{it} requests failed, "))?;
+        if let Some(count) = self.requests {
+            write!(f, "{count} requests failed, ")?;
+            if count.details.unanswered > 0 {
+                write!(f, "{} unanswered, ", count.details.unanswered)?;
+            }
+            count
+                .typical_milliseconds()
+                .iter()
+                .try_for_each(|it| write!(f, "typically {it} ms, "))?;
+        }
         write!(f, "{} restart{}", self.restarts, if self.restarts == 1 { "" } else { "s" })
     }
 }
@@ -62,6 +75,9 @@ pub struct ErrorGuardView {
     pub result: Option<GuardResult>,
     /// Result in one line.
     pub text: String,
+    /// Whether hardly any request of the release has failed or gone unanswered. One that has passed may only be no worse than the last.
+    #[serde(default)]
+    pub is_clean: bool,
 }
 
 type Named<'a> = (&'a GroupName, &'a Group);
@@ -72,7 +88,9 @@ pub(super) fn recent(this: &Node, now: Instant, (name, group): Named<'_>) -> Vec
     let mut counts: BTreeMap<_, RequestCount> = BTreeMap::new();
     let from = second(now).saturating_sub(RECENT_SECONDS);
     let totals = evidence.requests(name).into_iter().flat_map(|it| it.totals(from));
-    for ((_, release), count) in totals.filter(|(_, count)| count.total() > 0) {
+    for ((_, release), count) in
+        totals.filter(|(_, count)| count.total() + count.details.unanswered > 0)
+    {
         *counts.entry(release).or_default() += count;
     }
     let counts = counts.into_iter().map(|(release, count)| (release, vec![count])).collect();
@@ -161,12 +179,18 @@ pub(super) fn blind_spot(fleet: &Fleet, group: &Group, is_counted: bool) -> Opti
 }
 
 /// Returns the guard's judgment of a rollout; `None` for a restart or a return to an earlier release.
-pub(super) fn error_guard(
-    fleet: &Fleet,
-    group: &Group,
-    rollout: &Rollout,
-) -> Option<ErrorGuardView> {
-    let record = rollout.findings.errors;
+pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Option<ErrorGuardView> {
+    // The log has the counts of the last decision, and the leader shows later ones beside them.
+    let (fleet, mut record) = (this.fleet(), rollout.findings.errors);
+    let history = this.coordinator().and_then(|it| it.evidence().requests(&rollout.group));
+    if let Some(timeline) =
+        history.map(|it| &it.timeline).filter(|it| it.rollout == Some(rollout.id))
+        && let Some((record, previous)) = record.as_mut().zip(rollout.previous)
+        && timeline.total(rollout.counted_as()).total() >= record.release.total()
+    {
+        (record.release, record.previous) =
+            (timeline.total(rollout.counted_as()), timeline.total(previous));
+    }
     let not_judged = |why: &str| format!("errors not judged: {why}");
     let is_unproven = |it: &ErrorRecord| it.result != GuardResult::Failed;
     if let Some((ErrorRecord { release, .. }, line)) =
@@ -175,7 +199,11 @@ pub(super) fn error_guard(
         let text = not_judged(&format!(
             "{line}. Of the counted requests, {release} failed. For the edit that helps: baton doctor"
         ));
-        return Some(ErrorGuardView { result: Some(GuardResult::Uncounted), text });
+        return Some(ErrorGuardView {
+            result: Some(GuardResult::Uncounted),
+            text,
+            is_clean: false,
+        });
     }
     let text = match record {
         Some(ErrorRecord { result: GuardResult::TooFewRequests, release, .. }) => {
@@ -197,7 +225,11 @@ pub(super) fn error_guard(
             } else {
                 (fleet.version_of(rollout.release), fleet.version_of(rollout.previous?))
             };
-            format!("failed requests: {release} with {new}, {} with {old}", previous + before)
+            let of_old = match previous.total() {
+                0 => format!("{before} with {old} before the rollout"),
+                _ => format!("{previous} with {old}, during the rollout"),
+            };
+            format!("failed requests: {release} with {new}, {of_old}")
         }
         _ if rollout.restart || group.is_return(rollout) => return None,
         _ if rollout.skips_guard => not_judged("--no-error-guard"),
@@ -208,5 +240,7 @@ pub(super) fn error_guard(
             blind_spot(fleet, group, record.is_none())?
         )),
     };
-    Some(ErrorGuardView { result: record.map(|it| it.result), text })
+    let is_clean =
+        record.is_some_and(|it| Symptom::Unanswered.as_failures(it.release).share() <= CLEAN_SHARE);
+    Some(ErrorGuardView { result: record.map(|it| it.result), text, is_clean })
 }

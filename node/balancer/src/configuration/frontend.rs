@@ -22,7 +22,11 @@ pub(crate) fn entrance(config: &str, backend: &str, file: &Path) -> Found {
         let binds = section.iter().filter(|it| keyword(it) == "bind");
         binds.filter(|it| words(it).all(|word| word != "accept-proxy")).filter_map(move |bind| {
             let address = entrance::local_address(words(bind).nth(1)?.split(',').next()?)?;
-            let site = Site { host: host.clone()?, is_https: words(bind).any(|it| it == "ssl") };
+            let site = Site {
+                host: host.clone()?,
+                is_https: words(bind).any(|it| it == "ssl"),
+                front_page: None,
+            };
             Some(Entrance { address, site, path: "/".to_owned() })
         })
     });

@@ -2,6 +2,7 @@
 
 use baton_protocol::agent::visit::Site;
 use baton_protocol::id::GroupName;
+use baton_protocol::limits::PAGE_BYTES_MAX;
 
 use super::blocks::Block;
 use super::files::Places;
@@ -40,13 +41,23 @@ pub(super) fn among(users: &[Block<'_>]) -> Option<Entrance> {
             ("", name) if name.starts_with('@') => Some("/"),
             _ => None,
         };
+        // The service gets the path of the location, unless `proxy_pass` or `rewrite` gives it another.
+        let own =
+            block.pass().map(|it| it.rest).filter(|it| it.starts_with('/') && !it.contains('$'));
+        let inside = own.or(path.filter(|_| block.own.all("rewrite").next().is_none()));
+        let front_page =
+            inside.filter(|it| (2..=PAGE_BYTES_MAX).contains(&it.len())).map(str::to_owned);
         let mut listens = Vec::from_iter(block.site().all("listen").map(|it| it.words.clone()));
         if listens.is_empty() {
             listens.push(vec!["listen", "80"]);
         }
         listens.retain(|words| !words.iter().any(|it| matches!(*it, "proxy_protocol" | "quic")));
         listens.into_iter().filter_map(move |words| {
-            let site = Site { host: host.clone(), is_https: words.contains(&"ssl") };
+            let site = Site {
+                host: host.clone(),
+                is_https: words.contains(&"ssl"),
+                front_page: front_page.clone(),
+            };
             let address = entrance::local_address(words.get(1)?)?;
             Some(Entrance { address, site, path: path?.to_owned() })
         })

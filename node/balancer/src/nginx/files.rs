@@ -13,8 +13,8 @@ use super::layout::Layout;
 
 const HEAD: &str = "# baton writes this file, and replaces any edit.\n";
 
-/// Fields of baton's log. A request that its client has given up has the status 499. Version 0.4 reads up to the second `|`.
-const LOG_FORMAT: &str = "$upstream_addr|$upstream_status |$upstream_header_time|$upstream_response_time|$status|$proxy_host";
+/// Fields of baton's log, with `@` for the beginning of the group's variables. The path has no query. A request that its client has given up has the status 499. Version 0.4 reads up to the second `|`.
+const LOG_FORMAT: &str = "$upstream_addr|$upstream_status |$upstream_header_time|$upstream_response_time|$status|$proxy_host|$request_method $@_path";
 
 /// Header that the include for a whole location sets.
 pub(super) struct Header {
@@ -207,8 +207,10 @@ impl Files<'_> {
     /// A POST fails if its server closes the idle connection just then, and gunicorn does so after 2 s. So nginx closes it first.
     fn http(&self) -> String {
         let (name, own) = (self.prefix(), own_upstream(self.group));
+        let fields = LOG_FORMAT.replace('@', &name);
         let mut text = format!(
-            "{HEAD}log_format {name} '{LOG_FORMAT}';\n\
+            "{HEAD}log_format {name} '{fields}';\n\
+             map $request_uri ${name}_path {{ default ''; '~^(?<baton_path>[^?;#]{{0,100}})' $baton_path; }}\n\
              map $http_upgrade ${name}_upgrade {{ default ''; ~*^websocket$ upgrade; }}\n\
              map $http_host ${name}_port {{ default ''; '~(?<baton_port>:[0-9]+)$' $baton_port; }}\n"
         );

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use baton_protocol::agent::balancer::{OF_NGINX, Server, Weighting};
 use baton_protocol::agent::remark::Remark;
-use baton_protocol::agent::requests::RequestCount;
+use baton_protocol::agent::requests::{Details, RequestCount};
 use baton_protocol::agent::visit::Site;
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::ServerName;
@@ -14,11 +15,13 @@ use baton_protocol::slot::ServerName;
 use super::files::{Files, Places, Servers, servers_in};
 use super::layout::Layout;
 use super::log::Log;
+use super::paths::FailingPaths;
 use super::probe::Lanes;
 use super::program::{self, Program};
 use super::review::Review;
 use super::syntax::{self, Texts};
 use super::workers::Held;
+use crate::backlog::Backlog;
 use crate::configuration::lookup;
 use crate::configuration::mandate::Mandate;
 use baton_files::file;
@@ -36,7 +39,15 @@ pub(super) struct Group {
     layout: Layout,
     pub(super) remarks: Vec<Remark>,
     log: Log,
-    requests: Option<BTreeMap<ServerName, RequestCount>>,
+    requests: Option<BTreeMap<ServerName, Requests>>,
+}
+
+/// Requests of one server.
+#[derive(Default)]
+struct Requests {
+    ended: RequestCount,
+    paths: FailingPaths,
+    open: Backlog,
 }
 
 /// Whether nginx may get a list in which no server gets users. The file has such a list only for the moment of a reload.
@@ -86,7 +97,8 @@ impl Group {
         }
     }
 
-    pub(super) fn count(&mut self) {
+    /// Counts the requests that have ended. `open` has the connections to each address, if they were counted anew.
+    pub(super) fn count(&mut self, open: Option<&BTreeMap<SocketAddr, u64>>) {
         let upstream = self.layout.upstream.as_deref().unwrap_or_default();
         let Some(new) =
             self.log.read(&self.places.log, upstream).ok().filter(|_| self.layout.is_logged)
@@ -94,9 +106,13 @@ impl Group {
             self.requests = None;
             return;
         };
-        let earlier = self.requests.take().unwrap_or_default();
+        let (mut earlier, now) = (self.requests.take().unwrap_or_default(), Instant::now());
         let sum = |(name, (at, _)): (&ServerName, &(SocketAddr, _))| {
-            (name.clone(), earlier.get(name).into_iter().chain(new.get(at)).copied().sum())
+            let (mut requests, new) = (earlier.remove(name).unwrap_or_default(), new.get(at));
+            requests.ended += new.map(|it| it.count).unwrap_or_default();
+            requests.paths.add(now, new.map_or(&[], |it| &it.failed));
+            open.inspect(|it| requests.open.observe(now, it.get(at).copied().unwrap_or(0)));
+            (name.clone(), requests)
         };
         self.requests = Some(self.loaded.iter().map(sum).collect());
     }
@@ -226,8 +242,12 @@ impl Group {
                 .filter(|(worker, _)| needs(**worker, *at))
                 .map(|(_, it)| it.waiting)
                 .sum();
-            server.requests =
-                self.requests.as_ref().map(|it| it.get(name).copied().unwrap_or_default());
+            let own = self.requests.as_ref().and_then(|it| it.get(name));
+            let count = own.map(|it| {
+                it.ended + Details { lingering: it.open.grown, ..Details::default() }.into()
+            });
+            server.requests = self.requests.as_ref().map(|_| count.unwrap_or_default());
+            server.failing_paths = own.map(|it| it.paths.most()).unwrap_or_default();
             if let Some(method) = &self.layout.method {
                 server.weighting = Weighting::Ignored { algorithm: format!("{OF_NGINX}{method}") };
             }

@@ -8,14 +8,22 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use baton_protocol::agent::requests::RequestCount;
+use baton_protocol::agent::requests::{Details, RequestCount};
 use rustix::fs::{Mode, OFlags};
 
 /// Size from which the file is emptied. Lines that arrive in that instant are not counted.
 const BYTES_MAX: u64 = 1024 * 1024;
 
-/// Bytes that one look reads: 300,000 requests.
+/// Bytes that one look reads: about 100,000 requests.
 const READ_BYTES_MAX: u64 = 8 * BYTES_MAX;
+
+/// Requests of one server that have ended.
+#[derive(Debug, Default)]
+pub(super) struct Ended {
+    pub(super) count: RequestCount,
+    /// Method and path of each that has failed, or got no answer.
+    pub(super) failed: Vec<String>,
+}
 
 /// Reader of one log.
 #[derive(Debug, Default)]
@@ -30,7 +38,7 @@ impl Log {
         &mut self,
         path: &Path,
         upstream: &str,
-    ) -> io::Result<BTreeMap<SocketAddr, RequestCount>> {
+    ) -> io::Result<BTreeMap<SocketAddr, Ended>> {
         // nginx's user may own the directory.
         let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let mut file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
@@ -54,32 +62,48 @@ impl Log {
     }
 }
 
-/// Counts lines such as `10.0.0.1:80, 10.0.0.2:80|502, 200 |0.1, 0.1|0.1, 0.2|200|shop`. Each attempt counts for its server. One that
+/// Counts lines such as `10.0.0.1:80, 10.0.0.2:80|502, 200 |-, 0.1|0.1, 0.2|200|shop|GET /`. Each attempt counts for its server. One that
 /// the client has given up has no status. The log has the requests of all upstreams, and those may share their servers.
-pub(super) fn counts(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, RequestCount> {
+pub(super) fn counts(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, Ended> {
     fn items(list: &str) -> impl Iterator<Item = &str> {
         list.split(' ').filter(|it| *it != ":").map(|it| it.trim_end_matches(','))
     }
-    let attempts = lines.lines().filter_map(|line| {
-        let mut fields = line.splitn(6, '|');
-        let (addresses, statuses) = (fields.next()?, fields.next()?);
+    let mut counts = BTreeMap::<_, Ended>::new();
+    for line in lines.lines() {
+        let mut fields = line.splitn(7, '|');
+        let [addresses, statuses, times, _, own, last, request] =
+            [(); 7].map(|()| fields.next().unwrap_or_default());
         // A colon separates the upstreams of a request that nginx has redirected. It names only that of the last location.
-        let addresses = match fields.nth(3) {
-            Some(last) if !matches!(last, "-" | "") && !last.eq_ignore_ascii_case(upstream) => {
-                addresses.rsplit_once(" : ")?.0
-            }
-            _ => addresses,
+        let addresses = match matches!(last, "-" | "") || last.eq_ignore_ascii_case(upstream) {
+            true => addresses,
+            false => addresses.rsplit_once(" : ").unwrap_or_default().0,
         };
-        Some(items(addresses).zip(items(statuses)))
-    });
-    let mut counts = BTreeMap::<_, RequestCount>::new();
-    for (address, status) in attempts.flatten() {
-        let (Ok(address), Ok(status)) = (address.parse(), status.parse::<u16>()) else { continue };
-        *counts.entry(address).or_default() += match status {
-            500.. => RequestCount::new(0, 1),
-            400.. => RequestCount { refused: 1, ..RequestCount::new(1, 0) },
-            _ => RequestCount::new(1, 0),
-        };
+        let times = items(times).map(|it| it.parse::<f64>().ok()).chain(std::iter::repeat(None));
+        for ((address, status), seconds) in items(addresses).zip(items(statuses)).zip(times) {
+            let Ok(address) = address.parse() else { continue };
+            let timed = seconds
+                .map(|it| Details::timed(1, (it * 1_000.0).round() as u64))
+                .unwrap_or_default();
+            let served = |refused, redirected| RequestCount {
+                served: 1,
+                failed: 0,
+                refused,
+                details: Details { redirected, ..timed },
+            };
+            let count = match status.parse::<u16>() {
+                Err(_) if own == "499" => Details { unanswered: 1, ..Details::default() }.into(),
+                Err(_) => continue,
+                Ok(500..) => RequestCount::new(0, 1),
+                Ok(400..) => served(1, 0),
+                Ok(304 | ..300) => served(0, 0),
+                Ok(_) => served(0, 1),
+            };
+            let ended = counts.entry(address).or_default();
+            ended.count += count;
+            ended
+                .failed
+                .extend((count.served == 0 && !request.is_empty()).then(|| request.to_owned()));
+        }
     }
     counts
 }

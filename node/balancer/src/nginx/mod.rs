@@ -4,7 +4,8 @@
 //! * `syntax`: what a configuration says; `blocks`: what its blocks inherit; `layout`: what it does with one group;
 //!   `entrance`: where its users come in
 //! * `site_logs`: where requests are counted; `review`: lines that work against baton; `takeover`: upstreams of other people
-//! * `files`: texts that baton writes; `program`: nginx's test and reload; `workers`: its processes; `log`: its counts
+//! * `files`: texts that baton writes; `program`: nginx's test and reload; `workers`: its processes; `log`: its counts;
+//!   `paths`: the requests that fail most
 //! * `probe`: questions to the servers; `steering`: the node's loop; `group`: its state for one group; `apply`: the command
 
 mod apply;
@@ -14,6 +15,7 @@ mod files;
 mod group;
 mod layout;
 mod log;
+mod paths;
 mod probe;
 mod program;
 mod review;

@@ -17,10 +17,14 @@ use super::workers::{Held, Workers};
 use crate::configuration::mandate;
 use crate::configuration::relist::Relisting;
 use crate::{Balancer, Sight};
-use baton_host::shutdown;
+use baton_host::{shutdown, tcp_table};
 
 /// Pause after a test or a reload has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
+
+/// Least pause between two counts of the connections, also in multiples of a count's own time. A busy machine has many.
+const COUNT_EVERY: Duration = Duration::from_secs(1);
+const COUNT_PAUSE_FACTOR: u32 = 200;
 
 /// nginx as a [`Balancer`].
 pub struct Steering {
@@ -39,6 +43,8 @@ pub struct Steering {
     failure: Option<(Instant, String)>,
     /// Whether the machine is known to shut down.
     is_ending: bool,
+    /// Time from which the connections are counted again.
+    count_from: Instant,
 }
 
 /// Lets nginx test its configuration. If that fails, baton's own files may be the cause: they are written anew if that helps.
@@ -78,7 +84,19 @@ impl Steering {
             targets: BTreeMap::new(),
             failure: None,
             is_ending: false,
+            count_from: Instant::now(),
         }
+    }
+
+    /// Counts the connections of this machine to each address, if that is due.
+    fn connections(&mut self) -> Option<BTreeMap<SocketAddr, u64>> {
+        let began = Some(Instant::now()).filter(|it| *it >= self.count_from)?;
+        let mut counts = BTreeMap::new();
+        for connection in tcp_table::connections(std::process::id()).ok()? {
+            *counts.entry(connection.peer).or_default() += 1;
+        }
+        self.count_from = began + (began.elapsed() * COUNT_PAUSE_FACTOR).max(COUNT_EVERY);
+        Some(counts)
     }
 
     /// Brings nginx to the wanted servers, and returns the connections of its old workers.
@@ -153,7 +171,8 @@ fn changed_at(path: &Path) -> Option<SystemTime> {
 impl Balancer for Steering {
     async fn look(&mut self) -> Vec<Sight> {
         join_all(self.groups.iter_mut().map(|it| it.ask(&self.data_dir))).await;
-        self.groups.iter_mut().for_each(Group::count);
+        let open = self.connections();
+        self.groups.iter_mut().for_each(|it| it.count(open.as_ref()));
         let held = match &self.failure {
             Some((at, why)) if at.elapsed() < RETRY_AFTER => Err(why.clone()),
             _ => {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use baton_protocol::agent::listing::{Entry, List};
 use baton_protocol::agent::remark::Remark;
-use baton_protocol::agent::requests::RequestCount;
+use baton_protocol::agent::requests::{Details, RequestCount};
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::fleet::group::Ports;
 use baton_protocol::id::NodeId;
@@ -255,9 +255,30 @@ fn each_attempt_counts_for_its_server() {
          10.0.0.1:80|- |-|3.0|499|x\n10.0.0.1:80|500 |0.1|0.1|500|other\n10.0.0.1:80 : [::1]:80|504 : 200 |- : 1|9 : 1|504|other\n",
         "x",
     );
-    let of = |at: &str| counts[&at.parse::<SocketAddr>().unwrap()];
-    assert_eq!(of("10.0.0.1:80"), RequestCount::new(1, 2));
-    assert_eq!(of("[::1]:80"), RequestCount { served: 2, failed: 0, refused: 1 });
+    let of = |at: &str| counts[&at.parse::<SocketAddr>().unwrap()].count;
+    assert_eq!(
+        of("10.0.0.1:80"),
+        RequestCount::new(1, 2) + Details { unanswered: 1, ..Details::default() }.into()
+    );
+    assert_eq!(of("[::1]:80"), RequestCount { refused: 1, ..RequestCount::new(2, 0) });
+}
+
+#[test]
+fn a_stream_is_quick_and_304_is_no_redirect() {
+    let lines = [
+        "101 |0.015|600.0|101|x|GET /chat",
+        "304 |0.015|0.015|304|x|GET /",
+        "302 |4.095|4.095|302|x|GET /",
+        "500 |0.1|0.1|500|x|POST /a|b",
+    ];
+    let mut counts =
+        log::counts(&String::from_iter(lines.map(|it| format!("10.0.0.1:80|{it}\n"))), "x");
+    let log::Ended { count, failed } = counts.pop_first().unwrap().1;
+    assert_eq!(
+        (count.details.slow, count.details.redirected, count.typical_milliseconds()),
+        (1, 1, Some(101))
+    );
+    assert_eq!(failed, ["POST /a|b"]);
 }
 
 #[test]
@@ -266,7 +287,7 @@ fn a_log_is_counted_once_across_a_rotation_and_stays_small() {
     let (path, line, mut log) = (dir.path().join("log"), "10.0.0.1:80|200\n", log::Log::default());
     let mut after = |text: String| {
         std::fs::write(&path, text).unwrap();
-        log.read(&path, "x").unwrap().into_values().sum::<RequestCount>().served
+        log.read(&path, "x").unwrap().into_values().map(|it| it.count.served).sum::<u64>()
     };
     assert_eq!(
         [

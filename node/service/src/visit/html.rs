@@ -9,9 +9,17 @@ pub(super) fn files(page: &[u8], address: &Url) -> impl Iterator<Item = (Kind, U
     let mut emitter = DefaultEmitter::default();
     // Otherwise tags in the text of a script would count.
     emitter.naively_switch_states(true);
-    let mut base = address.clone();
+    let (mut base, mut templates) = (address.clone(), 0_u32);
     Tokenizer::new_with_emitter(page, emitter).flatten().filter_map(move |token| {
-        let Token::StartTag(tag) = token else { return None };
+        // A browser fetches nothing that a template names.
+        match &token {
+            Token::StartTag(tag) if tag.name.as_slice() == b"template" => templates += 1,
+            Token::EndTag(tag) if tag.name.as_slice() == b"template" => {
+                templates = templates.saturating_sub(1)
+            }
+            _ => {}
+        }
+        let (Token::StartTag(tag), 0) = (token, templates) else { return None };
         let value = |name: &str| {
             let text = String::from_utf8_lossy(tag.attributes.get(name.as_bytes())?);
             Some(text.trim().to_owned()).filter(|it| !it.is_empty())

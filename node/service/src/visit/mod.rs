@@ -10,6 +10,7 @@ use std::time::Duration;
 use baton_protocol::agent::visit::{Answer, Kind, Stop};
 use baton_protocol::baton_toml::question::HttpQuestion;
 use baton_protocol::limits::PAGE_BYTES_MAX;
+use baton_protocol::text;
 use futures::StreamExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -68,7 +69,10 @@ impl Visitor {
                 Err(error) => {
                     let answer = Answer::Silence(format!("the name of the site: {error}"));
                     let (path, kind) = (path.clone(), Kind::Page);
-                    Fetched { stop: Stop { path, kind, answer, is_redirected: false }, html: None }
+                    Fetched {
+                        stop: Stop { path, kind, answer, led_to: None, has_validator: false },
+                        html: None,
+                    }
                 }
             };
             let is_silent = matches!(stop.answer, Answer::Silence(_));
@@ -117,6 +121,7 @@ impl Visitor {
 
     async fn fetch(&self, kind: Kind, path: String, mut url: Url) -> Fetched {
         let (until, mut asked, mut html) = (Instant::now() + self.within, Vec::new(), None);
+        let (mut has_validator, mut led_to, mut sets_cookie) = (false, None, false);
         let answer = loop {
             let (response, _connection) = match timeout_at(until, self.send(kind, &url)).await {
                 Ok(Ok(answered)) => answered,
@@ -127,9 +132,12 @@ impl Visitor {
             let (head, body) = response.into_parts();
             let header =
                 |name| head.headers.get(name).map(|it| String::from_utf8_lossy(it.as_bytes()));
+            has_validator = header("etag").or(header("last-modified")).is_some();
             let next = header("location").filter(|_| head.status.is_redirection());
-            let next = next.and_then(|it| url.join(&it).ok()).filter(|it| self.is_own(it));
-            let Some(next) = next else {
+            let next = next.and_then(|it| url.join(&it).ok());
+            led_to = next.as_ref().map(|it| text::shorten(it.path(), PAGE_BYTES_MAX)).or(led_to);
+            sets_cookie |= header("set-cookie").is_some();
+            let Some(next) = next.filter(|it| self.is_own(it)) else {
                 let is_html =
                     header("content-type").is_some_and(|it| it.to_lowercase().contains("html"));
                 // A file is read too, because some services log an error if their client leaves early.
@@ -150,13 +158,17 @@ impl Visitor {
             if is_upgrade {
                 break Answer::Status(head.status.as_u16());
             }
+            // A browser would come back with the cookie. If that does not help, the error guard sees the redirects.
+            if is_again && sets_cookie {
+                led_to = None;
+                break Answer::Status(head.status.as_u16());
+            }
             if is_again || asked.len() > REDIRECTS_MAX {
                 break Answer::Loop;
             }
             url = next;
         };
-        let is_redirected = asked.len() > 1 || matches!(answer, Answer::Status(300..400));
-        Fetched { stop: Stop { path, kind, answer, is_redirected }, html }
+        Fetched { stop: Stop { path, kind, answer, led_to, has_validator }, html }
     }
 
     async fn send(&self, kind: Kind, url: &Url) -> Result<http::Answered, String> {
@@ -170,7 +182,10 @@ impl Visitor {
         let address = format!("{origin}{}", target(url));
         // A query may hold a secret.
         let sent = http::send(&address, &question, self.user.clone()).await;
-        sent.map_err(|why| why.replace(&address, &origin))
+        // The advice after a semicolon is for a probe.
+        sent.map_err(|why| {
+            why.replace(&address, &origin).split("; ").next().unwrap_or_default().to_owned()
+        })
     }
 }
 

@@ -48,18 +48,18 @@ fn page(html: &str) -> String {
 }
 
 fn redirect(to: &str) -> String {
-    format!("302 Found\r\nset-cookie: a=b\r\nlocation: {to}\r\n\r\n")
+    format!("302 Found\r\nlocation: {to}\r\n\r\n")
 }
 
 #[tokio::test]
 async fn only_the_files_of_the_same_site_are_asked_for_and_without_cookies() {
     let (found, requests) = visit(|path| match path {
-        "/" => redirect("http://shop.example/en/home"),
+        "/" => redirect("http://shop.example/en/home\r\nset-cookie: a=b"),
         "/en/home" => page(
             "<LINK REL='Preload StyleSheet' href=a.css?v=1&amp;w=2><link rel=icon href=/i.ico><a href=/delete>x</a>\
              <!-- <script src=/old.js></script> --><script>document.write('<img src=/no.png>')</script>\
              <script src=//cdn.example/x.js></script><img src='data:,x'><img src=http://shop.example:81/p.png>\
-             <base href=/static/><script src=' app.js '></script><img src=ü.png><img src=''>",
+             <template><script src=/{{x}}.js></script></template><base href=/static/><script src=' app.js '></script><img src=ü.png><img src=''>",
         ),
         "/en/a.css?v=1&w=2" => "200 OK\r\n\r\np {}".to_owned(),
         "/static/app.js" => page("<!doctype html>"),
@@ -67,7 +67,7 @@ async fn only_the_files_of_the_same_site_are_asked_for_and_without_cookies() {
     })
     .await;
     let wanted = [
-        "/ answers 200",
+        "/ leads to /en/home, which answers 200",
         "the style sheet /en/a.css answers 200",
         "the script /static/app.js answers with a page in place of the file",
         "the image /static/%C3%BC.png answers 404",
@@ -80,12 +80,14 @@ async fn only_the_files_of_the_same_site_are_asked_for_and_without_cookies() {
 }
 
 #[tokio::test]
-async fn a_redirect_to_https_or_to_another_host_is_no_loop() {
+async fn a_redirect_to_https_to_another_host_or_with_a_cookie_is_no_loop() {
     assert_eq!(visit(|_| redirect("/")).await.0, ["/ redirects in a loop"]);
     assert_eq!(visit(|it| redirect(&format!("{it}a"))).await.0, ["/ redirects in a loop"]);
-    for answer in
-        [|_: &str| redirect("https://shop.example/"), |_: &str| redirect("//sso.example/")]
-    {
+    for answer in [
+        |_: &str| redirect("https://shop.example/"),
+        |_: &str| redirect("//sso.example/"),
+        |_: &str| redirect("/\r\nset-cookie: a=b"),
+    ] {
         let (found, requests) = visit(answer).await;
         assert_eq!((found, requests.len()), (vec!["/ answers 302".to_owned()], 1));
     }

@@ -304,7 +304,8 @@ impl Notices {
                 self.problem(format!("{name}: the {what} is {}: {reason}{more}", rollout.phase), finding);
             }
             RolloutState::RolledBack => {
-                self.advice(format!("{name}: {version} was rolled back. For the reason: {status}"));
+                let what = if rollout.changed_alone().is_some() { &format!("the {what}") } else { version };
+                self.advice(format!("{name}: {what} was rolled back. For the reason: {status}"));
             }
             RolloutState::Aborted if !group.other_versions.is_empty() => self.symptom("rollouts", &format!(
                 "{name} runs several versions, as the {what} was aborted. Deploy a release, or go back: baton rollback -g {name}"

@@ -8,6 +8,7 @@ use axum::extract::{Path, State};
 use baton_protocol::fleet::settings::definition::Layout;
 use baton_protocol::fleet::settings::edit::{self, Edit, Reach};
 use baton_protocol::fleet::settings::revision::Activation;
+use baton_protocol::fleet::settings::revision::Change;
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::node::Operation;
 use baton_protocol::trust::key::SecretKey;
@@ -75,9 +76,13 @@ pub(crate) async fn change(
         build_only,
         no_restart,
         no_error_guard,
+        undo,
         dry_run,
         person,
     } = body;
+    if undo && !(vars.is_empty() && variables.is_empty()) {
+        return Err(Problem::refused("an undo takes no new values"));
+    }
     edit::check_size(&vars, &variables).map_err(Problem::refused)?;
     let reach = match build {
         _ if build_only => Some(Reach::Builds),
@@ -97,6 +102,18 @@ pub(crate) async fn change(
         let refused = |it: baton_protocol::fleet::event::Refusal| Problem::refused(it.to_string());
         // Otherwise a key without the right could try out values.
         this.check_may_change(&edit.group).map_err(refused)?;
+        if undo {
+            let (settings, name) = (&group.settings, &edit.group);
+            let id = settings.undone().ok_or_else(|| {
+                Problem::refused(format!(
+                    "{name} has no change to undo: baton keeps the values from before the last one, from level 5 on, and for one undo"
+                ))
+            })?;
+            let changed = settings.revision(id).differences(&settings.revision(settings.newest));
+            let change =
+                Change { restores: Some(id), ..this.fleet().seal(&edit, &key).map_err(refused)? };
+            return Ok::<_, Problem>(Some((change, Vec::from_iter(changed))));
+        }
         let is_for_builds = |name: &String| {
             let present = group.settings.reach_of(name);
             edit.reach.or(present) == Some(Reach::Builds)
@@ -110,10 +127,14 @@ pub(crate) async fn change(
         let edit = this.without_unchanged(Edit { activation, ..edit });
         let applies = group.needs_new_settings() && activation != Activation::Deferred;
         let is_needed = applies || !edit.vars.is_empty() || !edit.variables.is_empty();
-        is_needed.then(|| this.fleet().seal(&edit, &key).map_err(refused)).transpose()
+        let changed = edit.vars.keys().chain(edit.variables.keys()).cloned().collect();
+        is_needed
+            .then(|| Ok((this.fleet().seal(&edit, &key).map_err(refused)?, changed)))
+            .transpose()
     });
-    let Some(change) = sealed.await?.0? else { return Ok(Json(SettingsChanged::default())) };
-    let changed = change.vars.keys().chain(change.variables.keys()).cloned().collect();
+    let Some((change, changed)) = sealed.await?.0? else {
+        return Ok(Json(SettingsChanged::default()));
+    };
     if dry_run {
         return Ok(Json(SettingsChanged { changed, rollout: None }));
     }

@@ -93,6 +93,8 @@ fn words(view: &RolloutView, action: &Action) -> (&'static str, String) {
 fn error_guard(view: &RolloutView) -> Markup {
     let Some(guard) = &view.error_guard else { return Markup::default() };
     let judgment = match guard.result {
+        _ if view.suspicion.is_some() => Some(("busy", "waits for more requests")),
+        Some(GuardResult::Passed) if !guard.is_clean => Some(("busy", "not clearly worse")),
         Some(GuardResult::Passed) if !view.over => Some(("good", "passed so far")),
         Some(GuardResult::Passed) => Some(("good", "passed")),
         Some(GuardResult::Failed) => Some(("down", "failed")),
@@ -102,7 +104,7 @@ fn error_guard(view: &RolloutView) -> Markup {
         p {
             "Error guard: "
             @if let Some((tone, label)) = judgment { span.badge.(tone) { (label) } " " }
-            (guard.text)
+            (with_commands(view.suspicion.as_ref().unwrap_or(&guard.text)))
         }
     }
 }

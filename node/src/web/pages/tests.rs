@@ -50,7 +50,7 @@ fn assert_has(html: &str, parts: &[&str]) {
 fn each_version_has_its_numbers_and_a_labelled_chart() {
     let html = shown("/", &canary(json!({})));
     assert_has(&html, &["<dd>5 %</dd>", "<dd>40</dd>", "10 (25.0 %)", "1 (under 0.1 %)"]);
-    assert_has(&html, &["<dt>Restarts</dt><dd>2</dd>", "passed so far", "10 of 40 with v2"]);
+    assert_has(&html, &["<dt>Restarts</dt><dd>2</dd>", "not clearly worse", "10 of 40 with v2"]);
     assert_has(&html, &["requests per 8 s", ">4001<", ">40 s<", ">1 min 20 s<"]);
     assert_has(&html, &["failures between 8 s and 16 s"]);
     // Half of the second step has failed with v2. The one failure with v1 is seen, too.

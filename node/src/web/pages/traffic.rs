@@ -58,6 +58,21 @@ fn numbers(traffic: &VersionTraffic) -> Markup {
         ("Weight now", traffic.weight_percent.map(|it| format!("{it} %"))),
         ("Requests", Some(requests.unwrap_or_else(|| "not counted".to_owned()))),
         ("Failed", traffic.requests.map(failures)),
+        (
+            "Unanswered",
+            traffic
+                .requests
+                .map(|it| it.details.unanswered)
+                .filter(|it| *it > 0)
+                .map(|it| it.to_string()),
+        ),
+        (
+            "Typical answer",
+            traffic
+                .requests
+                .and_then(RequestCount::typical_milliseconds)
+                .map(|it| format!("{it} ms")),
+        ),
         ("Restarts", Some(traffic.restarts.to_string())),
     ];
     html! {

@@ -11,7 +11,7 @@ use core::time::Duration;
 
 use super::assignment::HeldPermit;
 use super::instance::Instance;
-use super::output::{Balance, ServiceAction};
+use super::output::ServiceAction;
 use super::state::ServiceState;
 use super::{Context, ServiceController};
 use crate::agent::releases::ReleaseManager;
@@ -19,7 +19,7 @@ use crate::agent::report::FAILING_VISIT;
 use crate::agent::service::ServiceEvent;
 use crate::agent::visit::verdict::{Comparison, Verdict};
 use crate::agent::visit::{
-    Answer, NEW_ANSWERS_WITHIN, OLD_ANSWERS_WITHIN, Tour, VisitOrder, VisitReport, VisitRule,
+    Answer, NEW_ANSWERS_WITHIN, OLD_ANSWERS_WITHIN, Site, Tour, VisitOrder, VisitReport, VisitRule,
     VisitWord,
 };
 use crate::fleet::group::Standing;
@@ -30,9 +30,9 @@ use crate::slot::Slot;
 use crate::text;
 use crate::time::Instant;
 
-/// Time that a cold instance gets once its failure is known to be its own, and the same if users reach it meanwhile.
+/// Time that a cold instance gets once its failure is known to be its own. Files do not warm up, and have users meanwhile.
 const PATIENCE: Duration = Duration::from_secs(10);
-const PATIENCE_WITH_USERS: Duration = Duration::from_secs(2);
+const PATIENCE_WITH_FILES: Duration = Duration::from_secs(2);
 
 /// Pause between two visits, and the same while a failure is shared.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -88,6 +88,8 @@ pub(super) struct Visitor {
     local_address: Option<IpAddr>,
     /// Reason why the process counts as not ready, whatever its probe says.
     unreached: Option<String>,
+    /// Whether the next start is one that the supervisor makes by itself.
+    has_crashed: bool,
 }
 
 /// Visits of one service.
@@ -100,6 +102,7 @@ pub(super) struct Visits {
     second_look: Option<(Round, Vec<String>)>,
     look_again_from: Instant,
     warnings: Option<(RolloutId, Vec<String>)>,
+    redirects_since: Option<RolloutId>,
     /// Pages that were out of order when this server arrived in the last rollout. They say nothing about another server.
     broken_on_arrival: Vec<String>,
 }
@@ -108,7 +111,16 @@ impl Visitor {
     /// Follows an event of the runtime. Returns another one if that is to take its place.
     pub(super) fn observe(&mut self, event: &ServiceEvent) -> Option<ServiceEvent> {
         match event {
-            ServiceEvent::Started { .. } | ServiceEvent::Retired => *self = Self::default(),
+            ServiceEvent::Ending { .. } | ServiceEvent::Crashed { .. } => self.has_crashed = true,
+            // A page that ends the process must not give the release new time again and again.
+            ServiceEvent::Started { .. }
+                if self.has_crashed && !matches!(self.trial, Trial::Passed(_)) =>
+            {
+                self.has_crashed = false;
+            }
+            ServiceEvent::Started { .. } | ServiceEvent::Exited { .. } | ServiceEvent::Retired => {
+                *self = Self::default();
+            }
             ServiceEvent::ListensLocally(address) => self.local_address = Some(*address),
             ServiceEvent::Probed(Ok(())) => {
                 return self.unreached.clone().map(|why| ServiceEvent::Probed(Err(why)));
@@ -161,7 +173,7 @@ impl ServiceController {
         let held = self.assignment.held.as_ref().map(|it| it.release);
         let spec = library.service(held.or(self.assignment.target)?)?;
         let is_on = self.assignment.visit != VisitRule::Off;
-        spec.ready.visited(self.assignment.site.is_some()).filter(|_| is_on)
+        spec.ready.visited(self.assignment.site.as_ref()).filter(|_| is_on)
     }
 
     fn instance_in(&mut self, slot: Slot) -> &mut Instance {
@@ -271,7 +283,9 @@ impl ServiceController {
         let permit = self.moving_under().map(|it| it.id);
         let permit = permit.filter(|_| self.assignment.visit == VisitRule::Decides);
         // After a restart of the daemon, only the journal knows of the old instance.
-        let recorded = self.journal.old_front_page.map(Answer::Status).map(Tour::of_front_page);
+        let front = Site::front_page_of(self.assignment.site.as_ref());
+        let recorded =
+            self.journal.old_front_page.map(|it| Tour::of_front_page(front, Answer::Status(it)));
         let before = self.visits.before.as_ref().filter(|(of, _)| Some(*of) == permit);
         let before = permit.and(before.map(|(_, tour)| tour).or(recorded.as_ref()));
         let instance = if slot == self.active.slot { &self.active } else { &self.spare };
@@ -282,6 +296,8 @@ impl ServiceController {
         if verdict.faults.is_empty() {
             let warnings = told(&verdict.warnings);
             self.visits.warnings = self.assignment.last_rollout.map(|it| (it, warnings));
+            self.visits.redirects_since =
+                self.assignment.last_rollout.filter(|_| verdict.redirects_more);
             self.visits.broken_on_arrival = tour.broken_pages();
             return Trial::Passed(if permit.is_some() { at.now } else { Instant::ZERO });
         }
@@ -291,13 +307,22 @@ impl ServiceController {
             Trial::Doubted { blame, .. } => blame,
             _ => Blame::Unknown,
         };
-        let is_kept_away = slot != self.active.slot
-            || (self.is_balanced(at.library) && !instance.is_told(&Balance::Up));
-        let patience = if is_kept_away { PATIENCE } else { PATIENCE_WITH_USERS };
+        // With 503, a service says that it needs more time.
+        let mut broken = tour.stops.iter().filter(|it| it.answer.is_broken()).peekable();
+        let is_early = broken.peek().is_some() && broken.all(|it| it.answer == Answer::Status(503));
+        let patience = match instance.spec(at.library) {
+            Some(spec) if spec.is_files => PATIENCE_WITH_FILES,
+            Some(spec) if is_early => spec.ready.deadline.max(PATIENCE),
+            _ => PATIENCE,
+        };
         match blame {
             Blame::OwnSince(since) if began >= since.after(patience) => {
                 let reason = format!("{}\n{}", told(&verdict.faults).join("; "), tour.output);
-                Trial::Failed(text::shorten(reason.trim_end(), REASON_BYTES_MAX))
+                let (reason, tried) = (reason.trim_end(), at.now.since(since).as_secs());
+                let reason = format!(
+                    "{reason}\nbaton has tried for {tried} s. If this answer is intended: --no-error-guard"
+                );
+                Trial::Failed(text::shorten(&reason, REASON_BYTES_MAX))
             }
             Blame::Shared => {
                 Trial::Doubted { verdict, blame, again_at: at.now.after(AGAIN_WHILE_SHARED) }
@@ -357,6 +382,7 @@ impl ServiceController {
             doubted,
             second_look: self.visits.second_look.clone(),
             warnings: self.visits.warnings.clone().filter(|(_, all)| !all.is_empty()),
+            redirects_since: self.visits.redirects_since,
             local_address: new.and_then(|it| it.local_address),
             is_unreached: new.is_some_and(|it| it.unreached.is_some()),
         }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{RolloutId, Round};
 
-/// Page that each visit asks for.
+/// Page that each visit asks for first, unless the site has another one.
 pub const FRONT_PAGE: &str = "/";
 
 /// Time limit for an answer of a new instance, and for one with which it is compared. A page near the limit decides nothing.
@@ -27,6 +27,8 @@ pub struct Site {
     pub host: Option<String>,
     /// Whether users come by HTTPS.
     pub is_https: bool,
+    /// Path that the service gets for the front page, if the site leads only a part of its paths there.
+    pub front_page: Option<String>,
 }
 
 /// Weight of the visit in a rollout.
@@ -72,8 +74,10 @@ pub struct Stop {
     pub kind: Kind,
     /// Last answer.
     pub answer: Answer,
-    /// Whether the first answer was a redirect.
-    pub is_redirected: bool,
+    /// Path to which redirects have led, without its query.
+    pub led_to: Option<String>,
+    /// Whether the last answer lets a browser ask again for a 304.
+    pub has_validator: bool,
 }
 
 /// Use of an answer.
@@ -92,7 +96,7 @@ pub enum Kind {
 /// End of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// Status code. A redirect is one that leaves the site, or leads to HTTPS.
+    /// Status code. A redirect is one that leaves the site, leads to HTTPS, or may need the cookie that it sets.
     Status(u16),
     /// A page has come in place of a file, as from a service that answers all unknown paths with its first page.
     Page,
@@ -124,10 +128,21 @@ pub struct VisitReport {
     pub second_look: Option<(Round, Vec<String>)>,
     /// Findings that stop nothing, with the rollout in which they were made.
     pub warnings: Option<(RolloutId, Vec<String>)>,
+    /// Rollout in which the front page has begun to lead to one that works, or to allow 304, which HAProxy counts as a redirect.
+    pub redirects_since: Option<RolloutId>,
     /// Address on which the new instance listens, if no other machine can reach it there.
     pub local_address: Option<IpAddr>,
     /// Whether the instance counts as not ready for that reason.
     pub is_unreached: bool,
+}
+
+impl Site {
+    /// Returns the path of the front page behind a site, or without any.
+    pub fn front_page_of(site: Option<&Self>) -> &str {
+        site.and_then(|it| it.front_page.as_deref())
+            .filter(|it| it.starts_with('/'))
+            .unwrap_or(FRONT_PAGE)
+    }
 }
 
 impl Answer {
@@ -151,16 +166,16 @@ impl Tour {
 
     /// Returns the status with which the front page has answered, unless it is out of order.
     pub fn front_page(&self) -> Option<u16> {
-        match self.find(FRONT_PAGE)?.answer {
+        match self.stops.first()?.answer {
             Answer::Status(status @ ..500) => Some(status),
             _ => None,
         }
     }
 
     /// Returns a visit that has only seen the front page.
-    pub fn of_front_page(answer: Answer) -> Self {
-        let path = FRONT_PAGE.to_owned();
-        let stop = Stop { path, kind: Kind::Page, answer, is_redirected: false };
+    pub fn of_front_page(path: &str, answer: Answer) -> Self {
+        let path = path.to_owned();
+        let stop = Stop { path, kind: Kind::Page, answer, led_to: None, has_validator: false };
         Self { stops: vec![stop], output: String::new() }
     }
 
@@ -190,6 +205,9 @@ impl fmt::Display for Stop {
             Kind::Script => "the script ",
             Kind::Image => "the image ",
         };
-        write!(f, "{what}{} {}", self.path, self.answer)
+        match self.led_to.as_ref().filter(|it| **it != self.path && self.answer != Answer::Loop) {
+            Some(end) => write!(f, "{what}{} leads to {end}, which {}", self.path, self.answer),
+            None => write!(f, "{what}{} {}", self.path, self.answer),
+        }
     }
 }

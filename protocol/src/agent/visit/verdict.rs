@@ -11,6 +11,8 @@ pub struct Verdict {
     pub doubted: Vec<String>,
     /// Other findings.
     pub warnings: Vec<String>,
+    /// Whether users will rightly get more answers from 300 to 399.
+    pub redirects_more: bool,
 }
 
 /// Circumstances of a visit.
@@ -34,7 +36,7 @@ impl Comparison<'_> {
     pub fn judge(self, tour: &Tour) -> Verdict {
         let (mut verdict, mut may_be_shared) = (Verdict::default(), true);
         for stop in &tour.stops {
-            match if stop.kind == Kind::Page { self.page(stop) } else { self.file(stop) } {
+            match if stop.kind == Kind::Page { self.page(stop, tour) } else { self.file(stop) } {
                 Some(Finding::Fault(fault)) => {
                     verdict.faults.push(fault);
                     verdict.doubted.push(stop.path.clone());
@@ -45,16 +47,29 @@ impl Comparison<'_> {
             }
         }
         verdict.doubted.retain(|_| may_be_shared);
+        let front = tour.stops.first().filter(|it| it.answer.works());
+        let old = self.before.and_then(|it| it.stops.first());
+        verdict.redirects_more = front.zip(old).is_some_and(|(new, old)| {
+            (new.led_to.is_some() && old.led_to.is_none())
+                || (new.has_validator && !old.has_validator)
+        });
         verdict
     }
 
-    fn page(self, stop: &Stop) -> Option<Finding> {
+    fn page(self, stop: &Stop, tour: &Tour) -> Option<Finding> {
         if stop.answer.works() {
             return None;
         }
         let old = self.before.and_then(|it| it.find(&stop.path)).map(|it| &it.answer);
         let is_named = self.named.contains(&stop.path);
+        let refuses_name = |it: &Stop| matches!(it.answer, Answer::Status(400 | 421));
+        let fronts = [Some(tour), self.before].map(|it| it?.stops.first());
         match old {
+            // Users may well come by another name than the visit.
+            _ if refuses_name(stop) && fronts.iter().flatten().all(|it| refuses_name(it)) => {
+                let hint = "so the visit sees nothing. If the service accepts only its own names, set host under [ready]";
+                (fronts[0] == Some(stop)).then(|| Finding::Warning(format!("{stop}, {hint}")))
+            }
             Some(Answer::Status(status @ ..500)) if stop.answer.is_broken() => {
                 Some(Finding::Fault(format!("{stop}, and answered {status} before")))
             }
@@ -116,7 +131,7 @@ mod tests {
                 "none" => Answer::Silence("refused".to_owned()),
                 status => Answer::Status(status.parse().unwrap()),
             };
-            Stop { path: path.to_owned(), kind, answer, is_redirected: false }
+            Stop { path: path.to_owned(), kind, answer, led_to: None, has_validator: false }
         };
         Tour { stops: words.split_whitespace().map(stop).collect(), output: String::new() }
     }
@@ -135,6 +150,8 @@ mod tests {
             (Some("/=200 /cart=404"), "/=200 /cart=404", "fault"),
             (Some("/=200 /cart=500"), "/=200 /cart=500", "doubt"),
             (None, "/=200 /cart=404", "warning"),
+            (Some("/=400 /cart=400"), "/=400 /cart=400", "warning"),
+            (Some("/=200 /cart=200"), "/=400 /cart=400", "fault"),
             (Some("/=200 /s/1.css=200"), "/=200 /s/x/2.css=404", "fault"),
             (Some("/=200 /1.png=200"), "/=200 /2.css=page", "fault"),
             (Some("/=200 /s/1.css=200"), "/=200 /s/2.png=404", "warning"),
@@ -144,7 +161,7 @@ mod tests {
         ] {
             let (old, named) = (before.map(tour), ["/cart".to_owned()]);
             let comparison = Comparison { before: old.as_ref(), named: &named, has_balancer: true };
-            let Verdict { faults, doubted, warnings } = comparison.judge(&tour(now));
+            let Verdict { faults, doubted, warnings, .. } = comparison.judge(&tour(now));
             let found = [("doubt", doubted), ("fault", faults), ("warning", warnings)];
             let found = found.iter().find(|(_, all)| !all.is_empty());
             assert_eq!(found.map_or("well", |(name, _)| name), wanted, "{before:?} {now}");

@@ -2,14 +2,30 @@
 
 use std::collections::BTreeSet;
 
+use super::few;
 use super::history::{RequestHistory, Second, Series};
-use super::statistics::{Assessment, Certainty, Measure, Period, assess, is_enough};
+use super::statistics::{Assessment, Certainty, Measure, Period, assess, is_enough, matters};
+use super::symptom::Symptom;
+use super::usual::{recovery, usual};
 use crate::agent::requests::RequestCount;
 use crate::id::{NodeId, ReleaseId};
 use crate::mutant::{self, Mutant};
 
 /// Last seconds of the previous release that show whether an outage had begun before it left.
 const LAST_SECONDS: usize = 5;
+
+/// Last seconds of a release in which a symptom must still show, and those in which it must prevail.
+const PRESENT_SECONDS: u64 = 5;
+const RECENT_SECONDS: u64 = 60;
+
+/// Requests of a server below which no test can tell whether it has stood out.
+const FEW_REQUESTS: u64 = 100;
+
+/// Score from which failures have ended, if no previous release is left to compare with.
+const RECOVERED: f64 = 5.0;
+
+/// Connections that may stay open on any release.
+const LINGERING_MAX: u64 = 4;
 
 /// Question to the history of a group.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +40,8 @@ pub struct Comparison<'a> {
     pub before: RequestCount,
     /// First second that counts.
     pub from: Second,
+    /// Whether a visit has seen a reason for which the release answers with more redirects.
+    pub redirects_are_meant: bool,
 }
 
 /// Answer to a [`Comparison`].
@@ -35,8 +53,10 @@ pub struct Compared {
     pub alone: Assessment,
     /// Whether a release that fails every request would have been noticed.
     pub is_enough: bool,
-    /// Whether refused requests count as failed, because the site has vanished.
-    pub has_vanished: bool,
+    /// Symptom that counts as a failure in these results.
+    pub symptom: Option<Symptom>,
+    /// Whether more connections to the release stay open than requests end, which was not so before.
+    pub lingers: bool,
 }
 
 impl Compared {
@@ -44,37 +64,77 @@ impl Compared {
     pub fn certainty(self) -> Certainty {
         self.beside.certainty.max(self.alone.certainty)
     }
+
+    /// Whether the previous release has served at the same time in which the new one has failed clearly more. If a suspicion
+    /// has `expired`, it is enough that one has served each request, and the other none.
+    pub fn is_proven(self, expired: bool) -> bool {
+        let Assessment { certainty, tried, measure } = self.beside;
+        let is_plain =
+            tried.served == 0 && tried.failed > 2 && measure.failed == 0 && measure.served > 2;
+        certainty == Certainty::Worse || (expired && certainty == Certainty::Suspect && is_plain)
+    }
 }
 
 impl Comparison<'_> {
     /// Compares the releases.
     pub fn run(self) -> Compared {
-        let found = self.by_failures();
-        let total = |release, from| -> RequestCount {
-            self.history
-                .totals(from)
-                .filter(|((_, it), _)| *it == release)
-                .map(|(_, count)| count)
-                .sum()
+        let mut found = self.by_failures();
+        let (new, old) = (self.total(self.release, self.from), self.total(self.previous, 0));
+        for symptom in Symptom::ALL {
+            let other = (found.certainty() < Certainty::Worse).then(|| self.by_symptom(symptom));
+            if let Some(other) = other.flatten().filter(|it| it.certainty() > found.certainty()) {
+                found = Compared { symptom: Some(symptom), ..other };
+            }
+        }
+        // The streams of a drained server have moved to the previous release, and come back.
+        let most = new.total().max(old.details.lingering.saturating_mul(4)).max(LINGERING_MAX);
+        Compared { lingers: new.details.lingering > most, ..found }
+    }
+
+    fn total(self, release: ReleaseId, from: Second) -> RequestCount {
+        self.history.warm((release, from), 0, from)
+    }
+
+    /// Compares the releases with a symptom as a failure, if it prevails.
+    fn by_symptom(self, symptom: Symptom) -> Option<Compared> {
+        let (history, since) = (self.history, (self.release, self.from));
+        let beside = self.total(self.previous, self.from);
+        let (usual, last) = (self.before + beside, history.last_second(self.release)?);
+        let counts = match symptom {
+            Symptom::Refused => !mutant::active(Mutant::RefusalsIgnored),
+            Symptom::Redirected => !self.redirects_are_meant,
+            // HAProxy takes long polls for unanswered while their number grows. So it did on the previous release, during the drain.
+            Symptom::Unanswered => {
+                self.total(self.release, self.from).details.unanswered / 2
+                    >= beside.details.unanswered
+                    && !mutant::active(Mutant::HangsIgnored)
+            }
+            Symptom::Slow => true,
         };
-        // A few more 404s are no fault.
-        let has_vanished = total(self.release, self.from)
-            .has_vanished(self.before + total(self.previous, self.from))
-            && self.history.has_lost_users((self.release, self.from), self.previous);
-        if found.certainty() == Certainty::Worse
-            || !has_vanished
-            || mutant::active(Mutant::RefusalsIgnored)
+        let last_seconds =
+            |excused, seconds| history.warm(since, excused, (last + 1).saturating_sub(seconds));
+        let (present, recent) = (last_seconds(0, PRESENT_SECONDS), last_seconds(0, RECENT_SECONDS));
+        // On a quiet site, the last seconds may have no request.
+        let latest = if symptom.as_failures(present).total() > 0 { present } else { recent };
+        if !counts
+            || !symptom.prevails(if symptom.excused_for() > 0 { latest } else { recent }, usual)
+            || (symptom == Symptom::Refused && !history.has_lost_users(since, self.previous))
         {
-            return found;
+            return None;
         }
-        let strict =
-            Comparison { history: &self.history.strict(), before: self.before.strict(), ..self }
-                .by_failures();
-        if strict.certainty() > found.certainty() {
-            Compared { has_vanished, ..strict }
-        } else {
-            found
+        let before = symptom.as_failures(self.before);
+        let mut found =
+            Comparison { history: &history.by(symptom, since), before, ..self }.by_failures();
+        if symptom.excused_for() > 0 {
+            if !symptom.prevails(last_seconds(symptom.excused_for(), RECENT_SECONDS), usual) {
+                found = Compared::default();
+            }
+            if found.certainty() == Certainty::Alike {
+                let (tried, measure) = (symptom.as_failures(latest), symptom.as_failures(usual));
+                found.alone = Assessment { certainty: Certainty::Doubtful, tried, measure };
+            }
         }
+        Some(found)
     }
 
     fn by_failures(self) -> Compared {
@@ -109,9 +169,12 @@ impl Comparison<'_> {
     fn on(self, nodes: &BTreeSet<NodeId>, old: &Series) -> Compared {
         let mut new =
             self.history.series(self.from, |node, it| it == self.release && nodes.contains(&node));
-        let alone = periods_of(
-            new.split_off(&old.keys().next_back().map_or(0, |last| last + 1)).into_values(),
-        );
+        let all = plain(new.values().copied().sum());
+        let mut alone = new.split_off(&old.keys().next_back().map_or(0, |last| last + 1));
+        // Failures that have ended on all servers were an outage.
+        let alone = periods_of(alone.split_off(&recovery(&alone, RECOVERED)).into_values());
+        let first = new.keys().next().copied().unwrap_or(Second::MAX);
+        old.range(first..).for_each(|(second, _)| _ = new.entry(*second).or_default());
         let beside = paired(new.into_iter(), |second, _| {
             let others = old.get(&second).copied().unwrap_or_default();
             match mutant::active(Mutant::SharedErrorsBlamed) {
@@ -122,19 +185,35 @@ impl Comparison<'_> {
         let last = periods_of(old.values().rev().take(LAST_SECONDS).rev().copied());
         let at_the_end = assess(&last, Measure::Earlier(self.before));
         // A leader that was elected just before the rollout has seen no earlier requests.
-        let lately: RequestCount = old.values().copied().sum();
-        let usual = if lately.total() > self.before.total() { lately } else { self.before };
-        let earlier = Measure::Earlier(if at_the_end.certainty > Certainty::Alike {
-            at_the_end.tried
-        } else {
-            usual
-        });
-        Compared {
-            beside: assess(&beside, Measure::Others),
-            alone: assess(&alone, earlier),
+        let lately = if alone.is_empty() { self.before } else { usual(old) };
+        let usual = match at_the_end.certainty {
+            Certainty::Suspect | Certainty::Worse => at_the_end.tried,
+            _ if lately.total() > self.before.total() => lately,
+            _ => self.before,
+        };
+        let worse = |periods: &[Period], measure| {
+            let (of_many, of_few) = (assess(periods, measure), few::assess(periods, usual));
+            if of_few.certainty > of_many.certainty { of_few } else { of_many }
+        };
+        let earlier = Measure::Earlier(usual);
+        let mut found = Compared {
+            beside: worse(&beside, Measure::Others),
+            alone: worse(&alone, earlier),
             is_enough: is_enough(&beside, Measure::Others) || is_enough(&alone, earlier),
-            has_vanished: false,
+            ..Compared::default()
+        };
+        // No further request can settle a suspicion from the time with the previous release.
+        if !alone.is_empty() && found.beside.certainty < Certainty::Worse {
+            found.beside.certainty = found.beside.certainty.min(Certainty::Doubtful);
         }
+        // A release that has not served anyone has proved nothing, also if others fail meanwhile.
+        if all.served == 0 && all.failed > 0 && self.before.share() <= 0.25 {
+            let certainty = if all.failed > 2 { Certainty::Suspect } else { Certainty::Doubtful };
+            if certainty > found.certainty() {
+                found.alone = Assessment { certainty, tried: all, measure: self.before };
+            }
+        }
+        found
     }
 
     /// Returns whether a server had stood out with the previous release already, and has not got much worse.
@@ -144,33 +223,50 @@ impl Comparison<'_> {
             |second, own| old.get(&second).and_then(|all| all.without(own)).unwrap_or_default();
         let periods = paired(own, others);
         let past = assess(&periods, Measure::Others);
-        let since = assess(
-            &periods_of(self.history.seconds((node, self.release), self.from).map(|(_, it)| it)),
-            Measure::Earlier(past.tried),
-        );
-        now.failed > 0 && past.certainty == Certainty::Worse && since.certainty < Certainty::Worse
+        let own_now = || self.history.seconds((node, self.release), self.from).map(|(_, it)| it);
+        let since = assess(&periods_of(own_now()), Measure::Earlier(past.tried));
+        // On a quiet site, a few failures are all that a bad server can show.
+        let all: RequestCount =
+            self.history.seconds((node, self.previous), 0).map(|(_, it)| it).sum();
+        let rest = old.values().copied().sum::<RequestCount>().without(all).unwrap_or_default();
+        let stands_out = matters(all, rest) && all.total() < FEW_REQUESTS;
+        let may_be =
+            || assess(&periods_of(own_now()), Measure::Earlier(all)).certainty < Certainty::Suspect;
+        now.failed > 0
+            && ((past.certainty == Certainty::Worse && since.certainty < Certainty::Worse)
+                || ((stands_out || past.certainty >= Certainty::Suspect) && may_be()))
     }
+}
+
+/// Returns requests that either fail or do not. Without the unanswered ones, the usual failures would be a large share on a cold instance.
+fn plain(count: RequestCount) -> RequestCount {
+    RequestCount::new(count.served.saturating_add(count.details.unanswered), count.failed)
 }
 
 /// Returns a period for each second with requests.
 pub fn periods_of(seconds: impl Iterator<Item = RequestCount>) -> Vec<Period> {
     seconds
+        .map(plain)
         .filter(|it| it.total() > 0)
         .map(|tried| Period { tried, others: RequestCount::default() })
         .collect()
 }
 
-/// Joins seconds to the shortest periods that have requests on both sides. Only those tell anything.
+/// Joins seconds to the shortest periods that have requests on both sides. The last one may still lack those of the others.
 fn paired(
     tried: impl Iterator<Item = (Second, RequestCount)>,
     others: impl Fn(Second, RequestCount) -> RequestCount,
 ) -> Vec<Period> {
     let (mut periods, mut open) = (Vec::new(), Period::default());
     for (second, count) in tried {
-        open = Period { tried: open.tried + count, others: open.others + others(second, count) };
+        open = Period {
+            tried: open.tried + plain(count),
+            others: open.others + plain(others(second, count)),
+        };
         if open.tried.total() > 0 && open.others.total() > 0 {
             periods.push(core::mem::take(&mut open));
         }
     }
+    periods.extend((open.tried.total() > 0).then_some(open));
     periods
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::symptom::Symptom;
 use super::timeline::Timeline;
 use crate::agent::balancer::Server;
 use crate::agent::report::{Condition, ServiceReport};
@@ -76,7 +77,7 @@ impl RequestHistory {
         let last = last.filter(|it| it.release == release && now.saturating_sub(it.at) <= GAP_MAX);
         // After a reload, the balancer counts from 0 again. That loses the requests of one reading.
         if let Some((release, new)) = release.zip(last.and_then(|it| count.without(it.count)))
-            && (server.sends || new.total() > 0)
+            && (server.sends || new != RequestCount::default())
         {
             self.add(now, (id.node, release), new);
         }
@@ -101,8 +102,9 @@ impl RequestHistory {
     ) -> bool {
         let rate = |release, from| {
             let instances = self.instances.keys().filter(|(_, it)| *it == release);
-            let served =
-                instances.flat_map(|it| self.seconds(*it, from)).map(|(_, it)| it.strict().served);
+            let served = instances
+                .flat_map(|it| self.seconds(*it, from))
+                .map(|(_, it)| Symptom::Refused.as_failures(it).served);
             let (sum, seconds) = served
                 .fold((0_u64, 0_u64), |(sum, seconds), it| (sum.saturating_add(it), seconds + 1));
             sum as f64 / seconds.max(1) as f64
@@ -110,13 +112,54 @@ impl RequestHistory {
         2.0 * rate(release, from) < rate(previous, 0)
     }
 
-    /// Returns the requests of each instance, with the refused ones as failures.
-    pub(super) fn strict(&self) -> Self {
-        let strict = |series: &VecDeque<(Second, RequestCount)>| {
-            series.iter().map(|(second, it)| (*second, it.strict())).collect()
+    /// Returns the requests with a symptom as failures. Each instance of `release` begins when it is warm, counted from the second `from`.
+    pub(in crate::coordinator) fn by(
+        &self,
+        symptom: Symptom,
+        (release, from): (ReleaseId, Second),
+    ) -> Self {
+        let series = |instance: &(NodeId, ReleaseId)| {
+            let is_new = instance.1 == release;
+            let first =
+                if is_new { self.warm_from(*instance, from, symptom.excused_for()) } else { 0 };
+            let seconds = self.seconds(*instance, first);
+            (*instance, seconds.map(|(second, it)| (second, symptom.as_failures(it))).collect())
         };
-        let instances = self.instances.iter().map(|(instance, series)| (*instance, strict(series)));
-        Self { instances: instances.collect(), ..Self::default() }
+        Self { instances: self.instances.keys().map(series).collect(), ..Self::default() }
+    }
+
+    /// Returns the requests of `release` from the second `from` on, without the first `excused` seconds of each instance since `began`.
+    pub fn warm(
+        &self,
+        (release, began): (ReleaseId, Second),
+        excused: u64,
+        from: Second,
+    ) -> RequestCount {
+        let instances = self.instances.keys().filter(|(_, it)| *it == release);
+        let seconds = |it: &_| self.seconds(*it, self.warm_from(*it, began, excused).max(from));
+        instances.flat_map(seconds).map(|(_, count)| count).sum()
+    }
+
+    fn warm_from(&self, instance: (NodeId, ReleaseId), began: Second, excused: u64) -> Second {
+        self.seconds(instance, began).next().map_or(began, |(first, _)| first + excused)
+    }
+
+    /// Returns the last second in which a balancer was seen to use `release`.
+    pub fn last_second(&self, release: ReleaseId) -> Option<Second> {
+        let own = self.instances.iter().filter(|((_, it), _)| *it == release);
+        own.filter_map(|(_, series)| Some(series.back()?.0)).max()
+    }
+
+    /// Lets the requests that were counted as `new` stand for `release`, and forgets its earlier ones, if there are such requests.
+    pub fn succeed(&mut self, release: ReleaseId, new: ReleaseId) {
+        if new == release || self.last_second(new).is_none() {
+            return;
+        }
+        let kept =
+            core::mem::take(&mut self.instances).into_iter().filter(|((_, it), _)| *it != release);
+        self.instances = kept
+            .map(|((node, it), all)| ((node, if it == new { release } else { it }), all))
+            .collect();
     }
 
     /// Forgets what is too old.
@@ -159,11 +202,12 @@ impl RequestHistory {
     /// Returns the requests of the chosen instances together, from the second `from` on.
     pub fn series(&self, from: Second, is_chosen: impl Fn(NodeId, ReleaseId) -> bool) -> Series {
         let chosen = self.instances.keys().filter(|(node, release)| is_chosen(*node, *release));
-        let mut sum = Series::new();
-        for (second, count) in chosen.flat_map(|it| self.seconds(*it, from)) {
-            *sum.entry(second).or_default() += count;
-        }
-        sum
+        let mut all = Vec::from_iter(chosen.flat_map(|it| self.seconds(*it, from)));
+        all.sort_by_key(|(second, _)| *second);
+        let seconds = all.chunk_by(|a, b| a.0 == b.0);
+        seconds
+            .filter_map(|same| Some((same.first()?.0, same.iter().map(|(_, it)| *it).sum())))
+            .collect()
     }
 }
 

@@ -1,11 +1,17 @@
 //! Failed requests: what the balancers count, and whether a release is to blame.
 //!
-//! * [`history`]: the requests of each instance in the last minutes; [`timeline`]: those of each release in the last rollout
-//! * [`statistics`]: whether a share of failed requests is clearly worse than another; [`comparison`]: which shares are compared
+//! * [`history`]: the requests of each instance in the last minutes; [`timeline`]: those of each release in the last rollout;
+//!   [`usual`]: those that are a measure
+//! * [`statistics`], `few`: whether a share of failed requests is clearly worse than another; [`symptom`]: what else counts as a failure
+//! * [`comparison`]: which shares are compared; [`hold`]: how long a rollout waits for more requests
 
 pub mod comparison;
+mod few;
 pub mod history;
+pub mod hold;
 pub mod statistics;
+pub mod symptom;
 #[cfg(test)]
 mod tests;
 pub mod timeline;
+pub mod usual;

@@ -10,9 +10,14 @@ use crate::agent::requests::RequestCount;
 /// Factors by which a bad release may fail more often. Each has its own score.
 const FACTORS: [f64; 4] = [2.5, 6.0, 20.0, 400.0];
 /// Score from which chance is ruled out: once in 160,000.
-const CERTAIN: f64 = 12.0;
+pub(super) const CERTAIN: f64 = 12.0;
 /// Score from which a rollout waits for more requests: two failures on the first of eight servers, and none on the others.
 const SUSPECT: f64 = 4.0;
+/// Score from which a rollout waits for a short time: three failures on one of two servers.
+const DOUBTFUL: f64 = 2.0;
+/// Periods without a failure that can end a suspicion, and the chance of their requests up to which they do.
+const CALM_PERIODS_MIN: usize = 3;
+const CALM_CHANCE_MAX: f64 = 0.01;
 /// Least difference of two shares that matters.
 const EFFECT_MIN: f64 = 0.01;
 
@@ -40,6 +45,8 @@ pub enum Certainty {
     /// Nothing speaks against the requests.
     #[default]
     Alike,
+    /// Some have failed, and may well have done so by chance.
+    Doubtful,
     /// They fail more often, perhaps by chance or only for a moment.
     Suspect,
     /// They fail clearly more often.
@@ -89,7 +96,7 @@ fn highest_share(count: RequestCount) -> f64 {
 }
 
 /// Returns whether a difference matters: at least one percentage point, and twice the failures or half the successes.
-fn matters(tried: RequestCount, measure: RequestCount) -> bool {
+pub fn matters(tried: RequestCount, measure: RequestCount) -> bool {
     let usual = measure.share();
     tried.share() >= usual + usual.min((1.0 - usual) / 2.0).max(EFFECT_MIN)
 }
@@ -99,6 +106,14 @@ pub fn assess(periods: &[Period], measure: Measure) -> Assessment {
     let (mut scores, mut sum) = ([(0.0, 0.0); FACTORS.len()], Period::default());
     let mut found = Assessment::default();
     let first_failure = periods.iter().position(|it| it.tried.failed > 0).unwrap_or(periods.len());
+    let calm = || periods.iter().rev().take_while(|it| it.tried.failed == 0);
+    let calm =
+        calm().nth(CALM_PERIODS_MIN - 1).map_or(0, |_| calm().map(|it| it.tried.served).sum());
+    // Requests that went on failing as often would hardly have left such a gap.
+    let is_over = |tried: RequestCount| {
+        let before = RequestCount::new(tried.served.saturating_sub(calm), tried.failed);
+        calm > 0 && (1.0 - before.share()).powf(calm as f64) <= CALM_CHANCE_MAX
+    };
     for period in periods.iter().skip(first_failure).rev() {
         sum = Period { tried: sum.tried + period.tried, others: sum.others + period.others };
         for ((whole, capped), factor) in scores.iter_mut().zip(FACTORS) {
@@ -112,8 +127,11 @@ pub fn assess(periods: &[Period], measure: Measure) -> Assessment {
         let certainty = match () {
             () if !matters(sum.tried, compared) => continue,
             () if scores.iter().any(|(_, capped)| *capped >= CERTAIN) => Certainty::Worse,
+            () if scores.iter().all(|(whole, _)| *whole < DOUBTFUL) || is_over(sum.tried) => {
+                continue;
+            }
             () if scores.iter().any(|(whole, _)| *whole >= SUSPECT) => Certainty::Suspect,
-            () => continue,
+            () => Certainty::Doubtful,
         };
         if certainty > found.certainty {
             found = Assessment { certainty, tried: sum.tried, measure: compared };

@@ -6,10 +6,12 @@ use core::ops::Range;
 
 use super::comparison::{Compared, Comparison};
 use super::history::{CounterId, RequestHistory};
+use super::hold::{Hold, Stance};
 use super::statistics::Certainty;
+use super::usual::usual;
 use crate::agent::balancer::Server;
 use crate::agent::report::{Condition, ServiceReport};
-use crate::agent::requests::RequestCount;
+use crate::agent::requests::{Details, RequestCount};
 use crate::fleet::group::Ports;
 use crate::id::{LogIndex, NodeId, ReleaseId, RolloutId};
 use crate::slot::Slot;
@@ -33,8 +35,15 @@ fn compare(stretches: &[Stretch]) -> Compared {
             history.add(second, (NodeId([node; 32]), *release), of(*failed, 1_000));
         }
     }
-    Comparison { history: &history, release: NEW, previous: OLD, before: of(0, 100_000), from: 0 }
-        .run()
+    Comparison {
+        history: &history,
+        release: NEW,
+        previous: OLD,
+        before: of(0, 100_000),
+        from: 0,
+        redirects_are_meant: false,
+    }
+    .run()
 }
 
 #[test]
@@ -67,12 +76,84 @@ fn refused_requests_count_only_if_they_are_most_and_were_rare() {
             previous: OLD,
             before: refusing(old),
             from: 0,
+            redirects_are_meant: false,
         }
         .run()
         .certainty()
     };
     assert_eq!([judged(100, 0), judged(60, 10)], [Certainty::Worse; 2]);
     assert_eq!([judged(40, 0), judged(100, 40), judged(90, 90)], [Certainty::Alike; 3]);
+}
+
+/// Compares the releases on two servers after `seconds`. Each of these gets a request every `pause` seconds, in turn.
+fn quiet(
+    seconds: u64,
+    pause: u64,
+    new: impl Fn(u64) -> RequestCount,
+    old: RequestCount,
+) -> Compared {
+    let mut history = RequestHistory::default();
+    for second in 0..seconds {
+        let turn = |offset, count| if second % pause == offset { count } else { of(0, 0) };
+        history.add(second, (NodeId([0; 32]), NEW), turn(0, new(second)));
+        history.add(second, (NodeId([1; 32]), OLD), turn(pause / 2, old));
+    }
+    let (before, redirects_are_meant) = ((0..20).map(|_| old).sum(), false);
+    Comparison {
+        history: &history,
+        release: NEW,
+        previous: OLD,
+        before,
+        from: 0,
+        redirects_are_meant,
+    }
+    .run()
+}
+
+#[test]
+fn on_a_quiet_site_one_failure_holds_and_seven_are_enough() {
+    let after = |failures: u64| quiet(failures * 4 - 3, 4, |_| of(1, 1), of(0, 1)).certainty();
+    assert_eq!(
+        [1, 2, 6, 7].map(after),
+        [Certainty::Doubtful, Certainty::Suspect, Certainty::Suspect, Certainty::Worse]
+    );
+    assert_eq!(quiet(60, 4, |_| of(1, 1), of(1, 1)).certainty(), Certainty::Alike);
+}
+
+#[test]
+fn successes_end_a_suspicion_and_waiting_does_not() {
+    let burst = |seconds| quiet(seconds, 1, |it| of(if it == 0 { 9 } else { 0 }, 10), of(0, 10));
+    assert_eq!(
+        [burst(2).certainty(), burst(5).certainty()],
+        [Certainty::Suspect, Certainty::Alike]
+    );
+    let (mut hold, suspect) = (Hold::default(), burst(2));
+    assert_eq!(
+        [0, 89, 90].map(|it| hold.follow(it, suspect)),
+        [Stance::Holds, Stance::Holds, Stance::Expired]
+    );
+}
+
+#[test]
+fn hangs_and_slow_answers_count_once_an_instance_is_warm() {
+    let timed = |milliseconds| of(0, 5) + Details::timed(5, milliseconds).into();
+    let hung = RequestCount::from(Details { unanswered: 5, ..Details::default() });
+    for bad in [hung, timed(3_000)] {
+        let judged = |seconds, lasts| {
+            quiet(seconds, 1, |it| if it < lasts { bad } else { timed(60) }, timed(60)).certainty()
+        };
+        assert_eq!([judged(10, 99), judged(25, 99)], [Certainty::Doubtful, Certainty::Worse]);
+        assert_eq!(judged(25, 19), Certainty::Alike);
+    }
+    assert_eq!(quiet(60, 1, |_| timed(1_200), timed(600)).certainty(), Certainty::Alike);
+}
+
+#[test]
+fn an_incident_that_has_ended_is_no_measure() {
+    let of_shares =
+        |failed: fn(u64) -> u64| usual(&(0..200).map(|it| (it, of(failed(it), 10))).collect());
+    assert_eq!(of_shares(|it| if (120..170).contains(&it) { 10 } else { 0 }), of(0, 300));
+    assert_eq!(of_shares(|it| it % 2), of(100, 2_000));
 }
 
 #[test]
@@ -82,9 +163,15 @@ fn a_scanner_on_the_first_server_takes_no_release_back() {
         history.add(second, (NodeId([0; 32]), NEW), RequestCount { refused: 100, ..of(0, 105) });
         history.add(second, (NodeId([1; 32]), OLD), of(0, 5));
     }
-    let compared =
-        Comparison { history: &history, release: NEW, previous: OLD, before: of(0, 500), from: 0 }
-            .run();
+    let compared = Comparison {
+        history: &history,
+        release: NEW,
+        previous: OLD,
+        before: of(0, 500),
+        from: 0,
+        redirects_are_meant: false,
+    }
+    .run();
     assert_eq!(compared.certainty(), Certainty::Alike);
 }
 

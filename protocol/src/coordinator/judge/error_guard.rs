@@ -7,18 +7,20 @@ use super::{RolloutEvaluation, RolloutProgress};
 use crate::agent::requests::RequestCount;
 use crate::coordinator::errors::comparison::{Compared, Comparison};
 use crate::coordinator::errors::history::second;
+use crate::coordinator::errors::hold::{Hold, SUSPICION_LASTS_FOR, Stance};
 use crate::coordinator::errors::statistics::Certainty;
+use crate::coordinator::errors::usual::usual;
 use crate::fleet::command::Verdict;
 use crate::fleet::findings::{ErrorRecord, GuardResult};
 use crate::level::Level;
 use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 
-/// Seconds for which a suspicion holds up the rollout. A release that is not clearly worse by then goes on.
-const HOLD_SECONDS_MAX: u32 = 30;
-
 /// Pause between two looks at a release that is suspect. Its users get errors meanwhile.
 const SUSPECT_LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// Requests in the minutes before a rollout from which a site is expected to have more in the next seconds.
+const USED_FROM: u64 = 10;
 
 /// State of the guard in one attempt of a rollout.
 #[derive(Debug, Default)]
@@ -26,8 +28,8 @@ pub(super) struct ErrorGuard {
     looked_at: Option<Instant>,
     compared: Compared,
     pub(super) record: Option<ErrorRecord>,
-    /// Seconds for which the release has been suspect without a break.
-    suspect_for: u32,
+    hold: Hold,
+    stance: Stance,
     /// Time at which the release was first seen to have users.
     used_since: Option<Instant>,
 }
@@ -35,7 +37,7 @@ pub(super) struct ErrorGuard {
 impl ErrorGuard {
     /// Whether no further server may get the release yet, because its requests look worse.
     pub(super) fn holds(&self) -> bool {
-        (1..=HOLD_SECONDS_MAX).contains(&self.suspect_for)
+        self.stance != Stance::GoesOn && !mutant::active(Mutant::SuspicionIgnored)
     }
 }
 
@@ -65,13 +67,11 @@ impl RolloutEvaluation<'_> {
             result: GuardResult::Uncounted,
         };
         let record = guard.record.get_or_insert(rollout.findings.errors.unwrap_or(empty));
-        let Some(history) = self.evidence.requests(self.name) else { return guard.suspect_for = 0 };
+        let Some(history) = self.evidence.requests(self.name) else {
+            return guard.stance = Stance::GoesOn;
+        };
         if record.result == GuardResult::Uncounted {
-            record.before = history
-                .totals(0)
-                .filter(|((_, it), _)| *it == previous)
-                .map(|(_, count)| count)
-                .sum();
+            record.before = usual(&history.series(0, |_, it| it == previous));
         }
         let of_pages = self.evidence.doubts(self.name).and_then(|it| it.shared_at);
         let shared_at = self.evidence.outage(self.name).and_then(|it| it.shared_at).max(of_pages);
@@ -83,6 +83,7 @@ impl RolloutEvaluation<'_> {
                 previous,
                 before: record.before,
                 from: from.max(recovered),
+                redirects_are_meant: self.redirects_are_meant(),
             }
             .run();
         }
@@ -95,65 +96,93 @@ impl RolloutEvaluation<'_> {
                 (timeline.total(rollout.counted_as()), timeline.total(previous));
             guard.used_since.get_or_insert(now);
         }
+        guard.stance = guard.hold.follow(second(now), guard.compared);
         record.result = match certainty {
             Certainty::Worse => GuardResult::Failed,
+            _ if guard.stance == Stance::Expired => GuardResult::Failed,
             _ if guard.compared.is_enough || record.result == GuardResult::Passed => {
                 GuardResult::Passed
             }
             _ => GuardResult::TooFewRequests,
         };
-        guard.suspect_for = if certainty == Certainty::Alike {
-            0
-        } else {
-            guard.suspect_for.saturating_add(is_new_second.into())
-        };
     }
 
-    /// Returns the verdict on a release that fails clearly more requests.
+    /// Whether a visit in this rollout has seen a reason for more redirects.
+    pub(super) fn redirects_are_meant(self) -> bool {
+        let mut services = self.group.present().filter_map(|it| self.service(it));
+        self.rollout.findings.redirects_are_meant
+            || services.any(|it| it.visit.redirects_since == Some(self.rollout.id))
+    }
+
+    /// Returns the verdict on a release that fails clearly more requests, or has been suspect for too long.
     pub(super) fn too_many_errors(self, progress: &RolloutProgress) -> Option<Verdict> {
-        let Compared { beside, alone, has_vanished, .. } = progress.guard.compared;
-        if progress.guard.compared.certainty() < Certainty::Worse {
-            return None;
+        let (compared, name) = (progress.guard.compared, self.name);
+        // As long as the rollout waits anyway, further requests may settle a suspicion.
+        let is_expired = progress.guard.stance == Stance::Expired
+            && self.rollout.may_start()
+            && self.soak_left(progress).is_none_or(|it| it.is_zero())
+            && self.watch_left(progress).is_none();
+        // Without old servers beside it, the release cannot be told from an outage that has begun at the same time. One server with two
+        // slots never has any, and its way back costs no request.
+        let has_slots =
+            |node| self.group.members.get(&node).is_some_and(|it| it.ports.side_by_side.is_some());
+        let is_sole = self.group.counted().count() == 1 && self.group.counted().all(has_slots);
+        let needs_no_proof = is_sole || !self.group.policy.watch.is_zero();
+        let is_worse = compared.certainty() == Certainty::Worse;
+        if compared.is_proven(is_expired) || (needs_no_proof && (is_worse || is_expired)) {
+            let repeat = if self.rollout.is_of_settings() { "repeat the change" } else { "deploy" };
+            return Some(self.turn_back(format!(
+                "{}\nFor the cause, on a server that had {}: {}. If these answers are intended, {repeat} with --no-error-guard",
+                self.finding(compared)?,
+                self.new_version(),
+                self.log()
+            )));
         }
-        let (new, old) = (
-            self.fleet.version_of(self.rollout.release),
-            self.fleet.version_of(self.rollout.previous?),
-        );
-        let (new, repeat) = match self.rollout.is_of_settings() {
-            true => (format!("{new} with the new settings"), "repeat the change"),
-            false => (new, "deploy"),
-        };
-        let is_proven = beside.certainty == Certainty::Worse;
-        let finding = match is_proven {
-            true => format!(
-                "{new} has failed {} requests, while {old} has failed {}",
-                beside.tried, beside.measure
-            ),
-            false => format!(
-                "{new} has failed {} requests, and {old} had failed {} before",
-                alone.tried, alone.measure
-            ),
-        };
-        let refusals = if has_vanished {
-            ", counting answers such as 403 and 404, which most users get"
-        } else {
-            ""
-        };
-        let (name, finding) = (self.name, finding + refusals);
-        let verdict = self.turn_back(format!(
-            "{finding}\nFor the cause, on a server that had {new}: {}. If these answers are intended, {repeat} with --no-error-guard",
- self.log()
-        ));
-        // Without old servers beside it, the release cannot be told from an outage that has begun at the same time.
-        if matches!(verdict, Verdict::Rollback { .. })
-            && (is_proven || !self.group.policy.watch.is_zero())
-        {
-            return Some(verdict);
-        }
+        let finding = is_expired.then(|| self.finding(compared))??;
         let reason = format!(
             "{finding}. To go back: baton rollback -g {name}. If the release is not the cause: baton rollout resume -g {name}"
         );
         Some(Verdict::Pause { reason })
+    }
+
+    /// Says why the rollout waits for more requests, if it does.
+    pub fn suspicion(self, progress: &RolloutProgress) -> Option<String> {
+        let compared = progress.guard.compared;
+        let is_held = progress.guard.holds() && self.rollout.may_start() && !self.rollout.is_back();
+        is_held.then(|| match compared.certainty() {
+            Certainty::Alike => Some(format!("more connections to {} stay open than requests end", self.new_version())),
+            Certainty::Doubtful => self.finding(compared),
+            Certainty::Suspect | Certainty::Worse => Some(format!(
+                "{}. baton decides within {SUSPICION_LASTS_FOR} s. To go back now: baton rollback -g {}",
+                self.finding(compared)?,
+                self.name
+            )),
+        })?
+    }
+
+    fn new_version(self) -> String {
+        let version = self.fleet.version_of(self.rollout.release);
+        if self.rollout.is_of_settings() {
+            format!("{version} with the new settings")
+        } else {
+            version
+        }
+    }
+
+    /// Describes the requests that speak against the release.
+    fn finding(self, Compared { beside, alone, symptom, .. }: Compared) -> Option<String> {
+        let (new, old) = (self.new_version(), self.fleet.version_of(self.rollout.previous?));
+        let counts = match beside.certainty >= alone.certainty {
+            true => format!("{} requests, while {old} has failed {}", beside.tried, beside.measure),
+            false => {
+                format!("{} requests, and {old} had failed {} before", alone.tried, alone.measure)
+            }
+        };
+        let symptom = symptom.map(|it| format!(", counting {}", it.in_words())).unwrap_or_default();
+        let group = (self.name, self.group);
+        let paths =
+            self.evidence.failing_paths(self.now, self.fleet, group, Some(self.rollout.release));
+        Some(format!("{new} has failed {counts}{symptom}{paths}"))
     }
 
     /// Returns for how much longer a rollout stays open whose servers have all arrived.
@@ -164,7 +193,13 @@ impl RolloutEvaluation<'_> {
             self.fleet.is_under_watch(self.group) && !mutant::active(Mutant::WatchSkipped);
         let watch = is_watched.then(|| arrived.after(policy.watch));
         // An instance that was proven beside the old one has had no users in that time.
-        let trial = progress.guard.used_since.map(|since| since.after(policy.min_healthy));
+        let expects_users = progress.guard.record.is_some_and(|it| it.before.total() >= USED_FROM)
+            && self.group.members.values().any(|it| it.ports.side_by_side.is_some());
+        let trial = progress
+            .guard
+            .used_since
+            .or(expects_users.then_some(arrived))
+            .map(|since| since.after(policy.min_healthy));
         Some(watch.max(trial)?.since(self.now)).filter(|left| !left.is_zero())
     }
 }

@@ -135,6 +135,7 @@ impl<'a> RolloutEvaluation<'a> {
                 .evidence
                 .uncounted(self.now, self.fleet, (self.name, self.group))
                 .filter(|_| self.fleet.level() >= Level::FIFTH),
+            redirects_are_meant: self.redirects_are_meant(),
             site: self.evidence.site(self.name, self.group),
         }
     }

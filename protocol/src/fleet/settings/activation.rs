@@ -11,6 +11,7 @@ use crate::fleet::group::{Group, GroupMember, Standing};
 use crate::fleet::rollout::Rollout;
 use crate::fleet::signed_command::VerifiedCommand;
 use crate::id::{GroupName, LogIndex, NodeId, ReleaseId, RevisionId};
+use crate::level::Level;
 use crate::mutant::{self, Mutant};
 
 /// Revision that a rollout brings.
@@ -147,8 +148,10 @@ impl Group {
     }
 
     /// Puts the revision of the rollout under way into force.
-    pub(in crate::fleet) fn complete_settings(&mut self) {
-        if let Some((_, id)) = self.on_trial() {
+    pub(in crate::fleet) fn complete_settings(&mut self, level: Level) {
+        if let Some((_, id)) = self.on_trial().filter(|(_, id)| *id != self.settings.in_force) {
+            let can_be_undone = level >= Level::FIFTH && self.settings.before != Some(id);
+            self.settings.before = can_be_undone.then_some(self.settings.in_force);
             self.settings.in_force = id;
         }
         self.tidy_settings();

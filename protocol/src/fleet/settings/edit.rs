@@ -130,6 +130,7 @@ impl Fleet {
             activation,
             person,
             build_only,
+            restores: None,
         };
         // A command that is too large would get no answer.
         settings.all().after(&change, UnixTime::default())?;

@@ -135,7 +135,14 @@ fn is_copy(sealed: &Sealed) -> bool {
 impl Settings {
     /// Returns whether `node` has a copy of each key.
     pub fn is_open_to(&self, node: NodeId) -> bool {
-        self.keys.values().all(|it| it.servers.contains_key(&node))
+        // A key that only an undo would need may be lost with its servers.
+        let needed = self
+            .revisions
+            .iter()
+            .filter(|(id, _)| self.before != Some(**id) || **id == self.newest);
+        let mut variables =
+            needed.flat_map(|(_, it)| it.variables.values()).chain(self.build_only.values());
+        variables.all(|it| self.keys.get(&it.key).is_none_or(|it| it.servers.contains_key(&node)))
     }
 
     /// Forgets a server that has left the group.

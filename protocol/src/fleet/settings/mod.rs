@@ -46,13 +46,16 @@ pub struct Settings {
     pub in_force: RevisionId,
     /// Revision with all changes, also those that wait for a rollout.
     pub newest: RevisionId,
-    /// These two revisions, and that of the last rollout.
+    /// These two revisions, that of the last rollout, and that before the one in force.
     revisions: BTreeMap<RevisionId, Arc<Revision>>,
     /// Keys of the variables in these revisions.
     keys: Arc<BTreeMap<KeyId, KeyCopies>>,
     /// Variables that no service gets. They are in no revision, so their changes hold at once, and restart nothing.
     #[serde(with = "Field::<5>")]
     build_only: BTreeMap<String, Variable>,
+    /// Revision that was in force before the present one, unless that one has undone it.
+    #[serde(with = "Field::<5>")]
+    pub before: Option<RevisionId>,
 }
 
 /// Command about the settings of a group.
@@ -98,10 +101,15 @@ impl Settings {
         self.newest != self.in_force
     }
 
+    /// Returns the revision that an undo brings back: the one in force if changes wait, or else the one before it.
+    pub fn undone(&self) -> Option<RevisionId> {
+        if self.is_pending() { Some(self.in_force) } else { self.before }
+    }
+
     /// Forgets the revisions that nobody can start any more, and their keys. That of the last rollout is `on_trial`.
     fn tidy(&mut self, on_trial: RevisionId) {
         let kept = [self.in_force, self.newest, on_trial];
-        self.revisions.retain(|id, _| kept.contains(id));
+        self.revisions.retain(|id, _| kept.contains(id) || self.before == Some(*id));
         let of_revisions = || self.revisions.values().flat_map(|it| it.variables.values());
         let variables = || of_revisions().chain(self.build_only.values());
         Arc::make_mut(&mut self.keys).retain(|key, _| variables().any(|it| it.key == *key));
@@ -121,6 +129,7 @@ impl Settings {
                 .collect(),
             keys: Arc::default(),
             build_only: BTreeMap::new(),
+            before: None,
         }
     }
 }

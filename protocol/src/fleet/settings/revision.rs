@@ -12,7 +12,7 @@ use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
 use crate::fleet::signed_command::VerifiedCommand;
-use crate::id::{GroupName, KeyId, LogIndex, RevisionId};
+use crate::id::{GroupName, KeyId, LogIndex, NodeId, RevisionId};
 use crate::limits::{REASON_BYTES_MAX, SETTINGS_BYTES_MAX, VARIABLE_NAME_BYTES_MAX, VARIABLES_MAX};
 use crate::text;
 use crate::time::UnixTime;
@@ -69,6 +69,9 @@ pub struct Change {
     /// Names of the new variables that only builds get.
     #[serde(with = "Field::<5>")]
     pub build_only: BTreeSet<String>,
+    /// Revision to bring back, in place of any new values.
+    #[serde(with = "Field::<5>")]
+    pub restores: Option<RevisionId>,
 }
 
 /// Checks the name of a variable.
@@ -164,6 +167,9 @@ impl Change {
         };
         let parts = Vec::from_iter([("set", set), ("unset", unset)].into_iter().filter_map(part));
         match parts.is_empty() {
+            _ if self.restores.is_some() => {
+                format!("undo the last change of the settings of {}", self.group)
+            }
             true => format!("apply the settings of {}", self.group),
             false => format!("{} for {}", parts.join(" and "), self.group),
         }
@@ -185,12 +191,17 @@ impl Fleet {
         {
             return Err(active.conflict());
         }
-        let all = before.settings.all().after(change, verified.at)?;
-        let copies = self.checked_copies(name, &change.key)?;
-        self.check_all_can_read(name, &all)?;
-        let group = self.group_mut(name)?;
-        let next = group.settings.set_aside_build_only(all, change, &copies);
-        group.add_revision(RevisionId(index.0), next, (change.key.0, copies));
+        if let Some(id) = change.restores {
+            self.check_undo(name, id)?;
+            self.group_mut(name)?.settings.newest = id;
+        } else {
+            let all = before.settings.all().after(change, verified.at)?;
+            let copies = self.checked_copies(name, &change.key)?;
+            self.check_all_can_read(name, &all)?;
+            let group = self.group_mut(name)?;
+            let next = group.settings.set_aside_build_only(all, change, &copies);
+            group.add_revision(RevisionId(index.0), next, (change.key.0, copies));
+        }
         let mut events = vec![Event::GroupChanged(name.clone())];
         if self.group(name)?.needs_new_settings() && change.activation != Activation::Deferred {
             match self.activate(index, verified, change) {
@@ -203,6 +214,25 @@ impl Fleet {
         }
         self.group_mut(name)?.tidy_settings();
         Ok(events)
+    }
+
+    /// Refuses an undo to another revision than the one before the last change, or to one that a server cannot read.
+    fn check_undo(&self, name: &GroupName, id: RevisionId) -> Result<(), Refusal> {
+        let group = self.group(name)?;
+        if group.settings.undone() != Some(id) {
+            return Err(Refusal::Order(format!("the settings of {name} have changed meanwhile")));
+        }
+        let revision = group.settings.revision(id);
+        let lacks = |node: &NodeId| {
+            let mut copies = revision.variables.values().map(|it| group.settings.keys.get(&it.key));
+            copies.any(|it| it.is_none_or(|it| !it.servers.contains_key(node)))
+        };
+        group.counted().find(lacks).map_or(Ok(()), |node| {
+            Err(Refusal::Order(format!(
+                "{} cannot read the previous values. Set them again: baton env set NAME -g {name}",
+                self.called(node)
+            )))
+        })
     }
 }
 

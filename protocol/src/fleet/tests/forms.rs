@@ -23,7 +23,7 @@ fn forms_of_health_and_rollbacks() -> Vec<(&'static str, Vec<u8>)> {
         alarms: [(AlarmKind::CrashLoop, "no".to_owned())].into(),
         crashes: [(node(2), (Incarnation(1), crash))].into(),
     };
-    let count = RequestCount { served: 9, failed: 1, refused: 2 };
+    let count = RequestCount { refused: 2, ..RequestCount::new(9, 1) };
     let errors =
         ErrorRecord { before: count, previous: count, release: count, result: GuardResult::Failed };
     let findings = Findings {

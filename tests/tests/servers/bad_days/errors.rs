@@ -147,7 +147,7 @@ fn green_that_fails_its_users_is_not_done() {
     shop.deploy("v2", "FAILS = 1", "--no-wait", 0);
     let ended = shop.0["web1"].shell("baton rollout show --wait 2>&1");
     assert!(ended.stdout.contains("v2 has failed"), "{ended:?}");
-    // The rollout pauses if blue has left before the errors are certain, because an outage could then be their cause.
+    // The rollout waits and then pauses if blue has left before the errors are certain, because an outage could then be their cause.
     if ended.code != 3 {
         assert!(ended.code(4).stdout.contains("baton rollback -g web"));
         shop.baton("rollback", 0);

@@ -3,6 +3,7 @@
 mod crashes;
 mod database;
 mod errors;
+mod guard;
 mod port;
 mod site;
 mod visit;

@@ -19,7 +19,7 @@ import os, random, sys, time
 from http.server import *
 began, asked, ADDRESS, STYLE = time.time(), [], os.getenv("ADDRESS", "0.0.0.0"), 200
 front = lambda it: 500 if os.getenv("KEY") == "wrong" or os.path.exists("/etc/down") else 200
-page = lambda it: time.sleep(0.06) or (500 if os.getenv("PAY") == "wrong" else 200)
+page = lambda it: time.sleep(0.06) or (500 if os.getenv("PAY") == "wrong" or os.path.exists("/etc/incident") else 200)
 exec(open("release.py").read())
 
 class Shop(BaseHTTPRequestHandler):

@@ -119,3 +119,12 @@ fn waiting_commands_and_logs_name_the_cause() {
     let line = said.lines().find(|it| it.starts_with("web2 does not serve yet: "));
     assert!(line.is_some_and(|it| it.contains("/etc/needed")), "{said}");
 }
+
+#[test]
+fn a_site_below_a_path_is_visited_there() {
+    let Some(site) = Site::open(Front::Nginx) else { return };
+    site.0["lb1"].output("sed -i 's,location /,location /app/,' /etc/nginx/sites-enabled/default && systemctl reload nginx");
+    site.0["web1"].wait_for("sleep 2; baton doctor | grep shop.example/app/");
+    assert!(site.deploy("v2", "page = lambda it: 500", 3).contains("/app/ answers 500"));
+    site.deploy("v3", "front = lambda it: 500", 0);
+}

@@ -7,9 +7,12 @@ use crate::agent::balancer::Server;
 use crate::agent::journal::Journal;
 use crate::agent::remark::{Effect, Remark};
 use crate::agent::report::Report;
-use crate::agent::visit::VisitWord;
+use crate::agent::report::{Condition, ServiceReport};
+use crate::agent::requests::Details;
+use crate::agent::visit::{Site, VisitReport, VisitWord};
 use crate::artifact::build::{BuildRecord, Choice, EarlierBuild, Wish};
 use crate::artifact::header::Header;
+use crate::baton_toml::service::{Probe, Readiness};
 use crate::fleet::findings::Findings;
 use crate::fleet::job::{JobCommand, RunId, RunReport};
 use crate::fleet::level::Rise;
@@ -156,9 +159,26 @@ fn the_forms_of_the_fifth_level_are_pinned() {
         RunReport::Killed((mesh.new, "late".to_owned())),
     ));
     let remark = Remark { effect: Effect::Uncounted, problem: "line".into(), fix: "edit".into() };
-    let report = Report { remarks: [(group.clone(), vec![remark])].into(), ..Report::default() };
-    let server = Server { address: "10.0.0.1:80".parse().ok(), ..Server::up() };
-    let findings = Findings { uncounted: Some("line".into()), ..Findings::default() };
+    let site = Site { host: Some("shop.example".into()), is_https: true, front_page: None };
+    let visit =
+        VisitReport { doubted: vec!["/".into()], is_unreached: true, ..VisitReport::default() };
+    let service = ServiceReport { visit, ..ServiceReport::new(None, Condition::Absent) };
+    let report = Report {
+        remarks: [(group.clone(), vec![remark])].into(),
+        sites: [(group.clone(), site.clone())].into(),
+        services: [(group.clone(), service)].into(),
+        ..Report::default()
+    };
+    let details = Details { unanswered: 1, lingering: 2, redirected: 3, slow: 4, log_time: 5 };
+    let server = Server {
+        address: "10.0.0.1:80".parse().ok(),
+        requests: Some(details.into()),
+        failing_paths: vec![("GET /".into(), 2)],
+        ..Server::up()
+    };
+    let (uncounted, site) = (Some("line".into()), Some(site));
+    let findings = Findings { uncounted, site, redirects_are_meant: true, ..Findings::default() };
+    let ready = Readiness { pages: Some(vec!["/a".into()]), ..Readiness::by(Probe::Nothing(())) };
     let values = [
         ("RaiseLevel", codec::encode(&RISE)),
         ("Change", codec::encode(&change)),
@@ -168,6 +188,7 @@ fn the_forms_of_the_fifth_level_are_pinned() {
         ("report", codec::encode(&report)),
         ("server", codec::encode(&server)),
         ("findings", codec::encode(&findings)),
+        ("ready", codec::encode(&ready)),
         ("word", codec::encode(&Message::Visit(group, VisitWord::Unreached("lb1".into())))),
         ("journal", codec::encode(&Journal { old_front_page: Some(200), ..Journal::default() })),
     ];

@@ -1,0 +1,83 @@
+//! Requests of one of HAProxy's servers that wait, and the times of its answers. HAProxy tells only the number of the requests that it
+//! has sent, and a sliding mean of the times.
+
+use std::time::Instant;
+
+use baton_protocol::agent::requests::{Details, RequestCount};
+
+use crate::backlog::Backlog;
+
+/// Answers over which HAProxy's mean slides.
+const WINDOW: u64 = 512;
+
+/// Figures of a server beyond its count of answers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Figures {
+    /// Requests that were sent, each counted once.
+    pub(crate) sent: u64,
+    /// Mean of the latest times until an answer began, in milliseconds.
+    pub(crate) mean: u64,
+}
+
+/// Facts that follow from the readings of one server.
+#[derive(Debug, Default)]
+pub(crate) struct Pace {
+    /// Count and mean at the last reading.
+    last: Option<(RequestCount, u64)>,
+    /// Milliseconds that the rounding of the mean has taken away too much.
+    owed: u64,
+    backlog: Backlog,
+    times: RequestCount,
+}
+
+impl Pace {
+    /// Takes a reading, and returns its count with all details. The answers since the last reading all get the same time.
+    pub(crate) fn complete(
+        &mut self,
+        now: Instant,
+        count: RequestCount,
+        figures: Figures,
+    ) -> RequestCount {
+        match self.last.and_then(|(last, mean)| Some((last.total(), mean, count.without(last)?))) {
+            Some((before, mean, new)) if new.total() > 0 => {
+                // Beyond the window, each answer pushes a mean out of the sum.
+                let pushed = count.total().saturating_sub(before.max(WINDOW));
+                let sum = figures.mean * count.total().min(WINDOW)
+                    + pushed.saturating_mul(figures.mean + mean) / 2;
+                let earlier = mean * before.min(WINDOW) + self.owed;
+                self.owed = earlier.saturating_sub(sum).min(WINDOW);
+                self.times +=
+                    Details::timed(new.served, sum.saturating_sub(earlier) / new.total()).into();
+                self.last = Some((count, figures.mean));
+            }
+            Some(_) => {}
+            // HAProxy has begun to count anew.
+            None => *self = Self { last: Some((count, figures.mean)), ..Self::default() },
+        }
+        self.backlog.observe(now, figures.sent.saturating_sub(count.total()));
+        count + Details { unanswered: self.backlog.grown, ..self.times.details }.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_times_of_new_answers_follow_from_a_mean_that_has_hardly_moved() {
+        for earlier in [100, 5_000] {
+            let (mut pace, mut sum, mut counts) = (Pace::default(), 0_u64, Vec::new());
+            for answers in 1..=earlier + 50 {
+                let time = if answers > earlier { 3_000 } else { 60 };
+                sum = sum + time - if answers > WINDOW { sum.div_ceil(WINDOW) } else { 0 };
+                let figures = Figures { sent: answers, mean: sum.div_ceil(answers.min(WINDOW)) };
+                counts.push(pace.complete(Instant::now(), RequestCount::new(answers, 0), figures));
+            }
+            let (before, all) = (counts[earlier as usize - 1], counts[counts.len() - 1]);
+            let new = all.without(before).unwrap();
+            assert_eq!((before.details.slow, new.details.slow), (0, 50));
+            assert!((50..70).contains(&before.typical_milliseconds().unwrap()));
+            assert!((2_700..3_300).contains(&new.typical_milliseconds().unwrap()));
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Time for which a rollout waits for more requests. A doubt ends by waiting, and a suspicion never does.
+
+use super::comparison::Compared;
+use super::history::Second;
+use super::statistics::Certainty;
+
+/// Seconds for which a doubt holds up a rollout. A new instance is warm by then.
+const DOUBT_HOLDS_FOR: u64 = 30;
+
+/// The same for connections that stay open. By default, nginx gives a request up after 60 s, which then counts as failed.
+const LINGERING_HOLDS_FOR: u64 = 70;
+
+/// Seconds after which a suspicion ends the rollout. Without the previous release beside it, only time tells a release from an outage.
+pub const SUSPICION_LASTS_FOR: u64 = 90;
+
+/// Effect of the requests on a rollout whose release is not clearly worse.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Stance {
+    /// Nothing holds it up.
+    #[default]
+    GoesOn,
+    /// No further server gets the release, and the rollout does not end.
+    Holds,
+    /// The release has been suspect for too long.
+    Expired,
+}
+
+/// Seconds since which the requests of a release have given each cause to wait, without a break.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Hold {
+    doubtful: Option<Second>,
+    lingering: Option<Second>,
+    suspect: Option<Second>,
+}
+
+impl Hold {
+    /// Follows the latest comparison.
+    pub fn follow(&mut self, now: Second, compared: Compared) -> Stance {
+        let lasts = |since: &mut Option<Second>, is_so: bool| {
+            *since = since.or(Some(now)).filter(|_| is_so);
+            since.map(|it| now.saturating_sub(it))
+        };
+        let doubtful = lasts(&mut self.doubtful, compared.certainty() >= Certainty::Doubtful);
+        let lingering = lasts(&mut self.lingering, compared.lingers);
+        match lasts(&mut self.suspect, compared.certainty() >= Certainty::Suspect) {
+            Some(SUSPICION_LASTS_FOR..) => Stance::Expired,
+            Some(_) => Stance::Holds,
+            None if doubtful.is_some_and(|it| it < DOUBT_HOLDS_FOR) => Stance::Holds,
+            None if lingering.is_some_and(|it| it < LINGERING_HOLDS_FOR) => Stance::Holds,
+            None => Stance::GoesOn,
+        }
+    }
+}
