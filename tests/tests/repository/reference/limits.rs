@@ -34,6 +34,15 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("node/source/src/archive.rs", "ENTRIES_MAX", Count, "entries of an archive"),
         ("protocol/src/trust/release.rs", "SIGNATURES_MAX", Count, "signatures of a release"),
     ]),
+    ("The visit", &[
+        ("protocol/src/limits.rs", "PAGES_MAX", Count, "pages in `[ready] pages`"),
+        ("protocol/src/limits.rs", "PAGE_BYTES_MAX", Bytes, "length of a page's path"),
+        ("protocol/src/agent/visit/mod.rs", "NEW_ANSWERS_WITHIN", Seconds, "wait for a page of the new release"),
+        ("node/service/src/visit/mod.rs", "BODY_BYTES_MAX", Bytes, "part of a page that is read"),
+        ("node/service/src/visit/mod.rs", "REDIRECTS_MAX", Count, "redirects that are followed from one address"),
+        ("node/service/src/visit/mod.rs", "FILES_MAX", Count, "style sheets and scripts that are asked for"),
+        ("node/service/src/visit/mod.rs", "IMAGES_MAX", Count, "images that are asked for"),
+    ]),
     ("What baton keeps", &[
         ("protocol/src/fleet/group.rs", "RETURNABLE_MAX", Count, "earlier releases of a group on each server, besides the present one, while the disk has room"),
         ("protocol/src/agent/retention.rs", "AHEAD_MAX", Count, "seeded releases of a service that a server keeps for a later rollout"),
