@@ -40,9 +40,14 @@ impl Hold {
             *since = since.or(Some(now)).filter(|_| is_so);
             since.map(|it| now.saturating_sub(it))
         };
-        let doubtful = lasts(&mut self.doubtful, compared.certainty() >= Certainty::Doubtful);
+        let is_doubtful = compared.certainty() >= Certainty::Doubtful;
+        let is_suspect = compared.certainty() >= Certainty::Suspect;
+        // A suspicion that wavers keeps its beginning, and the doubt after it gets its whole time.
+        let stays = is_suspect || (is_doubtful && self.suspect.is_some());
+        let suspect = lasts(&mut self.suspect, stays).filter(|_| is_suspect);
+        let doubtful = lasts(&mut self.doubtful, is_doubtful && !is_suspect);
         let lingering = lasts(&mut self.lingering, compared.lingers);
-        match lasts(&mut self.suspect, compared.certainty() >= Certainty::Suspect) {
+        match suspect {
             Some(SUSPICION_LASTS_FOR..) => Stance::Expired,
             Some(_) => Stance::Holds,
             None if doubtful.is_some_and(|it| it < DOUBT_HOLDS_FOR) => Stance::Holds,
