@@ -13,6 +13,7 @@ mod maintenance;
 mod node_config;
 mod output;
 mod package;
+mod preparation;
 mod progress;
 mod prompt;
 mod settings;

@@ -7,7 +7,6 @@ use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::{SettingsChanged, SettingsRequest};
 use baton_api::view::{GroupView, Outlook, ServiceState};
-use baton_node::deploy::plan::planned;
 use baton_node::deploy::wait::wait;
 use baton_protocol::id::{GroupName, NodeName};
 use serde_json::json;
@@ -92,6 +91,10 @@ impl Activation {
                 parts.join(" and ")
             ),
         };
+        if !request.dry_run {
+            let effects = caller.client.effects(&group).await.unwrap_or_default();
+            effects.without_effect.iter().for_each(|it| tell_line(&format!("warning: {it}")));
+        }
         let view = view_of(shared, group).await?;
         // So it is after `baton import`. The rollout cannot go on before a later command has named the servers.
         let has_no_servers = view.settings.defined
@@ -130,12 +133,15 @@ impl Activation {
     }
 }
 
-/// Warns of the servers on which paths of `persist` have no effect.
-pub async fn warn_of_lost_data(shared: &Shared, group: &GroupName) {
-    // A group without servers has no plan, and each deployment repeats the warning.
-    let lost =
-        planned(&shared.client(), group, None).await.map(|it| it.lost_data).unwrap_or_default();
-    lost.iter().for_each(|it| tell_line(&format!("warning: {it}")));
+/// Warns of the settings that have no effect on some servers, and of files that users will miss.
+pub async fn warn_of_effects(shared: &Shared, group: &GroupName) {
+    // An older daemon has no answer, and each deployment repeats the warning.
+    let effects = shared.client().effects(&group).await.unwrap_or_default();
+    effects
+        .without_effect
+        .iter()
+        .chain(&effects.unshared)
+        .for_each(|it| tell_line(&format!("warning: {it}")));
 }
 
 /// Returns a group as the leader sees it.

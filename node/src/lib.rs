@@ -14,6 +14,7 @@ pub mod joining;
 mod listing;
 pub mod monitor;
 pub mod net;
+pub mod preparation;
 pub mod reload;
 pub mod server;
 pub mod succession;

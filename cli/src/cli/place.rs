@@ -1,7 +1,7 @@
 //! Place at which each command runs.
 
 use super::Command;
-use crate::commands::{config, env, key, level, release, server};
+use crate::commands::{config, env, group, key, level, release, server};
 use crate::laptop::relay::Feed;
 
 /// Place of a command that is typed on a laptop. On a server, all commands run there.
@@ -69,7 +69,9 @@ impl Command {
             | Self::Export(_)
             | Self::Import(_)
             | Self::Env(env::Command::Import { .. })
-            | Self::Server(server::Arguments { command: Some(server::Command::Add { .. }) })
+            | Self::Server(server::Arguments { command: Some(server::Command::Add(_)) })
+            | Self::Group(group::Command::Create(_))
+            | Self::Adopt(_)
             | Self::Upgrade(_)
             | Self::Web(_) => Divided(Needs::Node),
 
@@ -78,7 +80,7 @@ impl Command {
                 NamedServer(Feed::Secret)
             }
             Self::Leave(_)
-            | Self::Adopt(_)
+            | Self::Server(server::Arguments { command: Some(server::Command::Prepare(_)) })
             | Self::Unadopt(_)
             | Self::Lb(_)
             | Self::Migrate(_)
@@ -120,7 +122,12 @@ impl Command {
             | Self::Doctor
             | Self::Top(_)
             | Self::Rollout(_)
-            | Self::Group(_)
+            | Self::Group(
+                group::Command::Set(_)
+                | group::Command::List
+                | group::Command::Show { .. }
+                | group::Command::Remove(_),
+            )
             | Self::Token(_)
             | Self::Task(_)
             | Self::Job(_)

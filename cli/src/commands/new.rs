@@ -50,7 +50,10 @@ pub fn run(shared: &Shared, Arguments { directory, service, dry_run }: Arguments
         section("baton does not know:", &unknown),
         section("Mind:", warnings),
         match commands.is_empty() {
-            true => format!("In /etc/baton/node.toml of each server, followed by `systemctl restart baton`:\n{}", indented(&node_toml)),
+            true => format!(
+                "In /etc/baton/node.toml of each server, followed by `baton config reload`:\n{}",
+                indented(&node_toml)
+            ),
             false => format!("Set up its group:\n{}", indented(&commands.join("\n"))),
         },
     ]

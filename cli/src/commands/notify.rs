@@ -24,7 +24,7 @@ pub async fn run(shared: &Shared) -> Outcome {
     if trials.is_empty() {
         return Err(Failed::refused(
             "this server has no destination: add [notifications.NAME] to /etc/baton/node.toml (see baton config \
-             example node.toml), then: systemctl restart baton",
+             example node.toml), then: baton config reload",
         ));
     }
     let line = |Trial { destination, error }: &Trial| match error {

@@ -6,7 +6,6 @@ use std::os::fd::AsFd as _;
 use std::time::Duration;
 
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_files::file::read_secret;
 use baton_source::upload::cache::Cache;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -16,6 +15,9 @@ use crate::ssh::mesh::Step;
 
 /// Silence after which an upload counts as lost. `sshd` may take hours to notice that.
 const SILENT_AT_MOST: Duration = Duration::from_secs(300);
+
+/// Size of a step of the setup. The largest has the units and the files of variables of a server.
+const STEP_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// Input that fails after a long silence.
 struct Impatient(File);
@@ -46,7 +48,7 @@ pub fn receive() -> Outcome {
 
 /// `baton setup-step`: takes the step in standard input, and prints its result.
 pub async fn setup_step(shared: &Shared) -> Outcome {
-    let step: Step = serde_json::from_str(&read_secret(io::stdin()).map_err(Failed::error)?)
+    let step: Step = serde_json::from_reader(io::stdin().lock().take(STEP_BYTES_MAX))
         .map_err(Failed::refused)?;
     print_line(&step.take(shared).await?.to_string());
     Ok(Exit::Done)

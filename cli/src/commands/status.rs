@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::view::{GroupView, Level, Overview, ServiceState, local_time, span};
+use baton_api::view::{GroupView, Level, Notice, Overview, ServiceState, local_time, span};
 use baton_api::wall_clock::since_1970;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::Config;
@@ -25,9 +25,27 @@ pub async fn run(shared: &Shared) -> Outcome {
         Format::Json => {
             show(Format::Json, &shared.client().status().await.map_err(explain)?, |_| String::new())
         }
-        Format::Text => print_line(&in_words(&shared.client().overview().await.map_err(explain)?)),
+        Format::Text => {
+            let mut overview = shared.client().overview().await.map_err(explain)?;
+            let unshared = unshared(shared, &overview.status.groups).await;
+            overview.status.notices.extend(unshared);
+            print_line(&in_words(&overview));
+        }
     }
     Ok(Exit::Done)
+}
+
+/// Asks the servers whether they share their users' files. A daemon does that only on demand, because it writes a file.
+async fn unshared(shared: &Shared, groups: &[GroupView]) -> Vec<Notice> {
+    let (client, mut asked) = (&shared.client(), Vec::new());
+    for group in groups.iter().filter(|it| it.members > 1 && !it.settings.separate_files) {
+        asked.push(async move {
+            let text =
+                format!("{}: {}", group.name, client.effects(&group.name).await.ok()?.unshared?);
+            Some(Notice { level: Level::Advice, text })
+        });
+    }
+    futures::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
 /// Replaces the advice to start the daemon, if the daemon would refuse this machine's `node.toml`.

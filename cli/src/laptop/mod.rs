@@ -24,7 +24,7 @@ pub struct Laptop {
     /// Directory of the project whose servers these are; `None` for those of `--ssh` that no project has.
     pub directory: Option<PathBuf>,
     /// Whether `--ssh` has named them.
-    is_named: bool,
+    pub is_named: bool,
 }
 
 impl Laptop {

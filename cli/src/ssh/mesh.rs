@@ -4,16 +4,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use baton_api::exit::Failed;
+use baton_api::systemctl::{DAEMON_UNIT, systemctl};
 use baton_api::view::{NodeView, Status};
 use baton_node::admission::{credential, token};
 use baton_node::monitor::rules::{Finding, Observations, connections};
+use baton_node::preparation::model::Model;
+use baton_node::preparation::{Plan, Request, Shown};
 use baton_node::succession::import;
-use baton_protocol::id::KeyName;
+use baton_protocol::id::{GroupName, KeyName};
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::trust::credential::Rights;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::task::block_in_place;
 
 use super::{Input, Remote};
 use crate::context::Shared;
@@ -66,7 +70,7 @@ impl Mesh {
     }
 }
 
-/// Step of a setup on the server that has founded the mesh.
+/// Step of a setup, which root takes on one server.
 #[derive(Serialize, Deserialize)]
 pub enum Step {
     /// Says whether this server can let others in.
@@ -79,6 +83,12 @@ pub enum Step {
     Key(KeyName, Rights),
     /// Waits until all servers reach each other, and until enough of them vote. Gives the status.
     Complete,
+    /// Gives what a group needs on this server.
+    Describe(GroupName),
+    /// Gives the changes that a request would make.
+    Plan(Box<Request>),
+    /// Makes those changes, if they still are the ones that were shown.
+    Prepare { request: Box<Request>, shown: Shown, reloads: bool },
 }
 
 impl Step {
@@ -99,7 +109,29 @@ impl Step {
                 json!(credential::issue(&caller, name, rights, None).await?.to_secret_text())
             }
             Self::Complete => json!(complete(shared).await?),
+            Self::Describe(group) => {
+                json!(block_in_place(|| Model::here(&group)).map_err(Failed::refused)?)
+            }
+            Self::Plan(request) => {
+                json!(block_in_place(|| Plan::of(&request)).map_err(Failed::refused)?.shown())
+            }
+            Self::Prepare { request, shown, reloads } => {
+                block_in_place(|| prepare(&request, &shown, reloads)).map_err(Failed::error)?;
+                Value::Null
+            }
         })
+    }
+}
+
+fn prepare(request: &Request, shown: &Shown, reloads: bool) -> Result<(), String> {
+    let plan = Plan::of(request)?;
+    if plan.shown().changes != shown.changes {
+        return Err("the server has changed since its plan was shown".to_owned());
+    }
+    plan.carry_out()?;
+    match reloads && systemctl(&["is-active", DAEMON_UNIT]).is_ok() {
+        true => systemctl(&["reload", DAEMON_UNIT]),
+        false => Ok(()),
     }
 }
 

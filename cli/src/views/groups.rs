@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use std::collections::BTreeSet;
 
+use baton_api::settings::Effects;
 use baton_api::settings::SettingsView;
 use baton_api::view::GroupView;
 use baton_protocol::fleet::absence::AbsentAfter;
@@ -11,6 +12,7 @@ use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::id::GateName;
 
 use super::commit_in_words;
+use crate::output::in_one_line;
 use crate::output::{joined_or_dash, or_dash, table};
 
 /// Formats the groups as a table.
@@ -56,9 +58,11 @@ pub fn settings_lines(settings: &SettingsView) -> String {
     let lines = [
         ("servers", joined(&settings.servers)),
         ("balancers", joined(&settings.balancers)),
+        ("kind", settings.kind.map(|it| it.name().to_owned()).unwrap_or_default()),
         ("port", port(settings.port)),
         ("second port", port(settings.second_port)),
         ("persist", joined(&settings.persist)),
+        ("separate files", if settings.separate_files { "intended" } else { "" }.to_owned()),
         ("vars", vars.join(", ")),
     ];
     lines
@@ -66,6 +70,13 @@ pub fn settings_lines(settings: &SettingsView) -> String {
         .filter(|(_, text)| !text.is_empty())
         .map(|(name, text)| format!("\n{name}: {text}"))
         .collect()
+}
+
+/// Describes the values that come from the servers, and the settings of the group that have no effect.
+pub fn effects_lines(effects: &Effects) -> String {
+    let own = effects.own_values.iter().map(|it| format!("\nfrom node.toml {}", in_one_line(it)));
+    let warnings = effects.without_effect.iter().chain(&effects.unshared);
+    own.chain(warnings.map(|it| format!("\nwarning: {}", in_one_line(it)))).collect()
 }
 
 /// Describes the rules of a group that differ from the default, such as stages and freeze windows.

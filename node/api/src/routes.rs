@@ -24,7 +24,8 @@ use super::request::{
     TaskRequest, TokenRequest, Which, WorkReport,
 };
 use super::settings::{
-    BalancerSetup, Builds, DefinitionRequest, SettingsChanged, SettingsRequest, VariableView,
+    BalancerSetup, Builds, DefinitionRequest, Effects, SettingsChanged, SettingsRequest,
+    VariableView,
 };
 use super::view::{
     AuditView, BalancerView, CredentialView, Fetch, GateView, GroupView, JobView, MaintenanceView,
@@ -129,6 +130,8 @@ routes! {
     POST "/v1/groups/{group}" set_group(group) with GroupRequest -> Accepted;
     "Remove a group, and stop its service"
     DELETE "/v1/groups/{group}" remove_group(group) with ByPerson -> Accepted;
+    "Ask the servers of a group which of its settings take effect"
+    GET "/v1/groups/{group}/effects" effects(group) -> Effects;
     "Define a group, or add to its definition"
     POST "/v1/groups/{group}/definition" define_group(group) with DefinitionRequest -> Accepted;
     "Begin or follow the setup of a balancer that the definition names"

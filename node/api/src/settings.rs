@@ -6,6 +6,7 @@ use baton_protocol::artifact::build::EarlierBuild;
 use baton_protocol::artifact::header::Header;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::fleet::settings::edit::Reach;
 use baton_protocol::fleet::settings::keys::Secret;
 use baton_protocol::id::{GroupName, KeyId, NodeId, NodeName, ReleaseId};
@@ -23,6 +24,10 @@ pub struct DefinitionRequest {
     /// Further paths that outlast a release.
     #[serde(default)]
     pub persist: BTreeSet<String>,
+    /// Kind for which commands prepare the servers.
+    pub kind: Option<GroupKind>,
+    /// Whether each server is meant to have its own files in `persist`.
+    pub separate_files: Option<bool>,
     /// Further servers.
     #[serde(default)]
     pub servers: Vec<NodeName>,
@@ -84,6 +89,10 @@ pub struct SettingsView {
     pub second_port: Option<u16>,
     /// Paths that outlast a release.
     pub persist: BTreeSet<String>,
+    /// Kind for which commands prepare the servers.
+    pub kind: Option<GroupKind>,
+    /// Whether each server is meant to have its own files in `persist`.
+    pub separate_files: bool,
     /// Servers that an order has put into the group.
     pub servers: BTreeSet<String>,
     /// Servers that an order has named for its balancers.
@@ -92,6 +101,17 @@ pub struct SettingsView {
     pub vars: BTreeMap<String, String>,
     /// Names of the changed `vars` and variables that wait for a deployment or a restart.
     pub pending: BTreeSet<String>,
+}
+
+/// Effect of a group's settings on its servers. A server that does not answer, or has an older baton, says nothing.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Effects {
+    /// Values that come from the `node.toml` of servers, each line with its servers.
+    pub own_values: Vec<String>,
+    /// Settings that have no effect, each with its servers and its remedy.
+    pub without_effect: Vec<String>,
+    /// Sentence about the directories of `persist` that the servers do not share, unless that is intended.
+    pub unshared: Option<String>,
 }
 
 /// Environment variable of a group.
@@ -153,6 +173,8 @@ impl SettingsView {
             balancers: names(&definition.balancers),
             port: definition.layout.port,
             second_port: definition.layout.second_port,
+            kind: definition.layout.kind,
+            separate_files: definition.layout.separate_files == Some(true),
             persist: definition.layout.persist,
             vars: newest.vars.clone(),
             pending: match settings.is_pending() {

@@ -1,7 +1,7 @@
 //! A Linux machine with baton on it: its configuration, its keys, its store of releases, and what its kernel tells.
 //!
 //! * [`config`]: `node.toml`; [`keys`]: the node's files of keys; [`store`]: the releases on its disk; [`daemon`]: baton's own unit
-//! * [`anchor`]: the way through directories that other users can change
+//! * [`site`]: the files of nginx and PHP-FPM for a group; [`anchor`]: the way through directories that other users can change
 //! * [`connection`]: TCP and TLS with a key; [`quota`]: bounds on connections; [`clock`]: time since the boot
 //! * [`user`], [`processes`], [`mounts`], [`tcp_table`], [`program`], [`shutdown`], [`older_systemd`]: facts of the machine
 
@@ -17,6 +17,7 @@ pub mod processes;
 pub mod program;
 pub mod quota;
 pub mod shutdown;
+pub mod site;
 pub mod store;
 pub mod tcp_table;
 pub mod user;

@@ -10,6 +10,7 @@ use baton_protocol::slot::Slot;
 use serde::{Deserialize, Serialize};
 
 use super::container::volumes;
+use super::effect::{OwnSettings, Uses};
 use super::systemd::environment::{FILE_COPY, OUTPUT_COPY, last_output};
 use super::systemd::{self, drop_in, unit_file};
 use super::variables::{Reader, Source, is_plain_name};
@@ -40,6 +41,8 @@ const EMULATORS: &str = "/proc/sys/fs/binfmt_misc";
 pub struct Fitness {
     /// Faults in the files of variables.
     pub variables: Vec<VariablesProblem>,
+    /// Facts that decide over the group's settings; `None` from an older daemon.
+    pub own: Option<OwnSettings>,
     /// Kinds of images that run here. Empty if that is not known.
     processors: Vec<String>,
     /// Whether the variables of a release pass through systemd.
@@ -62,6 +65,8 @@ pub struct Needs {
     odd_name: Option<String>,
     /// Whether the release is an image; `None` if that is not known.
     is_image: Option<bool>,
+    /// Settings that the release can use; `None` if that is not known.
+    pub uses: Option<Uses>,
     /// Each `VOLUME` of the image.
     volumes: Vec<PathBuf>,
 }
@@ -75,6 +80,7 @@ impl Needs {
             return Self {
                 processor: image::processor(tree),
                 is_image: Some(true),
+                uses: Some(Uses::of(spec)),
                 volumes,
                 ..Self::default()
             };
@@ -84,6 +90,7 @@ impl Needs {
         Self {
             odd_name: names.find(|name| !is_plain_name(name)).cloned(),
             is_image: Some(false),
+            uses: Some(Uses::of(spec)),
             ..Self::default()
         }
     }
@@ -96,6 +103,7 @@ impl Fitness {
         let is_new = !current_link(&config.data_dir, group).exists();
         Self {
             variables: settings.map(|it| variables(it, is_new)).unwrap_or_default(),
+            own: settings.map(|it| OwnSettings::of(group, it, config.sources.keys_of(group))),
             processors: processors(),
             unkept: settings.map(GroupConfig::unkept).unwrap_or_default(),
             kept_in_containers: settings
@@ -154,6 +162,13 @@ impl Fitness {
             return Some(format!(
                 "the image is for {image}, and the processor is {own}. Build it with --platform linux/{own}"
             ));
+        }
+        if needs.uses.as_ref().is_some_and(|it| !it.is_files)
+            && self.own.as_ref().is_some_and(OwnSettings::is_site)
+        {
+            return Some(
+                "nginx has the group's port, to serve releases with [files], and this one has a process. Give it a group of its own".to_owned(),
+            );
         }
         if let Some(name) = needs.odd_name.as_ref().filter(|_| self.has_written_unit) {
             return Some(format!(

@@ -239,8 +239,8 @@ impl Launcher {
     ) -> Result<Container, String> {
         let config = self.config.container.as_ref().ok_or_else(|| {
             format!(
-                "the release is an image, and this server's node.toml names no engine. Add [groups.{}.container] with engine = \
-                 \"docker\" or \"podman\", and run: systemctl restart baton",
+                "the release is an image, and this server's node.toml names no engine. To add Docker, or podman: baton group create {} \
+                 --kind docker",
                 self.group
             )
         })?;

@@ -10,7 +10,8 @@
 //!   `removal`: its end with its group
 //! * `hooks`, `tasks`, [`environment`]: commands beside the service; `command`: a short command whose end is waited for
 //! * [`agent_check`], `check_request`, `http_check`: the agent that tells balancers whether to send to it
-//! * `variables`: its files of variables; `fitness`: what this server has against a release
+//! * `variables`: its files of variables; `fitness`: what this server has against a release; [`effect`]: which settings of the group reach it;
+//!   [`storage`]: whether other servers see its users' files
 //! * `settings`: changes of its configuration; [`secrets`]: values that no report may quote; [`logs`], [`output`]: its output;
 //!   [`excerpt`]: the lines of it that name a cause
 
@@ -24,6 +25,7 @@ pub mod container;
 pub mod data;
 pub mod directory;
 pub mod drain;
+pub mod effect;
 pub mod environment;
 pub mod excerpt;
 pub mod fitness;
@@ -48,6 +50,7 @@ pub mod settings;
 pub mod shim;
 pub mod shutdown;
 mod stale;
+pub mod storage;
 pub mod supervisor;
 pub mod systemd;
 pub mod tasks;

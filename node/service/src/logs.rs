@@ -4,6 +4,11 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 
+use baton_protocol::id::GroupName;
+
+use super::effect::persist_advice;
+use baton_host::config::GroupConfig;
+
 /// The file in a shim's directory that the service's output is written to.
 pub const LOG_FILE: &str = "output.log";
 
@@ -14,12 +19,13 @@ pub const LOG_FILE_OLD: &str = "output.log.1";
 /// instead of a frame that is too large.
 const TAIL_BYTES_MAX: u64 = 256 * 1024;
 
-/// Advice for a service that has tried to write into its release.
-const READ_ONLY_HINT: &str = "hint: a release is read-only. For a cache, add the path to `writable` in baton.toml. For files that must \
-    outlive the release, add it to `persist` in node.toml, and run: systemctl restart baton";
-
 /// Returns advice if the output of a service says that it could not write a file. Node.js and Go print the error in lower case.
-pub fn read_only_hint(output: &str) -> Option<&'static str> {
+/// `settings` are those of this server, if it has the group.
+pub fn read_only_hint(
+    output: &str,
+    group: &GroupName,
+    settings: Option<&GroupConfig>,
+) -> Option<String> {
     let output = output.to_lowercase();
     // A file that the release has belongs to root, and the kernel looks at that first.
     let is_denied = |line: &str| {
@@ -32,7 +38,13 @@ pub fn read_only_hint(output: &str) -> Option<&'static str> {
         output.contains("read-only file system") || output.contains("readonly database");
     // Node.js says this of a directory that it cannot make with its parents.
     let is_read_only = is_read_only || output.contains("enoent: no such file or directory, mkdir");
-    (is_read_only || output.lines().any(is_denied)).then_some(READ_ONLY_HINT)
+    (is_read_only || output.lines().any(is_denied)).then(|| {
+        format!(
+            "hint: a release is read-only. For a cache, add the path to `writable` in baton.toml. For files that must outlive the \
+             release, {}",
+            persist_advice(group, settings)
+        )
+    })
 }
 
 /// Returns the last `lines` lines of the log in `dir`, the oldest first.

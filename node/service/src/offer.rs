@@ -8,10 +8,9 @@ use baton_protocol::baton_toml::service::ServiceSpec;
 use baton_protocol::id::{ReleaseId, RevisionId};
 use baton_protocol::node::settings::{Offer, OpenRevision};
 
+use super::effect::own_variables;
 use super::launch::{Launch, Launcher};
-use super::systemd::environment::last_output;
 use super::systemd::unit_file::is_loader;
-use super::variables::names_in;
 use baton_files::access::Access;
 use baton_host::store::write_atomically;
 
@@ -119,10 +118,7 @@ impl Launcher {
             names.push("all variables, unless it has group_env = true".to_owned());
             variables.clear();
         } else if !variables.is_empty() {
-            let printed = (!unit.environment.command.is_empty()).then(|| last_output(&unit));
-            let own = BTreeSet::from_iter(
-                unit.environment.file.iter().chain(&printed).flat_map(|it| names_in(it)),
-            );
+            let own = own_variables(&unit);
             variables.retain(|it| own.contains(*it));
         }
         variables.extend(vars);

@@ -152,12 +152,24 @@ impl Launcher {
         let directory = self.directory();
         let lacks_kept = config.unit.persist.iter().any(|kept| !directory.has(kept));
         let remedy = match (&config.unit.origin, &self.sharing.covered) {
-            (UnitOrigin::Adopted, _) => format!("names a unit. End that first: baton unadopt -g {group}"),
-            _ if !self.has_directory() => "needs the directory that the web server reads, such as directory = \"/var/www/shop\"".to_owned(),
-            _ if config.second.is_some() => "has a second_port, which files do not need: remove it".to_owned(),
-            (_, Some(other)) if !directory.is_link() => format!("has a directory that holds that of {other}: choose another one"),
+            (UnitOrigin::Adopted, _) => {
+                format!("names a unit. End that first: baton unadopt -g {group}")
+            }
+            _ if !self.has_directory() => format!(
+                "needs the directory that the web server reads, such as directory = \"/var/www/shop\". Or let baton set up nginx: \
+                 baton group create {group} --kind static, or php"
+            ),
+            _ if config.second.is_some() => {
+                "has a second_port, which files do not need: remove it".to_owned()
+            }
+            (_, Some(other)) if !directory.is_link() => {
+                format!("has a directory that holds that of {other}: choose another one")
+            }
             (UnitOrigin::Generated { user: None }, _) if lacks_kept && self.user().is_some() => {
-                "needs the user who writes the paths of `persist`, such as user = \"www-data\"".to_owned()
+                format!(
+                    "needs the user who writes the paths of `persist`, such as user = \"www-data\". Or let baton set up nginx: \
+                     baton group create {group} --kind static, or php"
+                )
             }
             _ => return Ok(()),
         };

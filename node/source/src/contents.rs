@@ -136,7 +136,7 @@ pub fn check(directory: &Path) -> Result<Vec<String>, Failed> {
     if !settings.is_empty() {
         warnings.push(format!(
             "the release contains {}, which git does not track. Every server of the mesh gets these files, and the service may \
-             serve them. If they hold secrets, add them to `exclude` in baton.toml, and name them as env_file in node.toml",
+             serve them. If they hold secrets, add them to `exclude` in baton.toml, and give them to the group: baton env import",
             named(&settings)
         ));
     }

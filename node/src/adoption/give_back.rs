@@ -35,6 +35,11 @@ pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &P
         let is_link = Directory::new(&it.unit.directory, &it.unit.persist).is_link();
         !it.unit.is_adopted() && current.exists() && (is_link || Leaving::has_begun(&state))
     };
+    if config.groups.get(group).is_some_and(|it| it.site.is_some()) {
+        return Err(Failed::refused(format!(
+            "baton has set up this site itself, so there is nothing to give back. To end it: baton group remove {group}"
+        )));
+    }
     if let Some(settings) = config.groups.get(group).filter(shows_files) {
         return give_directory_back(caller, (group, settings), config_file, &current, &state).await;
     }
@@ -52,7 +57,7 @@ pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &P
     if settings.second.is_some() {
         return Err(Failed::refused(format!(
             "{group} has two slots here. When `baton rollout show -g {group}` shows only slot 1 for this server, remove \
-             second_port from {}, restart baton, and repeat this command. `baton restart` changes the slot",
+             second_port from {}, run `baton config reload`, and repeat this command. `baton restart` changes the slot",
             config_file.display()
         )));
     }

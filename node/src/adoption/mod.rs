@@ -130,14 +130,14 @@ fn is_adopted(request: &Request) -> Result<bool, Failed> {
     }
     if let Some(other) = request.together.iter().find(|it| is_done && !together.contains(it)) {
         return Err(Failed::refused(format!(
-            "{name} was adopted without {other}. In {}, write together = {:?}, and run: systemctl restart baton",
+            "{name} was adopted without {other}. In {}, write together = {:?}, and run: baton config reload",
             request.config.display(),
             request.together
         )));
     }
     match request.units.iter().skip(1).find(|worker| is_done && !workers.contains(worker)) {
         Some(worker) => Err(Failed::refused(format!(
-            "{name} was adopted without {worker}. In {}, write units = {:?}, and run: systemctl restart baton",
+            "{name} was adopted without {worker}. In {}, write units = {:?}, and run: baton config reload",
             request.config.display(),
             request.units
         ))),

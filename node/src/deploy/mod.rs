@@ -289,6 +289,7 @@ pub async fn restart(
         plan.variables
             .iter()
             .chain(&plan.lost_data)
+            .chain(&plan.without_effect)
             .for_each(|it| caller.tell(|| format!("warning: {it}")));
     }
     let request = RestartRequest { node, person: person() };

@@ -38,7 +38,7 @@ pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path) {
     let hidden = persist::hidden(&settings.unit, contents.files.into_iter());
     if !hidden.is_empty() {
         caller.console.warn(&format!(
-            "warning: `persist` in node.toml hides these files of the release, which this server lacks: {}. Copy them below {} on \
+            "warning: `persist` hides these files of the release, which this server lacks: {}. Copy them below {} on \
              each server, or move them in your sources",
             named(&hidden),
             settings.unit.directory.display()

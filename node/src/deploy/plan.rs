@@ -229,6 +229,7 @@ pub fn in_words(plan: &Plan) -> String {
             .iter()
             .chain(&plan.variables)
             .chain(&plan.lost_data)
+            .chain(&plan.without_effect)
             .chain(&plan.tasks_since)
             .map(|warning| format!("warning: {warning}")),
     );

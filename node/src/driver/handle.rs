@@ -214,7 +214,7 @@ impl NodeHandle {
             let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
             format!(
                 "this server has no gate {gate} (it has {known}): run this command on the server that has it, or describe it in \
-                 /etc/baton/node.toml, as [gates.{gate}], and restart baton"
+                 /etc/baton/node.toml, as [gates.{gate}], and run: baton config reload"
             )
         })?;
         let unknown = format!("there is no group {group}; to list the groups: baton group list");

@@ -1,13 +1,17 @@
-//! Question whether the servers of a plan can run its release.
+//! Question whether the servers of a group can run a release, and which of the group's settings take effect there.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use baton_protocol::id::GroupName;
+use baton_protocol::id::{GroupName, NodeId, ReleaseId};
+use baton_protocol::level::Level;
 use futures::future::join_all;
 
+use super::storage;
 use crate::driver::NodeHandle;
+use baton_api::settings::Effects;
 use baton_api::view::Plan;
+use baton_service::effect::{Uses, Wishes};
 use baton_service::fitness::{Fitness, Needs};
 
 /// Beginning of the question. The name of the group follows.
@@ -21,26 +25,111 @@ pub(super) fn group_in(question: &[u8]) -> Option<GroupName> {
     str::from_utf8(question).ok()?.strip_prefix(QUESTION)?.parse().ok()
 }
 
-/// Adds what the servers that would start the release say. One that is silent, or has an older baton, says nothing.
+/// Group as this node knows it.
+struct Known {
+    name: GroupName,
+    level: Level,
+    wishes: Wishes,
+    release: Option<ReleaseId>,
+    servers: Vec<(NodeId, String)>,
+}
+
+/// Answers by the names of their servers. One that is silent, or has an older baton, says nothing.
+type Answers = BTreeMap<String, Fitness>;
+
+impl Known {
+    async fn of(node: &NodeHandle, name: GroupName) -> Option<Self> {
+        let known = node.look(move |this, _| {
+            let (fleet, group) = (this.fleet(), this.fleet().groups().get(&name)?);
+            let servers = group.members.keys().map(|id| (*id, fleet.called(*id))).collect();
+            Some(Self {
+                name,
+                level: fleet.level(),
+                wishes: Wishes::of(group),
+                release: group.stable,
+                servers,
+            })
+        });
+        known.await?
+    }
+
+    async fn ask(&self, node: &NodeHandle, is_asked: impl Fn(&String) -> bool) -> Answers {
+        let question = format!("{QUESTION}{}", self.name).into_bytes();
+        let mut answers = Vec::new();
+        for (id, name) in
+            self.servers.iter().filter(|(_, name)| is_asked(name)).cloned().collect::<Vec<_>>()
+        {
+            let answer = node.ask(id, question.clone(), ANSWERS_WITHIN);
+            answers.push(async move { Some((name, serde_json::from_slice(&answer.await?).ok()?)) });
+        }
+        join_all(answers).await.into_iter().flatten().collect()
+    }
+
+    fn lost_data(&self, answers: &Answers, needs: &Needs) -> Vec<String> {
+        by_text(answers, |it| Vec::from_iter(it.lost_data(needs, self.name.as_str(), self.level)))
+    }
+
+    fn without_effect(&self, answers: &Answers, release: Option<&Uses>) -> Vec<String> {
+        by_text(answers, |it| {
+            let own = it.own.iter();
+            own.flat_map(|it| it.without_effect(self.name.as_str(), &self.wishes, release))
+                .collect()
+        })
+    }
+
+    async fn unshared(&self, node: &NodeHandle) -> storage::Findings {
+        storage::check(node, &self.name, &self.servers).await
+    }
+
+    fn has_separate_files(&self) -> bool {
+        self.wishes.layout.separate_files == Some(true)
+    }
+}
+
+fn by_text(answers: &Answers, said: impl Fn(&Fitness) -> Vec<String>) -> Vec<String> {
+    let said = Vec::from_iter(answers.iter().map(|(name, it)| (name, said(it))));
+    Plan::by_text(said.iter().flat_map(|(name, texts)| texts.iter().map(move |it| (*name, it))))
+}
+
+/// Asks all servers of a group. Returns `None` if there is no such group.
+pub(crate) async fn effects(node: &NodeHandle, group: &GroupName) -> Option<Effects> {
+    let known = Known::of(node, group.clone()).await?;
+    let unshared = async {
+        match known.has_separate_files() {
+            true => None,
+            false => known.unshared(node).await.in_words(group),
+        }
+    };
+    let (answers, unshared) = tokio::join!(known.ask(node, |_| true), unshared);
+    let (needs, store, release) = (Needs::default(), node.store(), known.release);
+    let read = tokio::task::spawn_blocking(move || {
+        Some(Uses::of(store.manifest(release?).ok()?.service()?))
+    });
+    let uses = read.await.ok().flatten();
+    let own_values = by_text(&answers, |it| {
+        let keys =
+            it.own.iter().flat_map(|it| &it.keys).map(|(key, value)| format!("{key} = {value}"));
+        Vec::from_iter(keys.reduce(|all, next| format!("{all}; {next}")))
+    });
+    let without_effect =
+        [known.lost_data(&answers, &needs), known.without_effect(&answers, uses.as_ref())];
+    Some(Effects { own_values, without_effect: without_effect.concat(), unshared })
+}
+
+/// Adds what the servers that would start the release say.
 pub(crate) async fn add_to(plan: &mut Plan, node: &NodeHandle, needs: &Needs) {
+    let Ok(group) = plan.group.parse() else { return };
+    let Some(known) = Known::of(node, group).await else { return };
     let names = [plan.installs.clone(), plan.restarts.clone()].concat();
-    let asked = node.look(move |this, _| {
-        let members = this.fleet().members().iter().map(|(id, it)| (*id, it.name.to_string()));
-        Vec::from_iter(members.filter(|(_, name)| names.contains(name)))
-    });
-    let question = format!("{QUESTION}{}", plan.group).into_bytes();
-    let answers = asked.await.unwrap_or_default().into_iter().map(async |(id, name)| {
-        let answer = node.ask(id, question.clone(), ANSWERS_WITHIN).await?;
-        Some((name, serde_json::from_slice::<Fitness>(&answer).ok()?))
-    });
-    let answers = BTreeMap::from_iter(join_all(answers).await.into_iter().flatten());
-    let level = node.look(|this, _| this.fleet().level()).await.unwrap_or_default();
-    let lost = Vec::from_iter(
-        answers
-            .iter()
-            .filter_map(|(name, it)| Some((name, it.lost_data(needs, &plan.group, level)?))),
-    );
-    plan.lost_data = Plan::by_text(lost.iter().map(|(name, text)| (*name, text)));
+    let answers = known.ask(node, move |name| names.contains(name)).await;
+    if known.has_separate_files() {
+        plan.own_files.clear();
+    } else if !plan.own_files.is_empty() {
+        let found = known.unshared(node).await;
+        plan.own_files.retain(|it| !found.is_shared(it));
+    }
+    plan.lost_data = known.lost_data(&answers, needs);
+    plan.without_effect = known.without_effect(&answers, needs.uses.as_ref());
     plan.unfit =
         answers.iter().filter_map(|(name, it)| Some((name.clone(), it.obstacle(needs)?))).collect();
     let problems =

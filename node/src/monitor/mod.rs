@@ -16,6 +16,7 @@ pub(crate) mod overview;
 pub(crate) mod queries;
 pub mod rules;
 pub(crate) mod site;
+mod storage;
 
 use std::time::Duration;
 

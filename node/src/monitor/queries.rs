@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::health::{self, SelfCheck};
 use super::notifications::Notifier;
-use super::{Monitor, data, fitness, output, site};
+use super::{Monitor, data, fitness, output, site, storage};
 use crate::driver::{AnswerQuery, LEADER_ANSWERS_WITHIN, QueryReply};
 use baton_api::Question;
 use baton_api::health::{MeshHealth, NodeHealth};
@@ -34,7 +34,11 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
     let (mut claims, self_checks) = (Claims::default(), Arc::new(Semaphore::new(SELF_CHECKS_MAX)));
     let (config, looks) = (Arc::new(config), Arc::new(Semaphore::new(LOOKS_MAX)));
     let reads = Arc::new(Semaphore::new(output::READS_MAX));
+    let checks = Arc::new(Semaphore::new(storage::CHECKS_MAX));
     Box::new(move |(from, question), node, now| {
+        if let Ok(question) = serde_json::from_slice::<storage::Question>(question) {
+            return question.answer(&config, &checks);
+        }
         if let Ok(question) = serde_json::from_slice::<output::Question>(question) {
             return question.answer(from, node, Arc::clone(&config), &reads);
         }

@@ -88,7 +88,7 @@ impl Access {
     /// Opens the port of the page. An error goes to the log, and to whoever asks for a link.
     pub(crate) async fn bind(&self, address: SocketAddr) -> Option<TcpListener> {
         let bound = TcpListener::bind(address).await.map_err(|error| {
-            format!("the web page cannot use {address}: {error}. Set web_listen in /etc/baton/node.toml, and restart baton")
+            format!("the web page cannot use {address}: {error}. Set web_listen in /etc/baton/node.toml, and run: baton config reload")
         });
         let bound = bound.inspect_err(|why| tracing::warn!("{why}"));
         self.lock().address = Some(bound.as_ref().map(|_| address).map_err(String::clone));
@@ -99,7 +99,7 @@ impl Access {
     pub(crate) fn link(&self, person: String) -> Result<Link, Problem> {
         let mut state = self.lock();
         let off = || {
-            Err("the web page is off on this server: set web_listen in /etc/baton/node.toml, and restart baton".to_owned())
+            Err("the web page is off on this server: set web_listen in /etc/baton/node.toml, and run: baton config reload".to_owned())
         };
         let address = state.address.clone().unwrap_or_else(off).map_err(Problem::refused)?;
         let code = state.links.issue(person, clock::now().after(LINK_LASTS))?;

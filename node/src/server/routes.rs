@@ -62,6 +62,7 @@ pub(super) fn all() -> Api {
         .add(routes::variables(), settings::variables)
         .add(routes::build_variables(), settings::build_variables)
         .add(routes::builds(), settings::builds)
+        .add(routes::effects(), settings::effects)
         .add(routes::server_data(), members::data)
         .add(routes::reload(), settings::reload)
         .add(routes::past_rollouts(), rollouts::past_rollouts)

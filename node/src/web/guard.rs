@@ -39,7 +39,7 @@ pub(super) async fn check(
         false => {
             let text = format!(
                 "baton does not serve its page under this name. Use the IP address, or add this line at the top of \
-                 /etc/baton/node.toml, and restart baton:\n\nweb_names = [\"{host}\"]\n"
+                 /etc/baton/node.toml, and run `baton config reload`:\n\nweb_names = [\"{host}\"]\n"
             );
             (StatusCode::MISDIRECTED_REQUEST, text).into_response()
         }

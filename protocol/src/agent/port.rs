@@ -102,7 +102,7 @@ impl PortCheck {
         };
         let text = format!(
             "port {} belongs to {program}, and not to the release. Stop that process. If it passes the requests on to the \
-             release, write port_owner = \"{}\" into the group's table in node.toml, and restart baton",
+             release, write port_owner = \"{}\" into the group's table in node.toml, and run there: baton config reload",
             address.port(),
             program.declaration()
         );

@@ -55,7 +55,7 @@ impl Evidence {
             ),
             (None, None) => format!(
                 "no server measures the gate {gate}: describe it in /etc/baton/node.toml of one, as [gates.{gate}], and \
-                 restart baton there"
+                 run there: baton config reload"
             ),
         })
     }

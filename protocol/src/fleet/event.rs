@@ -107,7 +107,7 @@ pub enum Refusal {
     },
     /// Group that a server's configuration still names.
     #[error(
-        "the group {0} was removed: delete [groups.{0}] from this server's node.toml, and restart baton. To create the group anew: \
+        "the group {0} was removed: delete [groups.{0}] from this server's node.toml, and run: baton config reload. To create the group anew: \
          baton group set {0}"
     )]
     GroupRemoved(GroupName),

@@ -120,10 +120,15 @@ impl Fleet {
     pub fn blue_green_obstacle(&self, name: &GroupName, group: &Group) -> Option<String> {
         let is_needed = group.active().map_or(group.is_blue_green(), Rollout::prepares);
         let node = self.called(is_needed.then(|| group.without_second_port())??);
-        Some(format!(
-            "blue-green needs two ports on each server, and {node} has one. In its /etc/baton/node.toml, give \
-             [groups.{name}] a second_port and no socket, and restart baton there"
-        ))
+        let remedy = match &group.settings.definition {
+            Some(it) if it.layout.second_port.is_none() => {
+                format!("Give the group a second one: baton group set {name} --second-port PORT")
+            }
+            _ => format!(
+                "In its /etc/baton/node.toml, give [groups.{name}] a second_port and no socket, and run there: baton config reload"
+            ),
+        };
+        Some(format!("blue-green needs two ports on each server, and {node} has one. {remedy}"))
     }
 
     pub(super) fn record_prepared(&mut self, permit: &Permit, slot: Slot) {

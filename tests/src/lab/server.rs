@@ -115,7 +115,8 @@ impl Server {
     pub(super) fn launch(&self) {
         let console = self.directory().join("console.log");
         let console = std::fs::File::options().create(true).append(true).open(console).unwrap();
-        let name = self.full_name();
+        let (name, shared) = (self.full_name(), self.slot.directory().join("shared.storage"));
+        std::fs::create_dir_all(&shared).unwrap();
         // `setsid --fork`, so that the server is no child of this process and outlives Ctrl-C.
         let started = Command::new("setsid")
             .args(["--fork", "unshare", "--mount", "sh", "-c", RUN, &name])
@@ -123,6 +124,7 @@ impl Server {
             .args(["--quiet", "--boot", "--register=no", "--keep-unit", "--console=pipe"])
             .args(["--resolv-conf=off", "--timezone=off", "--capability=CAP_NET_ADMIN"])
             .arg("--system-call-filter=@keyring bpf") // for containers on the server
+            .arg(format!("--bind={}:/mnt/shared", shared.display())) // in place of NFS
             .arg(format!("--machine={name}"))
             .arg(format!("--hostname={}", self.name))
             .arg(format!("--network-namespace-path=/run/netns/{name}"))

@@ -12,6 +12,7 @@ use baton_protocol::id::GroupName;
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;
+use crate::laptop::relay::Relay;
 use crate::ssh::destination;
 use others::Others;
 
@@ -19,7 +20,8 @@ use others::Others;
 ///
 /// The files of the service become the first release of the group. The unit keeps its user, limits, environment and
 /// log, and from now on `baton deploy` replaces the files. The other servers of the group need the same command:
-/// --with runs it there over ssh. --balancer lets HAProxy drain the servers before each restart.
+/// --with runs it there over ssh. On a laptop, --with names all servers, and is by default all but the witnesses.
+/// --balancer lets nginx or HAProxy drain the servers before each restart.
 ///
 /// The image of a container becomes the first release. Later containers get its name, volumes, ports and variables.
 ///
@@ -66,7 +68,7 @@ pub struct Arguments {
     /// Server on which to adopt the same service over ssh; separate several by commas.
     #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = destination)]
     with: Vec<String>,
-    /// Server with the HAProxy in front of the group, to be configured over ssh.
+    /// Server with the nginx or HAProxy in front of the group, to be configured over ssh.
     #[arg(long, value_name = "HOST", value_parser = destination)]
     balancer: Option<String>,
     /// Print what would be written, and change nothing.
@@ -99,7 +101,16 @@ pub struct UnadoptArguments {
 
 /// Adopts the service, here and on the other servers.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let others = Others::connect(&arguments)?;
+    let (first, others) = match &shared.laptop {
+        // With --ssh, that server logs in to the others.
+        Some(laptop) if laptop.is_named => {
+            return Relay::typed()?.run(&laptop.enter_named()?).await;
+        }
+        Some(laptop) => {
+            Others::open(laptop, &arguments).map(|(first, others)| (Some(first), others))?
+        }
+        None => (None, Others::connect(&arguments)?),
+    };
     let Arguments {
         units,
         together,
@@ -131,7 +142,10 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         dry_run,
         config,
     };
-    let exit = adoption::run(&shared.caller(), &request).await?;
+    let exit = match first {
+        Some(server) => Relay::new(others::words(&request)).run(&server).await?,
+        None => adoption::run(&shared.caller(), &request).await?,
+    };
     if exit == Exit::Done && !dry_run {
         others.adopt(&request)?;
     }

@@ -1,15 +1,22 @@
 //! Adoption on the other servers of a group, and at their balancer, over ssh.
 
 use baton_api::exit::Failed;
+use baton_api::view::{NodeView, Status};
 use baton_node::adoption::Request;
-use baton_protocol::id::GroupName;
+use baton_protocol::trust::certificate::MemberRole;
 
 use super::Arguments;
+use crate::laptop::Laptop;
+use crate::laptop::relay::Relay;
 use crate::output::{is_confirmed, print_line};
-use crate::ssh::{Input, Remote, quoted};
+use crate::ssh::{Input, Remote};
 
 /// Configuration of HAProxy in the packages of all distributions.
 const HAPROXY_CONFIG: &str = "/etc/haproxy/haproxy.cfg";
+
+/// Script that succeeds beside nginx. Where HAProxy runs, too, that is the balancer.
+const HAS_ONLY_NGINX: &str =
+    "systemctl is-active --quiet nginx && ! systemctl is-active --quiet haproxy";
 
 /// Other servers that accept commands.
 pub(super) struct Others {
@@ -27,29 +34,62 @@ impl Others {
         })
     }
 
+    /// Logs in to each server from a laptop. Also returns the first one, whose files become the first release.
+    pub(super) fn open(laptop: &Laptop, arguments: &Arguments) -> Result<(Remote, Self), Failed> {
+        let mut hosts = arguments.with.clone();
+        if hosts.is_empty() {
+            let entry = laptop.enter()?;
+            let mut nodes: Vec<NodeView> = entry.ask("nodes", Input::Nothing)?;
+            nodes.retain(|it| {
+                it.role == MemberRole::Member && Some(&it.name) != arguments.balancer.as_ref()
+            });
+            // That server has a key for releases.
+            let here = entry.ask::<Status>("status", Input::Nothing)?.node;
+            nodes.sort_by_key(|it| Some(&it.name) != here.as_ref());
+            hosts.extend(nodes.into_iter().map(|it| it.name));
+        }
+        let open = |host: &String| Remote::open(laptop.login_of(host));
+        let (first, others) = hosts
+            .split_first()
+            .ok_or_else(|| Failed::refused("name the servers that run the service: --with"))?;
+        let first = open(first)?;
+        let servers = others.iter().map(open).collect::<Result<_, _>>()?;
+        Ok((first, Self { servers, balancer: arguments.balancer.as_ref().map(open).transpose()? }))
+    }
+
     /// Adopts the same service on each server. Then lets the balancer drain them.
     pub(super) fn adopt(&self, request: &Request) -> Result<(), Failed> {
         for server in &self.servers {
-            run(server, &command(request))?;
+            run(server, &Relay::new(words(request)).line())?;
         }
         let Some(balancer) = &self.balancer else { return Ok(()) };
-        let command = |action| balancer_command(&request.group, action);
-        run(balancer, &command("--diff"))?;
-        if !is_confirmed("Apply this and reload HAProxy?") {
-            let (host, later) = (&balancer.host, command("--apply"));
-            print_line(&format!("HAProxy was not changed. To do it later, on {host}: {later}"));
+        let group = &request.group;
+        let (name, show, apply) = match balancer.run(HAS_ONLY_NGINX, Input::Nothing)?.succeeded {
+            true => (
+                "nginx",
+                format!("baton lb nginx -g {group}"),
+                format!("baton lb nginx -g {group} --apply"),
+            ),
+            false => {
+                let command =
+                    |action| format!("baton lb haproxy -g {group} {action} {HAPROXY_CONFIG}");
+                ("HAProxy", command("--diff"), command("--apply"))
+            }
+        };
+        run(balancer, &show)?;
+        if !is_confirmed(&format!("Apply this and reload {name}?")) {
+            print_line(&format!(
+                "{name} was not changed. To do it later, on {}: {apply}",
+                balancer.host
+            ));
             return Ok(());
         }
-        run(balancer, &command("--apply"))
+        run(balancer, &apply)
     }
 }
 
-fn balancer_command(group: &GroupName, action: &str) -> String {
-    format!("baton lb haproxy -g {group} {action} {HAPROXY_CONFIG}")
-}
-
-/// Returns the command that adopts the service on another server, with the same options.
-fn command(request: &Request) -> String {
+/// Returns the words that adopt the service on another server, with the same options.
+pub(super) fn words(request: &Request) -> Vec<String> {
     let Request {
         units,
         together,
@@ -62,20 +102,23 @@ fn command(request: &Request) -> String {
         ready,
         host,
         replace,
-        ..
+        dry_run,
+        config: _,
     } = request;
-    let mut words = vec!["baton adopt".to_owned(), format!("-g {group}")];
-    words.extend(units.iter().map(|unit| quoted(unit)));
-    words.extend(together.iter().map(|unit| format!("--together {}", quoted(unit))));
-    words.extend(engine.map(|engine| format!("--engine {engine}")));
+    let mut words = vec!["adopt".to_owned(), format!("--group={group}")];
+    words.extend(together.iter().map(|unit| format!("--together={unit}")));
+    words.extend(engine.map(|engine| format!("--engine={engine}")));
     let texts =
         [("container", container), ("directory", directory), ("ready", ready), ("host", host)];
-    let texts = texts.into_iter().filter_map(|(name, text)| Some((name, text.as_ref()?)));
-    words.extend(texts.map(|(name, text)| format!("--{name} {}", quoted(text))));
-    words.extend(persist.iter().map(|path| format!("--persist {}", quoted(path))));
-    words.extend(port.map(|port| format!("--port {port}")));
+    words.extend(
+        texts.into_iter().filter_map(|(name, text)| Some(format!("--{name}={}", text.as_ref()?))),
+    );
+    words.extend(persist.iter().map(|path| format!("--persist={path}")));
+    words.extend(port.map(|port| format!("--port={port}")));
     words.extend(replace.then(|| "--replace".to_owned()));
-    words.join(" ")
+    words.extend(dry_run.then(|| "--dry-run".to_owned()));
+    words.extend(units.iter().cloned());
+    words
 }
 
 /// Runs a command, and prints its output with the name of the server.

@@ -6,12 +6,20 @@ use std::time::{Duration, Instant};
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::{BalancerSetup, DefinitionRequest, SettingsRequest};
+use baton_node::preparation::Request;
+use baton_protocol::fleet::settings::definition::{GroupKind, Layout};
 use baton_protocol::id::{GroupName, NodeName};
+use baton_protocol::level::Level;
 use serde_json::json;
 
 use crate::context::Shared;
+use crate::laptop::relay::Relay;
 use crate::output::done;
-use crate::settings::{LOOK_EVERY, await_joined, await_serving, view_of, warn_of_lost_data};
+use crate::preparation::{self, Consent};
+use crate::settings::{
+    LOOK_EVERY, await_joined, await_serving, view_among, view_of, warn_of_effects,
+};
+use crate::ssh::mesh::Mesh;
 use crate::value::parse_item;
 
 /// Time for which the node beside a balancer may be silent. It restarts during the setup.
@@ -22,9 +30,14 @@ const SET_UP_WITHIN: Duration = Duration::from_secs(300);
 
 /// Define a group for all its servers at once. Repeat the command to add to it.
 ///
-/// No server needs a line in its node.toml. A line that is there overrides the group's value.
+/// A plain process needs nothing on its servers. For any other --kind, the command logs in to them, shows what it will install and write,
+/// and asks once. A value in a server's node.toml overrides that of the group.
 ///
-/// Example:  baton group create web --servers web1,web2 --port 8000 --balancer lb1
+/// Examples:
+///
+///   baton group create web --servers web1,web2 --port 8000 --balancer lb1
+///
+///   baton group create wiki --kind php --servers web1,web2 --port 8001 --persist data --balancer lb1
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Name of the group.
@@ -35,6 +48,11 @@ pub struct Arguments {
     /// Server of the mesh whose nginx or HAProxy sends users to the group; separate several by commas.
     #[arg(long = "balancer", value_name = "SERVER", value_delimiter = ',', value_parser = parse_item::<NodeName>)]
     balancers: Vec<NodeName>,
+    /// What runs the releases, unless they are plain processes: nginx for a static site, nginx and PHP-FPM, or an engine for images.
+    #[arg(long, ignore_case = true, value_parser = preparation::kinds())]
+    kind: Option<GroupKind>,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     options: Options,
 }
@@ -51,6 +69,9 @@ pub struct Options {
     /// Further paths in the service's directory that outlast a release, and that it may write to, such as uploads. In a container, they lie in the image's WORKDIR.
     #[arg(long, value_name = "PATH", value_delimiter = ',')]
     persist: Vec<String>,
+    /// Say that each server is meant to have its own files in the paths of --persist; `--separate-files=false` revokes this.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
+    separate_files: Option<bool>,
     /// Value of the placeholder ${NAME} in baton.toml; may be given more than once. For secrets: baton env.
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = parse_var)]
     vars: Vec<(String, String)>,
@@ -64,7 +85,10 @@ fn parse_var(text: &str) -> Result<(String, String), String> {
 impl Options {
     /// Returns whether anything but `vars` is given.
     pub fn has_layout(&self) -> bool {
-        self.port.is_some() || self.second_port.is_some() || !self.persist.is_empty()
+        self.port.is_some()
+            || self.second_port.is_some()
+            || !self.persist.is_empty()
+            || self.separate_files.is_some()
     }
 
     pub fn definition(&self) -> DefinitionRequest {
@@ -72,7 +96,14 @@ impl Options {
             |path: &String| path.trim().trim_start_matches("./").trim_end_matches('/').to_owned();
         let (port, second_port, persist) =
             (self.port, self.second_port, self.persist.iter().map(clean).collect());
-        DefinitionRequest { port, second_port, persist, person: person(), ..Default::default() }
+        DefinitionRequest {
+            port,
+            second_port,
+            persist,
+            separate_files: self.separate_files,
+            person: person(),
+            ..Default::default()
+        }
     }
 
     pub fn vars(&self) -> BTreeMap<String, Option<String>> {
@@ -80,11 +111,56 @@ impl Options {
     }
 }
 
-/// Defines the group, and waits for its servers and its balancers.
-pub async fn run(
-    shared: &Shared,
-    Arguments { group, servers, balancers, options }: Arguments,
-) -> Outcome {
+/// Prepares the servers of a group that has a kind. With `--kind`, these are all its servers, and otherwise those that it names.
+async fn prepare(shared: &Shared, mesh: &Mesh, arguments: &Arguments) -> Result<(), Failed> {
+    let (group, status) = (&arguments.group, mesh.status().await?);
+    let before = view_among(status.groups, group).map(|it| it.settings).unwrap_or_default();
+    let Some(kind) = arguments.kind.or(before.kind) else { return Ok(()) };
+    // The mesh would refuse these, but only after the servers have been changed.
+    if status.level.is_none_or(|it| Level(it.mesh) < Level::FIFTH) {
+        return Err(Failed::refused("--kind needs level 5 of the mesh: baton level raise"));
+    }
+    let added = arguments.options.definition();
+    let (port, second_port) =
+        (added.port.or(before.port), added.second_port.or(before.second_port));
+    let layout = Layout {
+        port,
+        second_port,
+        persist: added.persist,
+        kind: Some(kind),
+        separate_files: None,
+    };
+    layout.check().map_err(Failed::refused)?;
+    let present = mesh
+        .nodes()
+        .await?
+        .into_iter()
+        .filter(|it| it.groups.iter().any(|it| it == group.as_str()));
+    let present = Vec::from_iter(present.filter_map(|it| it.name.parse::<NodeName>().ok()));
+    if before.port.is_some_and(|it| Some(it) != port) && !present.is_empty() {
+        return Err(Failed::refused(format!(
+            "the servers of {group} are prepared for their port. Create another group with the new one"
+        )));
+    }
+    let mut names = arguments.servers.clone();
+    names.extend(present.into_iter().filter(|_| arguments.kind.is_some()));
+    names.sort();
+    names.dedup();
+    let servers = preparation::members(shared, mesh, group, &names).await?;
+    let request = Request { group: group.clone(), port, kind: Some(kind), like: None };
+    preparation::prepare(shared, servers, &request, arguments.consent.yes).await.map(drop)
+}
+
+/// Prepares the servers, defines the group, and waits for its servers and its balancers.
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let mesh = Mesh::of(shared)?;
+    if arguments.consent.prepares() {
+        prepare(shared, &mesh, &arguments).await?;
+    }
+    if let Mesh::There(server) = &mesh {
+        return Relay::typed()?.run(server).await;
+    }
+    let Arguments { group, servers, balancers, kind, options, .. } = arguments;
     let client = shared.client();
     let before = view_of(shared, &group).await.ok().map(|it| it.settings);
     if !balancers.is_empty() && before.is_none() && (options.port.is_none() || servers.is_empty()) {
@@ -95,6 +171,7 @@ pub async fn run(
     let request = DefinitionRequest {
         servers: servers.clone(),
         balancers: balancers.clone(),
+        kind,
         ..options.definition()
     };
     client.define_group(&group, &request).await?;
@@ -121,9 +198,7 @@ pub async fn run(
         lines.insert(0, await_serving(shared, &group, &servers).await?);
     }
     let view = view_of(shared, &group).await?;
-    if !view.settings.persist.is_empty() {
-        warn_of_lost_data(shared, &group).await;
-    }
+    warn_of_effects(shared, &group).await;
     if view.members == 0 {
         lines.push(format!(
             "{group} has no server yet. To add one: baton server add HOST -g {group}"

@@ -9,7 +9,8 @@ use std::time::Duration;
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::GroupRequest;
-use baton_api::settings::SettingsRequest;
+use baton_api::settings::{Effects, SettingsRequest};
+use baton_api::view::GroupView;
 use baton_api::wall_clock::since_1970;
 use baton_protocol::fleet::absence::ABSENT_AFTER_MIN;
 use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
@@ -22,9 +23,9 @@ use clap::builder::{BoolishValueParser, PossibleValue};
 use crate::context::Shared;
 use crate::group_option::GroupOption;
 use crate::output::show;
-use crate::settings::{Activation, await_joined, view_of, warn_of_lost_data};
+use crate::settings::{Activation, await_joined, view_of, warn_of_effects};
 use crate::value::{Percent, named, parse_duration, parse_item, parse_percent, percentages};
-use crate::views::groups::{groups_table, settings_lines};
+use crate::views::groups::{effects_lines, groups_table, settings_lines};
 
 /// Time in which a daemon starts again after the ports or paths of one of its groups have changed.
 const RELOADED_AFTER: Duration = Duration::from_secs(3);
@@ -51,7 +52,7 @@ pub enum Command {
     Set(Box<SetArguments>),
     /// List the groups.
     List,
-    /// Show one group with its policy, and where this server keeps its users' data.
+    /// Show one group with its policy, where each setting comes from, and where this server keeps its users' data.
     Show {
         /// Group to show [default: the only group of the mesh].
         group: Option<GroupName>,
@@ -134,6 +135,14 @@ pub struct SetArguments {
     activation: Activation,
 }
 
+/// Result of `baton group show`.
+#[derive(serde::Serialize)]
+struct Shown {
+    #[serde(flatten)]
+    view: GroupView,
+    effects: Effects,
+}
+
 /// Sets a policy, or lists the groups.
 pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let client = shared.client();
@@ -147,13 +156,16 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         }
         Command::Show { group } => {
             let group = GroupOption { group }.resolve(&client).await?;
-            show(shared.output, &view_of(shared, &group).await?, |it| {
+            let view = view_of(shared, &group).await?;
+            let effects = client.effects(&group).await.unwrap_or_default();
+            show(shared.output, &Shown { view, effects }, |Shown { view: it, effects }| {
                 let paths = persist::to_back_up(&shared.data_dir, &group);
                 let data = paths.iter().map(|it| {
                     format!("\nusers' data on this server, for backups: {}", it.display())
                 });
                 groups_table(std::slice::from_ref(it))
                     + &settings_lines(&it.settings)
+                    + &effects_lines(effects)
                     + &data.collect::<String>()
             });
             return Ok(Exit::Done);
@@ -208,7 +220,10 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         // The daemons of the group start again within this time.
         tokio::time::sleep(RELOADED_AFTER).await;
         await_joined(shared, &group, &[]).await?;
-        warn_of_lost_data(shared, &group).await;
+        // A change of vars has the same warnings.
+        if vars.is_empty() {
+            warn_of_effects(shared, &group).await;
+        }
         if !definition.persist.is_empty() {
             shared.tell(|| format!("the services get new paths of persist at their next start: baton restart -g {group}"));
         }

@@ -9,7 +9,9 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::output::OutputQuery;
 use baton_api::request::Lines;
 use baton_api::view::NodeView;
+use baton_host::site::Site;
 use baton_protocol::id::GroupName;
+use baton_service::adopted::changes::config_here;
 use baton_service::logs::read_only_hint;
 use baton_service::output::{self, LINES_MAX, USUAL_LINES};
 use baton_source::definition;
@@ -174,23 +176,26 @@ fn show_plain(shared: &Shared, group: &GroupName, lines: &[String], place: &str)
         false => lines.join("\n"),
     });
     if shared.output == Format::Text {
-        advice(shared, group, &lines.join("\n")).into_iter().for_each(tell_line);
+        advice(shared, group, &lines.join("\n")).iter().for_each(|it| tell_line(it));
     }
     Exit::Done
 }
 
 /// Says where else to look, or what to do about an error in the `output`.
-fn advice(shared: &Shared, group: &GroupName, output: &str) -> Option<&'static str> {
+fn advice(shared: &Shared, group: &GroupName, output: &str) -> Option<String> {
+    let settings = config_here(&shared.data_dir).and_then(|mut it| it.groups.remove(group));
+    let hint = read_only_hint(output, group, settings.as_ref());
     match definition::spec_in_service(&shared.data_dir, group) {
-        Some(spec) if spec.is_files && !spec.workers.is_empty() => read_only_hint(output).or(Some(
+        _ if settings.is_some_and(|it| it.site == Some(Site::Php)) => hint,
+        Some(spec) if spec.is_files && !spec.workers.is_empty() => hint.or(Some(
             "The release has [files], so only its workers write here. The errors of its pages are in the log of the program that reads the \
-             files, such as /var/log/nginx/error.log or /var/log/apache2/error.log",
+             files, such as /var/log/nginx/error.log or /var/log/apache2/error.log".to_owned(),
         )),
         Some(spec) if spec.is_files => Some(
             "The release has [files], so no process writes here. Its errors are in the log of the program that reads the files, such as \
-             /var/log/nginx/error.log or /var/log/apache2/error.log",
+             /var/log/nginx/error.log or /var/log/apache2/error.log".to_owned(),
         ),
         Some(spec) if spec.container.is_some() => None,
-        _ => read_only_hint(output),
+        _ => hint,
     }
 }

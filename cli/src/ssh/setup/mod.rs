@@ -119,17 +119,21 @@ impl Connected {
         Ok((servers, status))
     }
 
-    /// Lets the servers into the mesh, and returns the names that they have there.
-    pub async fn add(self, shared: &Shared, mesh: &Mesh) -> Result<Vec<NodeName>, Failed> {
+    /// Lets the servers into the mesh, and returns the name that each has there, with the way to it.
+    pub async fn add(self, shared: &Shared, mesh: &Mesh) -> Result<Vec<(NodeName, Mesh)>, Failed> {
         let has_this_one = !self.here.is_empty();
         let (servers, status) = self.join_all(shared, mesh).await?;
         let logins = logins(&servers)?;
-        let names = status
-            .node
-            .filter(|_| has_this_one)
+        let here = status.node.filter(|_| has_this_one).map(|it| (it, Mesh::Here(shared.clone())));
+        let others = logins
+            .iter()
+            .zip(servers)
+            .map(|((name, _), it)| (name.clone(), Mesh::There(it.remote)));
+        let names = here
             .into_iter()
-            .chain(logins.iter().map(|(name, _)| name.clone()));
-        let names = names.map(|it| it.parse().map_err(Failed::error)).collect();
+            .chain(others)
+            .map(|(name, access)| Ok((name.parse().map_err(Failed::error)?, access)))
+            .collect();
         if let Some(directory) = shared.laptop.as_ref().and_then(|it| it.directory.as_ref()) {
             projects::change(directory, |project| project.logins.extend(logins))?;
         }
@@ -186,8 +190,8 @@ fn next_step(
     }
     if !idle.is_empty() {
         return format!(
-            "in no group yet: {idle}\nnext: add [groups.{name}] to /etc/baton/node.toml there, and restart baton. An adopted \
-             service also needs its unit there, not started yet"
+            "in no group yet: {idle}\nnext: baton server add {} -g {name} --like SERVER",
+            idle.replace(", ", " ")
         );
     }
     match version {

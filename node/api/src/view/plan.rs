@@ -122,6 +122,9 @@ pub struct Plan {
     /// Paths of `persist` and volumes that would not outlast a release, each with its servers and its remedy.
     #[serde(default)]
     pub lost_data: Vec<String>,
+    /// Further settings of the group that have no effect, each with its servers and its remedy.
+    #[serde(default)]
+    pub without_effect: Vec<String>,
     /// Sentence about the tasks that have run since the group had this release.
     #[serde(default)]
     pub tasks_since: Option<String>,
@@ -203,7 +206,7 @@ pub fn plan(
 ) -> Result<Plan, String> {
     let fleet = this.fleet();
     let group = fleet.groups().get(group_name).ok_or_else(|| {
-        format!("there is no group {group_name}; to list the groups: baton group list. After a change of node.toml: systemctl restart baton")
+        format!("there is no group {group_name}; to list the groups: baton group list. To make one: baton group create. After a change of node.toml: baton config reload")
     })?;
     let release = match planned {
         Planned::Release(text) | Planned::NewOrEarlier(text) => {
@@ -248,6 +251,7 @@ pub fn plan(
         own_files: Vec::new(),
         variables: Vec::new(),
         lost_data: Vec::new(),
+        without_effect: Vec::new(),
         tasks_since: release.and_then(|it| fleet.tasks_since(group, it)),
         unfit: BTreeMap::new(),
         blocked: None,

@@ -208,6 +208,7 @@ pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Opti
     let text = match record {
         Some(ErrorRecord { result: GuardResult::TooFewRequests, release, .. }) => {
             match release.failed {
+                0 if release.total() == 1 => not_judged("1 request"),
                 0 => not_judged(&format!("{} requests", release.total())),
                 failed => {
                     not_judged(&format!("{} requests, of which {failed} failed", release.total()))

@@ -34,7 +34,7 @@ pub fn check_kind(view: &BalancerView, wanted: BalancerKind) -> Result<(), Faile
     let Some(other) = view.balancer.filter(|it| *it != wanted) else { return Ok(()) };
     Err(Failed::refused(format!(
         "this node reads {} for {}, and can read only one balancer of a group. Remove the group under [balancer] in \
-         {DEFAULT_CONFIG}, restart baton, and repeat this command",
+         {DEFAULT_CONFIG}, run `baton config reload`, and repeat this command",
         other.name(),
         view.group
     )))

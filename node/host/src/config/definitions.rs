@@ -86,21 +86,42 @@ impl GroupSources {
         self.tables.contains_key(group)
     }
 
+    /// Returns the keys of a group's table that decide what runs and where, for people. Values of `vars` may be secret, and are left out.
+    pub fn keys_of(&self, group: &GroupName) -> BTreeMap<String, String> {
+        let Some(table) = self.tables.get(group) else { return BTreeMap::new() };
+        let path = |path: &PathBuf| path.display().to_string();
+        let joined = |all: Vec<String>| Some(all.join(",")).filter(|it| !it.is_empty());
+        let keys = [
+            ("port", table.vars.get("port").cloned()),
+            ("second_port", table.second_port.map(|it| it.to_string())),
+            ("vars", joined(table.vars.keys().filter(|it| *it != "port").cloned().collect())),
+            ("units", joined(table.units.clone())),
+            ("directory", table.directory.as_ref().map(path)),
+            ("persist", joined(table.persist.iter().map(path).collect())),
+            ("user", table.user.clone()),
+            ("env_file", table.environment.file.as_ref().map(path)),
+            ("engine", table.container.as_ref().map(|it| it.engine.to_string())),
+            ("site", table.site.map(|it| format!("{it:?}").to_lowercase())),
+        ];
+        keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
+    }
+
     /// Returns the settings of each group.
     pub fn resolve(&self, data_dir: &Path) -> BTreeMap<GroupName, GroupConfig> {
         let named = self.definitions.iter().filter(|(_, it)| it.is_named).map(|(name, _)| name);
         let resolve = |name: &GroupName| {
             let mut settings = self.tables.get(name).cloned().unwrap_or_default();
             if let Some(definition) = self.definitions.get(name) {
-                settings.fill_in(&definition.layout, directory_of(data_dir, name));
+                settings.fill_in(&definition.layout);
             }
+            settings.choose_directory(directory_of(data_dir, name));
             (name.clone(), settings.resolve(name, data_dir))
         };
         self.tables.keys().chain(named).map(resolve).collect()
     }
 }
 
-/// Returns the directory of a group with `persist` from the mesh. It lies beside the data directory, which no service can see.
+/// Returns the directory of a site, or of a group with `persist` from the mesh. It lies beside the data directory, which no service can see.
 fn directory_of(data_dir: &Path, group: &GroupName) -> PathBuf {
     let mut parent = std::path::absolute(data_dir)
         .unwrap_or_else(|_| data_dir.to_owned())
@@ -113,7 +134,7 @@ fn directory_of(data_dir: &Path, group: &GroupName) -> PathBuf {
 
 impl GroupSettings {
     /// Takes from a layout what the table leaves open, and notes what it overrides.
-    fn fill_in(&mut self, layout: &Layout, directory: PathBuf) {
+    fn fill_in(&mut self, layout: &Layout) {
         if let Some(port) = layout.port.map(|it| it.to_string())
             && *self.vars.entry("port".to_owned()).or_insert_with(|| port.clone()) != port
         {
@@ -128,10 +149,14 @@ impl GroupSettings {
             self.overridden
                 .extend((self.second_port != layout.second_port).then_some("second_port"));
         }
-        let persist =
+        self.group_persist =
             Vec::from_iter(layout.persist.iter().filter_map(|it| unit::persisted(it).ok()));
-        self.group_persist.clone_from(&persist);
-        if persist.is_empty() || self.container.is_some() {
+    }
+
+    /// Gives the group a `directory` if it needs one, and with it the group's paths of `persist`.
+    fn choose_directory(&mut self, directory: PathBuf) {
+        let persist = self.group_persist.clone();
+        if (persist.is_empty() && self.site.is_none()) || self.container.is_some() {
             return;
         }
         // In a directory of the administrator, the mesh could name files that are not meant for the service.
@@ -164,6 +189,7 @@ mod tests {
             port: Some(8000),
             second_port: Some(8001),
             persist: ["uploads".to_owned()].into(),
+            ..Layout::default()
         };
         let definitions = [("web".parse().unwrap(), LocalDefinition { layout, is_named })].into();
         load().sources.store(definitions, dir.path()).unwrap();

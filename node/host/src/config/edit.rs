@@ -87,21 +87,23 @@ pub fn with_container(
     changed(text, |document| change_group(document, group, port, put))
 }
 
-fn change_group(
-    document: &mut DocumentMut,
-    group: &GroupName,
-    port: u16,
-    change: impl FnOnce(&mut dyn TableLike),
-) {
+fn table_of<'a>(document: &'a mut DocumentMut, group: &GroupName) -> Option<&'a mut dyn TableLike> {
     let groups = document.entry("groups").or_insert_with(|| {
         let mut groups = Table::new();
         groups.set_implicit(true); // only [groups.web] is written
         Item::Table(groups)
     });
     let new = || Item::Table(Table::new());
-    let table =
-        groups.as_table_like_mut().map(|groups| groups.entry(group.as_str()).or_insert_with(new));
-    let Some(table) = table.and_then(Item::as_table_like_mut) else { return };
+    groups.as_table_like_mut()?.entry(group.as_str()).or_insert_with(new).as_table_like_mut()
+}
+
+fn change_group(
+    document: &mut DocumentMut,
+    group: &GroupName,
+    port: u16,
+    change: impl FnOnce(&mut dyn TableLike),
+) {
+    let Some(table) = table_of(document, group) else { return };
     change(table);
     let vars = table
         .entry("vars")
@@ -126,6 +128,43 @@ fn put_unit(table: &mut dyn TableLike, unit: &UnitConfig, workers: &[String]) {
     } else {
         let paths = unit.persist.iter().map(|path| path.display().to_string());
         table.insert("persist", Item::Value(Value::Array(paths.collect::<Array>())));
+    }
+}
+
+/// Returns the table of a group alone, as the text of a config file; `None` if `text` has no such table.
+///
+/// # Errors
+/// The text is not TOML.
+pub fn only_group(text: &str, group: &GroupName) -> Result<Option<String>, TomlError> {
+    let document: DocumentMut = text.parse()?;
+    if document.get("groups").and_then(|it| it.get(group.as_str())).is_none() {
+        return Ok(None);
+    }
+    with_keys("", group, text).map(|it| Some(it.trim_start().to_owned()))
+}
+
+/// Returns the text of a config file with those keys of the group's table in `other` that it lacks. No value changes.
+///
+/// # Errors
+/// One of the texts is not TOML.
+pub fn with_keys(text: &str, group: &GroupName, other: &str) -> Result<String, TomlError> {
+    let other: DocumentMut = other.parse()?;
+    let wanted = other.get("groups").and_then(|it| it.get(group.as_str())?.as_table_like());
+    changed(text, |document| {
+        if let Some((table, wanted)) = table_of(document, group).zip(wanted) {
+            add_missing(table, wanted);
+        }
+    })
+}
+
+fn add_missing(table: &mut dyn TableLike, wanted: &dyn TableLike) {
+    for (key, item) in wanted.iter() {
+        // A table remembers its position in the other file, so it is made anew.
+        let new = || if item.is_table() { Item::Table(Table::new()) } else { item.clone() };
+        let present = table.entry(key).or_insert_with(new).as_table_like_mut();
+        if let Some((present, wanted)) = present.zip(item.as_table_like()) {
+            add_missing(present, wanted);
+        }
     }
 }
 
@@ -210,6 +249,20 @@ mod tests {
         assert_eq!(with, expected);
         assert_eq!(with_unit(&with, &web, &unit, &[], 8080).unwrap(), expected);
         assert_eq!(without_group(&with, &web).unwrap(), before);
+    }
+
+    #[test]
+    fn keys_of_another_file_are_added_for_one_group_and_change_no_value() {
+        let web: GroupName = "web".parse().unwrap();
+        let other = "name = 'evil'\n[groups.web]\nuser = 'a'\nvars = { port = '1', b = '2' }\n[groups.web.container]\nengine = 'docker'\n[groups.api]\n";
+        let own = "# mine\n[groups.web]\nvars = { port = '80' }\n[balancer]\n";
+        let both = with_keys(own, &web, other).unwrap();
+        let wanted = "[balancer]\n[groups.web]\nuser = 'a'\nvars = { port = '80', b = '2' }\ncontainer.engine = 'docker'";
+        assert_eq!(both.parse::<toml::Table>(), wanted.parse(), "{both}");
+        assert!(both.starts_with("# mine\n"));
+        assert_eq!(with_keys(&both, &web, other).unwrap(), both);
+        assert!(only_group(other, &web).unwrap().unwrap().starts_with("[groups.web]\nuser"));
+        assert_eq!(only_group("", &web).unwrap(), None);
     }
 
     #[test]

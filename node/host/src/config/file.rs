@@ -208,6 +208,7 @@ impl Text<'_> {
                 "directory" => group.directory = Some(self.parsed(&key, value, unit::directory)?),
                 "persist" => group.persist = self.parsed_list(&key, value, unit::persisted)?,
                 "reload" => group.reload = self.parsed_list(&key, value, unit::unit_name)?,
+                "site" => group.site = Some(self.parsed(&key, value, str::parse)?),
                 "user" => group.user = Some(self.parsed(&key, value, unit::user)?),
                 "env_file" => environment.file = Some(self.parsed(&key, value, unit::file)?),
                 "env_command" => {

@@ -9,6 +9,7 @@ use baton_protocol::slot::{SideBySide, Slot};
 use super::container::ContainerConfig;
 use super::hooks::HooksConfig;
 use super::unit::{Environment, UnitConfig, UnitOrigin, generated_name};
+use crate::site::Site;
 
 /// Settings of one node for one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +34,10 @@ pub struct GroupConfig {
     pub container: Option<ContainerConfig>,
     /// Units that are reloaded after a release of files has been switched.
     pub reload: Vec<String>,
+    /// Programs that baton has set up to serve the group's files.
+    pub site: Option<Site>,
+    /// Whether the administrator has chosen the directory. Only `node.toml` can then name paths of `persist`.
+    pub has_own_directory: bool,
     /// Whether the service gets the variables that the mesh has for the group.
     pub takes_group_env: bool,
     /// Keys of the group's definition in the mesh that this server overrides.
@@ -58,6 +63,7 @@ impl GroupConfig {
         self.unit.needs_systemd()
             || self.container.is_some()
             || !self.reload.is_empty()
+            || self.site.is_some()
             || self.side_by_side() == Some(SideBySide::Socket)
     }
 
@@ -87,7 +93,14 @@ impl GroupConfig {
 
     /// Returns patterns for the names of all units of the service.
     pub fn unit_patterns(&self) -> Vec<String> {
-        self.unit_names().into_iter().chain([self.unit.worker_prefix() + "*"]).collect()
+        let php = self.php_unit().map(|it| it.name);
+        self.unit_names().into_iter().chain([self.unit.worker_prefix() + "*"]).chain(php).collect()
+    }
+
+    /// Returns the unit of the group's own PHP-FPM, if it has one.
+    pub fn php_unit(&self) -> Option<UnitConfig> {
+        let name = format!("{}:php.service", self.unit.stem());
+        (self.site == Some(Site::Php)).then(|| self.unit.named(&name))
     }
 
     /// Returns the slots of the service.
@@ -133,6 +146,7 @@ pub(super) struct GroupSettings {
     pub(super) second_port: Option<u16>,
     pub(super) socket: bool,
     pub(super) reload: Vec<String>,
+    pub(super) site: Option<Site>,
     pub(super) group_env: Option<bool>,
     pub(super) overridden: Vec<&'static str>,
     pub(super) group_persist: Vec<PathBuf>,
@@ -141,7 +155,7 @@ pub(super) struct GroupSettings {
 }
 
 /// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 18] = [
+pub(super) const KEYS: [&str; 19] = [
     "unit",
     "units",
     "together",
@@ -150,6 +164,7 @@ pub(super) const KEYS: [&str; 18] = [
     "directory",
     "persist",
     "reload",
+    "site",
     "user",
     "env_file",
     "env_command",
@@ -177,6 +192,13 @@ impl GroupSettings {
     pub(super) fn check(&self) -> Result<(), &'static str> {
         self.check_container()?;
         self.check_adoption()?;
+        if self.site.is_some()
+            && (!self.units.is_empty() || self.container.is_some() || self.second_port.is_some())
+        {
+            return Err(
+                "a site has no process of its own: remove site, or unit, container and second_port",
+            );
+        }
         match (self.units.first(), &self.directory, &self.user) {
             (Some(first), ..) if self.units.iter().skip(1).any(|it| it == first) => {
                 Err("a unit is named twice: write either unit or units")
@@ -253,6 +275,7 @@ impl GroupSettings {
             Some(name) => (name, UnitOrigin::Adopted),
             None => (generated_name(group), UnitOrigin::Generated { user: self.user }),
         };
+        let has_own_directory = self.directory.is_some() && !self.has_group_directory;
         let unit = UnitConfig {
             name,
             directory: self.directory.unwrap_or_else(own),
@@ -275,6 +298,8 @@ impl GroupSettings {
             port_owner: self.port_owner,
             container: self.container,
             reload: self.reload,
+            site: self.site,
+            has_own_directory,
         }
     }
 }

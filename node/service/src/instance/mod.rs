@@ -542,6 +542,8 @@ mod tests {
             port_owner: None,
             container: None,
             reload: Vec::new(),
+            site: None,
+            has_own_directory: true,
             takes_group_env: false,
             overridden: Vec::new(),
             group_persist: Vec::new(),

@@ -117,8 +117,9 @@ impl<S: Supervisor> FilesSupervisor<S> {
         let due = self.dir.join(RELOAD_DUE);
         write_atomically(&due, b"").map_err(|it| it.to_string())?;
         let (launcher, directory) = (self.launcher.clone(), self.launcher.directory_for(&launch));
+        let tree = launch.tree.clone();
         blocking(move || {
-            directory.show(release, &launch.tree, Linking::Whole).map_err(directory.failed())?;
+            directory.show(release, &tree, Linking::Whole).map_err(directory.failed())?;
             // PHP opens a database for each request, so a busy site has it open at times.
             for _ in 0..SEPARATION_TRIES {
                 if launcher.separate_databases()?.is_empty() {
@@ -130,6 +131,7 @@ impl<S: Supervisor> FilesSupervisor<S> {
         })
         .await?;
         self.note_shown(release);
+        self.processes.follow_files(&launch).await?;
         for unit in &self.launcher.config.reload {
             reload(unit).await?;
         }

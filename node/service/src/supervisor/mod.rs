@@ -48,6 +48,11 @@ pub trait Supervisor: Send + Sync + 'static {
         audience: Audience,
     ) -> impl Future<Output = Result<(), String>> + Send;
 
+    /// Renews the programs of its own that serve a release of files, which the directory now shows.
+    fn follow_files(&mut self, _: &Launch) -> impl Future<Output = Result<(), String>> + Send {
+        async { Ok(()) }
+    }
+
     /// Makes way for the next start, and returns how the process ended. A supervisor that can replace a process in one
     /// step leaves it running until then.
     fn stop(&mut self, run: &Run) -> impl Future<Output = String> + Send;

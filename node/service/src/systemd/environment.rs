@@ -55,7 +55,7 @@ impl Exports {
 }
 
 /// Returns the lines for the section `[Service]` of a unit file.
-pub(super) fn lines(unit: &UnitConfig, exports: Exports) -> String {
+pub(crate) fn lines(unit: &UnitConfig, exports: Exports) -> String {
     let Environment { of_group, file, command, credentials } = &unit.environment;
     let mut text =
         of_group.iter().map(|it| format!("EnvironmentFile={}\n", it.display())).collect::<String>();

@@ -89,7 +89,7 @@ pub fn text(unit: &UnitConfig, program: &Program<'_>, before: &str) -> String {
 }
 
 /// Returns the text of a unit file around `lines` for its section `[Service]`. The unit starts after the units in `needs`.
-pub(super) fn frame(
+pub(crate) fn frame(
     unit: &UnitConfig,
     title: &str,
     data_dir: &Path,
@@ -230,7 +230,7 @@ pub fn share_drop_ins(first: &UnitConfig, second: &UnitConfig) -> io::Result<()>
 }
 
 /// Writes the file of any unit, and returns whether it has changed.
-pub(super) fn write(name: &str, text: &str) -> io::Result<bool> {
+pub(crate) fn write(name: &str, text: &str) -> io::Result<bool> {
     let text = &*baton_host::older_systemd::fitted(text)?;
     let path = Path::new(UNITS).join(name);
     if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {

@@ -246,27 +246,39 @@ impl Proposal {
         if self.kind() == Kind::Image { "baton deploy --image IMAGE" } else { "baton deploy" }
     }
 
-    /// Returns the commands that set up the group; none if it needs lines of `node.toml`, which give power over a server.
+    /// Returns the commands that set up the group; none if a person must put a file on each server, such as `wp-config.php`.
     pub fn group_commands(&self) -> Vec<String> {
         let all = &self.all;
-        let is_plain = |path: &String| {
-            path.chars().all(|it| it.is_ascii_alphanumeric() || "._-/".contains(it))
+        let kind = match (self.kind(), &all.user) {
+            (Kind::Process, None) => "",
+            (Kind::Process, Some(_)) => return Vec::new(),
+            (Kind::Files, None) => " --kind static",
+            (Kind::Files, Some(_)) => " --kind php",
+            (Kind::Image, _) => " --kind docker",
         };
-        if self.kind() != Kind::Process || all.user.is_some() || !all.persist.iter().all(is_plain) {
+        // PHP gets the group's variables, and then needs no such file.
+        let (dotenv, persist): (Vec<_>, Vec<_>) = all
+            .persist
+            .iter()
+            .map(String::as_str)
+            .partition(|it| it.starts_with(".env") && !kind.is_empty());
+        let is_plain = |path: &&str| {
+            path.chars().all(|it| it.is_ascii_alphanumeric() || "._-/".contains(it))
+                && !path.ends_with(".php")
+        };
+        if !persist.iter().all(is_plain) {
             return Vec::new();
         }
-        let persist =
-            (!all.persist.is_empty()).then(|| format!(" --persist {}", all.persist.join(",")));
-        let port = all.port.as_deref().unwrap_or("8000");
+        let persist = (!persist.is_empty()).then(|| format!(" --persist {}", persist.join(",")));
+        let port = all.port.as_deref().filter(|_| kind.is_empty()).unwrap_or("8000");
         let create = format!(
-            "baton group create web --servers SERVER,… --port {port}{} --balancer SERVER",
+            "baton group create web{kind} --servers SERVER,… --port {port}{} --balancer SERVER",
             persist.unwrap_or_default()
         );
+        let secrets = all.secrets.as_deref().or(dotenv.first().map(|_| "the lines of .env"));
         [create]
             .into_iter()
-            .chain(
-                all.secrets.as_ref().map(|it| format!("baton env import -g web <FILE # with {it}")),
-            )
+            .chain(secrets.map(|it| format!("baton env import -g web <FILE # with {it}")))
             .collect()
     }
 

@@ -36,7 +36,7 @@ fn judge(seen: &Observations, name: &str) -> Finding {
                     first.address
                 );
                 let fix = format!(
-                    "on {name}: correct or remove `advertise` in node.toml, then: systemctl restart baton. Behind NAT, forward {}",
+                    "on {name}: correct or remove `advertise` in node.toml, then: baton config reload. Behind NAT, forward {}",
                     port(first)
                 );
                 return Finding::of(CHECK, name, problem, fix);

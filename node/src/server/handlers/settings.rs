@@ -14,11 +14,13 @@ use baton_protocol::node::Operation;
 use baton_protocol::trust::key::SecretKey;
 
 use super::{Body, Node, Reply, look, operate, parsed};
+use crate::monitor::fitness;
 use crate::reload::Reloader;
 use baton_api::problem::Problem;
 use baton_api::request::Accepted;
 use baton_api::settings::{
-    self, BalancerSetup, Builds, DefinitionRequest, SettingsChanged, SettingsRequest, VariableView,
+    self, BalancerSetup, Builds, DefinitionRequest, Effects, SettingsChanged, SettingsRequest,
+    VariableView,
 };
 use baton_balancer::invitation::Invitation;
 use baton_files::file::replace_private;
@@ -37,13 +39,27 @@ pub(crate) async fn define(
     Path(group): Path<String>,
     Body(body): Body<DefinitionRequest>,
 ) -> Reply<Accepted> {
-    let DefinitionRequest { port, second_port, persist, servers, balancers, person } = body;
-    let layout = Layout { port, second_port, persist };
+    let DefinitionRequest {
+        port,
+        second_port,
+        persist,
+        kind,
+        separate_files,
+        servers,
+        balancers,
+        person,
+    } = body;
+    let layout = Layout { port, second_port, persist, kind, separate_files };
     operate(
         &node,
         Operation::DefineGroup { group: parsed(&group)?, layout, servers, balancers, person },
     )
     .await
+}
+
+pub(crate) async fn effects(State(node): Node, Path(group): Path<String>) -> Reply<Effects> {
+    let group = parsed(&group)?;
+    fitness::effects(&node, &group).await.map(Json).ok_or_else(|| no_group(&group))
 }
 
 pub(crate) async fn set_up_balancer(

@@ -60,7 +60,7 @@ pub(super) fn others(overview: &Overview) -> Markup {
             }
         }
         @if overview.status.groups.is_empty() {
-            p { "There is no group yet. Name one in " code { "/etc/baton/node.toml" } ", or run " code { "baton adopt" } "." }
+            p { "There is no group yet. Run " code { "baton group create" } ", or " code { "baton adopt" } "." }
         }
     }
 }

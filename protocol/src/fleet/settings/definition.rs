@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::codec::Field;
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use crate::id::{GroupName, NodeId};
@@ -30,6 +32,43 @@ pub struct Layout {
     pub second_port: Option<u16>,
     /// Paths that outlast a release.
     pub persist: BTreeSet<String>,
+    /// Kind for which a person's command prepares each new server. No daemon acts on it, because that takes the rights of root.
+    #[serde(default, with = "Field::<5>")]
+    pub kind: Option<GroupKind>,
+    /// Whether each server is meant to have its own files in `persist`; `None` if nobody has said so.
+    #[serde(default, with = "Field::<5>")]
+    pub separate_files: Option<bool>,
+}
+
+/// Kind of service that needs more of a server than baton itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum GroupKind {
+    /// Files that nginx serves.
+    Static,
+    /// Files that nginx and PHP-FPM serve.
+    Php,
+    /// Images that Docker runs.
+    Docker,
+    /// Images that podman runs.
+    Podman,
+}
+
+impl GroupKind {
+    /// Returns the word of the option `--kind`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Static => "static",
+            Self::Php => "php",
+            Self::Docker => "docker",
+            Self::Podman => "podman",
+        }
+    }
+
+    /// Returns whether the releases are files that nginx serves.
+    pub fn is_site(self) -> bool {
+        matches!(self, Self::Static | Self::Php)
+    }
 }
 
 /// Definition as one server needs it.
@@ -66,6 +105,8 @@ impl Definition {
         self.layout.port = added.layout.port.or(self.layout.port);
         self.layout.second_port = added.layout.second_port.or(self.layout.second_port);
         self.layout.persist.extend(added.layout.persist.iter().cloned());
+        self.layout.kind = added.layout.kind.or(self.layout.kind);
+        self.layout.separate_files = added.layout.separate_files.or(self.layout.separate_files);
         self.servers.extend(&added.servers);
         self.balancers.extend(&added.balancers);
         self
@@ -73,8 +114,21 @@ impl Definition {
 }
 
 impl Layout {
-    fn check(&self) -> Result<(), String> {
+    /// Checks the values.
+    ///
+    /// # Errors
+    /// A value is refused, for the returned reason.
+    pub fn check(&self) -> Result<(), String> {
+        let is_site = self.kind.is_some_and(GroupKind::is_site);
         match (self.port, self.second_port) {
+            (None, _) if is_site => {
+                return Err("nginx needs a port for the site: add --port".to_owned());
+            }
+            (_, Some(_)) if is_site => {
+                return Err(
+                    "the files of a site switch in one step, and need no second port".to_owned()
+                );
+            }
             (Some(0), _) | (_, Some(0)) => {
                 return Err("a port is a number from 1 to 65535".to_owned());
             }

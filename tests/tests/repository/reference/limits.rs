@@ -75,6 +75,7 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("node/host/src/config/file.rs", "FILE_BYTES_MAX", Bytes, "size of `node.toml`"),
         ("node/service/src/variables/mod.rs", "FILE_BYTES_MAX", Bytes, "size of an `env_file` whose lines baton checks"),
         ("node/files/src/file.rs", "SECRET_BYTES_MAX", Bytes, "size of a file with a token, a key or a password"),
+        ("node/src/preparation/model.rs", "FILE_BYTES_MAX", Bytes, "size of a file that `server add --like` copies"),
         ("cli/src/ssh/setup/inventory/source.rs", "INVENTORY_BYTES_MAX", Bytes, "size of an inventory"),
         ("node/balancer/src/configuration/installation.rs", "FILE_BYTES_MAX", Bytes, "size of a file of HAProxy's configuration"),
         ("node/host/src/config/mod.rs", "SOCKET_PATH_BYTES_MAX", Bytes, "length of the path of the API's socket"),

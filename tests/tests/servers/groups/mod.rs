@@ -1,10 +1,14 @@
 //! Groups, variables and secrets that are set once for all servers.
 
 mod data;
+mod effects;
 mod growth;
 mod kinds;
+mod like;
+mod prepared;
 
-use baton_tests::lab::Server;
+use baton_tests::lab::{Lab, Server, System};
+use baton_tests::package::debian_package;
 
 const GROUPS: &str = include_str!("../../../../docs/guide/groups.md");
 const ENV: &str = include_str!("../../../../docs/guide/env.md");
@@ -50,4 +54,22 @@ fn say(server: &Server, line: &str, code: i32) -> String {
     let said = server.shell(&format!("({line}) 2>&1")).code(code).stdout;
     println!("$ {line}\n{said}");
     said
+}
+
+/// Starts these machines beside a laptop, and makes `web1` and `web2` a mesh with the witness `lb1`, where nginx runs.
+fn from_laptop(system: System, more: &[&str]) -> Option<Lab> {
+    let lab =
+        Lab::start_with(system, ["laptop", "web1", "web2", "lb1"].iter().chain(more).copied())?;
+    lab.set_up_laptop(&debian_package());
+    lab["lb1"].output("systemctl start nginx");
+    typed(&lab, "baton init acme --with dev@web1,dev@web2 --witness dev@lb1", 0);
+    Some(lab)
+}
+
+/// Like [`say`], for the person at the laptop.
+#[track_caller]
+fn typed(lab: &Lab, line: &str, code: i32) -> String {
+    let said = lab["laptop"].typed(&format!("({line}) 2>&1"));
+    println!("$ {line}\n{}", said.stdout);
+    said.code(code).stdout
 }

@@ -47,14 +47,19 @@ impl UnitSupervisor {
         let errors = self.launcher.secrets.hide(&standard_error::lines(unit).await.join("\n"));
         let excerpt =
             standard_error::excerpt(&errors, &said).map(|it| format!("Its standard error:\n{it}"));
-        let hint = logs::read_only_hint(&errors)
-            .filter(|it| !said.contains(it))
+        let hint = self
+            .read_only_hint(&errors)
+            .filter(|it| !said.contains(it.as_str()))
             .map(|it| format!("{it}\n"));
         let more = String::from_iter([excerpt, hint].into_iter().flatten());
         text::shorten(
             &format!("{said}\n{more}All its lines: journalctl -u {unit}"),
             REASON_BYTES_MAX,
         )
+    }
+
+    fn read_only_hint(&self, output: &str) -> Option<String> {
+        logs::read_only_hint(output, &self.launcher.group, Some(&self.launcher.config))
     }
 
     /// Adds the last lines of one start of a unit to `text`, without any secret.
@@ -72,8 +77,7 @@ impl UnitSupervisor {
         self.reading = None;
         let text = format!("{text}\n{}", self.launcher.secrets.hide(&lines));
         // The hint is about `writable`, which images lack. A text that is too long keeps its end, and so the hint.
-        let hint =
-            logs::read_only_hint(&lines).filter(|_| self.launcher.config.container.is_none());
+        let hint = self.read_only_hint(&lines).filter(|_| self.launcher.config.container.is_none());
         let text = format!("{text}\n{}", hint.unwrap_or_default());
         text::shorten(text.trim_end_matches('\n'), REASON_BYTES_MAX)
     }

@@ -3,10 +3,11 @@
 //! An adopted unit keeps its own user, limits, environment and log. baton writes the units of all other services. Tasks of
 //! releases run in units of their own (`task`). `slots` has what two instances side by side need. `generated` writes units, and
 //! `workers` replaces the further processes of a release. `together` restarts further adopted units with the service.
-//! `release_files` prepares what a unit mounts. `last_lines` quotes a unit that has failed.
+//! `release_files` prepares what a unit mounts. `last_lines` quotes a unit that has failed. `php` runs the PHP-FPM of a site.
 
 mod generated;
 mod last_lines;
+mod php;
 mod release_files;
 mod slots;
 mod task;
@@ -317,6 +318,10 @@ impl UnitSupervisor {
 }
 
 impl Supervisor for UnitSupervisor {
+    async fn follow_files(&mut self, launch: &Launch) -> Result<(), String> {
+        self.restart_php(launch).await
+    }
+
     async fn find(&mut self) -> ProcessState {
         let mut told = None;
         if self.audience() == Audience::Probes {

@@ -1,12 +1,12 @@
 //! `baton server`: lists and changes the members.
 
-use std::path::PathBuf;
+mod add;
+mod prepare;
 
 use baton_api::caller::person;
 use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::{ByPerson, QuarantineRequest, RightsRequest};
-use baton_api::settings::DefinitionRequest;
 use baton_api::view::{NodeView, Status};
 use baton_node::admission::token;
 use baton_protocol::id::{GroupName, NodeName};
@@ -17,12 +17,7 @@ use serde_json::json;
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;
-use crate::laptop::relay::Relay;
 use crate::output::{done, joined_or_dash, or_dash, short_id, show, table, yes};
-use crate::settings::{await_joined, await_serving, view_among};
-use crate::ssh::destination;
-use crate::ssh::mesh::{Mesh, Step};
-use crate::ssh::setup::Servers;
 use crate::views::data::left_on;
 
 /// List the servers of the mesh, or add, replace, remove or quarantine one.
@@ -44,23 +39,8 @@ pub enum Command {
         #[arg(value_name = "SERVER")]
         node: NodeName,
     },
-    /// Add servers to a group of `baton group create`, and wait until they serve.
-    ///
-    /// A machine that is not in the mesh yet gets baton over ssh first. Each server gets the group's release and its secrets, and
-    /// enters its balancer.
-    ///
-    /// Example:  baton server add dev@web3 dev@web4 -g web
-    Add {
-        /// Server of the mesh, or HOST or USER@HOST of a new one.
-        #[arg(required = true, value_name = "HOST", value_delimiter = ',', value_parser = destination)]
-        hosts: Vec<String>,
-        #[command(flatten)]
-        group: GroupOption,
-        /// File to install there instead of this program: a .deb, an .rpm, a .tar.gz, or a directory with them. Of several, each server gets
-        /// the one for its system and processor.
-        #[arg(long, value_name = "FILE")]
-        package: Vec<PathBuf>,
-    },
+    Add(add::Arguments),
+    Prepare(prepare::Arguments),
     /// Remove a server from the mesh for good. All servers cut it off at once, and its join token is withdrawn. An open
     /// permit of the node counts until you override it.
     Remove {
@@ -158,9 +138,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
                 &(text + &data),
             );
         }
-        Some(Command::Add { hosts, group, package }) => {
-            return add(shared, hosts, group, package).await;
-        }
+        Some(Command::Add(arguments)) => return add::run(shared, arguments).await,
+        Some(Command::Prepare(arguments)) => return prepare::run(shared, arguments).await,
         Some(Command::Replace { node }) => replace(shared, &node).await?,
         Some(Command::Allow { node, groups, balancers }) => {
             let rights =
@@ -179,57 +158,6 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             done(shared.output, told, &format!("{node} {word} {group}"));
         }
     }
-    Ok(Exit::Done)
-}
-
-/// Lets machines into the mesh as far as they are not in it, and puts them into a group.
-async fn add(
-    shared: &Shared,
-    hosts: Vec<String>,
-    group: GroupOption,
-    package: Vec<PathBuf>,
-) -> Outcome {
-    let mesh = Mesh::of(shared)?;
-    let groups = mesh.status().await?.groups;
-    let group = &group.among(&groups)?;
-    let settings = view_among(groups, group)?.settings;
-    if !settings.defined {
-        return Err(Failed::refused(format!(
-            "only the node.toml of each server describes {group}, so a new one would not know how to run it. Define it first: baton group \
-             create {group} --port PORT"
-        )));
-    }
-    let nodes = mesh.nodes().await?;
-    let (members, new): (Vec<_>, Vec<_>) =
-        hosts.into_iter().partition(|host| nodes.iter().any(|it| it.name == *host));
-    let mut servers = members
-        .iter()
-        .map(|it| it.parse())
-        .collect::<Result<Vec<NodeName>, _>>()
-        .map_err(Failed::refused)?;
-    if !new.is_empty() {
-        if !mesh.take::<bool>(Step::CanAdmit).await? {
-            return Err(Failed::refused(
-                "only the server that founded the mesh can let a new one in: run this there. If it is lost: baton recover",
-            ));
-        }
-        let new = Servers::members(new, package);
-        let new = if shared.laptop.is_some() { new.open()? } else { new.connect().await? };
-        servers.extend(new.add(shared, &mesh).await?);
-    }
-    if let Mesh::There(server) = &mesh {
-        let names = Vec::from_iter(servers.iter().map(NodeName::as_str)).join(",");
-        return Relay::new(["server", "add", &names, "-g", group.as_str(), shared.output.option()])
-            .run(server)
-            .await;
-    }
-    let request =
-        DefinitionRequest { servers: servers.clone(), person: person(), ..Default::default() };
-    shared.client().define_group(&group, &request).await?;
-    await_joined(shared, group, &servers).await?;
-    let words = await_serving(shared, group, &servers).await?;
-    let changed = servers.iter().any(|it| !settings.servers.contains(it.as_str()));
-    done(shared.output, json!({"group": group, "servers": servers, "changed": changed}), &words);
     Ok(Exit::Done)
 }
 

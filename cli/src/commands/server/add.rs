@@ -1,0 +1,127 @@
+//! `baton server add`: lets machines into the mesh as far as they are not in it, prepares them, and puts them into a group.
+
+use std::path::PathBuf;
+
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::settings::DefinitionRequest;
+use baton_node::preparation::Request;
+use baton_protocol::id::NodeName;
+use serde_json::json;
+
+use crate::context::Shared;
+use crate::group_option::GroupOption;
+use crate::laptop::relay::Relay;
+use crate::output::done;
+use crate::preparation::{self, Consent, Server};
+use crate::settings::{await_joined, await_serving, view_among, warn_of_effects};
+use crate::ssh::destination;
+use crate::ssh::mesh::{Mesh, Step};
+use crate::ssh::setup::Servers;
+
+/// Add servers to a group, and wait until they serve.
+///
+/// A machine that is not in the mesh yet gets baton over ssh first. If the group has a --kind, or with --like, the command shows what
+/// it will change on the servers, and asks once. Each server gets the group's release and its secrets, and enters its balancer.
+///
+/// Examples:
+///
+///   baton server add dev@web3 dev@web4 -g web
+///
+///   baton server add dev@web3 dev@web4 -g web --like web2
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Server of the mesh, or HOST or USER@HOST of a new one.
+    #[arg(required = true, value_name = "HOST", value_delimiter = ',', value_parser = destination)]
+    hosts: Vec<String>,
+    #[command(flatten)]
+    group: GroupOption,
+    /// Server of the group from which to copy an adopted service: its units, users, directories, files of variables and lines of node.toml.
+    #[arg(long, value_name = "SERVER", value_parser = destination, conflicts_with = "prepared")]
+    like: Option<String>,
+    #[command(flatten)]
+    consent: Consent,
+    /// File to install there instead of this program: a .deb, an .rpm, a .tar.gz, or a directory with them. Of several, each server gets
+    /// the one for its system and processor.
+    #[arg(long, value_name = "FILE")]
+    package: Vec<PathBuf>,
+    /// Port with which a laptop defines a group that only its servers describe.
+    #[arg(long, hide = true)]
+    model_port: Option<u16>,
+}
+
+pub async fn run(
+    shared: &Shared,
+    Arguments { hosts, group, like, consent, package, model_port }: Arguments,
+) -> Outcome {
+    let mesh = Mesh::of(shared)?;
+    let groups = mesh.status().await?.groups;
+    let group = &group.among(&groups)?;
+    let settings = view_among(groups, group)?.settings;
+    let like = match like {
+        Some(server) => Some(preparation::model(shared, group, &server).await?),
+        None => None,
+    };
+    let port =
+        like.as_ref().and_then(|it| it.port).or(model_port).filter(|_| settings.port.is_none());
+    if !settings.defined && port.is_none() {
+        return Err(Failed::refused(format!(
+            "only the node.toml of each server describes {group}, so a new one would not know how to run it. To copy that from a server, \
+             add --like SERVER. Or define it first: baton group create {group} --port PORT"
+        )));
+    }
+    let nodes = mesh.nodes().await?;
+    let (members, new): (Vec<_>, Vec<_>) =
+        hosts.into_iter().partition(|host| nodes.iter().any(|it| it.name == *host));
+    let mut servers = members
+        .iter()
+        .map(|it| it.parse())
+        .collect::<Result<Vec<NodeName>, _>>()
+        .map_err(Failed::refused)?;
+    let request =
+        Request { group: group.clone(), port: settings.port.or(port), kind: settings.kind, like };
+    let prepares = consent.prepares() && (request.kind.is_some() || request.like.is_some());
+    let mut entered = if prepares {
+        preparation::members(shared, &mesh, group, &servers).await?
+    } else {
+        Vec::new()
+    };
+    if !new.is_empty() {
+        if !mesh.take::<bool>(Step::CanAdmit).await? {
+            return Err(Failed::refused(
+                "only the server that founded the mesh can let a new one in: run this there. If it is lost: baton recover",
+            ));
+        }
+        let new = Servers::members(new, package);
+        let new = if shared.laptop.is_some() { new.open()? } else { new.connect().await? };
+        for (name, access) in new.add(shared, &mesh).await? {
+            let reloads = settings.servers.contains(name.as_str());
+            entered.push(Server { name: name.to_string(), access, reloads });
+            servers.push(name);
+        }
+    }
+    if prepares {
+        preparation::prepare(shared, entered, &request, consent.yes).await?;
+    }
+    if let Mesh::There(server) = &mesh {
+        let names = Vec::from_iter(servers.iter().map(NodeName::as_str)).join(",");
+        let words = ["server", "add", &names, "-g", group.as_str(), shared.output.option()]
+            .map(str::to_owned);
+        return Relay::new(words.into_iter().chain(port.map(|it| format!("--model-port={it}"))))
+            .run(server)
+            .await;
+    }
+    let request = DefinitionRequest {
+        servers: servers.clone(),
+        port,
+        person: person(),
+        ..Default::default()
+    };
+    shared.client().define_group(&group, &request).await?;
+    await_joined(shared, group, &servers).await?;
+    let words = await_serving(shared, group, &servers).await;
+    warn_of_effects(shared, group).await;
+    let changed = servers.iter().any(|it| !settings.servers.contains(it.as_str()));
+    done(shared.output, json!({"group": group, "servers": servers, "changed": changed}), &words?);
+    Ok(Exit::Done)
+}

@@ -1,0 +1,201 @@
+//! Effect of each setting of a group on one server, for every kind of service. A setting takes effect, or this says why it does not.
+//!
+//! The mesh has the [`Wishes`], the server its [`OwnSettings`], and the release decides whether a process runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use baton_protocol::baton_toml::service::{self, ServiceSpec};
+use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::settings::definition::{GroupKind, Layout};
+use baton_protocol::id::GroupName;
+use serde::{Deserialize, Serialize};
+
+use super::directory::Directory;
+use super::systemd::environment::last_output;
+use super::variables::names_in;
+use baton_api::text::named;
+use baton_files::engine::Engine;
+use baton_host::config::{GroupConfig, UnitConfig};
+use baton_host::site::{self, Site};
+
+/// Settings that the mesh has for a group.
+#[derive(Clone, Debug, Default)]
+pub struct Wishes {
+    /// Ports, paths and kind.
+    pub layout: Layout,
+    vars: BTreeSet<String>,
+    /// Names of the variables that are meant for the service.
+    variables: BTreeSet<String>,
+}
+
+impl Wishes {
+    /// Returns the newest settings of a group.
+    pub fn of(group: &Group) -> Self {
+        let newest = group.settings.revision(group.settings.newest);
+        Self {
+            layout: group.settings.definition.clone().unwrap_or_default().layout,
+            vars: newest.vars.keys().cloned().collect(),
+            variables: newest.variables.keys().cloned().collect(),
+        }
+    }
+}
+
+/// Facts of a release that decide over the settings of its group.
+#[derive(Clone, Debug)]
+pub struct Uses {
+    /// Whether the release has no process.
+    pub is_files: bool,
+    placeholders: BTreeSet<String>,
+}
+
+impl Uses {
+    /// Returns the facts of a `baton.toml`.
+    pub fn of(spec: &ServiceSpec) -> Self {
+        Self { is_files: spec.is_files, placeholders: service::variables(spec) }
+    }
+}
+
+/// Facts of one server that decide over the settings of a group.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OwnSettings {
+    /// Kind for which the server is prepared.
+    kind: Option<GroupKind>,
+    /// Whether baton's site for nginx has the port of the service.
+    listens: bool,
+    /// Whether the release in service has no process.
+    shows_files: bool,
+    takes_variables: bool,
+    /// Names of the group's settings that `node.toml` overrides.
+    overridden: BTreeSet<String>,
+    /// Names of `vars` in `node.toml`.
+    vars: BTreeSet<String>,
+    /// Names of the variables of `env_file` and `env_command`.
+    variables: BTreeSet<String>,
+    /// Keys of the server's table, with their values if these cannot be secret.
+    pub keys: BTreeMap<String, String>,
+}
+
+impl OwnSettings {
+    /// Looks at this server. Blocks.
+    pub fn of(group: &GroupName, config: &GroupConfig, keys: BTreeMap<String, String>) -> Self {
+        let unit = &config.php_unit().unwrap_or_else(|| config.unit.clone());
+        let listen = format!("listen {} ", config.vars.get("port").map_or("", String::as_str));
+        Self {
+            kind: kind_of(config),
+            listens: std::fs::read_to_string(site::nginx_file(group))
+                .is_ok_and(|it| it.contains(&listen)),
+            shows_files: Directory::new(&unit.directory, &unit.persist).is_link(),
+            takes_variables: config.takes_group_env,
+            overridden: config.overridden.iter().map(|it| (*it).to_owned()).collect(),
+            vars: config.vars.keys().cloned().collect(),
+            variables: own_variables(unit),
+            keys,
+        }
+    }
+
+    /// Describes each setting that has no effect here, with the way to give it one. `release` is `None` if that is not
+    /// known. The paths of `persist` are the matter of [`Fitness::lost_data`](super::fitness::Fitness::lost_data).
+    pub fn without_effect(
+        &self,
+        group: &str,
+        wishes: &Wishes,
+        release: Option<&Uses>,
+    ) -> Vec<String> {
+        // A new setting must be named here.
+        let Wishes { layout, vars, variables } = wishes;
+        let Layout { kind, port, second_port, persist: _, separate_files: _ } = layout;
+        let is_files = release.map_or(self.shows_files, |it| it.is_files) || self.is_site();
+        let remove = |what: &str| {
+            format!("Remove {what} from [groups.{group}] there, and run there: baton config reload")
+        };
+        let prepare = format!(
+            "baton group create {group} --kind {}",
+            kind.or(self.kind).map_or("", GroupKind::name)
+        );
+        let mut said = Vec::new();
+        if kind.is_some_and(|it| self.kind != Some(it)) {
+            said.push(format!(
+                "--kind has no effect, because the server is not prepared for it: {prepare}"
+            ));
+        }
+        if port.is_some() && self.overridden.contains("port") {
+            said.push(format!(
+                "--port has no effect, because node.toml has another one. {}",
+                remove("it")
+            ));
+        } else if port.is_some() && self.is_site() && !self.listens {
+            said.push(format!(
+                "--port has no effect, because baton's site for nginx does not have it: {prepare}"
+            ));
+        }
+        if second_port.is_some() && is_files {
+            said.push("--second-port has no effect, because files switch in one step".to_owned());
+        } else if second_port.is_some() && self.overridden.contains("second_port") {
+            said.push("--second-port has no effect, because node.toml has another one, or a unit or container that cannot run twice".to_owned());
+        }
+        if let Some(names) = names(vars.intersection(&self.vars)) {
+            said.push(format!(
+                "--var has no effect for {names}, because node.toml has a value of its own. {}",
+                remove("it")
+            ));
+        }
+        if let Some(names) = release.and_then(|it| names(vars.difference(&it.placeholders))) {
+            said.push(format!(
+                "--var has no effect for {names}, because baton.toml has no such placeholder. For the service's environment: baton env set"
+            ));
+        }
+        match (names(variables.iter()), names(variables.intersection(&self.variables))) {
+            (Some(all), _) if !self.takes_variables => said.push(format!(
+                "the service does not get {all}, because a variable can run code with the rights of its unit. To consent, add group_env = \
+                 true under [groups.{group}] in node.toml there, and run there: baton config reload"
+            )),
+            (Some(all), _) if is_files && self.kind != Some(GroupKind::Php) => said.push(format!(
+                "the pages do not get {all}, because baton does not run the program that serves these files; tasks, jobs and workers do. \
+                 For PHP: baton group create {group} --kind php. For the build alone: baton env set --build=only"
+            )),
+            (_, Some(own)) => said.push(format!(
+                "the group's value has no effect for {own}, because env_file or env_command in node.toml sets another one"
+            )),
+            _ => {}
+        }
+        said
+    }
+
+    /// Returns whether the server is prepared for files alone.
+    pub fn is_site(&self) -> bool {
+        self.kind.is_some_and(GroupKind::is_site)
+    }
+}
+
+fn names<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
+    let names = Vec::from_iter(names.map(Into::into));
+    (!names.is_empty()).then(|| named(&names))
+}
+
+/// Returns the kind for which a server's settings prepare it.
+pub fn kind_of(config: &GroupConfig) -> Option<GroupKind> {
+    match (config.site, config.container.as_ref().map(|it| it.engine)) {
+        (Some(Site::Static), _) => Some(GroupKind::Static),
+        (Some(Site::Php), _) => Some(GroupKind::Php),
+        (None, Some(Engine::Docker)) => Some(GroupKind::Docker),
+        (None, Some(Engine::Podman)) => Some(GroupKind::Podman),
+        (None, None) => None,
+    }
+}
+
+/// Returns the names of the variables that the server itself gives to a unit. Blocks.
+pub(crate) fn own_variables(unit: &UnitConfig) -> BTreeSet<String> {
+    let printed = (!unit.environment.command.is_empty()).then(|| last_output(unit));
+    unit.environment.file.iter().chain(&printed).flat_map(|it| names_in(it)).collect()
+}
+
+/// Says how to add a path to `persist`, in the way that works for a server with these settings.
+pub fn persist_advice(group: &GroupName, settings: Option<&GroupConfig>) -> String {
+    match settings.is_some_and(|it| it.has_own_directory) {
+        true => format!(
+            "add it to `persist` under [groups.{group}] in node.toml, and run: baton config reload"
+        ),
+        false => format!("run: baton group set {group} --persist PATH"),
+    }
+}

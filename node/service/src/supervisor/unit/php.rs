@@ -1,0 +1,92 @@
+//! PHP-FPM of one group. It has a unit of its own, so that it gets the group's variables like any process, and never runs as root.
+//!
+//! systemd holds its socket. So a restart refuses no request: the old one ends its requests, and new ones wait meanwhile.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::UnitSupervisor;
+use super::generated::failed_at;
+use crate::launch::Launch;
+use crate::systemd::environment::{self, Exports};
+use crate::systemd::{JOB_LOOK_EVERY, unit_file};
+use baton_host::config::UnitConfig;
+use baton_host::site;
+
+/// Name of the file with the environment variables.
+const VARIABLES: &str = "php-variables";
+
+/// Time limit for a restart. systemd gives the stop and the start 90 s each.
+const RESTARTS_WITHIN: Duration = Duration::from_secs(190);
+
+impl UnitSupervisor {
+    /// Starts the group's PHP-FPM anew for a release, if it has one. That also empties opcache.
+    pub(super) async fn restart_php(&mut self, launch: &Launch) -> Result<(), String> {
+        let Some(unit) = self.launcher.config.php_unit() else { return Ok(()) };
+        let is_new = self.write_php(&unit, launch)?;
+        let restarted = async {
+            if is_new || self.systemd.needs_reload(&unit.name).await? {
+                self.systemd.reload().await?;
+            }
+            self.systemd.restart(&unit.name).await?;
+            let until = Instant::now() + RESTARTS_WITHIN;
+            while self.systemd.has_job(&unit.name).await? && Instant::now() < until {
+                sleep(JOB_LOOK_EVERY).await;
+            }
+            self.systemd.is_active(&unit.name).await
+        };
+        match restarted.await.map_err(|error| format!("{}: {error}", unit.name))? {
+            true => Ok(()),
+            false => Err(format!("PHP-FPM has not started: baton logs -g {}", self.launcher.group)),
+        }
+    }
+
+    /// Writes the units and the variables. Returns whether a unit has changed.
+    fn write_php(&self, unit: &UnitConfig, launch: &Launch) -> Result<bool, String> {
+        let (group, variables) = (&self.launcher.group, self.dir.join(VARIABLES));
+        let program = site::php_fpm().ok_or_else(|| {
+            format!(
+                "PHP-FPM is not installed. To install it: baton group create {group} --kind php"
+            )
+        })?;
+        unit_file::check(unit, &launch.spec.run)?;
+        self.write_variables(launch, &launch.spec.run, &variables)?;
+        let (socket, path) = (format!("{}.socket", unit.stem()), site::php_socket(group));
+        let home = self.launcher.home().map(|it| format!("Environment=HOME={}\n", it.display()));
+        let lines = format!(
+            "User={user}\n\
+             NoNewPrivileges=yes\n\
+             TemporaryFileSystem={data_dir}:ro\n\
+             {home}\
+             Environment=FPM_SOCKETS={path}=3\n\
+             EnvironmentFile={variables}\n\
+             {environment}\
+             ExecStart={program} --nodaemonize --fpm-config {pool}\n\
+             KillSignal=SIGQUIT\n\
+             KillMode=mixed\n",
+            user = self.launcher.user().unwrap_or_default(),
+            data_dir = self.data_dir.display(),
+            home = home.unwrap_or_default(),
+            path = path.display(),
+            variables = variables.display(),
+            environment = environment::lines(unit, Exports::Read),
+            program = program.display(),
+            pool = site::pool_file(group).display(),
+        );
+        let service =
+            unit_file::frame(unit, &format!("PHP of {group}"), &self.data_dir, &socket, &lines);
+        let listening = format!(
+            "# Written by baton. To change settings: systemctl edit {socket}\n\
+             [Socket]\n\
+             ListenStream={}\n\
+             SocketUser={}\n\
+             SocketMode=0600\n",
+            path.display(),
+            site::web_user()
+        );
+        let written = unit_file::write(&socket, &listening)
+            .and_then(|is_new| Ok(unit_file::put(unit, &service)? || is_new));
+        written.map_err(failed_at(&unit_file::path(unit)))
+    }
+}

@@ -1,0 +1,225 @@
+//! Single change of a server, in words and in deed.
+
+use std::fs::{self, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{PermissionsExt as _, chown, fchown};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use serde::{Deserialize, Serialize};
+
+use baton_api::systemctl::systemctl;
+use baton_files::access::{Access, temporary_file};
+use baton_files::file::replace;
+use baton_files::paths::DEFAULT_CONFIG;
+use baton_protocol::text::shorten;
+
+/// Bytes of a program's errors that a message quotes.
+const QUOTED_BYTES_MAX: usize = 1000;
+
+/// Link to the site with which Debian's package of nginx takes port 80.
+const DEFAULT_SITE: &str = "/etc/nginx/sites-enabled/default";
+
+/// Owner and mode of a file, by names, because numbers differ between servers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Rights {
+    pub(super) user: String,
+    pub(super) group: String,
+    pub(super) mode: u32,
+}
+
+/// File that a server lacks.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct NewFile {
+    pub(super) path: PathBuf,
+    pub(super) text: String,
+    pub(super) rights: Rights,
+    /// Whether the text must not be shown.
+    pub(super) is_secret: bool,
+}
+
+pub(super) enum Change {
+    /// Packages of the system.
+    Install(Vec<&'static str>),
+    /// Removal of the site of a package that baton has just installed.
+    DropDefaultSite,
+    Run(Vec<String>),
+    Directory(PathBuf, Rights),
+    File(NewFile),
+    /// File for nginx, which tests it before it is kept.
+    Site {
+        path: PathBuf,
+        text: String,
+    },
+    /// New text of `node.toml`, with its table of the group.
+    Configure {
+        text: String,
+        table: String,
+    },
+}
+
+impl Change {
+    pub(super) fn run(words: &[&str]) -> Self {
+        Self::Run(words.iter().map(|it| (*it).to_owned()).collect())
+    }
+
+    pub(super) fn in_words(&self) -> String {
+        let indented =
+            |text: &str| String::from_iter(text.trim().lines().map(|it| format!("\n    {it}")));
+        match self {
+            Self::Install(packages) => format!("install the packages {}", packages.join(" ")),
+            Self::DropDefaultSite => "turn off the welcome page of the new nginx".to_owned(),
+            Self::Run(words) => format!("run {}", words.join(" ")),
+            Self::Directory(path, rights) => {
+                format!("make the directory {} ({})", path.display(), rights.in_words())
+            }
+            Self::File(NewFile { path, text, rights, is_secret: true }) => {
+                format!(
+                    "copy {} ({}; {} bytes, which may be secret)",
+                    path.display(),
+                    rights.in_words(),
+                    text.len()
+                )
+            }
+            Self::File(NewFile { path, text, rights, .. }) => {
+                format!("write {} ({}):{}", path.display(), rights.in_words(), indented(text))
+            }
+            Self::Site { path, text } => {
+                format!("write {}, and start or reload nginx:{}", path.display(), indented(text))
+            }
+            Self::Configure { table, .. } => {
+                format!("add to {DEFAULT_CONFIG}, so that it has:{}", indented(table))
+            }
+        }
+    }
+
+    pub(super) fn make(&self) -> Result<(), String> {
+        let at = |path: &Path| {
+            let path = path.display().to_string();
+            move |error: io::Error| format!("{path}: {error}")
+        };
+        match self {
+            Self::Install(packages) => install(packages),
+            Self::DropDefaultSite if !Path::new(DEFAULT_SITE).is_symlink() => Ok(()),
+            Self::DropDefaultSite => {
+                fs::remove_file(DEFAULT_SITE).map_err(at(Path::new(DEFAULT_SITE)))
+            }
+            Self::Run(words) => output(words).map(drop),
+            Self::Directory(path, rights) => make_directory(path, rights).map_err(at(path)),
+            Self::File(file) => file.write().map_err(at(&file.path)),
+            Self::Site { path, text } => {
+                let before = fs::read_to_string(path).ok();
+                replace(path, text).map_err(at(path))?;
+                load_site(path).or_else(|why| {
+                    before
+                        .map_or_else(|| fs::remove_file(path), |it| replace(path, &it))
+                        .map_err(at(path))?;
+                    Err(format!("nginx does not take the site, so it is not kept: {why}"))
+                })
+            }
+            Self::Configure { text, .. } => {
+                let file = Path::new(DEFAULT_CONFIG);
+                Access::Public
+                    .directory(file.parent().unwrap_or(file))
+                    .and_then(|()| replace(file, text))
+                    .map_err(at(file))
+            }
+        }
+    }
+}
+
+impl Rights {
+    pub(super) fn public() -> Self {
+        Self { user: "root".to_owned(), group: "root".to_owned(), mode: 0o644 }
+    }
+
+    fn in_words(&self) -> String {
+        format!("{}:{}, mode {:o}", self.user, self.group, self.mode)
+    }
+
+    fn ids(&self) -> io::Result<(Option<u32>, Option<u32>)> {
+        let id = |list: &str, name: &str| {
+            let id = entry(list, name).and_then(|it| it.get(2)?.parse().ok());
+            id.map(Some).ok_or_else(|| io::Error::other(format!("{name} is not in /etc/{list}")))
+        };
+        Ok((id("passwd", &self.user)?, id("group", &self.group)?))
+    }
+}
+
+impl NewFile {
+    /// Makes the file appear whole. Fails if one has appeared meanwhile.
+    fn write(&self) -> io::Result<()> {
+        let (parent, (user, group)) =
+            (self.path.parent().unwrap_or(&self.path), self.rights.ids()?);
+        Access::Public.directory(parent)?;
+        let mut file = temporary_file(parent, ".baton")?;
+        file.write_all(self.text.as_bytes())?;
+        fchown(file.as_file(), user, group)?;
+        file.as_file().set_permissions(Permissions::from_mode(self.rights.mode & 0o777))?;
+        file.as_file().sync_all()?;
+        file.persist_noclobber(&self.path).map(drop).map_err(|it| it.error)
+    }
+}
+
+/// Makes a directory appear with its rights, so that a later plan can leave each one that exists.
+fn make_directory(path: &Path, rights: &Rights) -> io::Result<()> {
+    let (parent, (user, group)) = (path.parent().unwrap_or(path), rights.ids()?);
+    Access::Public.directory(parent)?;
+    let new = baton_files::access::temporary_directory(parent, ".baton")?;
+    chown(&new, user, group)?;
+    fs::set_permissions(&new, Permissions::from_mode(rights.mode & 0o3777))?;
+    fs::rename(&new, path)
+}
+
+fn install(packages: &[&str]) -> Result<(), String> {
+    // needrestart would restart other services, outside of any permit.
+    let apt = [
+        "env",
+        "DEBIAN_FRONTEND=noninteractive",
+        "NEEDRESTART_SUSPEND=1",
+        "apt-get",
+        "-qy",
+        "-oDPkg::Lock::Timeout=300",
+    ];
+    // One broken source of packages fails the update, and may not matter.
+    let updated = output(&[&apt[..], &["update"]].concat());
+    output(&[&apt[..], &["install", "--no-remove"], packages].concat())
+        .map(drop)
+        .map_err(|why| updated.err().into_iter().chain([why]).collect::<Vec<_>>().join("\n"))
+}
+
+fn load_site(path: &Path) -> Result<(), String> {
+    if !output(&["nginx", "-T"])?.contains(&*path.to_string_lossy()) {
+        return Err(
+            "nginx.conf lacks the line `include /etc/nginx/conf.d/*.conf;` in its block http"
+                .to_owned(),
+        );
+    }
+    systemctl(&["enable", "nginx"])?;
+    systemctl(&["reload-or-restart", "nginx"])
+}
+
+/// Runs a program to its end, and returns its output.
+pub(super) fn output(words: &[impl AsRef<str>]) -> Result<String, String> {
+    let words = Vec::from_iter(words.iter().map(AsRef::as_ref));
+    let (program, arguments) = words.split_first().ok_or("there is no command")?;
+    let ended = Command::new(program)
+        .args(arguments)
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|error| format!("{program}: {error}"))?;
+    match ended.status.success() {
+        true => Ok(String::from_utf8_lossy(&ended.stdout).into_owned()),
+        false => Err(format!(
+            "{}: {}",
+            words.join(" "),
+            shorten(String::from_utf8_lossy(&ended.stderr).trim(), QUOTED_BYTES_MAX)
+        )),
+    }
+}
+
+/// Returns the fields of an entry of `passwd` or `group`, by its name or its number.
+pub(super) fn entry(list: &str, key: &str) -> Option<Vec<String>> {
+    let line = output(&["getent", list, "--", key]).ok()?;
+    Some(line.trim_end().split(':').map(str::to_owned).collect())
+}

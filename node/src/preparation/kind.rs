@@ -1,0 +1,164 @@
+//! Changes that a kind of group needs: an engine for containers, or nginx and PHP-FPM for a site.
+
+use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
+use std::path::Path;
+
+use baton_protocol::fleet::settings::definition::GroupKind;
+use baton_protocol::id::GroupName;
+
+use super::change::{Change, NewFile, Rights};
+use super::{Plan, Request};
+use baton_api::systemctl::systemctl;
+use baton_files::engine::Engine;
+use baton_host::config::GroupConfig;
+use baton_host::site;
+use baton_service::effect::kind_of;
+
+/// Packages for a server without PHP: the extensions that WordPress, Laravel, Symfony and MediaWiki ask for.
+const PHP: [&str; 11] = [
+    "php-fpm",
+    "php-cli",
+    "php-curl",
+    "php-gd",
+    "php-intl",
+    "php-mbstring",
+    "php-mysql",
+    "php-pgsql",
+    "php-sqlite3",
+    "php-xml",
+    "php-zip",
+];
+
+/// Directories in which packages put the programs of nginx and apt.
+const PROGRAMS: [&str; 4] = ["/usr/local/sbin", "/usr/sbin", "/usr/local/bin", "/usr/bin"];
+
+/// Returns the lines for `node.toml`.
+pub(super) fn table(group: &GroupName, kind: GroupKind) -> String {
+    match kind.is_site() {
+        true => format!(
+            "[groups.{group}]\nsite = \"{}\"\nuser = \"{}\"\n",
+            kind.name(),
+            site::web_user()
+        ),
+        false => format!("[groups.{group}.container]\nengine = \"{}\"\n", kind.name()),
+    }
+}
+
+/// Adds the changes for a server that will have these `settings`.
+pub(super) fn add_to(
+    plan: &mut Plan,
+    request: &Request,
+    kind: GroupKind,
+    settings: &GroupConfig,
+) -> Result<(), String> {
+    let group = &request.group;
+    if let Some(other) = kind_of(settings).filter(|it| *it != kind) {
+        return Err(format!(
+            "its node.toml has {group} as {}, and baton changes no value there. Remove that line, or name --kind {0}",
+            other.name()
+        ));
+    }
+    match kind {
+        GroupKind::Docker => add_engine(plan, Engine::Docker, "docker.io"),
+        GroupKind::Podman => add_engine(plan, Engine::Podman, "podman"),
+        GroupKind::Static | GroupKind::Php => add_site(plan, request, kind, settings),
+    }
+}
+
+fn has_program(name: &str) -> bool {
+    PROGRAMS.iter().any(|it| Path::new(it).join(name).is_file())
+}
+
+fn add_packages(plan: &mut Plan, packages: Vec<&'static str>) -> Result<(), String> {
+    match packages.as_slice() {
+        [] => {}
+        all if !has_program("apt-get") => {
+            return Err(format!(
+                "baton installs packages only with apt. Install what Debian calls {}",
+                all.join(" ")
+            ));
+        }
+        _ => plan.changes.push(Change::Install(packages)),
+    }
+    Ok(())
+}
+
+fn add_engine(plan: &mut Plan, engine: Engine, package: &'static str) -> Result<(), String> {
+    engine.obstacle().map_or(Ok(()), Err)?;
+    add_packages(plan, Vec::from_iter(engine.program().is_err().then_some(package)))?;
+    if engine == Engine::Docker && systemctl(&["is-active", "docker"]).is_err() {
+        plan.changes.push(Change::run(&["systemctl", "enable", "--now", "docker"]));
+    }
+    Ok(())
+}
+
+fn add_site(
+    plan: &mut Plan,
+    request: &Request,
+    kind: GroupKind,
+    settings: &GroupConfig,
+) -> Result<(), String> {
+    let (group, is_php) = (&request.group, kind == GroupKind::Php);
+    // A stored definition has an earlier port, and only one in the server's own table overrides the request.
+    let own = || settings.vars.get("port").and_then(|it| it.parse().ok());
+    let port = request.port.filter(|_| !settings.overridden.contains(&"port")).or_else(own);
+    let port = port.ok_or("nginx needs a port for the site: add --port")?;
+    let (path, lacks_nginx) = (site::nginx_file(group), !has_program("nginx"));
+    let present = std::fs::read_to_string(&path).ok();
+    let has_port = present.as_ref().is_some_and(|it| it.contains(&format!("listen {port} ")));
+    if !has_port && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() {
+        return Err(format!(
+            "another site or program has port {port}. Choose a free one with --port"
+        ));
+    }
+    let php = PHP.into_iter().filter(|_| is_php && site::php_fpm().is_none());
+    add_packages(plan, lacks_nginx.then_some("nginx").into_iter().chain(php).collect())?;
+    plan.changes.extend(lacks_nginx.then_some(Change::DropDefaultSite));
+    let fill = |template: &str| {
+        template
+            .replace("@GROUP@", group.as_str())
+            .replace("@SOCKET@", &site::php_socket(group).to_string_lossy())
+            .replace("@LINES@", &format!("/etc/nginx/baton-site/{group}"))
+            .replace("@DIRECTORY@", &settings.unit.directory.to_string_lossy())
+    };
+    if is_php && !site::pool_file(group).exists() {
+        let (path, text) = (site::pool_file(group), fill(include_str!("pool.conf")));
+        plan.changes.push(Change::File(NewFile {
+            path,
+            text,
+            rights: Rights::public(),
+            is_secret: false,
+        }));
+    }
+    let second = TcpListener::bind((Ipv6Addr::LOCALHOST, 0))
+        .map(|_| format!(" listen [::]:{port} default_server;"));
+    let body = include_str!("site.conf")
+        .replace(
+            "@LISTEN@",
+            &format!("listen {port} default_server;{}", second.unwrap_or_default()),
+        )
+        .replace(
+            "@KIND@",
+            if is_php { include_str!("php.conf") } else { include_str!("static.conf") },
+        );
+    let text = signed(&fill(&body));
+    match present {
+        Some(present)
+            if present.split_once('\n').is_none_or(|(_, body)| signed(body) != present) =>
+        {
+            plan.notes.push(format!("{} has your changes, and stays as it is", path.display()));
+        }
+        // If the port is free, an earlier attempt has ended before the reload.
+        Some(present)
+            if present == text && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() => {}
+        _ => plan.changes.push(Change::Site { path, text }),
+    }
+    Ok(())
+}
+
+/// Puts a line above a file by which baton sees whether a person has changed it.
+fn signed(body: &str) -> String {
+    let mut hash = blake3::hash(body.as_bytes()).to_hex();
+    hash.truncate(8);
+    format!("# Written by baton ({hash}), which keeps this file once you have changed it.\n{body}")
+}

@@ -1,0 +1,287 @@
+//! Server that others are to resemble: what its group needs beside the release, and the changes that give this to another server.
+//!
+//! That server may have been broken into. So a person sees each path and each unit before it is written, and no file is replaced.
+
+use std::collections::BTreeSet;
+use std::fs::{File, Metadata};
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use baton_protocol::id::GroupName;
+use serde::{Deserialize, Serialize};
+
+use super::change::{Change, NewFile, Rights, entry, output};
+use super::{Plan, config_text, settings_in};
+use baton_api::systemctl::systemctl;
+use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG, is_database};
+use baton_host::config::{GroupConfig, edit};
+use baton_service::systemd::{UNITS, drop_in};
+
+/// Size of a unit or of a file of variables that is copied.
+const FILE_BYTES_MAX: u64 = 64 * 1024;
+
+/// Needs of a group on one server.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Model {
+    /// Table of the group in `node.toml`.
+    pub(super) table: String,
+    /// Port of the service.
+    pub port: Option<u16>,
+    /// Entries of `group` and of `passwd` for the owners of processes and files. In the latter, the group is a name.
+    groups: BTreeSet<Vec<String>>,
+    users: BTreeSet<Vec<String>>,
+    directories: Vec<(PathBuf, Rights)>,
+    files: Vec<NewFile>,
+    /// Units that start at boot.
+    enabled: Vec<String>,
+    /// Programs that the units start, and that no release brings.
+    programs: BTreeSet<PathBuf>,
+    /// Files that are not copied, each with the reason.
+    left_out: Vec<(PathBuf, String)>,
+}
+
+impl Model {
+    /// Describes this server. Blocks.
+    ///
+    /// # Errors
+    /// The server has nothing of its own for the group, or systemd does not answer.
+    pub fn here(group: &GroupName) -> Result<Self, String> {
+        let text = config_text()?;
+        let table = edit::only_group(&text, group).map_err(|it| it.to_string())?;
+        let table = table.ok_or_else(|| format!("{DEFAULT_CONFIG} has no [groups.{group}], so there is nothing to copy. Leave out --like"))?;
+        let settings = settings_in(&text, group)?;
+        let port = settings.vars.get("port").and_then(|it| it.parse().ok());
+        let mut model = Self { table, port, ..Self::default() };
+        if settings.unit.is_adopted() {
+            model.add_directory(&settings.unit.directory);
+            settings.unit_names().iter().try_for_each(|unit| model.add_unit(unit, &settings))?;
+        } else if let baton_host::config::UnitOrigin::Generated { user: Some(user) } =
+            &settings.unit.origin
+        {
+            model.add_user(user);
+        }
+        let environment = &settings.unit.environment;
+        environment
+            .file
+            .iter()
+            .chain(environment.credentials.values())
+            .for_each(|it| model.add_file(it, it, true));
+        model
+            .programs
+            .extend(environment.command.first().map(PathBuf::from).filter(|it| it.is_absolute()));
+        for path in settings.unit.persist.iter().filter(|_| settings.has_own_directory) {
+            match settings.unit.directory.join(path) {
+                kept if kept.is_dir() && settings.unit.is_adopted() => model.add_directory(&kept),
+                kept if kept.is_dir() => {} // the first deployment makes it, with the files of the release
+                kept if is_database(path) => {
+                    model.left_out.push((kept, "each server has its own database".to_owned()))
+                }
+                kept => model.add_file(&kept, &kept, true),
+            }
+        }
+        Ok(model)
+    }
+
+    fn add_unit(&mut self, unit: &str, settings: &GroupConfig) -> Result<(), String> {
+        let shown =
+            |name: &str| output(&["systemctl", "show", "--value", "--property", name, "--", unit]);
+        let own = drop_in::path(&settings.unit.named(unit));
+        for file in shown("FragmentPath")?.split_whitespace().map(Path::new) {
+            self.add_file(
+                file,
+                &Path::new(UNITS).join(file.file_name().unwrap_or_default()),
+                false,
+            );
+        }
+        for file in shown("DropInPaths")?
+            .split_whitespace()
+            .map(Path::new)
+            .filter(|it| it.starts_with(UNITS) && it.file_name() != own.file_name())
+        {
+            self.add_file(file, file, false);
+        }
+        // Each line is such as "/etc/shop.env (ignore_errors=no)".
+        for line in shown("EnvironmentFiles")?.lines() {
+            let file = Path::new(line.rsplit_once(" (").map_or(line, |(path, _)| path));
+            let is_released = file
+                .strip_prefix(&settings.unit.directory)
+                .is_ok_and(|it| !settings.unit.persist.iter().any(|kept| it.starts_with(kept)));
+            if file.is_file()
+                && !is_released
+                && !file.starts_with(DATA_DIR)
+                && !file.starts_with("/run")
+            {
+                self.add_file(file, file, true);
+            }
+        }
+        let started = shown("ExecStart")?;
+        let programs = started
+            .split("{ path=")
+            .skip(1)
+            .filter_map(|it| Some(PathBuf::from(it.split_once(" ;")?.0)));
+        self.programs.extend(programs.filter(|program| {
+            match program.strip_prefix(&settings.unit.directory) {
+                Ok(below) => settings.unit.persist.iter().any(|kept| below.starts_with(kept)),
+                Err(_) => program.is_absolute(),
+            }
+        }));
+        if shown("DynamicUser")?.trim() != "yes" {
+            shown("User")?.split_whitespace().for_each(|it| self.add_user(it));
+            let groups = shown("Group")? + &shown("SupplementaryGroups")?;
+            self.groups.extend(groups.split_whitespace().filter_map(|it| entry("group", it)));
+        }
+        if systemctl(&["is-enabled", "--", unit]).is_ok() {
+            self.enabled.push(unit.to_owned());
+        }
+        let sockets = shown("TriggeredBy")?;
+        let mut sockets = sockets
+            .split_whitespace()
+            .filter(|it| it.ends_with(".socket") && !unit.ends_with(".socket"));
+        sockets.try_for_each(|socket| self.add_unit(socket, settings))
+    }
+
+    fn add_user(&mut self, name: &str) {
+        let Some(mut user) = entry("passwd", name) else { return };
+        let Some((number, group)) =
+            user.get_mut(3).and_then(|it| entry("group", it).map(|group| (it, group)))
+        else {
+            return;
+        };
+        *number = group.first().cloned().unwrap_or_default();
+        self.groups.insert(group);
+        let home = user.get(5).map(PathBuf::from).filter(|_| baton_host::user::owns_home(name));
+        if self.users.insert(user)
+            && let Some(home) = home
+        {
+            self.add_directory(&home);
+        }
+    }
+
+    fn rights(&mut self, found: &Metadata) -> Rights {
+        let name = |list: &str, id: u32| {
+            entry(list, &id.to_string())
+                .and_then(|it| it.into_iter().next())
+                .unwrap_or_else(|| "root".to_owned())
+        };
+        let rights = Rights {
+            user: name("passwd", found.uid()),
+            group: name("group", found.gid()),
+            mode: found.mode() & 0o7777,
+        };
+        self.groups.extend(entry("group", &rights.group));
+        self.add_user(&rights.user);
+        rights
+    }
+
+    fn add_directory(&mut self, path: &Path) {
+        let Ok(found) = path.metadata() else { return };
+        let rights = self.rights(&found);
+        if self.directories.iter().all(|(it, _)| it != path) {
+            self.directories.push((path.to_owned(), rights));
+        }
+    }
+
+    fn add_file(&mut self, from: &Path, to: &Path, is_secret: bool) {
+        if self.files.iter().any(|it| it.path == to) {
+            return;
+        }
+        match read(from) {
+            Ok((found, text)) => {
+                let rights = self.rights(&found);
+                self.files.push(NewFile { path: to.to_owned(), text, rights, is_secret });
+            }
+            Err(error) => self.left_out.push((to.to_owned(), error.to_string())),
+        }
+    }
+
+    /// Adds the changes that this server needs.
+    pub(super) fn add_to(&self, plan: &mut Plan) -> Result<(), String> {
+        let missing = Vec::from_iter(self.programs.iter().filter(|it| !it.exists()).cloned());
+        if !missing.is_empty() {
+            return Err(format!(
+                "it lacks {}, which the service starts. baton copies no programs: install that",
+                baton_api::text::named(&missing)
+            ));
+        }
+        self.add_accounts(plan);
+        let is_missing = |path: &PathBuf| path.symlink_metadata().is_err();
+        let mut directories =
+            Vec::from_iter(self.directories.iter().filter(|(path, _)| is_missing(path)).cloned());
+        directories.sort_by(|a, b| a.0.cmp(&b.0));
+        plan.changes
+            .extend(directories.into_iter().map(|(path, rights)| Change::Directory(path, rights)));
+        for file in &self.files {
+            // A unit may come from a package, and then lies elsewhere.
+            let unit = file
+                .path
+                .file_name()
+                .filter(|_| file.path.parent() == Some(Path::new(UNITS)))
+                .map(|it| Path::new("/lib/systemd/system").join(it));
+            match [Some(&file.path), unit.as_ref()].into_iter().flatten().find(|it| !is_missing(it))
+            {
+                None => plan.changes.push(Change::File(file.clone())),
+                Some(own) if read(own).is_ok_and(|(_, text)| text == file.text) => {}
+                Some(own) => plan.notes.push(format!(
+                    "{} differs from that of the other server, and stays as it is",
+                    own.display()
+                )),
+            }
+        }
+        if plan
+            .changes
+            .iter()
+            .any(|it| matches!(it, Change::File(file) if file.path.starts_with(UNITS)))
+        {
+            plan.changes.push(Change::run(&["systemctl", "daemon-reload"]));
+        }
+        for unit in self.enabled.iter().filter(|it| systemctl(&["is-enabled", "--", it]).is_err()) {
+            plan.changes.push(Change::run(&["systemctl", "enable", "--", unit]));
+        }
+        let left_out = self.left_out.iter().filter(|(path, _)| is_missing(path));
+        plan.notes
+            .extend(left_out.map(|(path, why)| format!("{} is not copied: {why}", path.display())));
+        Ok(())
+    }
+
+    /// Shared storage knows users by their numbers, so each one keeps its number if that is free.
+    fn add_accounts(&self, plan: &mut Plan) {
+        let mut add = |list: &str, name: &str, (option, number): (&str, &str), words: &[&str]| {
+            if entry(list, name).is_none() {
+                let number = [option, number].into_iter().filter(|_| entry(list, number).is_none());
+                plan.changes.push(Change::run(&Vec::from_iter(
+                    words.iter().copied().chain(number).chain(["--", name]),
+                )));
+            }
+        };
+        for group in &self.groups {
+            if let [name, _, number, ..] = group.as_slice() {
+                add("group", name, ("--gid", number), &["groupadd", "--system"]);
+            }
+        }
+        for user in &self.users {
+            if let [name, _, number, group, _, home, shell] = user.as_slice() {
+                add(
+                    "passwd",
+                    name,
+                    ("--uid", number),
+                    &["useradd", "--system", "--gid", group, "--home-dir", home, "--shell", shell],
+                );
+            }
+        }
+    }
+}
+
+/// Reads a small text. The facts are those of the opened file, because its owner could put a link in its place.
+fn read(path: &Path) -> io::Result<(Metadata, String)> {
+    if !path.metadata()?.is_file() {
+        return Err(io::Error::other("it is no plain file"));
+    }
+    let (file, mut text) = (File::open(path)?, String::new());
+    let found = file.metadata()?;
+    if found.len() > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("it has more than {FILE_BYTES_MAX} bytes")));
+    }
+    file.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
+    Ok((found, text))
+}

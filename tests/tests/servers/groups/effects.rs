@@ -1,0 +1,184 @@
+//! Each setting of a group with each kind of service: the service sees the effect, or the command has said that it will not.
+
+use std::collections::BTreeSet;
+
+use baton_tests::lab::{Lab, Server, System};
+
+use super::say;
+
+/// Service in the shell. It shows its variables, its port, and the data of `persist` at `/cgi-bin/show`.
+const SHOW: &str =
+    "#!/bin/sh\necho\necho x >>../data/n\necho \"key=$KEY var=$VAR kept=$(grep -c . ../data/n)\"\n";
+
+const SHOW_PHP: &str = "<?php @file_put_contents('data/n', 'x', FILE_APPEND); echo 'key=', getenv('KEY'), ' var=', getenv('VAR'), ' kept=', @filesize('data/n');";
+
+const READY: &str = "[ready]\nhttp = 'http://127.0.0.1:${port}/'\n";
+
+/// Kind of service.
+struct Row {
+    name: &'static str,
+    kind: Option<&'static str>,
+    page: &'static str,
+    /// Settings that have no effect.
+    lost: &'static [&'static str],
+}
+
+/// Options of `group create` that are settings. `env` stands for the variables.
+const SETTINGS: [&str; 5] = ["--port", "--persist", "--var", "env", "--second-port"];
+
+/// Options that have no effect on a service. The tests of the preparation have them.
+const OTHERS: [&str; 6] =
+    ["--servers", "--balancer", "--kind", "--yes", "--prepared", "--separate-files"];
+
+const SCRIPT: &str = "/cgi-bin/show";
+
+const ROWS: [Row; 7] = [
+    Row { name: "process", kind: None, page: SCRIPT, lost: &[] },
+    Row { name: "docker", kind: Some("docker"), page: SCRIPT, lost: &[] },
+    Row { name: "podman", kind: Some("podman"), page: SCRIPT, lost: &[] },
+    Row { name: "adopted", kind: None, page: SCRIPT, lost: &SETTINGS },
+    Row {
+        name: "static",
+        kind: Some("static"),
+        page: "/data/n",
+        lost: &["--var", "env", "--second-port"],
+    },
+    Row {
+        name: "files",
+        kind: None,
+        page: "/data/n",
+        lost: &["--persist", "--var", "env", "--second-port"],
+    },
+    Row { name: "php", kind: Some("php"), page: "/show.php", lost: &["--second-port"] },
+];
+
+/// Writes the project of a row, and prepares the server as a person would. Returns the words that deploy it.
+fn put_project(server: &Server, row: &Row, port: u16) -> String {
+    let (name, env) = (row.name, "env = { VAR = '${colour}' }");
+    let section = match name {
+        "process" => {
+            format!("[run]\ncommand = ['./busybox', 'httpd', '-f', '-p', '${{port}}']\n{env}")
+        }
+        "docker" | "podman" => format!("[container]\nport = 80\n{env}"),
+        "adopted" => String::new(),
+        "php" => format!("[files]\n{env}"),
+        _ => "[files]".to_owned(),
+    };
+    for (file, text) in [("index.html", "up"), ("cgi-bin/show", SHOW), ("show.php", SHOW_PHP)] {
+        server.put_file(&format!("/srv/{name}/{file}"), text);
+    }
+    server.put_file(
+        &format!("/srv/{name}/baton.toml"),
+        format!("service = '{name}'\n{section}\n{READY}"),
+    );
+    server.output(&format!("cd /srv/{name} && chmod +x cgi-bin/show && if [ -f /bin/busybox ]; then cp /bin/busybox .; fi"));
+    match name {
+        "docker" | "podman" => server.output(&format!(
+            "mkdir -p /root/{name}/bin && cd /root/{name} && cp -r /srv/{name} app && cp /bin/busybox bin && for it in sh grep; do ln -s busybox bin/$it; done \
+             && systemctl start docker && tar -c . | docker import -c 'WORKDIR /app' -c 'CMD [\"/bin/busybox\", \"httpd\", \"-f\"]' - {name}:1 \
+             && cd /srv/{name} && rm -r busybox cgi-bin index.html show.php && docker save -o image.tar {name}:1"
+        )),
+        "adopted" => server.output(&format!(
+            "printf '[Service]\\nWorkingDirectory=/srv/adopted\\nExecStart=/bin/busybox httpd -f -p {}\\n' >/etc/systemd/system/own.service \
+             && rm /srv/adopted/baton.toml && systemctl start own && sleep 1 && baton adopt own.service -g adopted",
+            port + 100
+        )),
+        "files" => server.output(&format!(
+            "printf '[groups.files]\\ndirectory = \"/var/www/files\"\\n' >>/etc/baton/node.toml \
+             && echo 'server {{ listen {port}; root /var/www/files; }}' >/etc/nginx/conf.d/files.conf && systemctl reload-or-restart nginx"
+        )),
+        _ => String::new(),
+    };
+    format!("baton deploy /srv/{name} -g {name}")
+}
+
+/// Returns the settings that take effect, and those of which a command has said that they do not.
+fn try_row(server: &Server, row: &Row, port: u16) -> [BTreeSet<&'static str>; 2] {
+    let (name, deploy) = (row.name, put_project(server, row, port));
+    let kind = row.kind.map(|it| format!("--kind {it} --yes")).unwrap_or_default();
+    let mut said = say(
+        server,
+        &format!(
+            "baton group create {name} {kind} --servers web1 --port {port} --persist data --var colour=blue"
+        ),
+        0,
+    );
+    say(server, &format!("baton group set {name} --allow-downtime --min-healthy 1s"), 0);
+    say(server, &format!("{deploy} --version v1"), 0);
+    said += &say(server, &format!("baton group set {name} --var colour=red"), 0);
+    said += &say(server, &format!("printf secret | baton env set KEY -g {name}"), 0);
+    let show = |port: u16| server.shell(&format!("curl -s localhost:{port}{}", row.page)).stdout;
+    show(port);
+    server
+        .shell(&format!("[ {name} = static ] && echo kept=2 >/var/lib/baton-groups/static/data/n"));
+    let deployed = say(server, &format!("{deploy} --version v2"), 0);
+    let (seen, first) = (show(port), server.shell(&format!("curl -s localhost:{port}/")).stdout);
+    let second =
+        server.shell(&format!("baton group set {name} --second-port {} 2>&1", port + 1)).stdout;
+    let is_refused =
+        second.contains("need no second port") || second.contains("--second-port has no effect");
+    if !is_refused {
+        say(server, &format!("baton restart -g {name}"), 0);
+    }
+    let effects = [
+        first == "up",
+        seen.contains("kept=2"),
+        seen.contains("var=red"),
+        seen.contains("key=secret"),
+        show(port + 1).contains("key="),
+    ];
+    let warned = |words: &str| said.contains(words) && deployed.contains(words);
+    let warnings = [
+        warned("--port has no effect"),
+        warned("persist has no effect"),
+        warned("--var has no effect"),
+        warned("not get KEY"),
+        is_refused,
+    ];
+    [effects, warnings]
+        .map(|all| SETTINGS.into_iter().zip(all).filter(|(_, it)| *it).map(|(it, _)| it).collect())
+}
+
+fn try_rows(system: System, is_tried: fn(&Row) -> bool) {
+    let Some(lab) = Lab::start_with(system, ["web1"]) else { return };
+    lab.install_baton();
+    lab.form_mesh();
+    let help = lab["web1"].output("baton group create -h | sed '/^Options/,/^$/!d'");
+    let global = lab["web1"].output("baton group list -h");
+    let options =
+        help.lines().filter_map(|it| it.split([' ', '[']).find(|it| it.starts_with("--")));
+    for option in options.filter(|it| !global.contains(&format!("{it} "))) {
+        assert!(SETTINGS.contains(&option) || OTHERS.contains(&option), "{option} has no column");
+    }
+    let kinds = Vec::from_iter(ROWS.iter().filter_map(|it| it.kind));
+    let offered = help
+        .split("possible values: ")
+        .find(|it| it.contains("static"))
+        .unwrap()
+        .split(']')
+        .next()
+        .unwrap();
+    assert!(
+        offered.split(',').all(|it| kinds.contains(&it.trim())),
+        "a kind of {offered} has no row"
+    );
+    for (row, port) in ROWS.iter().zip((8000..).step_by(10)).filter(|(it, _)| is_tried(it)) {
+        let (lost, seen) = SETTINGS.into_iter().partition(|it| row.lost.contains(it));
+        assert_eq!(try_row(&lab["web1"], row, port), [seen, lost], "{}", row.name);
+    }
+}
+
+#[test]
+fn each_setting_reaches_a_process_and_a_container() {
+    try_rows(System::Usual, |it| it.lost.is_empty());
+}
+
+#[test]
+fn each_setting_that_misses_an_adopted_unit_or_files_is_named() {
+    try_rows(System::Usual, |it| it.lost.len() > 1);
+}
+
+#[test]
+fn each_setting_but_a_second_port_reaches_php() {
+    try_rows(System::Applications, |it| it.name == "php");
+}

@@ -1,0 +1,51 @@
+//! Adoption from a laptop, and new servers that get the adopted service.
+
+use baton_tests::client::Client;
+use baton_tests::lab::System;
+
+use super::{SHOP, from_laptop, typed, value};
+use crate::shop::assert_none_failed;
+
+const UNIT: &str = "[Service]\nUser=shop\nWorkingDirectory=/srv/shop\nEnvironmentFile=/etc/shop.env\n\
+                    ExecStart=/usr/bin/gunicorn --threads 4 --bind 0.0.0.0:8000 shop:app\n[Install]\nWantedBy=multi-user.target\n";
+
+const SITE: &str = "upstream shop { server web1:8000; server web2:8000; }\nserver { listen 80 default_server; location / { proxy_pass http://shop; } }\n";
+
+#[test]
+fn an_adopted_service_behind_nginx_grows_from_two_servers_to_eight() {
+    let new = ["web3", "web4", "web5", "web6", "web7", "web8"];
+    let Some(lab) = from_laptop(System::Usual, &new) else { return };
+    for server in [&lab["web1"], &lab["web2"]] {
+        server.put_file("/srv/shop/shop.py", SHOP);
+        server.put_file("/etc/shop.env", "STRIPE_KEY=s3cr3t\n");
+        server.put_file("/etc/systemd/system/shop.service", UNIT);
+        server.put_file(
+            "/etc/systemd/system/shop.service.d/more.conf",
+            "[Service]\nEnvironment=MORE=yes\n",
+        );
+        server.output("useradd --system --uid 777 shop && chmod 600 /etc/shop.env && install -d -o shop /srv/shop/uploads && systemctl enable --now shop");
+        server.wait_for("curl -sf localhost:8000");
+    }
+    lab["lb1"].put_file("/etc/nginx/sites-enabled/default", SITE);
+    lab["lb1"].output("systemctl reload nginx");
+    lab["web8"].put_file("/etc/shop.env", "STRIPE_KEY=mine\n");
+    let users = Client::browse((lab["lb1"].address, 80).into(), 20);
+
+    typed(&lab, "baton adopt shop.service -g web --persist uploads --balancer lb1", 0);
+    let hosts = new.map(|it| format!("dev@{it}")).join(" ");
+    assert!(typed(&lab, &format!("baton server add {hosts}"), 2).contains("--like"));
+    let said = typed(&lab, &format!("baton server add {hosts} --like web2 --yes"), 0);
+    assert!(said.contains("ExecStart=/usr/bin/gunicorn") && said.contains("lb1 sends to them"));
+    assert!(said.contains("on web8, /etc/shop.env differs") && !said.contains("s3cr3t"));
+    assert_none_failed(users);
+
+    for name in new {
+        let key = if name == "web8" { "mine" } else { "s3cr3t" };
+        assert_eq!(["STRIPE_KEY", "MORE"].map(|it| value(&lab[name], it)), [key, "yes"]);
+    }
+    let rights = lab["web3"].output(
+        "stat -c '%u %a' /etc/shop.env /srv/shop/uploads | xargs; systemctl is-enabled shop",
+    );
+    assert_eq!(rights, "0 600 777 755\nenabled");
+    assert!(typed(&lab, "baton status", 0).contains("8/8"));
+}

@@ -1,0 +1,147 @@
+//! Static sites, PHP and containers from a laptop, with no file edited on a web server.
+
+use baton_tests::client::Client;
+use baton_tests::lab::{Lab, System};
+
+use super::{from_laptop, say, typed};
+use crate::shop::assert_none_failed;
+
+const SITE: &str =
+    "server { listen 80 default_server; location / { include /etc/nginx/baton/web.conf; } }";
+
+/// Package manager that brings back the program which a test has hidden.
+const APT: &str = "#!/bin/sh\necho \"$*\" >>/root/apt\ncase $* in *install*nginx*) mv /root/nginx /usr/sbin;; esac\n";
+
+fn open_site(lab: &Lab) {
+    lab["lb1"].put_file("/etc/nginx/sites-enabled/default", SITE);
+    lab["lb1"].output("systemctl reload nginx");
+}
+
+/// Returns the answers of these web servers to a path.
+fn answers(lab: &Lab, servers: &str, path: &str) -> String {
+    lab["lb1"]
+        .output(&format!("for n in {servers}; do curl -s web$n:8000{path}; echo; done | xargs"))
+}
+
+#[test]
+fn a_static_site_is_set_up_grows_and_goes_back_and_no_order_prepares_a_server() {
+    let Some(lab) = from_laptop(System::Usual, &["web3"]) else { return };
+    let (web1, web2) = (&lab["web1"], &lab["web2"]);
+    web2.put_file("/usr/local/sbin/apt-get", APT);
+    web2.output("chmod +x /usr/local/sbin/apt-get && mv /usr/sbin/nginx /root");
+    let traces =
+        "cat /root/apt /etc/nginx/conf.d/*; grep ^site /etc/baton/node.toml; pgrep nginx; true";
+
+    let create =
+        "baton group create web --kind static --servers web1,web2 --port 8000 --balancer lb1";
+    let shown = typed(&lab, create, 2);
+    assert!(shown.contains("listen 8000") && shown.contains("--yes"), "{shown}");
+    assert_eq!(shown.matches("install the packages nginx").count(), 1, "{shown}");
+    // This is all that a stolen key for orders can do.
+    let ordered = say(web1, &format!("{create} --prepared"), 0);
+    assert!(ordered.contains("on web1, web2: --kind has no effect"), "{ordered}");
+    assert_eq!([web1, web2].map(|it| it.output(traces)), ["", ""]);
+
+    assert!(!typed(&lab, &format!("{create} --yes"), 0).contains("warning"));
+    open_site(&lab);
+    lab["laptop"].put_in_project("index.html", "v1");
+    lab["laptop"].put_in_project(".htpasswd", "secret");
+    assert!(typed(&lab, "baton new", 0).contains("--kind static"));
+    typed(&lab, "baton deploy --version v1", 0);
+    let users = Client::browse((lab["lb1"].address, 80).into(), 20);
+    lab["laptop"].put_in_project("index.html", "v2");
+    typed(&lab, "baton deploy --version v2", 0);
+    typed(&lab, "baton server add dev@web3 --yes", 0);
+    assert_eq!(answers(&lab, "1 2 3", "/"), "v2 v2 v2");
+    typed(&lab, "baton rollback", 0);
+    assert_eq!(answers(&lab, "1 2 3", "/"), "v1 v1 v1");
+    assert_none_failed(users);
+    assert!(!answers(&lab, "1", "/.htpasswd").contains("secret"));
+
+    let edited = web1
+        .output("echo '# mine' >>/etc/nginx/conf.d/baton-site@web.conf && cat /etc/nginx/conf.d/*");
+    assert!(typed(&lab, create, 0).contains("stays as it is"));
+    assert_eq!(web1.output("cat /etc/nginx/conf.d/*"), edited);
+    assert!(
+        typed(&lab, "baton group create two --kind static --servers web1 --port 8000 --yes", 2)
+            .contains("has port 8000")
+    );
+}
+
+/// Configuration of WordPress that has no secret. The login page shows the version.
+const WP_CONFIG: &str = "<?php
+define('DB_HOST', 'lb1'); define('DB_NAME', 'shop'); define('DB_USER', 'shop'); define('DB_PASSWORD', getenv('DB_PASSWORD'));
+define('WP_HOME', 'http://lb1'); define('WP_SITEURL', WP_HOME);
+define('WP_HTTP_BLOCK_EXTERNAL', true); define('DISABLE_WP_CRON', true);
+$table_prefix = 'wp_';
+require_once ABSPATH . 'wp-settings.php';";
+
+const WP_RELEASE: &str = "service = 'blog'\n[files]\n[ready]\nhttp = 'http://127.0.0.1:${port}/wp-login.php'\nstatus = [200, 302]\n";
+
+const WP_INSTALL: &str = "curl -s -d 'weblog_title=Shop&user_name=ann&admin_password=pw&admin_password2=pw&pw_weak=on&admin_email=ann@shop.example' \
+    http://lb1/wp-admin/install.php?step=2";
+
+const WP_UPLOAD: &str = "curl -s http://lb1/xmlrpc.php -d '<methodCall><methodName>wp.uploadFile</methodName><params>\
+    <param><value>1</value></param><param><value>ann</value></param><param><value>pw</value></param><param><value><struct>\
+    <member><name>name</name><value>cat.txt</value></member><member><name>type</name><value>text/plain</value></member>\
+    <member><name>bits</name><value><base64>Y2F0</base64></value></member></struct></value></param></params></methodCall>'";
+
+const MOUNT: &str = "chown www-data /mnt/shared && mount --bind /mnt/shared /var/lib/baton-groups/web/wp-content/uploads";
+
+#[test]
+fn wordpress_gets_its_password_from_the_group_and_shares_its_uploads() {
+    let Some(lab) = from_laptop(System::Applications, &["web3"]) else { return };
+    let (laptop, lb1) = (&lab["laptop"], &lab["lb1"]);
+    lb1.output(
+        "sed -i /^bind-address/d /etc/mysql/mariadb.conf.d/50-server.cnf \
+        && cp -a /var/lib/mysql /dev/shm && mount --bind /dev/shm/mysql /var/lib/mysql && systemctl start mariadb \
+        && mariadb -e 'create database shop; grant all on shop.* to shop identified by \"a $b;c\"'",
+    );
+    typed(
+        &lab,
+        "tar -chC /usr/share/wordpress --exclude ./wp-config.php --exclude ./.htaccess . | tar -x",
+        0,
+    );
+    laptop.put_in_project("wp-config.php", WP_CONFIG);
+    laptop.put_in_project("baton.toml", WP_RELEASE);
+    let deploy = |version: &str| {
+        laptop.put_in_project("version.php", &format!("<?php echo '{version}';"));
+        typed(&lab, &format!("baton deploy --version {version}"), 0)
+    };
+
+    let created = typed(
+        &lab,
+        "baton group create web --kind php --servers web1,web2 --port 8000 --persist wp-content/uploads --balancer lb1 --yes",
+        0,
+    );
+    assert!(created.contains("users will miss files"), "{created}");
+    open_site(&lab);
+    assert!(!typed(&lab, "printf %s 'a $b;c' | baton env set DB_PASSWORD", 0).contains("warning"));
+    deploy("v1");
+    assert!(lb1.output(WP_INSTALL).contains("Success"));
+    assert!(typed(&lab, "baton status", 0).contains("each server has its own wp-content/uploads"));
+    for server in ["web1", "web2"] {
+        lab[server].output(MOUNT);
+    }
+    assert!(!typed(&lab, "baton status", 0).contains("miss files"));
+    assert_eq!(lb1.output("ls -A /mnt/shared"), "");
+
+    let users = Client::browse_at((lb1.address, 80).into(), "/wp-login.php", 4);
+    deploy("v2");
+    assert!(typed(&lab, "baton server add dev@web3 --yes", 0).contains("is not shared with web3"));
+    lab["web3"].output(MOUNT);
+    assert_eq!(answers(&lab, "1 2 3", "/version.php"), "v2 v2 v2");
+    let uploaded = lb1.output(WP_UPLOAD);
+    let path = uploaded.rsplit_once("http://lb1").expect(&uploaded).1.split('<').next().unwrap();
+    typed(&lab, "baton rollback", 0);
+    assert_none_failed(users);
+    assert_eq!(answers(&lab, "1 2 3", "/version.php"), "v1 v1 v1");
+    assert_eq!(answers(&lab, "1 2 3", path), "cat cat cat");
+
+    lb1.put_file("/mnt/shared/shell.php", "<?php echo 6 * 7, 'run';");
+    assert!(!answers(&lab, "1", "/wp-content/uploads/shell.php").contains("run"));
+    typed(&lab, "printf wrong | baton env set DB_PASSWORD", 3);
+    assert!(lb1.output("curl -s http://lb1/").contains("Hello world"));
+    lab["web2"].reboot();
+    lab["web2"].wait_for("curl -sf localhost:8000/wp-login.php");
+}
