@@ -34,6 +34,11 @@ pub fn nginx_file(group: &GroupName) -> PathBuf {
     format!("/etc/nginx/conf.d/baton-site@{group}.conf").into()
 }
 
+/// Returns the directory of the files with a person's own lines for that site.
+pub fn own_lines(group: &GroupName) -> PathBuf {
+    format!("/etc/nginx/baton-site/{group}").into()
+}
+
 /// Returns the configuration of the group's PHP-FPM.
 pub fn pool_file(group: &GroupName) -> PathBuf {
     format!("/etc/php/baton-{group}.conf").into()

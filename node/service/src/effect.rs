@@ -121,8 +121,8 @@ impl OwnSettings {
         }
         if port.is_some() && self.overridden.contains("port") {
             said.push(format!(
-                "--port has no effect, because node.toml has another one. {}",
-                remove("it")
+                "--port has no effect, because node.toml has {}",
+                self.keys.get("port").map_or("another one", String::as_str)
             ));
         } else if port.is_some() && self.is_site() && !self.listens {
             said.push(format!(

@@ -10,11 +10,16 @@ use baton_protocol::id::GroupName;
 use baton_api::caller::Caller;
 use baton_api::text;
 use baton_files::paths::current_link;
+use baton_files::saved;
 use baton_host::config::UnitConfig;
+use baton_host::site;
 use baton_service::adopted::changes::config_here;
 use baton_service::directory::{Directory, persist};
 use baton_source::contents::{Contents, named};
 use baton_source::definition;
+
+/// Part of a `.htaccess` that is read.
+const HTACCESS_BYTES_MAX: u64 = 64 * 1024;
 
 /// Names these files, and a probe that is missing. `persist` is a setting of each server, so only that of this machine is known.
 pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path) {
@@ -31,6 +36,9 @@ pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path) {
     else {
         return;
     };
+    if settings.site.is_some() {
+        tell_unprotected(caller, group, directory, &contents.files);
+    }
     let is_first = !current_link(&caller.data_dir, group).exists() && !settings.unit.is_adopted();
     if let Some(spec) = spec.filter(|it| it.container.is_none() && (it.is_files || is_first)) {
         tell_dropped(caller, &settings.unit, &contents.files, spec.is_files);
@@ -44,6 +52,39 @@ pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path) {
             settings.unit.directory.display()
         ));
     }
+}
+
+/// Names the directories that only Apache would keep from the public, until a person has given nginx lines of their own.
+fn tell_unprotected(caller: &Caller, group: &GroupName, directory: &Path, files: &[PathBuf]) {
+    let lines = site::own_lines(group);
+    let denies = |file: &&PathBuf| {
+        let text = saved::read(&directory.join(file), HTACCESS_BYTES_MAX)
+            .unwrap_or_default()
+            .to_lowercase();
+        // Inside <Files>, such a line is about some files alone.
+        !text.contains("<files")
+            && ["deny from all", "require all denied"].iter().any(|it| text.contains(it))
+    };
+    // nginx serves only one of these, if the release has it.
+    let root = ["public", "webroot", "web"]
+        .into_iter()
+        .find(|it| directory.join(it).join("index.php").exists());
+    let found = files.iter().filter(|it| it.ends_with(".htaccess")).filter(denies);
+    let open = Vec::from_iter(found.filter_map(|it| {
+        Some(it.parent()?.strip_prefix(root.unwrap_or_default()).ok()?.to_owned())
+    }));
+    let Some(first) =
+        open.iter().min().filter(|_| lines.read_dir().into_iter().flatten().next().is_none())
+    else {
+        return;
+    };
+    caller.console.warn(&format!(
+        "warning: nginx ignores .htaccess, so anybody can read {}. On each server, write a line such as `location ^~ /{}/ {{ deny all; }}` \
+         for each into {}/deny.conf, and run: systemctl reload nginx",
+        named(&open),
+        text::named(std::slice::from_ref(first)),
+        lines.display()
+    ));
 }
 
 /// Names the files of a running site that would no longer be served. A release of files replaces the `whole` directory, and any other

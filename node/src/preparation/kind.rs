@@ -118,7 +118,7 @@ fn add_site(
         template
             .replace("@GROUP@", group.as_str())
             .replace("@SOCKET@", &site::php_socket(group).to_string_lossy())
-            .replace("@LINES@", &format!("/etc/nginx/baton-site/{group}"))
+            .replace("@LINES@", &site::own_lines(group).to_string_lossy())
             .replace("@DIRECTORY@", &settings.unit.directory.to_string_lossy())
     };
     if is_php && !site::pool_file(group).exists() {

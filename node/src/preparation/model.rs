@@ -220,7 +220,9 @@ impl Model {
                 .map(|it| Path::new("/lib/systemd/system").join(it));
             match [Some(&file.path), unit.as_ref()].into_iter().flatten().find(|it| !is_missing(it))
             {
-                None => plan.changes.push(Change::File(file.clone())),
+                None => plan
+                    .changes
+                    .push(Change::File(NewFile { is_secret: self.may_hide(file), ..file.clone() })),
                 Some(own) if read(own).is_ok_and(|(_, text)| text == file.text) => {}
                 Some(own) => plan.notes.push(format!(
                     "{} differs from that of the other server, and stays as it is",
@@ -242,6 +244,19 @@ impl Model {
         plan.notes
             .extend(left_out.map(|(path, why)| format!("{} is not copied: {why}", path.display())));
         Ok(())
+    }
+
+    /// The other server says what is secret. That counts only for a file which a shown text names, and never for a unit.
+    fn may_hide(&self, file: &NewFile) -> bool {
+        let name = file.path.file_name().unwrap_or_default().to_string_lossy();
+        let mut shown =
+            self.files.iter().filter(|it| !it.is_secret).map(|it| &it.text).chain([&self.table]);
+        // A unit can name its file by a pattern, which systemd has filled in.
+        let is_named = shown.any(|it| {
+            it.contains(&*name)
+                || it.lines().any(|it| it.starts_with("EnvironmentFile") && it.contains('%'))
+        });
+        file.is_secret && is_named && !file.path.starts_with("/etc/systemd")
     }
 
     /// Shared storage knows users by their numbers, so each one keeps its number if that is free.

@@ -36,6 +36,9 @@ pub struct Options {
     /// Seconds for which each server must be ready before the next one goes. baton's default is 10, and 2 in a rollback.
     #[arg(long, default_value_t = 2)]
     min_healthy: u32,
+    /// Turn baton's visit off, to see what it costs.
+    #[arg(long)]
+    no_visit: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -91,7 +94,8 @@ impl Tool {
         balancer.output("cat statistics >>/etc/haproxy/haproxy.cfg");
         match self {
             Self::Baton => {
-                first.put_file("/root/build/baton.toml", SERVICE);
+                let pages = if options.no_visit { "pages = []\n" } else { "" };
+                first.put_file("/root/build/baton.toml", format!("{SERVICE}{pages}"));
                 let policy =
                     format!("--max-unavailable {CAP} --min-healthy {}s", options.min_healthy);
                 servers::form_mesh(lab, &webs, &format!("vars = {{ port = '{PORT}' }}"), &policy);
@@ -102,7 +106,7 @@ impl Tool {
         }
     }
 
-    fn command(self, version: &str, Options { min_healthy }: &Options) -> String {
+    fn command(self, version: &str, Options { min_healthy, .. }: &Options) -> String {
         match self {
             Self::Baton => format!("baton deploy ./build -g web --version {version}"),
             Self::Ansible => format!(

@@ -48,7 +48,7 @@ pub struct Arguments {
     /// Server of the mesh whose nginx or HAProxy sends users to the group; separate several by commas.
     #[arg(long = "balancer", value_name = "SERVER", value_delimiter = ',', value_parser = parse_item::<NodeName>)]
     balancers: Vec<NodeName>,
-    /// What runs the releases, unless they are plain processes: nginx for a static site, nginx and PHP-FPM, or an engine for images.
+    /// Programs that run the releases, unless they are plain processes: nginx for a static site, nginx and PHP-FPM, or an engine for images.
     #[arg(long, ignore_case = true, value_parser = preparation::kinds())]
     kind: Option<GroupKind>,
     #[command(flatten)]

@@ -47,9 +47,9 @@ pub async fn run(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcom
             "{effect}. To do so: baton group remove {group} --yes"
         )));
     }
-    let named = view_of(shared, &group).await.map(|it| it.settings.servers).unwrap_or_default();
-    let configured =
-        Vec::from_iter(servers.iter().filter(|it| !named.contains(*it)).map(String::as_str));
+    let settings = view_of(shared, &group).await.map(|it| it.settings).unwrap_or_default();
+    let has_table = |name: &&String| settings.kind.is_some() || !settings.servers.contains(*name);
+    let configured = Vec::from_iter(servers.iter().filter(has_table).map(String::as_str));
     client.remove_group(&group, &ByPerson { person: person() }).await?;
     let left = wait_for_servers(&client, &group).await?;
     let mut words = format!("{group} is removed");
@@ -63,6 +63,13 @@ pub async fn run(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcom
         words += &format!(
             "\nnext, on {}: delete [groups.{group}] from /etc/baton/node.toml, then: systemctl reload baton",
             configured.join(", ")
+        );
+    }
+    if !servers.is_empty() && settings.kind.is_some_and(|it| it.is_site()) {
+        let file = baton_host::site::nginx_file(&group);
+        words += &format!(
+            "\nnginx there still has the port. To free it: rm {} && systemctl reload nginx",
+            file.display()
         );
     }
     done(shared.output, json!({"group": group, "servers": servers, "not_stopped": left}), &words);

@@ -29,6 +29,7 @@ fn conform(start: fn(&Lab), apply: &str) {
     let Some(mut shop) = Shop::without_balancer(&THREE, "", |_| String::new()) else { return };
     start(&shop.0);
     shop.await_status("web1", "All is well");
+    shop.0["web1"].wait_for("! baton plan v1 2>&1 | grep warning");
     shop.baton("group set web --min-healthy 2s", 0);
     let front = (shop.0["lb1"].address, 80).into();
     let users = Client::browse(front, 130);
@@ -37,7 +38,7 @@ fn conform(start: fn(&Lab), apply: &str) {
     canary(&shop, apply);
     let first = assert_none_failed(users);
 
-    let users = Client::browse(front, 130);
+    let users = Client::browse_at(front, "/page", 130);
     shop.baton("group set web --strategy rolling --stages 100 --gates none", 0);
     let said = shop.deploy("bad", "FAILS = 0.5", "", 3);
     assert!(said.contains("requests") && users.finish().failed > 0, "{said}");

@@ -12,6 +12,9 @@ const SHOW: &str =
 
 const SHOW_PHP: &str = "<?php @file_put_contents('data/n', 'x', FILE_APPEND); echo 'key=', getenv('KEY'), ' var=', getenv('VAR'), ' kept=', @filesize('data/n');";
 
+/// Stands in for the balancer that a second port needs.
+const DRAIN: &str = "[drain]\nbalancer_delay = '100ms'\n";
+
 const READY: &str = "[ready]\nhttp = 'http://127.0.0.1:${port}/'\n";
 
 /// Kind of service.
@@ -27,8 +30,8 @@ struct Row {
 const SETTINGS: [&str; 5] = ["--port", "--persist", "--var", "env", "--second-port"];
 
 /// Options that have no effect on a service. The tests of the preparation have them.
-const OTHERS: [&str; 6] =
-    ["--servers", "--balancer", "--kind", "--yes", "--prepared", "--separate-files"];
+const OTHERS: [&str; 7] =
+    ["--servers", "--balancer", "--kind", "--yes", "--prepared", "--separate-files", "--help"];
 
 const SCRIPT: &str = "/cgi-bin/show";
 
@@ -59,7 +62,7 @@ fn put_project(server: &Server, row: &Row, port: u16) -> String {
         "process" => {
             format!("[run]\ncommand = ['./busybox', 'httpd', '-f', '-p', '${{port}}']\n{env}")
         }
-        "docker" | "podman" => format!("[container]\nport = 80\n{env}"),
+        "docker" | "podman" => format!("[container]\nport = 80\n[run]\n{env}"),
         "adopted" => String::new(),
         "php" => format!("[files]\n{env}"),
         _ => "[files]".to_owned(),
@@ -69,18 +72,25 @@ fn put_project(server: &Server, row: &Row, port: u16) -> String {
     }
     server.put_file(
         &format!("/srv/{name}/baton.toml"),
-        format!("service = '{name}'\n{section}\n{READY}"),
+        format!(
+            "service = '{name}'\n{section}\n{}{READY}",
+            if section.starts_with("[files]") { "" } else { DRAIN }
+        ),
     );
     server.output(&format!("cd /srv/{name} && chmod +x cgi-bin/show && if [ -f /bin/busybox ]; then cp /bin/busybox .; fi"));
+    if ["docker", "podman"].contains(&name) {
+        server.start_engine(name, true);
+    }
     match name {
         "docker" | "podman" => server.output(&format!(
             "mkdir -p /root/{name}/bin && cd /root/{name} && cp -r /srv/{name} app && cp /bin/busybox bin && for it in sh grep; do ln -s busybox bin/$it; done \
-             && systemctl start docker && tar -c . | docker import -c 'WORKDIR /app' -c 'CMD [\"/bin/busybox\", \"httpd\", \"-f\"]' - {name}:1 \
-             && cd /srv/{name} && rm -r busybox cgi-bin index.html show.php && docker save -o image.tar {name}:1"
+             && tar -c . | {name} import -c 'WORKDIR /app' -c 'CMD [\"/bin/busybox\", \"httpd\", \"-f\"]' - {name}:1 \
+             && cd /srv/{name} && rm -r busybox cgi-bin index.html show.php && {name} save -o image.tar {name}:1"
         )),
         "adopted" => server.output(&format!(
             "printf '[Service]\\nWorkingDirectory=/srv/adopted\\nExecStart=/bin/busybox httpd -f -p {}\\n' >/etc/systemd/system/own.service \
-             && rm /srv/adopted/baton.toml && systemctl start own && sleep 1 && baton adopt own.service -g adopted",
+             && rm /srv/adopted/baton.toml && systemctl start own && sleep 1 && baton adopt own.service -g adopted \
+             && cp -r /srv/adopted /root",
             port + 100
         )),
         "files" => server.output(&format!(
@@ -89,7 +99,7 @@ fn put_project(server: &Server, row: &Row, port: u16) -> String {
         )),
         _ => String::new(),
     };
-    format!("baton deploy /srv/{name} -g {name}")
+    format!("baton deploy {}/{name} -g {name}", if name == "adopted" { "/root" } else { "/srv" })
 }
 
 /// Returns the settings that take effect, and those of which a command has said that they do not.
@@ -143,21 +153,16 @@ fn try_rows(system: System, is_tried: fn(&Row) -> bool) {
     let Some(lab) = Lab::start_with(system, ["web1"]) else { return };
     lab.install_baton();
     lab.form_mesh();
-    let help = lab["web1"].output("baton group create -h | sed '/^Options/,/^$/!d'");
-    let global = lab["web1"].output("baton group list -h");
-    let options =
-        help.lines().filter_map(|it| it.split([' ', '[']).find(|it| it.starts_with("--")));
-    for option in options.filter(|it| !global.contains(&format!("{it} "))) {
-        assert!(SETTINGS.contains(&option) || OTHERS.contains(&option), "{option} has no column");
-    }
+    let help = lab["web1"].output("baton group create -h | sed '/^Options:/,/^$/!d'");
+    let is_option = |line: &&str| line.starts_with("  -") || line.starts_with("      --");
+    let options = help
+        .lines()
+        .filter(is_option)
+        .filter_map(|it| it.split([' ', '[']).find(|it| it.starts_with("--")));
+    let known = SETTINGS.into_iter().chain(OTHERS).filter(|it| *it != "env");
+    assert_eq!(BTreeSet::from_iter(options), known.collect(), "each option needs a column");
     let kinds = Vec::from_iter(ROWS.iter().filter_map(|it| it.kind));
-    let offered = help
-        .split("possible values: ")
-        .find(|it| it.contains("static"))
-        .unwrap()
-        .split(']')
-        .next()
-        .unwrap();
+    let offered = help.split("possible values: ").nth(1).unwrap().split(']').next().unwrap();
     assert!(
         offered.split(',').all(|it| kinds.contains(&it.trim())),
         "a kind of {offered} has no row"

@@ -27,7 +27,7 @@ fn an_adopted_service_behind_nginx_grows_from_two_servers_to_eight() {
         server.wait_for("curl -sf localhost:8000");
     }
     lab["lb1"].put_file("/etc/nginx/sites-enabled/default", SITE);
-    lab["lb1"].output("systemctl reload nginx");
+    lab["lb1"].output("systemctl restart nginx");
     lab["web8"].put_file("/etc/shop.env", "STRIPE_KEY=mine\n");
     let users = Client::browse((lab["lb1"].address, 80).into(), 20);
 

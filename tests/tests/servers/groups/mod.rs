@@ -69,7 +69,5 @@ fn from_laptop(system: System, more: &[&str]) -> Option<Lab> {
 /// Like [`say`], for the person at the laptop.
 #[track_caller]
 fn typed(lab: &Lab, line: &str, code: i32) -> String {
-    let said = lab["laptop"].typed(&format!("({line}) 2>&1"));
-    println!("$ {line}\n{}", said.stdout);
-    said.code(code).stdout
+    lab["laptop"].typed(&format!("({line}) 2>&1")).code(code).stdout
 }

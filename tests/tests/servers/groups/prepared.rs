@@ -47,7 +47,8 @@ fn a_static_site_is_set_up_grows_and_goes_back_and_no_order_prepares_a_server() 
     lab["laptop"].put_in_project("index.html", "v1");
     lab["laptop"].put_in_project(".htpasswd", "secret");
     assert!(typed(&lab, "baton new", 0).contains("--kind static"));
-    typed(&lab, "baton deploy --version v1", 0);
+    lab["laptop"].put_in_project("drafts/.htaccess", "Require all denied\n");
+    assert!(typed(&lab, "baton deploy --version v1", 0).contains("anybody can read drafts"));
     let users = Client::browse((lab["lb1"].address, 80).into(), 20);
     lab["laptop"].put_in_project("index.html", "v2");
     typed(&lab, "baton deploy --version v2", 0);
