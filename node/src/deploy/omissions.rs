@@ -18,7 +18,7 @@ use baton_service::directory::{Directory, persist};
 use baton_source::contents::{Contents, named};
 use baton_source::definition;
 
-/// Part of a `.htaccess` that is read.
+/// Size of a `.htaccess`, or of a file for nginx, that is read.
 const HTACCESS_BYTES_MAX: u64 = 64 * 1024;
 
 /// Names these files, and a probe that is missing. `persist` is a setting of each server, so only that of this machine is known.
@@ -54,7 +54,7 @@ pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path) {
     }
 }
 
-/// Names the directories that only Apache would keep from the public, until a person has given nginx lines of their own.
+/// Names the directories that only Apache would keep from the public, unless the lines of a person for nginx name them.
 fn tell_unprotected(caller: &Caller, group: &GroupName, directory: &Path, files: &[PathBuf]) {
     let lines = site::own_lines(group);
     let denies = |file: &&PathBuf| {
@@ -70,14 +70,15 @@ fn tell_unprotected(caller: &Caller, group: &GroupName, directory: &Path, files:
         .into_iter()
         .find(|it| directory.join(it).join("index.php").exists());
     let found = files.iter().filter(|it| it.ends_with(".htaccess")).filter(denies);
-    let open = Vec::from_iter(found.filter_map(|it| {
-        Some(it.parent()?.strip_prefix(root.unwrap_or_default()).ok()?.to_owned())
-    }));
-    let Some(first) =
-        open.iter().min().filter(|_| lines.read_dir().into_iter().flatten().next().is_none())
-    else {
-        return;
-    };
+    let own = lines.read_dir().into_iter().flatten().flatten();
+    let own =
+        String::from_iter(own.filter_map(|it| saved::read(&it.path(), HTACCESS_BYTES_MAX).ok()));
+    let is_named = |path: &Path| path.iter().any(|it| own.contains(&*it.to_string_lossy()));
+    let open = found.filter_map(|it| it.parent()?.strip_prefix(root.unwrap_or_default()).ok());
+    let open = Vec::from_iter(
+        open.filter(|it| it.iter().next().is_some() && !is_named(it)).map(Path::to_owned),
+    );
+    let Some(first) = open.iter().min() else { return };
     caller.console.warn(&format!(
         "warning: nginx ignores .htaccess, so anybody can read {}. On each server, write a line such as `location ^~ /{}/ {{ deny all; }}` \
          for each into {}/deny.conf, and run: systemctl reload nginx",

@@ -181,7 +181,7 @@ impl Findings {
         };
         Some(format!(
             "{whose}, so users will miss files that were written on another server. {mount}, keep the files in an object store, or use \
-             one server with --second-port. If separate files are intended: baton group set {group} --separate-files"
+             one server (a process then needs --second-port). If separate files are intended: baton group set {group} --separate-files"
         ))
     }
 }

@@ -105,6 +105,11 @@ fn add_site(
     let port = port.ok_or("nginx needs a port for the site: add --port")?;
     let (path, lacks_nginx) = (site::nginx_file(group), !has_program("nginx"));
     let present = std::fs::read_to_string(&path).ok();
+    if let Some(own) = own().filter(|it| *it != port && present.is_some()) {
+        return Err(format!(
+            "{group} has port {own} here, and would not answer with a site at {port}"
+        ));
+    }
     let has_port = present.as_ref().is_some_and(|it| it.contains(&format!("listen {port} ")));
     if !has_port && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() {
         return Err(format!(
@@ -122,13 +127,20 @@ fn add_site(
             .replace("@DIRECTORY@", &settings.unit.directory.to_string_lossy())
     };
     if is_php && !site::pool_file(group).exists() {
-        let (path, text) = (site::pool_file(group), fill(include_str!("pool.conf")));
-        plan.changes.push(Change::File(NewFile {
-            path,
-            text,
-            rights: Rights::public(),
-            is_secret: false,
-        }));
+        let limit = (
+            site::own_lines(group).join("uploads.conf"),
+            "client_max_body_size 100m;\n".to_owned(),
+        );
+        let files = [limit, (site::pool_file(group), fill(include_str!("pool.conf")))];
+        let new = |(path, text)| {
+            Change::File(NewFile { path, text, rights: Rights::public(), is_secret: false })
+        };
+        plan.changes.extend(files.into_iter().filter(|(path, _)| !path.exists()).map(new));
+        plan.notes.push(format!(
+            "PHP's own sessions will be files that no other server sees. If the application calls session_start, set \
+             php_value[session.save_path] in {} to shared storage, or keep sessions in a database",
+            site::pool_file(group).display()
+        ));
     }
     let second = TcpListener::bind((Ipv6Addr::LOCALHOST, 0))
         .map(|_| format!(" listen [::]:{port} default_server;"));

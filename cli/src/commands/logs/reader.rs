@@ -46,6 +46,8 @@ pub struct Reader {
     only: Option<String>,
     query: OutputQuery,
     servers: BTreeMap<String, Server>,
+    /// This server, if it is read only for the group's builds.
+    builder: Option<String>,
 }
 
 #[derive(Default)]
@@ -58,10 +60,10 @@ struct Server {
 
 impl Reader {
     pub fn new(client: Client, group: GroupName, only: Option<String>, query: OutputQuery) -> Self {
-        Self { client, group, only, query, servers: BTreeMap::new() }
+        Self { client, group, only, query, servers: BTreeMap::new(), builder: None }
     }
 
-    async fn names(&self) -> Result<Vec<String>, Failed> {
+    async fn names(&mut self) -> Result<Vec<String>, Failed> {
         if let Some(only) = &self.only {
             return Ok(vec![only.clone()]);
         }
@@ -70,20 +72,21 @@ impl Reader {
         let mut names = Vec::from_iter(members.map(|it| it.name));
         // A build runs where the commands do.
         let own = self.client.status().await?.node;
-        names.extend(own.filter(|it| !names.is_empty() && !names.contains(it)));
+        self.builder = own.filter(|it| !names.is_empty() && !names.contains(it));
+        names.extend(self.builder.clone());
         Ok(names)
     }
 
     /// Returns the last lines of each server.
     ///
     /// # Errors
-    /// No server has answered.
+    /// No server of the group has answered.
     pub async fn last_lines(&mut self) -> Result<Vec<Line>, Failed> {
         let asked = Vec::from_iter(
             self.names().await?.into_iter().map(|name| self.ask(name, Duration::ZERO)),
         );
         let mut answers: Vec<_> = stream::iter(asked).buffered(SERVERS_AT_ONCE).collect().await;
-        if answers.iter().all(|(_, page)| page.is_err()) {
+        if answers.iter().all(|(name, page)| page.is_err() || self.builder.as_ref() == Some(name)) {
             let none = Failed::refused(format!(
                 "there is no server in a group {}; to list the groups: baton group list",
                 self.group

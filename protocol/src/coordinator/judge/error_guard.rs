@@ -6,7 +6,7 @@ use core::time::Duration;
 use super::{RolloutEvaluation, RolloutProgress};
 use crate::agent::requests::RequestCount;
 use crate::coordinator::errors::comparison::{Compared, Comparison};
-use crate::coordinator::errors::history::second;
+use crate::coordinator::errors::history::{Second, second};
 use crate::coordinator::errors::hold::{Hold, SUSPICION_LASTS_FOR, Stance};
 use crate::coordinator::errors::statistics::Certainty;
 use crate::coordinator::errors::usual::usual;
@@ -22,6 +22,10 @@ const SUSPECT_LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Requests in the minutes before a rollout from which a site is expected to have more in the next seconds.
 const USED_FROM: u64 = 10;
 
+/// Time for which a new leader counts before a rollout goes on. It lacks the requests that may have made its predecessor wait, and
+/// slow answers count only after 20 s.
+const CATCHES_UP_FOR: Duration = Duration::from_secs(30);
+
 /// State of the guard in one attempt of a rollout.
 #[derive(Debug, Default)]
 pub(super) struct ErrorGuard {
@@ -32,12 +36,15 @@ pub(super) struct ErrorGuard {
     stance: Stance,
     /// Time at which the release was first seen to have users.
     used_since: Option<Instant>,
+    /// Time until which a leader that has taken the rollout over only counts.
+    catches_up_until: Option<Instant>,
 }
 
 impl ErrorGuard {
     /// Whether no further server may get the release yet, because its requests look worse.
     pub(super) fn holds(&self) -> bool {
-        self.stance != Stance::GoesOn && !mutant::active(Mutant::SuspicionIgnored)
+        (self.stance != Stance::GoesOn || self.catches_up_until.is_some())
+            && !mutant::active(Mutant::SuspicionIgnored)
     }
 }
 
@@ -58,7 +65,10 @@ impl RolloutEvaluation<'_> {
         if !is_new_second && !is_urgent {
             return;
         }
-        guard.looked_at = Some(now);
+        if guard.looked_at.replace(now).is_none() && self.lacks_earlier_requests(from) {
+            guard.catches_up_until = Some(now.after(CATCHES_UP_FOR));
+        }
+        guard.catches_up_until.take_if(|until| now >= *until);
         let none = RequestCount::default();
         let empty = ErrorRecord {
             before: none,
@@ -107,6 +117,16 @@ impl RolloutEvaluation<'_> {
         };
     }
 
+    /// Whether the log knows of users before this rollout, and this leader has counted none before the second `from`.
+    fn lacks_earlier_requests(self, from: Second) -> bool {
+        let first = self
+            .evidence
+            .requests(self.name)
+            .and_then(|it| Some(it.series(0, |_, _| true).pop_first()?.0));
+        self.rollout.findings.errors.is_some_and(|it| it.before.total() >= USED_FROM)
+            && first.is_none_or(|it| it + 2 >= from)
+    }
+
     /// Whether a visit in this rollout has seen a reason for more redirects.
     pub(super) fn redirects_are_meant(self) -> bool {
         let mut services = self.group.present().filter_map(|it| self.service(it));
@@ -150,6 +170,9 @@ impl RolloutEvaluation<'_> {
         let compared = progress.guard.compared;
         let is_held = progress.guard.holds() && self.rollout.may_start() && !self.rollout.is_back();
         is_held.then(|| match compared.certainty() {
+            Certainty::Alike if progress.guard.catches_up_until.is_some() => {
+                Some(format!("a new leader first counts them for {CATCHES_UP_FOR:?}"))
+            }
             Certainty::Alike => Some(format!("more connections to {} stay open than requests end", self.new_version())),
             Certainty::Doubtful => self.finding(compared),
             Certainty::Suspect | Certainty::Worse => Some(format!(

@@ -136,3 +136,20 @@ fn one_server_with_two_slots_switches_back() {
     assert!(site.deploy("v3", "page = lambda it: 500", 3).contains("v3 has failed"));
     println!("{} requests failed", users.finish().failed);
 }
+
+#[test]
+fn a_new_leader_does_not_give_a_suspect_release_to_the_last_old_server() {
+    let Some(site) = Site::open(Front::Nginx) else { return };
+    let (before, users) = (starts(&site), site.users("/page", 10));
+    sleep(Duration::from_secs(10));
+    site.write("slow", "page = lambda it: time.sleep(3) or 200", "");
+    site.baton("deploy --version slow --no-wait", 0);
+    let web1 = &site.0["web1"];
+    web1.wait_for("baton rollout show | grep 'waits for more requests'");
+    let leader = web1.output("baton status | sed -n 's/^leader *//p'");
+    site.0[leader.as_str()].output("systemctl stop baton && sleep 3 && systemctl start baton");
+    web1.wait_for("baton rollout show");
+    site.baton("rollout show --wait", 3);
+    users.finish();
+    assert_eq!(before.iter().zip(starts(&site)).filter(|(old, new)| *old != new).count(), 1);
+}

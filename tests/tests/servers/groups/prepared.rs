@@ -106,7 +106,10 @@ fn wordpress_gets_its_password_from_the_group_and_shares_its_uploads() {
     laptop.put_in_project("wp-config.php", WP_CONFIG);
     laptop.put_in_project("baton.toml", WP_RELEASE);
     let deploy = |version: &str| {
-        laptop.put_in_project("version.php", &format!("<?php echo '{version}';"));
+        laptop.put_in_project(
+            "version.php",
+            &format!("<?php error_log('seen in the log'); echo '{version}';"),
+        );
         typed(&lab, &format!("baton deploy --version {version}"), 0)
     };
 
@@ -132,6 +135,11 @@ fn wordpress_gets_its_password_from_the_group_and_shares_its_uploads() {
     assert!(typed(&lab, "baton server add dev@web3 --yes", 0).contains("is not shared with web3"));
     lab["web3"].output(MOUNT);
     assert_eq!(answers(&lab, "1 2 3", "/version.php"), "v2 v2 v2");
+    assert!(typed(&lab, "baton logs -n 500", 0).contains("seen in the log"));
+    assert!(
+        say(&lab["web1"], "baton server prepare -g web --port 8009 --yes", 2)
+            .contains("has port 8000")
+    );
     let uploaded = lb1.output(WP_UPLOAD);
     let path = uploaded.rsplit_once("http://lb1").expect(&uploaded).1.split('<').next().unwrap();
     typed(&lab, "baton rollback", 0);

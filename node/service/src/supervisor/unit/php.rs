@@ -17,6 +17,9 @@ use baton_host::site;
 /// Name of the file with the environment variables.
 const VARIABLES: &str = "php-variables";
 
+/// Settings that put PHP's errors into the journal, and the variables into `$_ENV`. In a pool, `syslog` would count as a path.
+const SETTINGS: &str = "-d log_errors=1 -d error_log=syslog -d variables_order=EGPCS";
+
 /// Time limit for a restart. systemd gives the stop and the start 90 s each.
 const RESTARTS_WITHIN: Duration = Duration::from_secs(190);
 
@@ -62,7 +65,7 @@ impl UnitSupervisor {
              Environment=FPM_SOCKETS={path}=3\n\
              EnvironmentFile={variables}\n\
              {environment}\
-             ExecStart={program} --nodaemonize --fpm-config {pool}\n\
+             ExecStart={program} --nodaemonize --fpm-config {pool} {SETTINGS}\n\
              KillSignal=SIGQUIT\n\
              KillMode=mixed\n",
             user = self.launcher.user().unwrap_or_default(),
