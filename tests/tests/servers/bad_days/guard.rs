@@ -145,7 +145,8 @@ fn a_new_leader_does_not_give_a_suspect_release_to_the_last_old_server() {
     site.write("slow", "page = lambda it: time.sleep(3) or 200", "");
     site.baton("deploy --version slow --no-wait", 0);
     let web1 = &site.0["web1"];
-    web1.wait_for("baton rollout show | grep 'waits for more requests'");
+    within(60, "one server has the release", || site.running().contains("slow"));
+    sleep(Duration::from_secs(8));
     let leader = web1.output("baton status | sed -n 's/^leader *//p'");
     site.0[leader.as_str()].output("systemctl stop baton && sleep 3 && systemctl start baton");
     web1.wait_for("baton rollout show");
