@@ -123,7 +123,6 @@ fn a_calm_rollout_takes_hardly_longer_than_the_restarts_that_it_must() {
 fn seeds_to_catch(mutant: Mutant) -> u64 {
     match mutant {
         Mutant::BeginWithoutEcho
-        | Mutant::AskBeforePersist
         | Mutant::CapIgnored
         | Mutant::SkippedSync
         | Mutant::SendBeforePersist
@@ -137,6 +136,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::OvertakenPushDeployed
         | Mutant::OldIncarnation => 2,
         Mutant::SilenceIsConsent
+        | Mutant::AskBeforePersist
         | Mutant::CapOverLiveOnly
         | Mutant::UnseenByBalancer
         | Mutant::FirstNotAlone

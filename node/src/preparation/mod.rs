@@ -111,7 +111,7 @@ fn config_text() -> Result<String, String> {
 fn settings_in(text: &str, group: &GroupName) -> Result<GroupConfig, String> {
     let failed = |error: std::io::Error| format!("a temporary file: {error}");
     let file = baton_files::access::temporary_file(std::env::temp_dir(), "node").map_err(failed)?;
-    std::fs::write(&file, text).map_err(failed)?;
+    baton_files::access::Access::Private.write(&file, text).map_err(failed)?;
     let loaded = Config::load(Some(file.path()), |_| None, |_| None).map_err(|error| {
         let why = error.to_string().replace(&*file.path().to_string_lossy(), DEFAULT_CONFIG);
         format!("the new lines do not fit its configuration: {why}")

@@ -4,7 +4,13 @@ use crate::files;
 
 const SETTINGS: &str = include_str!("../../../.config/nextest.toml");
 
-const PROGRAMS: [&str; 4] = ["tests/tests/", "tests/broken/tests/", "node/tests/", "netsim/tests/"];
+const PROGRAMS: [&str; 5] = [
+    "protocol/src/coordinator/errors/tests/",
+    "tests/tests/",
+    "tests/broken/tests/",
+    "node/tests/",
+    "netsim/tests/",
+];
 
 #[test]
 fn each_test_that_the_settings_name_exists() {

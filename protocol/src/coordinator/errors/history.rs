@@ -172,6 +172,14 @@ impl RequestHistory {
         });
     }
 
+    /// Returns the requests of the chosen instances alone.
+    #[must_use]
+    pub fn only(&self, is_chosen: impl Fn(NodeId, ReleaseId) -> bool) -> Self {
+        let chosen =
+            self.instances.iter().filter(|((node, release), _)| is_chosen(*node, *release));
+        Self { instances: chosen.map(|(key, it)| (*key, it.clone())).collect(), ..Self::default() }
+    }
+
     /// Returns whether any balancer counts requests.
     pub fn is_counted(&self) -> bool {
         !self.readings.is_empty()

@@ -87,15 +87,23 @@ impl RolloutEvaluation<'_> {
         let shared_at = self.evidence.outage(self.name).and_then(|it| it.shared_at).max(of_pages);
         let recovered = shared_at.map_or(0, |at| second(at) + 2);
         if !mutant::active(Mutant::ErrorsIgnored) {
-            guard.compared = Comparison {
+            let comparison = Comparison {
                 history,
                 release: rollout.counted_as(),
                 previous,
                 before: record.before,
                 from: from.max(recovered),
                 redirects_are_meant: self.redirects_are_meant(),
+            };
+            guard.compared = comparison.run();
+            // A machine that dies fails its last requests, and gets no further ones that could clear its release.
+            let is_heard = |node| self.service(node).is_some();
+            if guard.compared.certainty() == Certainty::Suspect
+                && !group.members.keys().copied().all(is_heard)
+            {
+                let history = &history.only(|node, it| it != comparison.release || is_heard(node));
+                guard.compared = Comparison { history, ..comparison }.run();
             }
-            .run();
         }
         let (timeline, certainty) = (&history.timeline, guard.compared.certainty());
         // A new leader counts anew. Until it has seen more requests than the last one, the earlier numbers say more.
