@@ -68,7 +68,7 @@ impl Compared {
     /// Whether the previous release has served at the same time in which the new one has failed clearly more. If a suspicion
     /// has `expired`, it is enough that one has served each request, and the other none.
     pub fn is_proven(self, expired: bool) -> bool {
-        let Assessment { certainty, tried, measure } = self.beside;
+        let Assessment { certainty, tried, measure, .. } = self.beside;
         let is_plain =
             tried.served == 0 && tried.failed > 2 && measure.failed == 0 && measure.served > 2;
         certainty == Certainty::Worse || (expired && certainty == Certainty::Suspect && is_plain)
@@ -131,7 +131,7 @@ impl Comparison<'_> {
             }
             if found.certainty() == Certainty::Alike {
                 let (tried, measure) = (symptom.as_failures(latest), symptom.as_failures(usual));
-                found.alone = Assessment { certainty: Certainty::Doubtful, tried, measure };
+                found.alone = Assessment { certainty: Certainty::Doubtful, tried, measure, has_ended: false };
             }
         }
         Some(found)
@@ -159,7 +159,8 @@ impl Comparison<'_> {
             let rest = self.on(&nodes(&tried), &old);
             for (found, rest) in [(&mut found.beside, rest.beside), (&mut found.alone, rest.alone)]
             {
-                found.certainty = found.certainty.min(rest.certainty.max(Certainty::Suspect));
+                let of_one = if found.has_ended { Certainty::Alike } else { Certainty::Suspect };
+                found.certainty = found.certainty.min(rest.certainty.max(of_one));
             }
         }
         found
@@ -210,7 +211,7 @@ impl Comparison<'_> {
         if all.served == 0 && all.failed > 0 && self.before.share() <= 0.25 {
             let certainty = if all.failed > 2 { Certainty::Suspect } else { Certainty::Doubtful };
             if certainty > found.certainty() {
-                found.alone = Assessment { certainty, tried: all, measure: self.before };
+                found.alone = Assessment { certainty, tried: all, measure: self.before, has_ended: false };
             }
         }
         found

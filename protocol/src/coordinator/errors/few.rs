@@ -37,7 +37,7 @@ pub(super) fn assess(periods: &[Period], usual: RequestCount) -> Assessment {
         };
         if certainty >= found.certainty {
             let measure = if others.total() > 0 { others } else { usual };
-            found = Assessment { certainty, tried, measure };
+            found = Assessment { certainty, tried, measure, has_ended: false };
         }
     }
     found

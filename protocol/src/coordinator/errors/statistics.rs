@@ -62,6 +62,8 @@ pub struct Assessment {
     pub tried: RequestCount,
     /// Requests with which they were compared.
     pub measure: RequestCount,
+    /// Whether the latest requests show that the failures have stopped.
+    pub has_ended: bool,
 }
 
 impl Measure {
@@ -134,7 +136,8 @@ pub fn assess(periods: &[Period], measure: Measure) -> Assessment {
             () => Certainty::Doubtful,
         };
         if certainty > found.certainty {
-            found = Assessment { certainty, tried: sum.tried, measure: compared };
+            let has_ended = is_over(sum.tried);
+            found = Assessment { certainty, tried: sum.tried, measure: compared, has_ended };
         }
     }
     found

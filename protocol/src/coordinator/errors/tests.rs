@@ -199,6 +199,15 @@ fn one_bad_server_does_not_condemn_a_release() {
 }
 
 #[test]
+fn a_bad_moment_of_one_server_holds_nothing_up_once_it_is_over() {
+    let after = |end| {
+        let (old, good) = ((2..8, OLD, 0..end, 0), (1..2, NEW, 0..end, 0));
+        compare(&[old, good, (0..1, NEW, 0..5, 900), (0..1, NEW, 5..end, 0)]).certainty()
+    };
+    assert_eq!([after(6), after(20)], [Certainty::Suspect, Certainty::Alike]);
+}
+
+#[test]
 fn an_outage_that_the_last_old_server_has_had_too_is_no_rise() {
     let after = |failed| {
         compare(&[(0..2, OLD, 0..60, 0), (0..2, OLD, 60..62, failed), (0..2, NEW, 62..80, 500)])
