@@ -45,6 +45,7 @@ pub fn kinds() -> impl TypedValueParser<Value = GroupKind> {
 }
 
 /// Server to prepare.
+#[derive(Clone)]
 pub struct Server {
     pub name: String,
     /// Way to run baton as root there.
@@ -104,12 +105,12 @@ pub async fn model(shared: &Shared, group: &GroupName, server: &str) -> Result<M
 pub async fn prepare(
     shared: &Shared,
     servers: Vec<Server>,
-    request: &Request,
+    request: impl Fn(&Server) -> Request,
     yes: bool,
 ) -> Result<bool, Failed> {
     let plans = on_all::<Shown>(
         &servers,
-        |_| Step::Plan(Box::new(request.clone())),
+        |_, server| Step::Plan(Box::new(request(server))),
         "Nothing was prepared",
     )
     .await?;
@@ -140,10 +141,10 @@ pub async fn prepare(
     let servers =
         Vec::from_iter(servers.into_iter().zip(plans).filter(|(_, it)| !it.changes.is_empty()));
     let (servers, plans): (Vec<_>, Vec<_>) = servers.into_iter().unzip();
-    let step = |at: usize| Step::Prepare {
-        request: Box::new(request.clone()),
+    let step = |at: usize, server: &Server| Step::Prepare {
+        request: Box::new(request(server)),
         shown: plans.get(at).cloned().unwrap_or_default(),
-        reloads: servers.get(at).is_some_and(|it| it.reloads),
+        reloads: server.reloads,
     };
     on_all::<()>(&servers, step, "Then repeat this command").await?;
     servers.iter().for_each(|it| shared.tell(|| format!("{}: prepared", it.name)));
@@ -153,11 +154,12 @@ pub async fn prepare(
 /// Takes a step on each server, a few at a time. A failure names all servers that have one, and ends with `advice`.
 async fn on_all<T: DeserializeOwned + Send + 'static>(
     servers: &[Server],
-    step: impl Fn(usize) -> Step,
+    step: impl Fn(usize, &Server) -> Step,
     advice: &str,
 ) -> Result<Vec<T>, Failed> {
-    let steps =
-        Vec::from_iter(servers.iter().enumerate().map(|(at, it)| (it.access.clone(), step(at))));
+    let steps = Vec::from_iter(
+        servers.iter().enumerate().map(|(at, it)| (it.access.clone(), step(at, it))),
+    );
     let take = |(access, step): (Mesh, Step)| async {
         tokio::spawn(async move { access.take::<T>(step).await })
             .await

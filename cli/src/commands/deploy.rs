@@ -45,7 +45,7 @@ use crate::views::rollout::follow;
 ///
 ///   baton deploy . --build -g web
 ///
-/// A project can name a command that builds the release first: see [build] in `baton config example baton.toml`.
+/// A project can name a command or a Dockerfile that builds the release first: see [build] in `baton config example baton.toml`.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Directory, release file, version that was seeded before, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH [default: the project in the present directory].
@@ -146,7 +146,8 @@ fn laptop(shared: &Shared) -> Option<&Laptop> {
 /// `baton deploy`.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     if let Some(laptop) = laptop(shared) {
-        return transfer::relay_with(shared, laptop, arguments.files()?).await;
+        return transfer::relay_with(shared, laptop, arguments.files()?, Some(arguments.group))
+            .await;
     }
     let Arguments { ignore_freeze, no_wait, timeout, .. } = arguments;
     let direction = if ignore_freeze { Direction::Urgent } else { Direction::Forward };
@@ -161,7 +162,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 /// `baton plan`.
 pub async fn preview(shared: &Shared, arguments: Arguments) -> Outcome {
     if let Some(laptop) = laptop(shared) {
-        return transfer::relay_with(shared, laptop, arguments.files()?).await;
+        return transfer::relay_with(shared, laptop, arguments.files()?, None).await;
     }
     let ignore_freeze = arguments.ignore_freeze;
     let (request, caller, outside) = arguments.resolve(shared).await?;

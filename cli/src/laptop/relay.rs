@@ -77,6 +77,16 @@ impl Relay {
         self
     }
 
+    /// Returns the command with another value for an option that it has.
+    pub fn with_option(mut self, option: &str, value: Option<&str>) -> Self {
+        let is_it = |word: &String| word.split('=').next() == Some(option);
+        if let Some((at, value)) = self.words.iter().position(is_it).zip(value) {
+            let taken = if self.words.get(at).is_some_and(|it| it == option) { 2 } else { 1 };
+            self.words.splice(at..self.words.len().min(at + taken), [format!("{option}={value}")]);
+        }
+        self
+    }
+
     pub fn with_input(self, input: Feed) -> Self {
         Self { input, ..self }
     }

@@ -7,9 +7,10 @@ use std::path::Path;
 use std::process::Stdio;
 
 use baton_api::exit::{Failed, Outcome};
-use baton_api::view::bytes;
+use baton_api::view::{Status, bytes};
 use baton_node::deploy::Typed;
 use baton_source::Source;
+use baton_source::definition::needs_build;
 use baton_source::upload::Upload;
 use baton_source::upload::cache::Cache;
 use serde_json::Value;
@@ -17,12 +18,19 @@ use serde_json::Value;
 use super::Laptop;
 use super::relay::{self, Relay};
 use crate::context::Shared;
+use crate::group_option::GroupOption;
 use crate::output::tell_line;
 use crate::source_options::Files;
 use crate::ssh::{BEGINNING, Ended, Input, Remote, last_line, marked};
 
-/// Runs the typed command on a server, after the upload of its files if it names any.
-pub async fn relay_with(shared: &Shared, laptop: &Laptop, files: Files) -> Outcome {
+/// Runs the typed command on a server, after the upload of its files if it names any. If these are to be built for a group that has a
+/// builder, that is the server.
+pub async fn relay_with(
+    shared: &Shared,
+    laptop: &Laptop,
+    files: Files,
+    built_for: Option<GroupOption>,
+) -> Outcome {
     if !files.are_named() {
         return Relay::typed()?.run(&laptop.enter()?).await;
     }
@@ -30,8 +38,34 @@ pub async fn relay_with(shared: &Shared, laptop: &Laptop, files: Files) -> Outco
     let source = Source::find(&caller, &what, &asset)?.with_image(&caller, &image, None).await?;
     source.check(&caller, version.as_ref())?;
     let source = source.for_upload(&caller, builds, &asset)?;
-    let server = laptop.enter()?;
+    let mut server = laptop.enter()?;
+    if let Some(group) = built_for.filter(|_| needs_build(&source).unwrap_or_default()) {
+        server = builder_of(laptop, &server, group)?.unwrap_or(server);
+    }
     upload(shared, &server, source)?.run(&server).await
+}
+
+/// Logs in to the builder of a group, if it has one and that is not this `server`.
+fn builder_of(
+    laptop: &Laptop,
+    server: &Remote,
+    group: GroupOption,
+) -> Result<Option<Remote>, Failed> {
+    // The command itself says what is wrong with the daemon or with the group.
+    let Ok(Status { groups, node, .. }) = server.ask("status", Input::Nothing) else {
+        return Ok(None);
+    };
+    let Ok(group) = group.among(&groups) else { return Ok(None) };
+    let builder =
+        groups.into_iter().find(|it| it.name == group.as_str()).and_then(|it| it.settings.builder);
+    let Some(builder) = builder.filter(|it| node.as_ref() != Some(it)) else { return Ok(None) };
+    Remote::open(laptop.login_of(&builder)).map(Some).map_err(|failed| Failed {
+        message: format!(
+            "{}\n{builder} builds for {group}. To build on the group's own servers: baton group create {group} --builder none",
+            failed.message
+        ),
+        ..failed
+    })
 }
 
 /// Uploads files, and returns the typed command for them.

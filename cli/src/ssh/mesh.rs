@@ -11,7 +11,7 @@ use baton_node::monitor::rules::{Finding, Observations, connections};
 use baton_node::preparation::model::Model;
 use baton_node::preparation::{Plan, Request, Shown};
 use baton_node::succession::import;
-use baton_protocol::id::{GroupName, KeyName};
+use baton_protocol::id::{GroupName, KeyId, KeyName};
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::trust::credential::Rights;
 use serde::de::DeserializeOwned;
@@ -81,6 +81,10 @@ pub enum Step {
     Token(MemberRole),
     /// Makes a signing key.
     Key(KeyName, Rights),
+    /// Gives the id and the rights of this server's signing key, if it has one.
+    OwnKey,
+    /// Lets a key deploy to a group. Says whether that is new.
+    LetDeploy(KeyId, GroupName),
     /// Waits until all servers reach each other, and until enough of them vote. Gives the status.
     Complete,
     /// Gives what a group needs on this server.
@@ -107,6 +111,13 @@ impl Step {
             ),
             Self::Key(name, rights) => {
                 json!(credential::issue(&caller, name, rights, None).await?.to_secret_text())
+            }
+            Self::OwnKey => json!(
+                credential::signer_here(&caller)?
+                    .map(|it| (it.credential().key, it.credential().rights.clone()))
+            ),
+            Self::LetDeploy(key, group) => {
+                json!(credential::let_deploy(&caller, key, &group).await?)
             }
             Self::Complete => json!(complete(shared).await?),
             Self::Describe(group) => {

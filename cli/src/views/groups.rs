@@ -58,6 +58,7 @@ pub fn settings_lines(settings: &SettingsView) -> String {
     let lines = [
         ("servers", joined(&settings.servers)),
         ("balancers", joined(&settings.balancers)),
+        ("builder", settings.builder.clone().unwrap_or_default()),
         ("kind", settings.kind.map(|it| it.name().to_owned()).unwrap_or_default()),
         ("port", port(settings.port)),
         ("second port", port(settings.second_port)),

@@ -6,7 +6,7 @@ use baton_protocol::artifact::build::EarlierBuild;
 use baton_protocol::artifact::header::Header;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::settings::definition::GroupKind;
+use baton_protocol::fleet::settings::definition::{Builder, GroupKind};
 use baton_protocol::fleet::settings::edit::Reach;
 use baton_protocol::fleet::settings::keys::Secret;
 use baton_protocol::id::{GroupName, KeyId, NodeId, NodeName, ReleaseId};
@@ -34,6 +34,8 @@ pub struct DefinitionRequest {
     /// Further servers that may give the group to the balancer beside them.
     #[serde(default)]
     pub balancers: Vec<NodeName>,
+    /// Place of the builds: "any" server of the group, or {"server": NAME}.
+    pub builder: Option<Builder<NodeName>>,
     /// Person who acts.
     pub person: String,
 }
@@ -97,6 +99,8 @@ pub struct SettingsView {
     pub servers: BTreeSet<String>,
     /// Servers that an order has named for its balancers.
     pub balancers: BTreeSet<String>,
+    /// Server that an order has named for the builds.
+    pub builder: Option<String>,
     /// Values of placeholders.
     pub vars: BTreeMap<String, String>,
     /// Names of the changed `vars` and variables that wait for a deployment or a restart.
@@ -171,6 +175,7 @@ impl SettingsView {
             defined: settings.definition.is_some(),
             servers: names(&definition.servers),
             balancers: names(&definition.balancers),
+            builder: definition.builder.and_then(|it| fleet.builder(it)).map(|it| fleet.called(it)),
             port: definition.layout.port,
             second_port: definition.layout.second_port,
             kind: definition.layout.kind,

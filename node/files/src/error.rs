@@ -174,7 +174,7 @@ pub enum SourceError {
     NotRunnable,
     /// The release is to run in a container, and has no image.
     #[error(
-        "has a baton.toml with [container], but no image: add --image shop:v2, or save it there as image.tar"
+        "has a baton.toml with [container], but no image: add --image shop:v2, or save it there as image.tar. To let a server build the dockerfile of [build], add --build"
     )]
     NoImage,
     /// The program that `baton.toml` names does not exist.

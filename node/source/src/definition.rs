@@ -39,8 +39,8 @@ pub fn definition_of(source: &Source) -> Result<(String, ServiceFile), Failed> {
 fn with_output(directory: &Path) -> Option<(String, PathBuf, bool)> {
     let text = read_service_file(directory).ok()??;
     let file = service::parse(&text).ok()?;
-    let (output, is_files) = (file.build?.output?, file.spec.is_some_and(|it| it.is_files));
-    Some((text, output.as_str().into(), is_files))
+    let output = file.build?.output()?.as_str().into();
+    Some((text, output, file.spec.is_some_and(|it| it.is_files)))
 }
 
 /// Refuses the sources of a site in the place of the result of its build. A web server would publish all of them.

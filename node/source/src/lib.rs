@@ -8,6 +8,7 @@ pub mod checksum;
 pub mod ci;
 pub mod contents;
 pub mod definition;
+pub mod dockerfile;
 pub mod git;
 pub mod github;
 pub mod image;

@@ -1,8 +1,10 @@
 //! Keys that sign releases and orders: new ones, and that of this server.
 
-use baton_protocol::id::{KeyName, NodeId};
+use std::str::FromStr;
+
+use baton_protocol::id::{GroupName, KeyId, KeyName, MeshId, NodeId};
 use baton_protocol::time::UnixTime;
-use baton_protocol::trust::credential::{Rights, SignedCredential, Signer};
+use baton_protocol::trust::credential::{Credential, Rights, Scope, SignedCredential, Signer};
 use baton_protocol::trust::key::SecretKey;
 
 use super::token;
@@ -24,6 +26,34 @@ pub async fn issue(
     // Without this entry, the key could not be listed or revoked before its first use.
     announce(caller, signer.signed_credential().clone()).await?;
     Ok(signer)
+}
+
+/// Lets a key that signs releases deploy them to a further group. Returns whether it could not do so before.
+pub async fn let_deploy(caller: &Caller, key: KeyId, group: &GroupName) -> Result<bool, Failed> {
+    fn scope<T: Ord + FromStr>(names: Option<Vec<String>>) -> Scope<T> {
+        names.map_or(Scope::All, |it| {
+            Scope::Only(it.iter().filter_map(|it| it.parse().ok()).collect())
+        })
+    }
+    let known = caller.client.credentials().await?.into_iter().find(|it| it.key == key.to_string());
+    let known = known.filter(|it| !it.is_revoked).ok_or_else(|| {
+        Failed::refused("the key of that server is revoked. Give it another: baton key new, and there baton key use")
+    })?;
+    let (deployments, groups) = (scope(Some(known.deployments)), scope(known.groups));
+    if deployments.contains(group) || groups.contains(group) {
+        return Ok(false);
+    }
+    let (root, deployments) =
+        (token::mesh_key(caller)?, deployments.and(Scope::Only([group.clone()].into())));
+    let credential = Credential {
+        mesh: MeshId(root.public()),
+        key,
+        name: known.name.parse().map_err(Failed::error)?,
+        serial: known.serial.saturating_add(1),
+        expires: known.expires.map(UnixTime),
+        rights: Rights { services: scope(known.services), deployments, groups },
+    };
+    announce(caller, SignedCredential::issue(&root, &credential)).await.map(|()| true)
 }
 
 /// Announces a new credential, or its revocation, to the mesh.

@@ -2,7 +2,7 @@
 //! written its secrets into these files.
 
 use std::fs::{File, TryLockError};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use baton_protocol::id::GroupName;
@@ -15,13 +15,18 @@ use baton_files::access::Access;
 use baton_service::systemd::environment;
 
 /// Script of the guard. At the first line or the end of its input, it stops the unit `$0`, deletes the variables in `$2` if nobody has
-/// taken them, and closes its outputs. At the end of its input, it deletes the files in `$1`.
-const SCRIPT: &str = r#"trap '' HUP INT TERM PIPE; read -r ended; systemctl stop "$0"; systemctl reset-failed "$0"; rm -f -- "$2"
+/// taken them and the secrets in `$3`, and closes its outputs. At the end of its input, it deletes the files in `$1`.
+const SCRIPT: &str = r#"trap '' HUP INT TERM PIPE; read -r ended; systemctl stop "$0"; systemctl reset-failed "$0"; rm -rf -- "$2" "$3"
 exec >/dev/null 2>&1; read -r never; rm -rf -- "$1""#;
 
 /// Returns the unit of a group's builds. No group has an @ in its name, so no service has this unit.
 pub(super) fn unit_of(group: &GroupName) -> String {
     format!("baton-build@{group}.service")
+}
+
+/// Returns the directory in memory with the files that an engine gets for a build.
+pub(super) fn handed_to_engine(group: &GroupName) -> PathBuf {
+    environment::of_builds(group.as_str()).with_extension("files")
 }
 
 fn lock_of(unit: &str) -> String {
@@ -56,7 +61,7 @@ impl Guard {
         let _ = systemctl(&["stop", unit]).and_then(|()| systemctl(&["reset-failed", unit]));
         let guard = Command::new("sh")
             .args(["-c", SCRIPT, unit])
-            .args([checkout, &environment::of_builds(group.as_str())])
+            .args([checkout, &environment::of_builds(group.as_str()), &handed_to_engine(group)])
             .stdin(Stdio::piped())
             // The lock is held as long as any process has the file open.
             .stdout(lock)

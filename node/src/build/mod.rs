@@ -1,32 +1,36 @@
-//! Builds of releases. If the `baton.toml` of a repository, or of a directory with `--build`, has a `[build]`, its command runs before the files become a release.
+//! Builds of releases. If the `baton.toml` of a repository, or of a directory with `--build`, has a `[build]`, it runs before the files become a release.
 //!
 //! The files are then those of a stranger. Root reads them next, and must not follow a link out of them.
 //!
-//! * `sources`: the hash of the files before the build; `unit`: runs the command, as a user of its own; `guard`: cleans up after it
+//! * `sources`: the hash of the files before the build; `earlier`: files of another release that make it needless
+//! * `command`, `image`: the two kinds of builds; `layers`: removes what an engine no longer needs
+//! * `unit`: runs either kind, within limits; `guard`: cleans up after it
 
+mod command;
+mod earlier;
 mod guard;
+mod image;
 mod journal;
+mod layers;
 mod sources;
 mod unit;
 
 use std::fs::File;
-use std::io::{ErrorKind, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Instant;
 
 use baton_protocol::artifact::build::{BuildRecord, Choice, EarlierBuild, Wish};
-use baton_protocol::artifact::path::SafePath;
+use baton_protocol::baton_toml::service::{BuildSpec, Recipe};
 use baton_protocol::id::{GroupName, ServiceName, Version};
 
 use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
 use baton_api::wall_clock::date_version;
-use baton_files::access::Access;
-use baton_files::runnable::SERVICE_FILE;
-use baton_source::Source;
 use baton_source::definition::{definition_of, files_of};
+use baton_source::{Source, Temporary};
 use guard::Guard;
 pub(crate) use guard::is_under_way;
+use image::ImageBuild;
 
 /// Result of the step before packing.
 pub enum Built {
@@ -46,11 +50,13 @@ pub struct Files {
     pub record: Option<BuildRecord>,
     /// Process that deletes the files of the build once this value is gone, also if this command is killed.
     _guard: Option<Guard>,
+    /// Directory that has the files, if they are not among the sources.
+    _place: Option<Temporary>,
 }
 
 impl Built {
     fn as_it_is(path: PathBuf, version: Option<Version>) -> Self {
-        Self::Files(Box::new(Files { path, version, record: None, _guard: None }))
+        Self::Files(Box::new(Files { path, version, record: None, _guard: None, _place: None }))
     }
 }
 
@@ -77,10 +83,11 @@ pub async fn run(
     let service = service.or(file.service.as_ref());
     let version = version.or(source.version.as_ref());
     // Without a service and its definition, the daemon refuses the files, and says why.
-    let (Some(build), Some(service), true) = (file.build, service, file.spec.is_some()) else {
+    let (Some(build), Some(service), true) = (&file.build, service, file.spec.is_some()) else {
         return Ok(Built::as_it_is(source.path.clone(), version.cloned()));
     };
-    let (sources, builds) = (sources::hash(&source.path)?, caller.client.builds(&group).await?);
+    let (files, builds) = (sources::hash(&source.path)?, caller.client.builds(&group).await?);
+    let sources = files.with(&text);
     let wish = Wish { service, version, origin: source.origin.as_ref(), sources };
     let version = match wish.choose(&builds.releases) {
         Choice::Reuse(earlier) => return reuse(caller, earlier).await,
@@ -98,34 +105,66 @@ pub async fn run(
             )));
         }
     };
+    let record = BuildRecord { sources, group: group.clone(), variables: builds.variables };
+    let own = builds.releases.iter().filter(|it| it.service == *service);
+    let (path, guard, place) = match earlier::copy(caller, own, files, (&text, &file)).await? {
+        Some(place) => (place.path().to_owned(), None, Some(place)),
+        None => {
+            let (path, guard, place) =
+                make(caller, source, (&text, build), (service, &version), &record).await?;
+            (path, Some(guard), place)
+        }
+    };
+    let (version, record) = (Some(version), Some(record));
+    Ok(Built::Files(Box::new(Files { path, version, record, _guard: guard, _place: place })))
+}
+
+/// Runs a build with the inputs of the `record`. Returns the directory with the result, and what keeps it there.
+async fn make(
+    caller: &Caller,
+    source: &Source,
+    (text, build): (&str, &BuildSpec),
+    (service, version): (&ServiceName, &Version),
+    record: &BuildRecord,
+) -> Result<(PathBuf, Guard, Option<Temporary>), Failed> {
+    let (group, checkout) = (&record.group, &source.path);
     let directory = caller.client.build_directory(&group).await?;
-    caller.tell(|| format!("building {service} in {}", directory.display()));
-    let mut guard = Guard::start(group, &source.path)?;
+    let mut guard = Guard::start(group, checkout)?;
     let variables = take_variables(caller, group).await?;
-    if caller.client.builds(&group).await?.variables != builds.variables {
+    if caller.client.builds(&group).await?.variables != record.variables {
         let message =
             format!("the variables of {group} have just changed; run the same command again");
         return Err(Failed { message, exit: Exit::Conflict });
     }
-    let (begun, commit) = (Instant::now(), source.origin.as_ref().map(|it| it.commit.as_str()));
-    let job = unit::Job {
-        group,
-        directory: &directory,
-        checkout: &source.path,
-        version: &version,
-        commit,
-        variables,
-        build: &build,
+    // A commit comes from a laptop or a CI system, and systemd would split other text into several variables.
+    let commit = source.origin.as_ref().map(|it| it.commit.as_str());
+    let commit = commit.filter(|it| it.chars().all(|it| it.is_ascii_alphanumeric()));
+    let job = unit::Job { group, checkout, version, commit, variables, timeout: build.timeout };
+    let begun = Instant::now();
+    let built = match &build.recipe {
+        Recipe::Command { command, .. } => {
+            caller.tell(|| format!("building {service} in {}", directory.display()));
+            command::run(caller, &job, &directory, command).await.map(|()| None)
+        }
+        Recipe::Image(recipe) => {
+            let build = ImageBuild::of(caller, &job, recipe)?;
+            caller.tell(|| {
+                format!("building {service} from {}, with {}", recipe.dockerfile, build.engine)
+            });
+            build.run(caller, &record.variables, text).await.map(Some)
+        }
     };
-    let built = unit::run(caller, job).await;
     guard.stop_build().await;
-    if let Err(failed) = built {
-        return Err(with_withheld(caller, group, failed).await);
-    }
+    let place = match built {
+        Ok(place) => place,
+        Err(failed) => return Err(with_withheld(caller, group, &build.recipe, failed).await),
+    };
     caller.tell(|| format!("built in {} s", begun.elapsed().as_secs()));
-    let path = output(&source.path, build.output.as_ref(), &text)?;
-    let record = Some(BuildRecord { sources, group: group.clone(), variables: builds.variables });
-    Ok(Built::Files(Box::new(Files { path, version: Some(version), record, _guard: Some(guard) })))
+    let path = match &place {
+        Some(place) => place.path().to_owned(),
+        None => command::output(checkout, build.output(), text)?,
+    };
+    Ok((path, guard, place))
 }
 
 /// Returns the file with the variables of a build, if there are any. It has no name any more, so it vanishes with this process.
@@ -148,7 +187,12 @@ fn difference(
 }
 
 /// Adds advice to a failure that names a variable which the group has, and which builds do not get.
-async fn with_withheld(caller: &Caller, group: &GroupName, mut failed: Failed) -> Failed {
+async fn with_withheld(
+    caller: &Caller,
+    group: &GroupName,
+    recipe: &Recipe,
+    mut failed: Failed,
+) -> Failed {
     let is_named = |name: &str| {
         failed.message.split(|it: char| !it.is_alphanumeric() && it != '_').any(|word| word == name)
     };
@@ -156,8 +200,12 @@ async fn with_withheld(caller: &Caller, group: &GroupName, mut failed: Failed) -
     if let Some(name) =
         variables.into_iter().filter(|it| !it.build).map(|it| it.name).find(|it| is_named(it))
     {
+        let place = match recipe {
+            Recipe::Command { .. } => "build.command",
+            Recipe::Image(_) => "the Dockerfile",
+        };
         failed.message += &format!(
-            "\nBuilds do not get the variable {name}. Give it a dummy value in build.command, or the real one: baton env set {name} -g {group} --build"
+            "\nBuilds do not get the variable {name}. Give it a dummy value in {place}, or the real one: baton env set {name} -g {group} --build"
         );
     }
     failed
@@ -200,52 +248,5 @@ pub fn refuse(source: &Source) -> Result<(), Failed> {
             "the baton.toml of this repository has a [build]. Only `baton deploy` and `baton follow` on a server run it. Or \
              build the files first, and name their directory",
         )),
-    }
-}
-
-/// Returns the directory to release, with a `baton.toml` in it. `definition` is the text of that in the repository.
-fn output(checkout: &Path, inside: Option<&SafePath>, definition: &str) -> Result<PathBuf, Failed> {
-    let Some(inside) = inside else { return Ok(checkout.to_owned()) };
-    let checkout = checkout.canonicalize().map_err(Failed::error)?;
-    let output = checkout.join(inside);
-    // The path changes if any part of it is a link.
-    if !output.is_dir() || output.canonicalize().ok().as_ref() != Some(&output) {
-        return Err(Failed::refused(format!(
-            "the build has made no directory {inside}, which build.output in its baton.toml names"
-        )));
-    }
-    // This fails if there is a link of that name.
-    match Access::Public.new_file(output.join(SERVICE_FILE)) {
-        Ok(mut file) => file.write_all(definition.as_bytes()).map_err(Failed::error)?,
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-        Err(error) => return Err(Failed::error(format!("{}: {error}", output.display()))),
-    }
-    Ok(output)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::symlink;
-
-    use super::*;
-
-    #[test]
-    fn no_link_of_a_build_leads_out_of_its_files() {
-        let (checkout, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let checkout = checkout.path().canonicalize().unwrap();
-        let output = |inside: &str| output(&checkout, Some(&inside.parse().unwrap()), "text");
-        assert!(output("dist").unwrap_err().message.contains("no directory dist"));
-        std::fs::create_dir(checkout.join("dist")).unwrap();
-        assert_eq!(output("dist").unwrap(), checkout.join("dist"));
-        assert_eq!(std::fs::read_to_string(checkout.join("dist/baton.toml")).unwrap(), "text");
-
-        std::fs::create_dir(other.path().join("web")).unwrap();
-        symlink(other.path(), checkout.join("link")).unwrap();
-        assert!(output("link").is_err());
-        assert!(output("link/web").is_err());
-        std::fs::create_dir(checkout.join("out")).unwrap();
-        symlink(other.path().join("new"), checkout.join("out/baton.toml")).unwrap();
-        output("out").unwrap();
-        assert!(!other.path().join("new").exists());
     }
 }

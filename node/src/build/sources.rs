@@ -10,17 +10,31 @@ use ignore::WalkBuilder;
 
 use baton_api::exit::Failed;
 use baton_files::parallel;
+use baton_files::runnable::SERVICE_FILE;
 use baton_files::walk::HISTORY;
 
 /// Bits of a mode that count: the kind of the file, and the rights that a release can have.
 const MODE_BITS: u32 = libc::S_IFMT | 0o755;
 
+/// Hash of the files of a project, without its `baton.toml`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Sources(blake3::Hash);
+
+impl Sources {
+    /// Returns the hash of the files together with the text of a `baton.toml`.
+    pub(super) fn with(self, definition: &str) -> ChunkHash {
+        ChunkHash(*blake3::keyed_hash(self.0.as_bytes(), definition.as_bytes()).as_bytes())
+    }
+}
+
 /// Hashes the path, kind, mode and content of everything in a directory. Times and owners differ in each checkout, and do not count.
 /// Unlike packing, this takes any name, because the release may have only the output of the build. Blocks.
-pub(super) fn hash(directory: &Path) -> Result<ChunkHash, Failed> {
+pub(super) fn hash(directory: &Path) -> Result<Sources, Failed> {
     let mut walk = WalkBuilder::new(directory);
     walk.standard_filters(false)
-        .filter_entry(|it| it.file_name() != HISTORY)
+        .filter_entry(|it| {
+            it.file_name() != HISTORY && (it.depth(), it.file_name()) != (1, SERVICE_FILE.as_ref())
+        })
         .sort_by_file_name(Ord::cmp);
     let paths: Result<Vec<_>, _> =
         walk.build().skip(1).map(|it| it.map(ignore::DirEntry::into_path)).collect();
@@ -28,7 +42,7 @@ pub(super) fn hash(directory: &Path) -> Result<ChunkHash, Failed> {
         hash_one(directory, path)
             .map_err(|error| Failed::refused(format!("{}: {error}", path.display())))
     })?;
-    Ok(ChunkHash(*blake3::hash(hashes.as_flattened()).as_bytes()))
+    Ok(Sources(blake3::hash(hashes.as_flattened())))
 }
 
 fn hash_one(directory: &Path, path: &Path) -> io::Result<[u8; 32]> {
@@ -84,7 +98,9 @@ mod tests {
                 .unwrap()
                 .success()
         );
-        hash(directory.path()).unwrap()
+        hash(directory.path())
+            .unwrap()
+            .with(&fs::read_to_string(directory.path().join(SERVICE_FILE)).unwrap())
     }
 
     proptest! {

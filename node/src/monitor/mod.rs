@@ -3,8 +3,9 @@
 //! * `overview`: the state that `baton status` and the web page show; `health`: self-checks, for `baton doctor`
 //! * `events`: what has happened; `notifications`: sends it to people; `metrics`: figures for Prometheus
 //! * `queries`: questions between the monitors of two nodes; `fitness`: the one that a plan asks; `output`: that of `baton logs`;
-//!   `site`: what a user gets
+//!   `site`: what a user gets; `builder`: the inputs of a build
 
+pub(crate) mod builder;
 pub(crate) mod data;
 pub(crate) mod events;
 pub(crate) mod fitness;

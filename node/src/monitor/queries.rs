@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::health::{self, SelfCheck};
 use super::notifications::Notifier;
-use super::{Monitor, data, fitness, output, site, storage};
+use super::{Monitor, builder, data, fitness, output, site, storage};
 use crate::driver::{AnswerQuery, LEADER_ANSWERS_WITHIN, QueryReply};
 use baton_api::Question;
 use baton_api::health::{MeshHealth, NodeHealth};
@@ -41,6 +41,9 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
         }
         if let Ok(question) = serde_json::from_slice::<output::Question>(question) {
             return question.answer(from, node, Arc::clone(&config), &reads);
+        }
+        if let Ok(question) = serde_json::from_slice::<builder::Question>(question) {
+            return QueryReply::Now(question.answer(from, node, &config).unwrap_or_default());
         }
         if question == health::QUESTION {
             let Ok(place) = Arc::clone(&self_checks).try_acquire_owned() else {

@@ -6,7 +6,7 @@ use std::path::Path;
 use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::id::GroupName;
 
-use super::change::{Change, NewFile, Rights};
+use super::change::{Change, NewFile, Rights, output};
 use super::{Plan, Request};
 use baton_api::systemctl::systemctl;
 use baton_files::engine::Engine;
@@ -58,10 +58,17 @@ pub(super) fn add_to(
             other.name()
         ));
     }
+    match engine_of(kind) {
+        Some(engine) => add_engine(plan, engine),
+        None => add_site(plan, request, kind, settings),
+    }
+}
+
+pub(super) fn engine_of(kind: GroupKind) -> Option<Engine> {
     match kind {
-        GroupKind::Docker => add_engine(plan, Engine::Docker, "docker.io"),
-        GroupKind::Podman => add_engine(plan, Engine::Podman, "podman"),
-        GroupKind::Static | GroupKind::Php => add_site(plan, request, kind, settings),
+        GroupKind::Docker => Some(Engine::Docker),
+        GroupKind::Podman => Some(Engine::Podman),
+        GroupKind::Static | GroupKind::Php => None,
     }
 }
 
@@ -83,9 +90,17 @@ fn add_packages(plan: &mut Plan, packages: Vec<&'static str>) -> Result<(), Stri
     Ok(())
 }
 
-fn add_engine(plan: &mut Plan, engine: Engine, package: &'static str) -> Result<(), String> {
+pub(super) fn add_engine(plan: &mut Plan, engine: Engine) -> Result<(), String> {
     engine.obstacle().map_or(Ok(()), Err)?;
-    add_packages(plan, Vec::from_iter(engine.program().is_err().then_some(package)))?;
+    // Debian 12 has no package docker-buildx, because its Docker has BuildKit itself.
+    let is_offered = |package| output(&["apt-cache", "show", package]).is_ok();
+    let packages = match engine {
+        _ if engine.program().is_ok() => Vec::new(),
+        Engine::Docker if is_offered("docker-buildx") => vec!["docker.io", "docker-buildx"],
+        Engine::Docker => vec!["docker.io"],
+        Engine::Podman => vec!["podman"],
+    };
+    add_packages(plan, packages)?;
     if engine == Engine::Docker && systemctl(&["is-active", "docker"]).is_err() {
         plan.changes.push(Change::run(&["systemctl", "enable", "--now", "docker"]));
     }

@@ -15,7 +15,7 @@ use baton_protocol::id::GroupName;
 use serde::{Deserialize, Serialize};
 
 use baton_files::paths::DEFAULT_CONFIG;
-use baton_host::config::{self, Config, GroupConfig, edit};
+use baton_host::config::{self, Config, edit};
 use change::Change;
 use model::Model;
 
@@ -30,6 +30,9 @@ pub struct Request {
     pub kind: Option<GroupKind>,
     /// Server to imitate.
     pub like: Option<Model>,
+    /// Whether the server only builds the group's releases, and runs none.
+    #[serde(default)]
+    pub only_builds: bool,
 }
 
 /// Changes that this server still needs. After a failure or a kill, a new plan has the remaining ones.
@@ -55,28 +58,34 @@ impl Plan {
     /// The server cannot be prepared, for the returned reason.
     pub fn of(request: &Request) -> Result<Self, String> {
         let (group, before) = (&request.group, config_text()?);
-        let tables = request
-            .like
-            .iter()
-            .map(|it| it.table.clone())
-            .chain(request.kind.map(|it| kind::table(group, it)));
+        let unreadable = |error| format!("{DEFAULT_CONFIG}: {error}");
+        let served = request.kind.filter(|_| !request.only_builds);
+        let tables = request.like.iter().map(|it| it.table.clone());
         let mut after = before.clone();
-        for table in tables {
-            after = edit::with_keys(&after, group, &table)
-                .map_err(|it| format!("{DEFAULT_CONFIG}: {it}"))?;
+        for table in tables.chain(served.map(|it| kind::table(group, it))) {
+            after = edit::with_keys(&after, group, &table).map_err(unreadable)?;
         }
-        let settings = settings_in(&after, group)?;
+        let engine = request.kind.and_then(kind::engine_of);
+        if let Some(engine) = engine {
+            after = edit::with_builds(&after, group, engine).map_err(unreadable)?;
+        }
+        let config = config_in(&after)?;
         let mut plan = Self { changes: Vec::new(), notes: Vec::new() };
         if let Some(model) = &request.like {
             model.add_to(&mut plan)?;
         }
-        if let Some(kind) = request.kind {
-            kind::add_to(&mut plan, request, kind, &settings)?;
+        match (served.zip(config.groups.get(group)), config.builds.get(group)) {
+            (Some((kind, settings)), _) => kind::add_to(&mut plan, request, kind, settings)?,
+            (None, Some(engine)) => kind::add_engine(&mut plan, *engine)?,
+            (None, None) => {}
         }
         // The last change, so that the daemon never has a group that cannot run.
         if after != before {
-            let table =
-                edit::only_group(&after, group).map_err(|it| it.to_string())?.unwrap_or_default();
+            let mut table =
+                edit::only_group(&after, group).map_err(unreadable)?.unwrap_or_default();
+            if let Some(engine) = config.builds.get(group) {
+                table = edit::with_builds(&table, group, *engine).map_err(unreadable)?;
+            }
             plan.changes.push(Change::Configure { text: after, table });
         }
         Ok(plan)
@@ -107,14 +116,13 @@ fn config_text() -> Result<String, String> {
     }
 }
 
-/// Returns the settings that a daemon would have for a group with this `node.toml`.
-fn settings_in(text: &str, group: &GroupName) -> Result<GroupConfig, String> {
+/// Returns the configuration that a daemon would have with this `node.toml`.
+fn config_in(text: &str) -> Result<Config, String> {
     let failed = |error: std::io::Error| format!("a temporary file: {error}");
     let file = baton_files::access::temporary_file(std::env::temp_dir(), "node").map_err(failed)?;
     baton_files::access::Access::Private.write(&file, text).map_err(failed)?;
-    let loaded = Config::load(Some(file.path()), |_| None, |_| None).map_err(|error| {
+    Config::load(Some(file.path()), |_| None, |_| None).map_err(|error| {
         let why = error.to_string().replace(&*file.path().to_string_lossy(), DEFAULT_CONFIG);
         format!("the new lines do not fit its configuration: {why}")
-    });
-    loaded?.groups.remove(group).ok_or_else(|| format!("{DEFAULT_CONFIG} has no [groups.{group}]"))
+    })
 }

@@ -12,7 +12,7 @@ use baton_protocol::id::GroupName;
 use serde::{Deserialize, Serialize};
 
 use super::change::{Change, NewFile, Rights, entry, output};
-use super::{Plan, config_text, settings_in};
+use super::{Plan, config_in, config_text};
 use baton_api::systemctl::systemctl;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG, is_database};
 use baton_host::config::{GroupConfig, edit};
@@ -50,7 +50,10 @@ impl Model {
         let text = config_text()?;
         let table = edit::only_group(&text, group).map_err(|it| it.to_string())?;
         let table = table.ok_or_else(|| format!("{DEFAULT_CONFIG} has no [groups.{group}], so there is nothing to copy. Leave out --like"))?;
-        let settings = settings_in(&text, group)?;
+        let settings = config_in(&text)?
+            .groups
+            .remove(group)
+            .ok_or_else(|| format!("its node.toml has no [groups.{group}]"))?;
         let port = settings.vars.get("port").and_then(|it| it.parse().ok());
         let mut model = Self { table, port, ..Self::default() };
         if settings.unit.is_adopted() {

@@ -16,7 +16,7 @@ use crate::fleet::command::{Direction, Order};
 use crate::fleet::job::RunId;
 use crate::fleet::maintenance::{MaintenanceKind, WorkState};
 use crate::fleet::policy::PolicyChange;
-use crate::fleet::settings::definition::Layout;
+use crate::fleet::settings::definition::{Builder, Layout};
 use crate::fleet::settings::revision::Change;
 use crate::fleet::signed_command::OutsideOrder;
 use crate::fleet::task::TaskOutcome;
@@ -213,6 +213,8 @@ pub enum Operation {
         servers: Vec<NodeName>,
         /// Further servers beside its balancers.
         balancers: Vec<NodeName>,
+        /// New place of its builds.
+        builder: Option<Builder<NodeName>>,
         /// Person who gives the order.
         person: String,
     },

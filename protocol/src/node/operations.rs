@@ -10,7 +10,7 @@ use crate::fleet::level::Rise;
 use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::rollout::Rollout;
 use crate::fleet::settings::SettingsCommand;
-use crate::fleet::settings::definition::{Definition, DefinitionOrder};
+use crate::fleet::settings::definition::{Builder, Definition, DefinitionOrder};
 use crate::fleet::way_back::LimitsOrder;
 use crate::id::{Generation, GroupName, NodeId, NodeName, RequestId};
 use crate::level::Level;
@@ -70,12 +70,17 @@ impl Node {
             Operation::SetGroup { group, change, person } => {
                 Command::SetGroup { group, change, person }
             }
-            Operation::DefineGroup { group, layout, servers, balancers, person } => {
+            Operation::DefineGroup { group, layout, servers, balancers, builder, person } => {
                 let ids = |names: &[NodeName]| {
                     names.iter().map(|it| self.named(it)).collect::<Result<_, _>>()
                 };
-                let added =
-                    Definition { layout, servers: ids(&servers)?, balancers: ids(&balancers)? };
+                let builder = match builder {
+                    Some(Builder::Server(name)) => Some(Builder::Server(self.named(&name)?)),
+                    Some(Builder::Any) => Some(Builder::Any),
+                    None => None,
+                };
+                let (servers, balancers) = (ids(&servers)?, ids(&balancers)?);
+                let added = Definition { layout, servers, balancers, builder };
                 Command::Settings(SettingsCommand::Define(DefinitionOrder { group, added, person }))
             }
             Operation::ChangeSettings(change) => Command::Settings(SettingsCommand::Change(change)),

@@ -9,6 +9,7 @@ use crate::fleet::event::Refusal;
 use crate::fleet::settings::edit::Edit;
 use crate::fleet::settings::keys::Secret;
 use crate::fleet::settings::{BuildComparison, BuildVariables, SettingsCommand, WantedSettings};
+use crate::id::NodeId;
 use crate::id::{GroupName, ReleaseId, RevisionId};
 use crate::level::Level;
 use crate::node::Node;
@@ -138,6 +139,15 @@ impl Node {
     /// Returns the variables for a build of a group, as far as this node can read them.
     pub fn build_variables(&self, group: &GroupName) -> BuildVariables {
         self.fleet().build_variables(group, &self.holders())
+    }
+
+    /// Returns these variables for another server; `None` unless it is the group's builder.
+    pub fn variables_for_builder(
+        &self,
+        group: &GroupName,
+        asker: NodeId,
+    ) -> Option<BuildVariables> {
+        self.fleet().variables_for_builder(group, asker, &self.holders())
     }
 
     /// Begins the comparison of earlier builds with one for `group`, by the values that this node can read.

@@ -7,18 +7,20 @@ use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::{BalancerSetup, DefinitionRequest, SettingsRequest};
 use baton_node::preparation::Request;
-use baton_protocol::fleet::settings::definition::{GroupKind, Layout};
+use baton_protocol::fleet::settings::definition::{Builder, GroupKind, Layout};
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::level::Level;
 use serde_json::json;
 
+use super::builder;
 use crate::context::Shared;
 use crate::laptop::relay::Relay;
 use crate::output::done;
-use crate::preparation::{self, Consent};
+use crate::preparation::{self, Consent, Server};
 use crate::settings::{
     LOOK_EVERY, await_joined, await_serving, view_among, view_of, warn_of_effects,
 };
+use crate::ssh::destination;
 use crate::ssh::mesh::Mesh;
 use crate::value::parse_item;
 
@@ -51,6 +53,9 @@ pub struct Arguments {
     /// Programs that run the releases, unless they are plain processes: nginx for a static site, nginx and PHP-FPM, or an engine for images.
     #[arg(long, ignore_case = true, value_parser = preparation::kinds())]
     kind: Option<GroupKind>,
+    /// Server that builds the releases, so that those with users need not: one of the mesh, USER@HOST of a new one, or none. It gets the variables of builds, and a key that deploys to this group.
+    #[arg(long, value_name = "SERVER", value_parser = destination)]
+    builder: Option<String>,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -66,7 +71,7 @@ pub struct Options {
     /// Port on which a new release starts beside the old one.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     second_port: Option<u16>,
-    /// Further paths in the service's directory that outlast a release, and that it may write to, such as uploads. In a container, they lie in the image's WORKDIR.
+    /// Further paths in the service's directory that outlast a release, and that it may write to, such as uploads. In a container, they lie in the image's WORKDIR, unless they begin with a slash.
     #[arg(long, value_name = "PATH", value_delimiter = ',')]
     persist: Vec<String>,
     /// Say that each server is meant to have its own files in the paths of --persist; `--separate-files=false` revokes this.
@@ -112,24 +117,29 @@ impl Options {
 }
 
 /// Prepares the servers of a group that has a kind. With `--kind`, these are all its servers, and otherwise those that it names.
-async fn prepare(shared: &Shared, mesh: &Mesh, arguments: &Arguments) -> Result<(), Failed> {
+/// Returns the name of a new builder.
+async fn prepare(
+    shared: &Shared,
+    mesh: &Mesh,
+    arguments: &Arguments,
+) -> Result<Option<String>, Failed> {
     let (group, status) = (&arguments.group, mesh.status().await?);
     let before = view_among(status.groups, group).map(|it| it.settings).unwrap_or_default();
-    let Some(kind) = arguments.kind.or(before.kind) else { return Ok(()) };
+    let (kind, host) = (arguments.kind.or(before.kind), arguments.builder.as_deref());
+    if kind.is_none() && host.is_none() {
+        return Ok(None);
+    }
     // The mesh would refuse these, but only after the servers have been changed.
     if status.level.is_none_or(|it| Level(it.mesh) < Level::FIFTH) {
-        return Err(Failed::refused("--kind needs level 5 of the mesh: baton level raise"));
+        let option = if kind.is_some() { "--kind" } else { "--builder" };
+        return Err(Failed::refused(format!(
+            "{option} needs level 5 of the mesh: baton level raise"
+        )));
     }
     let added = arguments.options.definition();
     let (port, second_port) =
         (added.port.or(before.port), added.second_port.or(before.second_port));
-    let layout = Layout {
-        port,
-        second_port,
-        persist: added.persist,
-        kind: Some(kind),
-        separate_files: None,
-    };
+    let layout = Layout { port, second_port, persist: added.persist, kind, separate_files: None };
     layout.check().map_err(Failed::refused)?;
     let present = mesh
         .nodes()
@@ -137,7 +147,7 @@ async fn prepare(shared: &Shared, mesh: &Mesh, arguments: &Arguments) -> Result<
         .into_iter()
         .filter(|it| it.groups.iter().any(|it| it == group.as_str()));
     let present = Vec::from_iter(present.filter_map(|it| it.name.parse::<NodeName>().ok()));
-    if before.port.is_some_and(|it| Some(it) != port) && !present.is_empty() {
+    if kind.is_some() && before.port.is_some_and(|it| Some(it) != port) && !present.is_empty() {
         return Err(Failed::refused(format!(
             "the servers of {group} are prepared for their port. Create another group with the new one"
         )));
@@ -146,21 +156,44 @@ async fn prepare(shared: &Shared, mesh: &Mesh, arguments: &Arguments) -> Result<
     names.extend(present.into_iter().filter(|_| arguments.kind.is_some()));
     names.sort();
     names.dedup();
-    let servers = preparation::members(shared, mesh, group, &names).await?;
-    let request = Request { group: group.clone(), port, kind: Some(kind), like: None };
-    preparation::prepare(shared, servers, &request, arguments.consent.yes).await.map(drop)
+    names.retain(|_| kind.is_some());
+    let mut servers = preparation::members(shared, mesh, group, &names).await?;
+    let host = host.or(before.builder.as_deref().filter(|_| arguments.kind.is_some()));
+    let builder = match host.filter(|it| *it != builder::NONE) {
+        Some(host) => Some(builder::enter(shared, mesh, group, host).await?),
+        None => None,
+    };
+    let only_builds =
+        builder.clone().filter(|builder| servers.iter().all(|it| it.name != builder.name));
+    let name = only_builds.as_ref().map(|it| it.name.clone());
+    servers.extend(only_builds);
+    let request = |server: &Server| {
+        let only_builds = name.as_ref() == Some(&server.name);
+        Request { group: group.clone(), port, kind, like: None, only_builds }
+    };
+    preparation::prepare(shared, servers, request, arguments.consent.yes).await?;
+    let Some(builder) = builder.filter(|_| arguments.builder.is_some()) else { return Ok(None) };
+    builder::authorize(shared, mesh, group, &builder).await?;
+    Ok(Some(builder.name))
 }
 
 /// Prepares the servers, defines the group, and waits for its servers and its balancers.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let mesh = Mesh::of(shared)?;
-    if arguments.consent.prepares() {
-        prepare(shared, &mesh, &arguments).await?;
-    }
+    let name = match arguments.consent.prepares() {
+        true => prepare(shared, &mesh, &arguments).await?,
+        false => None,
+    };
+    let builder = name.or_else(|| arguments.builder.clone());
     if let Mesh::There(server) = &mesh {
-        return Relay::typed()?.run(server).await;
+        return Relay::typed()?.with_option("--builder", builder.as_deref()).run(server).await;
     }
     let Arguments { group, servers, balancers, kind, options, .. } = arguments;
+    let builder = match builder.as_deref() {
+        Some(builder::NONE) => Some(Builder::Any),
+        Some(name) => Some(Builder::Server(name.parse().map_err(Failed::refused)?)),
+        None => None,
+    };
     let client = shared.client();
     let before = view_of(shared, &group).await.ok().map(|it| it.settings);
     if !balancers.is_empty() && before.is_none() && (options.port.is_none() || servers.is_empty()) {
@@ -171,6 +204,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let request = DefinitionRequest {
         servers: servers.clone(),
         balancers: balancers.clone(),
+        builder: builder.clone(),
         kind,
         ..options.definition()
     };
@@ -198,6 +232,15 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         lines.insert(0, await_serving(shared, &group, &servers).await?);
     }
     let view = view_of(shared, &group).await?;
+    let former = before
+        .as_ref()
+        .and_then(|it| it.builder.as_ref())
+        .filter(|it| view.settings.builder.as_ref() != Some(it));
+    lines.extend(former.map(|it| format!("{it} keeps its key, which deploys to {group}. To revoke it: baton key list, and baton key remove")));
+    lines.extend(builder.map(|it| match it {
+        Builder::Server(name) => format!("{name} builds for {group}"),
+        Builder::Any => format!("the servers of {group} build its releases"),
+    }));
     warn_of_effects(shared, &group).await;
     if view.members == 0 {
         lines.push(format!(

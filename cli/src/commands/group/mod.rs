@@ -1,5 +1,6 @@
 //! `baton group`: creates, shows, sets and removes groups.
 
+mod builder;
 mod create;
 mod remove;
 

@@ -16,7 +16,7 @@ use crate::output::done;
 use crate::preparation::{self, Consent, Server};
 use crate::settings::{await_joined, await_serving, view_among, warn_of_effects};
 use crate::ssh::destination;
-use crate::ssh::mesh::{Mesh, Step};
+use crate::ssh::mesh::Mesh;
 use crate::ssh::setup::Servers;
 
 /// Add servers to a group, and wait until they serve.
@@ -78,8 +78,13 @@ pub async fn run(
         .map(|it| it.parse())
         .collect::<Result<Vec<NodeName>, _>>()
         .map_err(Failed::refused)?;
-    let request =
-        Request { group: group.clone(), port: settings.port.or(port), kind: settings.kind, like };
+    let request = Request {
+        group: group.clone(),
+        port: settings.port.or(port),
+        kind: settings.kind,
+        like,
+        only_builds: false,
+    };
     let prepares = consent.prepares() && (request.kind.is_some() || request.like.is_some());
     let mut entered = if prepares {
         preparation::members(shared, &mesh, group, &servers).await?
@@ -87,21 +92,14 @@ pub async fn run(
         Vec::new()
     };
     if !new.is_empty() {
-        if !mesh.take::<bool>(Step::CanAdmit).await? {
-            return Err(Failed::refused(
-                "only the server that founded the mesh can let a new one in: run this there. If it is lost: baton recover",
-            ));
-        }
-        let new = Servers::members(new, package);
-        let new = if shared.laptop.is_some() { new.open()? } else { new.connect().await? };
-        for (name, access) in new.add(shared, &mesh).await? {
+        for (name, access) in Servers::admit(shared, &mesh, new, package, true).await? {
             let reloads = settings.servers.contains(name.as_str());
             entered.push(Server { name: name.to_string(), access, reloads });
             servers.push(name);
         }
     }
     if prepares {
-        preparation::prepare(shared, entered, &request, consent.yes).await?;
+        preparation::prepare(shared, entered, |_| request.clone(), consent.yes).await?;
     }
     if let Mesh::There(server) = &mesh {
         let names = Vec::from_iter(servers.iter().map(NodeName::as_str)).join(",");

@@ -47,14 +47,19 @@ pub async fn run(shared: &Shared, Arguments { group, kind, port, yes }: Argument
             "{group} has no kind, and a plain process needs no preparation. Otherwise add --kind"
         ))
     })?;
-    let request =
-        Request { group: group.clone(), port: port.or(known.port), kind: Some(kind), like: None };
+    let request = Request {
+        group: group.clone(),
+        port: port.or(known.port),
+        kind: Some(kind),
+        like: None,
+        only_builds: false,
+    };
     let here = Server {
         name: "this server".to_owned(),
         access: Mesh::Here(shared.clone()),
         reloads: true,
     };
-    let changed = preparation::prepare(shared, vec![here], &request, yes).await?;
+    let changed = preparation::prepare(shared, vec![here], |_| request.clone(), yes).await?;
     done(
         shared.output,
         json!({"group": group, "changed": changed}),

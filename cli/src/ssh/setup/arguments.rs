@@ -5,14 +5,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use baton_api::exit::Failed;
+use baton_protocol::id::NodeName;
 use baton_protocol::trust::certificate::MemberRole;
 use clap::ArgGroup;
 
 use super::host::Host;
 use super::inventory::Inventory;
 use super::{Connected, run_all};
+use crate::context::Shared;
 use crate::package::Offer;
 use crate::ssh::login::UNKNOWN_HOST_KEY;
+use crate::ssh::mesh::{Mesh, Step};
 use crate::ssh::{Input, Remote, caller, destination, run_here};
 
 /// Other servers to set up.
@@ -39,6 +42,24 @@ pub struct Servers {
 }
 
 impl Servers {
+    /// Installs baton on machines, and lets them into the mesh. Returns their names there, and the way to each.
+    pub async fn admit(
+        shared: &Shared,
+        mesh: &Mesh,
+        hosts: Vec<String>,
+        package: Vec<PathBuf>,
+        gives_keys: bool,
+    ) -> Result<Vec<(NodeName, Mesh)>, Failed> {
+        if !mesh.take::<bool>(Step::CanAdmit).await? {
+            return Err(Failed::refused(
+                "only the server that founded the mesh can let a new one in: run this there. If it is lost: baton recover",
+            ));
+        }
+        let new = Self::members(hosts, package);
+        let new = if shared.laptop.is_some() { new.open()? } else { new.connect().await? };
+        Connected { gives_keys, ..new }.add(shared, mesh).await
+    }
+
     /// Returns these hosts, as `--with` names them.
     pub fn members(members: Vec<String>, package: Vec<PathBuf>) -> Self {
         Self { members, witnesses: Vec::new(), inventory: None, limit: Vec::new(), package }
@@ -69,7 +90,9 @@ impl Servers {
             }
         }
         match failures.is_empty() {
-            true => Ok(Connected { offer, here: Vec::new(), servers, founder: None }),
+            true => {
+                Ok(Connected { offer, here: Vec::new(), servers, founder: None, gives_keys: true })
+            }
             false => Err(Failed::refused(format!("{}\nNothing was changed", failures.join("\n")))),
         }
     }
@@ -90,7 +113,7 @@ impl Servers {
             }
         }
         if failures.is_empty() {
-            return Ok(Connected { offer, here, servers, founder: None });
+            return Ok(Connected { offer, here, servers, founder: None, gives_keys: true });
         }
         let mut lines: Vec<_> = failures.into_iter().map(|failed| failed.message).collect();
         if lines.iter().filter(|line| line.contains(UNKNOWN_HOST_KEY)).count() > 1 {

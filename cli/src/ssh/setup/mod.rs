@@ -8,7 +8,7 @@ mod founder;
 mod host;
 mod inventory;
 mod known;
-mod server;
+pub mod server;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -69,6 +69,8 @@ pub struct Connected {
     servers: Vec<(Host, Arc<Remote>)>,
     /// Server on which a laptop has founded the mesh.
     founder: Option<Joined>,
+    /// Whether the new members get keys for orders.
+    gives_keys: bool,
 }
 
 #[derive(Serialize)]
@@ -95,7 +97,7 @@ impl Connected {
 
     /// Installs baton on each server and lets it into the mesh.
     async fn join_all(self, shared: &Shared, mesh: &Mesh) -> Result<(Vec<Joined>, Status), Failed> {
-        let Self { offer, servers, founder, .. } = self;
+        let Self { offer, servers, founder, gives_keys, .. } = self;
         let set_up = |(host, remote)| {
             set_up((shared.clone(), mesh.clone()), Arc::clone(&offer), host, remote)
         };
@@ -110,7 +112,8 @@ impl Connected {
         servers.splice(..0, founder);
         let completed = mesh.take(Step::Complete).await;
         // Also if a server is not reached from everywhere: a person corrects that without repeating this command.
-        let status = match (give_keys(shared, mesh, &servers, deployers).await, completed) {
+        let keyed = if gives_keys { servers.as_slice() } else { &[] };
+        let status = match (give_keys(shared, mesh, keyed, deployers).await, completed) {
             (Ok(true), _) => mesh.take(Step::Complete).await?,
             (Ok(false), completed) => completed?,
             // The first failure explains the second one.

@@ -115,6 +115,11 @@ pub async fn give_key(mesh: &Mesh, server: &Remote, rights: Rights) -> Result<bo
     if server.run("test -e /var/lib/baton/signing.key", Input::Nothing)?.succeeded {
         return Ok(false);
     }
+    replace_key(mesh, server, rights).await.map(|()| true)
+}
+
+/// Gives the server a new key. It keeps the file of an earlier one.
+pub async fn replace_key(mesh: &Mesh, server: &Remote, rights: Rights) -> Result<(), Failed> {
     let host = &server.host;
     let failed = |why: &str| {
         Failed::error(format!("{host}: it gets no key for orders: {why}\nThen repeat this command"))
@@ -124,5 +129,5 @@ pub async fn give_key(mesh: &Mesh, server: &Remote, rights: Rights) -> Result<bo
     let key: String = mesh.take(Step::Key(name, rights)).await?;
     // The server may have an earlier baton, which knows only this name.
     let ended = server.run("baton credential use", Input::Text(&key))?;
-    ended.succeeded.then_some(true).ok_or_else(|| failed(last_line(&ended.stderr)))
+    ended.succeeded.then_some(()).ok_or_else(|| failed(last_line(&ended.stderr)))
 }

@@ -149,8 +149,12 @@ impl GroupSettings {
             self.overridden
                 .extend((self.second_port != layout.second_port).then_some("second_port"));
         }
-        self.group_persist =
-            Vec::from_iter(layout.persist.iter().filter_map(|it| unit::persisted(it).ok()));
+        let checked = |text: &String| match text.strip_prefix('/') {
+            Some(_) if self.container.is_none() => None,
+            Some(inner) => unit::persisted(inner).ok().map(|it| Path::new("/").join(it)),
+            None => unit::persisted(text).ok(),
+        };
+        self.group_persist = layout.persist.iter().filter_map(checked).collect();
     }
 
     /// Gives the group a `directory` if it needs one, and with it the group's paths of `persist`.

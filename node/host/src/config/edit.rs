@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use baton_files::engine::Engine;
 use baton_protocol::id::GroupName;
 use toml_edit::{Array, DocumentMut, Item, Table, TableLike, TomlError, Value};
 
@@ -153,6 +154,19 @@ pub fn with_keys(text: &str, group: &GroupName, other: &str) -> Result<String, T
     changed(text, |document| {
         if let Some((table, wanted)) = table_of(document, group).zip(wanted) {
             add_missing(table, wanted);
+        }
+    })
+}
+
+/// Returns the text of a config file that allows the builds of a group. An engine that it names for them stays.
+///
+/// # Errors
+/// The text is not TOML.
+pub fn with_builds(text: &str, group: &GroupName, engine: Engine) -> Result<String, TomlError> {
+    changed(text, |document| {
+        let builds = document.entry("builds").or_insert_with(|| Item::Table(Table::new()));
+        if let Some(builds) = builds.as_table_like_mut() {
+            builds.entry(group.as_str()).or_insert_with(|| value(&engine.to_string()));
         }
     })
 }

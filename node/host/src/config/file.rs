@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use baton_files::engine::Engine;
 use baton_protocol::id::{GateName, GroupName};
 use baton_protocol::text::nearest;
 use toml::Spanned;
@@ -29,6 +30,7 @@ type Gates = BTreeMap<GateName, GateConfig>;
 #[derive(Default)]
 pub(super) struct Tables {
     pub(super) groups: Groups,
+    pub(super) builds: BTreeMap<GroupName, Engine>,
     pub(super) gates: Gates,
     pub(super) notifications: Notifications,
 }
@@ -50,6 +52,7 @@ pub(super) fn lay(path: &Path, layers: &mut Layers) -> Result<Tables, ConfigErro
     for (name, value) in root.get_ref() {
         match (name.get_ref().as_ref(), table::find(name.get_ref())) {
             ("groups", _) => tables.groups = source.groups(value)?,
+            ("builds", _) => tables.builds = source.builds(value)?,
             ("gates", _) => tables.gates = source.gates(value)?,
             ("notifications", _) => tables.notifications = source.notifications(value)?,
             (_, Some(key)) => {
@@ -61,7 +64,7 @@ pub(super) fn lay(path: &Path, layers: &mut Layers) -> Result<Tables, ConfigErro
                 let known: Vec<_> = KEYS
                     .iter()
                     .map(|key| key.name)
-                    .chain(["groups", "gates", "notifications"])
+                    .chain(["groups", "builds", "gates", "notifications"])
                     .collect();
                 return Err(source.unknown(name, word.to_owned(), nearest(word, &known)));
             }
@@ -312,6 +315,22 @@ impl Text<'_> {
             }
         }
         Ok(hooks)
+    }
+
+    fn builds(
+        &self,
+        value: &Spanned<DeValue<'_>>,
+    ) -> Result<BTreeMap<GroupName, Engine>, ConfigError> {
+        let mut builds = BTreeMap::new();
+        for (name, value) in
+            self.table("builds", value, "a table with lines such as web = \"docker\"")?
+        {
+            let key = format!("builds.{}", name.get_ref());
+            let wrong = |why| ConfigError::Value { at: self.at(name), key: key.clone(), why };
+            let group = name.get_ref().parse::<GroupName>().map_err(|it| wrong(it.to_string()))?;
+            builds.insert(group, self.parsed(&key, value, str::parse)?);
+        }
+        Ok(builds)
     }
 
     fn gates(&self, value: &Spanned<DeValue<'_>>) -> Result<Gates, ConfigError> {

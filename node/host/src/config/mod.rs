@@ -25,6 +25,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use baton_files::engine::Engine;
 use baton_protocol::id::{GateName, GroupName, NodeName, ZoneName};
 use baton_protocol::swarm::Bandwidth;
 use baton_protocol::trust::token::{JoinToken, TOKEN_ADDRESS_BYTES_MAX, TokenError};
@@ -86,6 +87,8 @@ pub struct Config {
     pub groups: BTreeMap<GroupName, GroupConfig>,
     /// Sources of these settings.
     pub sources: GroupSources,
+    /// Groups whose Dockerfiles may be built here, each with its engine.
+    pub builds: BTreeMap<GroupName, Engine>,
     /// Gates that this node measures.
     pub gates: BTreeMap<GateName, GateConfig>,
     /// Web page, metrics and log.
@@ -223,6 +226,7 @@ impl Config {
             },
             groups: sources.resolve(&data_dir),
             sources,
+            builds: tables.builds,
             gates: tables.gates,
             monitoring: MonitoringConfig {
                 web_listen: layers.need("web_listen", address_or_off)?,

@@ -52,6 +52,13 @@ pub fn is_tracked(directory: &Path, path: &Path) -> bool {
     answer(directory, &["ls-files", "--error-unmatch"], Some(path)).is_some()
 }
 
+/// Returns whether git ignores a path below `directory`, and does not track it.
+pub fn is_ignored(directory: &Path, path: &str) -> bool {
+    let mut git = git(directory);
+    git.args(["check-ignore", "--quiet", "--", path]).stderr(Stdio::null());
+    git.status().is_ok_and(|it| it.success())
+}
+
 /// Returns the files below `directory` that git tracks or would add, also those in submodules; `None` outside of a repository.
 pub fn files(directory: &Path) -> Option<Vec<PathBuf>> {
     let mut git = git(directory);

@@ -13,6 +13,20 @@ const MATCHES_MAX: usize = 200;
 /// Directories that a `*` does not stand for, because they have the code of others, or tests.
 const FOREIGN: [&str; 6] = ["node_modules", "vendor", "venv", "env", "tests", "test"];
 
+/// Files at the top of an application.
+const MANIFESTS: [&str; 10] = [
+    "package.json",
+    "pyproject.toml",
+    "requirements.txt",
+    "Gemfile",
+    "go.mod",
+    "Cargo.toml",
+    "composer.json",
+    "pom.xml",
+    "build.gradle",
+    "mix.exs",
+];
+
 /// Directory with the sources of an application.
 pub(super) struct Project(pub PathBuf);
 
@@ -43,6 +57,45 @@ impl Project {
     /// Returns whether git tracks a file.
     pub(super) fn tracks(&self, path: &str) -> bool {
         crate::git::is_tracked(&self.0, Path::new(path))
+    }
+
+    /// Returns the words of the project's name.
+    pub(super) fn words(&self) -> Vec<String> {
+        let name = self.0.file_name().unwrap_or_default().to_string_lossy();
+        name.split(|it: char| !it.is_ascii_alphanumeric())
+            .filter(|it| it.len() > 2)
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// Returns whether a directory has a file that lists the packages of an application.
+    pub(super) fn has_application(&self, directory: &str) -> bool {
+        MANIFESTS.iter().any(|it| self.0.join(directory).join(it).exists())
+    }
+
+    /// Returns whether a build would find a source of `COPY`. Of a pattern, only the directory must exist.
+    pub(super) fn has_source(&self, context: &str, source: &str) -> bool {
+        // An engine takes the top of the context for its own parent.
+        let parts = source
+            .split('/')
+            .skip_while(|it| matches!(*it, "." | ".."))
+            .take_while(|it| !it.contains(['*', '?', '[']));
+        let path = super::declared::joined(context, &Vec::from_iter(parts).join("/"));
+        path.is_some_and(|it| {
+            self.0.join(&it).exists() && (it.is_empty() || !crate::git::is_ignored(&self.0, &it))
+        })
+    }
+
+    /// Returns whether a path is a file of the project, or has any. Hidden ones only keep an empty directory in git.
+    pub(super) fn has_own_files(&self, path: &str) -> bool {
+        let has_files = self.0.join(path).is_file() || !self.names(Path::new(path), "*").is_empty();
+        has_files && self.tracks(path)
+    }
+
+    /// Returns the text of a file as it is.
+    pub(super) fn read_whole(&self, path: &str) -> Result<String, String> {
+        let path = Some(self.0.join(path)).filter(|it| it.is_file()).ok_or("it is no file")?;
+        baton_files::saved::read(&path, FILE_BYTES_MAX).map_err(|it| it.to_string())
     }
 
     /// Returns the sorted names in a directory that match a pattern.

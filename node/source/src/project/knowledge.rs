@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-/// Files with entries, in the order in which they are tried. Most projects have a `package.json` for their assets, and many a Dockerfile.
+/// Files with entries, in the order in which they are tried. Most projects have a `package.json` for their assets.
 const FILES: [&str; 6] = [
     include_str!("frameworks/python.toml"),
     include_str!("frameworks/ruby.toml"),
@@ -48,7 +48,7 @@ pub(super) struct Rule {
     /// Commands of a shell.
     pub build: Vec<String>,
     pub output: Option<String>,
-    /// Words of a command, separated by spaces, as in `tasks` and `workers`.
+    /// Words of a command, with the quotes of a shell, as in `tasks` and `workers`.
     pub run: Option<String>,
     pub env: BTreeMap<String, String>,
     pub tasks: BTreeMap<String, String>,

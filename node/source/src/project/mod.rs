@@ -1,10 +1,14 @@
-//! Proposal of a `baton.toml` for a project, from the files by which its kind is known.
+//! Proposal of a `baton.toml` for a project, from what it declares, and from the files by which its kind is known.
 //!
+//! * `declared`: what it tells other tools; `image`: its Dockerfile; `preference`: the proposals from these
 //! * `frameworks/`: an entry for each kind; `knowledge`: their form
 //! * `recognition`: applies them to the project's `files`; `proposal`: the result
 
+mod declared;
 mod files;
+mod image;
 mod knowledge;
+mod preference;
 mod proposal;
 mod recognition;
 #[cfg(test)]
@@ -20,6 +24,7 @@ use baton_api::exit::Failed;
 use baton_files::access::Access;
 use baton_files::runnable::SERVICE_FILE;
 use files::Project;
+use image::{Candidate, Fitness};
 use knowledge::Knowledge;
 pub use proposal::Proposal;
 use recognition::Recognition;
@@ -27,34 +32,98 @@ use recognition::Recognition;
 /// Longest name that is made of a directory's name.
 const NAME_CHARS_MAX: usize = 30;
 
+/// Dockerfile that a proposal is to build.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wanted<'a> {
+    /// The project's one for production, if it has any.
+    Best,
+    /// The one at this path in the project.
+    Named(&'a str),
+    /// None: the release is a plain process, or files.
+    Plain,
+}
+
 /// Looks at a project, and proposes its `baton.toml`.
 ///
 /// # Errors
 /// The project is of no known kind, or has a file that cannot be read.
-pub fn propose(directory: &Path, service: Option<ServiceName>) -> Result<Proposal, Failed> {
+pub fn propose(
+    directory: &Path,
+    service: Option<ServiceName>,
+    wanted: Wanted<'_>,
+) -> Result<Proposal, Failed> {
     let refused = |why: String| Failed::refused(format!("{}: {why}", directory.display()));
     let project = Project(directory.canonicalize().map_err(|it| refused(it.to_string()))?);
-    let found = Recognition::of(&project, &Knowledge::load().map_err(Failed::error)?);
-    let mut proposal = found.map_err(refused)?.ok_or_else(|| {
-        refused(
-            "baton does not know how this project runs in production. `baton new --help` lists the kinds that it knows. Begin with: \
-             baton config example baton.toml >baton.toml"
-                .to_owned(),
-        )
-    })?;
-    let ignored = WorkingCopy::of(&project.0).and_then(|it| it.ignored());
-    proposal.exclude_ignored(&ignored.map_err(|it| refused(it.to_string()))?);
-    proposal.service = service.map_or_else(|| name_of(&project.0), |it| it.to_string());
+    let (declared, knowledge) =
+        (declared::all(&project), Knowledge::load().map_err(Failed::error)?);
+    let framework = Recognition::of(&project, &knowledge);
+    let (mut candidates, mut passed) = (Vec::new(), Vec::new());
+    for path in image::find(&project) {
+        match Candidate::of(&project, &path, &declared) {
+            Ok(candidate) => candidates.push(candidate),
+            Err(why) => passed.push(format!("{path}, which cannot be read: {why}")),
+        }
+    }
+    candidates.sort_by_key(Candidate::rank);
+    let is_good = |it: &Candidate| match it.fitness {
+        Fitness::Fit => true,
+        Fitness::Doubtful(_) => matches!(framework, Ok(None)),
+        Fitness::Unfit(_) => false,
+    };
+    let chosen = match wanted {
+        Wanted::Best if candidates.first().is_some_and(is_good) => Some(candidates.remove(0)),
+        Wanted::Best | Wanted::Plain => None,
+        Wanted::Named(path) => {
+            let inside = declared::joined("", path).filter(|_| !path.starts_with('/'));
+            let path = inside.ok_or_else(|| {
+                refused(format!("--dockerfile {path} is not a path inside the project"))
+            })?;
+            candidates.retain(|it| it.build.dockerfile != path);
+            Some(
+                Candidate::of(&project, &path, &declared)
+                    .map_err(|why| refused(format!("{path}: {why}")))?,
+            )
+        }
+    };
+    passed.extend(candidates.iter().map(|Candidate { build, fitness, .. }| match fitness {
+        Fitness::Fit => build.dockerfile.clone(),
+        Fitness::Doubtful(why) | Fitness::Unfit(why) => {
+            format!("{}, which {why}", build.dockerfile)
+        }
+    }));
+    let passed = (!passed.is_empty())
+        .then(|| format!("{}. To build one: baton new --dockerfile PATH", passed.join("; ")));
+    let mut proposal = match chosen {
+        Some(chosen) => {
+            Proposal::for_image(&project, chosen, &declared, framework.unwrap_or_default())
+        }
+        None => {
+            let mut proposal = framework.map_err(refused)?.ok_or_else(|| {
+                refused(format!(
+                    "baton does not know how this project runs in production. `baton new --help` lists the kinds that it knows. Begin with: \
+                     baton config example baton.toml >baton.toml{}",
+                    passed.as_ref().map(|it| format!("\nNot used: {it}")).unwrap_or_default()
+                ))
+            })?;
+            proposal.prefer(&declared, &candidates);
+            let ignored = WorkingCopy::of(&project.0).and_then(|it| it.ignored());
+            proposal.exclude_ignored(&ignored.map_err(|it| refused(it.to_string()))?);
+            proposal
+        }
+    };
+    proposal.unused.extend(passed);
+    let own = || name_from(&project.0.file_name()?.to_string_lossy());
+    proposal.service =
+        service.map(|it| it.to_string()).or_else(own).unwrap_or_else(|| "web".to_owned());
     Ok(proposal)
 }
 
-fn name_of(directory: &Path) -> String {
-    let name = directory.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
-    let words = name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
+/// Returns the name for a service, a worker or a task that is most like a text.
+fn name_from(text: &str) -> Option<String> {
+    let text = text.to_ascii_lowercase();
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
     let name: String = words.collect::<Vec<_>>().join("-").chars().take(NAME_CHARS_MAX).collect();
-    name.trim_end_matches('-')
-        .parse::<ServiceName>()
-        .map_or_else(|_| "web".to_owned(), |it| it.to_string())
+    name.trim_end_matches('-').parse::<ServiceName>().ok().map(|it| it.to_string())
 }
 
 /// Writes the proposed file, and returns its path.

@@ -1,11 +1,12 @@
 //! Proposed `baton.toml`, with the lines for `node.toml` and what a person must check.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Value, value};
 
+use super::declared::Build;
 use super::knowledge::{Kind, Rule};
 
 /// Paths that no release needs: secrets, logs and the settings of editors. Names without a slash count at any depth.
@@ -24,8 +25,14 @@ const IGNORED_MAX: usize = 100;
 pub struct Proposal {
     pub(super) service: String,
     /// Values of all rules that have applied.
-    all: Rule,
-    parts: Vec<String>,
+    pub(super) all: Rule,
+    pub(super) parts: Vec<String>,
+    /// Build of the image, for a Dockerfile.
+    pub(super) image: Option<Build>,
+    /// Things that the project declares, and that the file does not use.
+    pub unused: Vec<String>,
+    /// Variables that the project names, and that the file does not set.
+    pub variables: BTreeSet<String>,
 }
 
 fn list<T: AsRef<str>>(words: impl IntoIterator<Item = T>) -> Item {
@@ -117,7 +124,7 @@ impl Proposal {
     pub(super) fn exclude_ignored(&mut self, ignored: &[(PathBuf, bool)]) {
         let all = &self.all;
         // `exclude` applies to the output, all of which is a result.
-        if all.output.is_some() || self.kind() == Kind::Image {
+        if all.output.is_some() {
             return;
         }
         let results = Vec::from_iter(
@@ -151,6 +158,14 @@ impl Proposal {
     }
 
     fn excluded(&self) -> Vec<String> {
+        // This keeps them on the laptop. What the image gets is the matter of `.dockerignore`.
+        if self.kind() == Kind::Image {
+            return ALWAYS_EXCLUDED
+                .into_iter()
+                .filter(|it| it.starts_with(".env"))
+                .map(str::to_owned)
+                .collect();
+        }
         let usual = ALWAYS_EXCLUDED
             .map(str::to_owned)
             .into_iter()
@@ -230,20 +245,24 @@ impl Proposal {
         let keys = table([
             ("vars", Some(pairs(&BTreeMap::from([("port".to_owned(), port.to_owned())])))),
             ("directory", (!is_image).then(|| value(format!("{parent}/{service}")))),
-            ("persist", Some(list(&all.persist))),
+            ("persist", (!is_image).then(|| list(&all.persist))),
             ("user", all.user.as_ref().map(value)),
         ]);
         let secrets = all
             .secrets
             .as_ref()
             .map(|it| format!("env_file = \"/etc/{service}.env\" # with {it}\n"));
-        let engine = if is_image { "[groups.web.container]\nengine = \"docker\"\n" } else { "" };
+        let engine = if is_image {
+            "[groups.web.container]\nengine = \"docker\"\n[builds]\nweb = \"docker\"\n"
+        } else {
+            ""
+        };
         format!("[groups.web]\n{keys}{}{engine}", secrets.unwrap_or_default())
     }
 
-    /// Returns the command that deploys the project from its directory.
-    pub fn next_command(&self) -> &'static str {
-        if self.kind() == Kind::Image { "baton deploy --image IMAGE" } else { "baton deploy" }
+    /// Returns the path of the Dockerfile that is built, if any.
+    pub fn dockerfile(&self) -> Option<&str> {
+        self.image.as_ref().map(|it| it.dockerfile.as_str())
     }
 
     /// Returns the commands that set up the group; none if a person must put a file on each server, such as `wp-config.php`.
@@ -276,6 +295,9 @@ impl Proposal {
             persist.unwrap_or_default()
         );
         let secrets = all.secrets.as_deref().or(dotenv.first().map(|_| "the lines of .env"));
+        let secrets = (!self.variables.is_empty() && secrets.is_none())
+            .then_some("the variables that it needs")
+            .or(secrets);
         [create]
             .into_iter()
             .chain(secrets.map(|it| format!("baton env import -g web <FILE # with {it}")))
@@ -285,7 +307,7 @@ impl Proposal {
     /// Returns the text of the file.
     pub fn text(&self) -> String {
         let all = &self.all;
-        let words = |command: &String| list(command.split_whitespace());
+        let words = |command: &String| list(shlex::split(command).unwrap_or_default());
         let commands = |named: &BTreeMap<String, String>, each_server: bool| {
             let entry = |(name, command)| {
                 table([
@@ -297,8 +319,11 @@ impl Proposal {
             (!named.is_empty()).then(|| named.iter().map(entry).collect::<ArrayOfTables>().into())
         };
         let env = ("env", Some(pairs(&all.env)));
+        let run = table([("command", all.run.as_ref().map(words)), env.clone()]);
+        let beside_image =
+            (self.kind() == Kind::Image && !run.is_empty()).then(|| run.clone().into());
         let (section, service) = match self.kind() {
-            Kind::Process => ("run", table([("command", all.run.as_ref().map(words)), env])),
+            Kind::Process => ("run", run),
             Kind::Files => ("files", table([env])),
             Kind::Image => (
                 "container",
@@ -311,10 +336,27 @@ impl Proposal {
                 )]),
             ),
         };
-        let build = table([
-            ("command", Some(list(["sh", "-c", &all.build.join(" && ")]))),
-            ("output", all.output.as_ref().map(value)),
-        ]);
+        let build = match &self.image {
+            Some(Build { dockerfile, context, target, args }) => table([
+                ("dockerfile", Some(value(dockerfile))),
+                ("context", context.as_ref().map(value)),
+                ("target", target.as_ref().map(value)),
+                (
+                    "args",
+                    Some(list(
+                        args.iter()
+                            .filter_map(|(name, it)| Some(format!("{name}={}", it.as_ref()?))),
+                    )),
+                ),
+            ]),
+            None => table([
+                (
+                    "command",
+                    (!all.build.is_empty()).then(|| list(["sh", "-c", &all.build.join(" && ")])),
+                ),
+                ("output", all.output.as_ref().filter(|_| !all.build.is_empty()).map(value)),
+            ]),
+        };
         // `[ready]` comes last, so that a person can add its keys at the end.
         let file = table([
             ("service", Some(value(&self.service))),
@@ -322,7 +364,8 @@ impl Proposal {
             ("assets", Some(list(&all.assets))),
             ("writable", Some(list(&all.writable))),
             (section, Some(service.into())),
-            ("build", (!all.build.is_empty()).then(|| build.into())),
+            ("run", beside_image),
+            ("build", (!build.is_empty()).then(|| build.into())),
             ("task", commands(&all.tasks, all.each_server)),
             ("worker", commands(&all.workers, false)),
             ("ready", Some(self.ready().into())),

@@ -1,3 +1,5 @@
+mod declared;
+
 use baton_protocol::baton_toml::service::{Probe, ServiceFile, parse};
 
 use super::knowledge::{Condition, Rule};
@@ -16,7 +18,7 @@ fn project(files: &[(&str, &str)]) -> (tempfile::TempDir, PathBuf) {
 /// Returns the proposal for a project with these files, and its file as baton reads it.
 fn proposed(files: &[(&str, &str)]) -> (Proposal, ServiceFile) {
     let (_root, directory) = project(files);
-    let proposal = propose(&directory, None).unwrap();
+    let proposal = propose(&directory, None, Wanted::Best).unwrap();
     let path = write(&directory, &proposal).unwrap();
     assert!(write(&directory, &proposal).unwrap_err().message.contains("stays as it is"));
     let file = parse(&std::fs::read_to_string(path).unwrap()).unwrap();
@@ -81,10 +83,7 @@ fn django_whose_settings_come_from_the_environment_is_not_taken_for_its_manual()
     assert_eq!(proposal.found(), "Django with migrations, static files");
     assert!(proposal.text().contains("DJANGO_SETTINGS_MODULE = \"diary.settings.base\""));
     assert!(
-        file.build
-            .unwrap()
-            .command
-            .concat()
+        format!("{:?}", file.build)
             .contains("&& DIARY_SECRET_KEY=build venv/bin/python manage.py collectstatic")
     );
 }
@@ -101,7 +100,7 @@ fn static_files_that_git_has_are_not_collected_again() {
                 .unwrap()
                 .success()
         );
-        propose(project.path(), None).unwrap().text().contains("collectstatic")
+        propose(project.path(), None, Wanted::Best).unwrap().text().contains("collectstatic")
     };
     std::fs::write(project.path().join(MANAGE.0), MANAGE.1).unwrap();
     assert!(collects_after(
@@ -299,7 +298,7 @@ fn each_kind_of_project_gets_a_file_that_starts_and_probes_it() {
             "Go|./server|dist|/healthz",
         ),
         (&[("Cargo.toml", "[package]\nname = \"shop\"")], "Rust|./server|dist|/"),
-        (&[("Dockerfile", "FROM nginx\nexpose 80/tcp\n"), ("index.html", "")], "a Dockerfile|||/"),
+        (&[("Dockerfile", "FROM nginx\ncopy . /www\n"), ("index.html", "")], "a Dockerfile|||/"),
         (&[("index.html", "")], "a static site|||/"),
     ];
     for (files, wanted) in kinds {
@@ -316,7 +315,7 @@ fn each_kind_of_project_gets_a_file_that_starts_and_probes_it() {
         let words = spec.run.command.join(" ");
         assert!(words.ends_with(command) && words.is_empty() == command.is_empty(), "{text}");
         assert_eq!(
-            file.build.and_then(|it| it.output).as_ref().map_or("", |it| it.as_str()),
+            file.build.as_ref().and_then(|it| it.output()).map_or("", |it| it.as_str()),
             output
         );
         assert!(!spec.needs_own_unit() && !spec.ready.question.accepts(302), "{text}");
@@ -362,7 +361,7 @@ fn wordpress_keeps_its_ignored_core_and_leaves_out_ignored_secrets() {
 fn a_file_that_cannot_be_read_is_named_with_the_reason() {
     let (_root, directory) =
         project(&[("package.json", "{\n\"scripts\": {},\n}"), ("index.html", "")]);
-    let refusal = propose(&directory, None).unwrap_err().message;
+    let refusal = propose(&directory, None, Wanted::Best).unwrap_err().message;
     assert!(refusal.contains("package.json cannot be read: trailing comma at line 3"), "{refusal}");
 }
 

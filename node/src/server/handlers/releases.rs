@@ -9,6 +9,7 @@ use baton_protocol::node::{Failure, Operation};
 
 use super::{Body, Node, Reply, look, parsed};
 use crate::driver::{NodeHandle, Seed, SeedError};
+use crate::monitor::builder;
 use baton_api::problem::{Problem, ProblemKind};
 use baton_api::request::SeedRequest;
 use baton_api::view;
@@ -56,11 +57,12 @@ pub(crate) async fn build_directory(
     Path(group): Path<String>,
 ) -> Reply<PathBuf> {
     let group: GroupName = parsed(&group)?;
+    let handed = builder::inputs(&node, &group).await?.map(|it| it.directory);
     if !node.publishes() {
         return Err(Problem::refused(SeedError::NotAPublisher));
     }
-    if let Some(unit) = node.unit(&group) {
-        return Ok(Json(unit.directory.clone()));
+    if let Some(directory) = handed.or_else(|| Some(node.unit(&group)?.directory.clone())) {
+        return Ok(Json(directory));
     }
     if !systemd::runs_this_process() {
         let text = "the [build] in its baton.toml needs systemd, which has not started baton here. Build the files first, and \

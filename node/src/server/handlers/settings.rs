@@ -14,7 +14,7 @@ use baton_protocol::node::Operation;
 use baton_protocol::trust::key::SecretKey;
 
 use super::{Body, Node, Reply, look, operate, parsed};
-use crate::monitor::fitness;
+use crate::monitor::{builder, fitness};
 use crate::reload::Reloader;
 use baton_api::problem::Problem;
 use baton_api::request::Accepted;
@@ -47,12 +47,20 @@ pub(crate) async fn define(
         separate_files,
         servers,
         balancers,
+        builder,
         person,
     } = body;
     let layout = Layout { port, second_port, persist, kind, separate_files };
     operate(
         &node,
-        Operation::DefineGroup { group: parsed(&group)?, layout, servers, balancers, person },
+        Operation::DefineGroup {
+            group: parsed(&group)?,
+            layout,
+            servers,
+            balancers,
+            builder,
+            person,
+        },
     )
     .await
 }
@@ -179,7 +187,10 @@ pub(crate) async fn build_variables(
     Path(group): Path<String>,
 ) -> Reply<Option<PathBuf>> {
     let name: GroupName = parsed(&group)?;
-    let Json(variables) = look(&node, move |this, _| this.build_variables(&name)).await?;
+    let variables = match builder::inputs(&node, &name).await? {
+        Some(inputs) => inputs.variables,
+        None => look(&node, move |this, _| this.build_variables(&name)).await?.0,
+    };
     if let Some((name, _)) = variables.iter().find(|(_, (_, value))| value.is_none()) {
         return Err(Problem::refused(format!(
             "the build needs the variable {name}, which this server cannot read: deploy on a server of {group}"

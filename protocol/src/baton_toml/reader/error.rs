@@ -104,8 +104,13 @@ pub enum SpecError {
     #[error("{0} jobs: at most {JOBS_MAX} are allowed in one release")]
     TooManyJobs(usize),
     /// `build.command` names no program.
-    #[error("build.command: name a program, such as [\"make\"]")]
+    #[error(
+        "build.command: name a program, such as [\"make\"]. Or write: dockerfile = \"Dockerfile\""
+    )]
     NoBuildCommand,
+    /// The keys of `[build]` do not fit together.
+    #[error("build: {0}")]
+    Build(&'static str),
     /// `build.output` is not a path inside the repository.
     #[error(
         "build.output: \"{0}\" is not a directory inside the repository, such as dist. To release all files, remove this line"

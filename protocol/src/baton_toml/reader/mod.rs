@@ -1,9 +1,10 @@
 //! Parser for `baton.toml`, the service definition.
 //!
 //! * `check`, `addresses`: what a definition must satisfy; `error`: why one is refused; `variables`: the values of each node
-//! * `values`: what people write in more than one way
+//! * `build`: the section of that name; `values`: what people write in more than one way
 
 mod addresses;
+mod build;
 mod check;
 mod error;
 #[cfg(test)]
@@ -28,6 +29,8 @@ use crate::limits::SERVICE_FILE_BYTES_MAX;
 
 pub use addresses::http_port;
 use addresses::{check_port, host_port, ip_port};
+use build::RawBuild;
+pub use build::{BuildSpec, ImageRecipe, Recipe};
 pub use error::SpecError;
 use values::{RawSignal, signal_of, with_host};
 use variables::map_texts;
@@ -59,17 +62,6 @@ pub struct ServiceFile {
     pub build: Option<BuildSpec>,
     /// Patterns, as in `.gitignore`, of the paths that stay out of the release.
     pub exclude: Vec<String>,
-}
-
-/// Command that makes the files of a release from those of a repository.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BuildSpec {
-    /// Program and its arguments.
-    pub command: Vec<String>,
-    /// Directory to release; `None` for all files.
-    pub output: Option<SafePath>,
-    /// Time that the command may take. After that it is killed.
-    pub timeout: Duration,
 }
 
 #[derive(Deserialize)]
@@ -177,17 +169,6 @@ struct RawJob {
     timeout: Option<String>,
 }
 
-#[derive(Deserialize)]
-struct RawBuild {
-    #[serde(deserialize_with = "values::command")]
-    command: Vec<String>,
-    output: Option<String>,
-    timeout: Option<String>,
-}
-
-/// Time that a build may take by default.
-const BUILD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-
 /// Time that a task or a run of a job may take by default.
 const TASK_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
@@ -229,7 +210,7 @@ const SECTIONS: [(&str, &[&str]); 10] = [
     ("drain", &["listen", "timeout", "on_timeout", "balancer_delay"]),
     ("task", &["name", "command", "when", "each_server", "timeout"]),
     ("job", &["name", "schedule", "command", "timeout"]),
-    ("build", &["command", "output", "timeout"]),
+    ("build", &["command", "output", "dockerfile", "context", "target", "args", "timeout"]),
     ("worker", &["name", "command", "env", "stop_signal", "stop_timeout"]),
     ("container", &["port", "entrypoint", "user", "memory", "cpus", "arguments"]),
 ];
@@ -251,7 +232,7 @@ pub fn parse(text: &str) -> Result<ServiceFile, SpecError> {
     let mut raw: RawFile = toml::from_str(text).map_err(malformed)?;
     let service =
         raw.service.take().map(|name| name.parse().map_err(SpecError::Service)).transpose()?;
-    let build = raw.build.take().map(build_of).transpose()?;
+    let build = raw.build.take().map(|it| it.checked(raw.container.is_some())).transpose()?;
     let exclude = core::mem::take(&mut raw.exclude);
     let spec = raw.has_service().then(|| spec_of(raw)).transpose()?;
     Ok(ServiceFile { service, spec, build, exclude })
@@ -326,19 +307,6 @@ fn jobs_of(raw: Vec<RawJob>) -> Result<Vec<JobSpec>, SpecError> {
         Ok(JobSpec { title, command })
     };
     raw.into_iter().map(job_of).collect()
-}
-
-fn build_of(raw: RawBuild) -> Result<BuildSpec, SpecError> {
-    let RawBuild { command, output, timeout } = raw;
-    if command.first().is_none_or(String::is_empty) {
-        return Err(SpecError::NoBuildCommand);
-    }
-    let timeout = some_span("build.timeout", timeout, BUILD_TIMEOUT)?;
-    if timeout > SPAN_MAX {
-        return Err(SpecError::TooLong("build.timeout"));
-    }
-    let output = output.map(directory).transpose().map_err(SpecError::BuildOutput)?;
-    Ok(BuildSpec { command, output, timeout })
 }
 
 /// Parses the path of a directory, which people also write as `./dist/`. The error is the text.

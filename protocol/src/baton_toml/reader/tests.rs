@@ -182,15 +182,32 @@ fn tasks_keep_their_order_and_have_names_of_their_own() {
 }
 
 #[test]
+fn a_dockerfile_is_built_from_inside_the_project_whatever_the_spelling() {
+    let file = |keys: &str| parse(&format!("[container]\n[ready]\ntcp = 80\n[build]\n{keys}"));
+    let clean = file("dockerfile = 'app/Dockerfile'\nargs = ['N=1']").unwrap();
+    assert_eq!(file("dockerfile = './app/Dockerfile'\ncontext = '.'\nargs = { N = 1 }"), Ok(clean));
+    for (keys, said) in [
+        ("dockerfile = '../Dockerfile'", "build.dockerfile"),
+        ("dockerfile = 'D'\ncontext = '/etc'", "build.context"),
+        ("dockerfile = 'D'\ntarget = 'a --network=host'", "build.target"),
+        ("dockerfile = 'D'\nargs = ['=1']", "build.args"),
+        ("dockerfile = 'D'\ncommand = ['make']", "remove command"),
+        ("command = ['make']\ntarget = 'a'", "need: dockerfile"),
+    ] {
+        assert!(file(keys).unwrap_err().to_string().contains(said), "{keys}");
+    }
+    assert!(parse("[build]\ndockerfile = 'D'").unwrap_err().to_string().contains("[container]"));
+}
+
+#[test]
 fn a_build_needs_a_program_and_releases_a_directory_inside_the_repository() {
     let build = |more: &str| parse(&format!("[build]\ncommand = ['make']\n{more}"));
     let parsed = |more: &str| build(more).unwrap().build.unwrap();
     let least = parsed("");
-    assert_eq!((least.output.as_ref(), least.timeout.as_secs()), (None, 1800));
+    assert_eq!((least.output(), least.timeout.as_secs()), (None, 1800));
     let output = |path: &str| build(&format!("output = '{path}'"));
     for good in ["web/dist", "./web/dist/"] {
-        let output = output(good).unwrap().build.unwrap().output.unwrap();
-        assert_eq!(output.as_str(), "web/dist");
+        assert_eq!(output(good).unwrap().build.unwrap().output().unwrap().as_str(), "web/dist");
     }
     for bad in ["", ".", "/", "/srv", "../other", "dist/../.."] {
         assert_eq!(output(bad), Err(SpecError::BuildOutput(bad.to_owned())));

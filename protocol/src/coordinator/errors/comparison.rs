@@ -131,7 +131,8 @@ impl Comparison<'_> {
             }
             if found.certainty() == Certainty::Alike {
                 let (tried, measure) = (symptom.as_failures(latest), symptom.as_failures(usual));
-                found.alone = Assessment { certainty: Certainty::Doubtful, tried, measure, has_ended: false };
+                found.alone =
+                    Assessment { certainty: Certainty::Doubtful, tried, measure, has_ended: false };
             }
         }
         Some(found)
@@ -211,7 +212,8 @@ impl Comparison<'_> {
         if all.served == 0 && all.failed > 0 && self.before.share() <= 0.25 {
             let certainty = if all.failed > 2 { Certainty::Suspect } else { Certainty::Doubtful };
             if certainty > found.certainty() {
-                found.alone = Assessment { certainty, tried: all, measure: self.before, has_ended: false };
+                found.alone =
+                    Assessment { certainty, tried: all, measure: self.before, has_ended: false };
             }
         }
         found

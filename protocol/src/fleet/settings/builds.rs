@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::definition::Builder;
 use super::keys::Secret;
 use crate::artifact::header::Header;
 use crate::fleet::Fleet;
-use crate::id::{GroupName, KeyId};
+use crate::id::{GroupName, KeyId, NodeId};
 use crate::trust::key::SecretKey;
 
 /// Variables that a build for a group gets: the key of the change that has set each, and the value if it can be read here.
@@ -38,6 +39,28 @@ impl Fleet {
             .into_iter()
             .map(|(name, it)| (name.clone(), (it.key, values.remove(&name))))
             .collect()
+    }
+
+    /// Returns the member that an order has named for the builds of a group.
+    pub fn builder_of(&self, name: &GroupName) -> Option<NodeId> {
+        self.builder(self.groups.get(name)?.settings.definition.as_ref()?.builder?)
+    }
+
+    /// Returns the server of a place, as long as it is a member.
+    pub fn builder(&self, place: Builder<NodeId>) -> Option<NodeId> {
+        let Builder::Server(node) = place else { return None };
+        self.members.get(&node).filter(|it| !it.has_left).map(|_| node)
+    }
+
+    /// Returns the variables that the `holders` may hand to the server `asker`; `None` unless that is the builder. It gets no key,
+    /// because one key opens all values of a change, also those of the service.
+    pub fn variables_for_builder(
+        &self,
+        name: &GroupName,
+        asker: NodeId,
+        holders: &[&SecretKey],
+    ) -> Option<BuildVariables> {
+        (self.builder_of(name) == Some(asker)).then(|| self.build_variables(name, holders))
     }
 
     /// Begins the comparison with a build for `group`.

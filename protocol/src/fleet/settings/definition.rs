@@ -21,6 +21,19 @@ pub struct Definition {
     pub servers: BTreeSet<NodeId>,
     /// Servers that may give the group to the balancer beside them.
     pub balancers: BTreeSet<NodeId>,
+    /// Place of the builds; `None` if nobody has named one.
+    #[serde(default, with = "Field::<5>")]
+    pub builder: Option<Builder<NodeId>>,
+}
+
+/// Place at which the releases of a group are built.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Builder<T> {
+    /// The server of the group that runs the deployment.
+    Any,
+    /// This server, which need not be in the group.
+    Server(T),
 }
 
 /// Ports and paths of a service. A daemon starts anew when they change.
@@ -94,7 +107,7 @@ pub struct DefinitionOrder {
 impl Definition {
     /// Returns whether the definition names any server.
     pub fn names_servers(&self) -> bool {
-        !self.servers.is_empty() || !self.balancers.is_empty()
+        !self.servers.is_empty() || !self.balancers.is_empty() || self.builder.is_some()
     }
 
     pub(super) fn without_servers(&self) -> Self {
@@ -107,6 +120,7 @@ impl Definition {
         self.layout.persist.extend(added.layout.persist.iter().cloned());
         self.layout.kind = added.layout.kind.or(self.layout.kind);
         self.layout.separate_files = added.layout.separate_files.or(self.layout.separate_files);
+        self.builder = added.builder.or(self.builder);
         self.servers.extend(&added.servers);
         self.balancers.extend(&added.balancers);
         self
@@ -142,14 +156,17 @@ impl Layout {
             return Err(format!("persist has at most {PERSIST_MAX} paths"));
         }
         let fits = |it: char| !it.is_control() && !" :%\"'\\$".contains(it);
+        // Such a path lies in a container, and never on the server.
+        let may_be_absolute = self.kind.is_some_and(|it| !it.is_site());
         let is_valid = |path: &&String| {
+            let inner = path.strip_prefix('/').filter(|_| may_be_absolute).unwrap_or(path);
             path.len() <= PATH_COMPONENT_BYTES_MAX
                 && path.chars().all(fits)
-                && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
+                && inner.split('/').all(|part| !matches!(part, "" | "." | ".."))
         };
         self.persist.iter().find(|path| !is_valid(path)).map_or(Ok(()), |path| {
             Err(format!(
-                "{:?} is not a path inside the service's directory, such as uploads, without a space or one of : % $ \" ' \\",
+                "{:?} is not a path inside the service's directory, such as uploads, without a space or one of : % $ \" ' \\. A full path needs --kind docker or podman",
                 crate::text::shorten(path, 60)
             ))
         })
@@ -191,7 +208,11 @@ impl Fleet {
 
     /// Checks that the tokens of the named servers allow them the group.
     fn check_named(&self, name: &GroupName, added: &Definition) -> Result<(), Refusal> {
-        let servers = added.servers.iter().map(|node| (node, true));
+        let builder = match &added.builder {
+            Some(Builder::Server(node)) => Some(node),
+            _ => None,
+        };
+        let servers = added.servers.iter().chain(builder).map(|node| (node, true));
         for (node, serves) in servers.chain(added.balancers.iter().map(|node| (node, false))) {
             let member = self.members.get(node).filter(|it| !it.has_left);
             let member =

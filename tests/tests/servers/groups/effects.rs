@@ -30,8 +30,16 @@ struct Row {
 const SETTINGS: [&str; 5] = ["--port", "--persist", "--var", "env", "--second-port"];
 
 /// Options that have no effect on a service. The tests of the preparation have them.
-const OTHERS: [&str; 7] =
-    ["--servers", "--balancer", "--kind", "--yes", "--prepared", "--separate-files", "--help"];
+const OTHERS: [&str; 8] = [
+    "--servers",
+    "--balancer",
+    "--builder",
+    "--kind",
+    "--yes",
+    "--prepared",
+    "--separate-files",
+    "--help",
+];
 
 const SCRIPT: &str = "/cgi-bin/show";
 

@@ -57,7 +57,7 @@ fn say(server: &Server, line: &str, code: i32) -> String {
 }
 
 /// Starts these machines beside a laptop, and makes `web1` and `web2` a mesh with the witness `lb1`, where nginx runs.
-fn from_laptop(system: System, more: &[&str]) -> Option<Lab> {
+pub(crate) fn from_laptop(system: System, more: &[&str]) -> Option<Lab> {
     let lab =
         Lab::start_with(system, ["laptop", "web1", "web2", "lb1"].iter().chain(more).copied())?;
     lab.set_up_laptop(&debian_package());
@@ -68,6 +68,6 @@ fn from_laptop(system: System, more: &[&str]) -> Option<Lab> {
 
 /// Like [`say`], for the person at the laptop.
 #[track_caller]
-fn typed(lab: &Lab, line: &str, code: i32) -> String {
+pub(crate) fn typed(lab: &Lab, line: &str, code: i32) -> String {
     lab["laptop"].typed(&format!("({line}) 2>&1")).code(code).stdout
 }

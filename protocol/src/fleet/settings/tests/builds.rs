@@ -16,7 +16,9 @@ use crate::baton_toml::service::{Probe, Readiness};
 use crate::fleet::findings::Findings;
 use crate::fleet::job::{JobCommand, RunId, RunReport};
 use crate::fleet::level::Rise;
+use crate::fleet::settings::definition::Builder;
 use crate::fleet::settings::edit::Reach;
+use crate::id::NodeId;
 use crate::id::{ChunkHash, Nonce};
 use crate::level::Level;
 use crate::time::UnixTime;
@@ -147,6 +149,32 @@ fn a_variable_for_builds_only_reaches_no_service_and_restarts_none() {
     assert!(for_build(&mesh).is_none() && mesh.fleet.groups()[&web].settings.keys().is_empty());
 }
 
+fn builds_on(group: &GroupName, builder: Builder<NodeId>) -> Command {
+    let added = Definition { builder: Some(builder), ..Definition::default() };
+    let order = DefinitionOrder { group: group.clone(), added, person: String::new() };
+    Command::Settings(SettingsCommand::Define(order))
+}
+
+#[test]
+fn a_builder_gets_the_values_of_builds_and_no_key() {
+    let (mut mesh, staging) = Mesh::with_staging();
+    let handed = |mesh: &Mesh, to| {
+        let all = mesh.fleet.variables_for_builder(&staging, node(to), &[&key(1)])?;
+        Some(Vec::from_iter(all.into_values().map(|(_, it)| it.unwrap().0)))
+    };
+    let order = builds_on(&staging, Builder::Server(node(2)));
+    assert!(mesh.order_as(Rights::orders(only("staging")), order.clone()).is_err());
+    mesh.order_as(Rights::all(), order).unwrap();
+    mesh.put_variable(&staging, "TOKEN", Some("of builds"), Reach::Both);
+    mesh.put_variable(&staging, "PASSWORD", Some("of the service"), Reach::Service);
+    assert_eq!((handed(&mesh, 2), handed(&mesh, 3)), (Some(vec!["of builds".to_owned()]), None));
+    let keys = mesh.fleet.groups()[&staging].settings.keys();
+    assert!(keys.values().all(|it| !it.servers.contains_key(&node(2))));
+    assert!(mesh.fleet.missing_copies(&staging).is_empty());
+    mesh.order_as(Rights::all(), builds_on(&staging, Builder::Any)).unwrap();
+    assert_eq!(handed(&mesh, 2), None);
+}
+
 #[test]
 fn the_forms_of_the_fifth_level_are_pinned() {
     let (mut mesh, _) = Mesh::with_staging();
@@ -182,6 +210,7 @@ fn the_forms_of_the_fifth_level_are_pinned() {
     let values = [
         ("RaiseLevel", codec::encode(&RISE)),
         ("Change", codec::encode(&change)),
+        ("builder", codec::encode(&builds_on(&group, Builder::Server(node(2))))),
         ("Killed", codec::encode(&killed)),
         ("header", codec::encode(&mesh.built_for(&group, 1))),
         ("state", codec::encode(&mesh.fleet)),

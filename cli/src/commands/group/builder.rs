@@ -1,0 +1,71 @@
+//! Option `--builder` of `baton group create`: a server that builds the releases of a group, and need not run them.
+
+use baton_api::exit::Failed;
+use baton_protocol::id::{GroupName, KeyId, NodeName};
+use baton_protocol::trust::credential::{Rights, Scope};
+
+use crate::context::Shared;
+use crate::preparation::{self, Server};
+use crate::ssh::mesh::{Mesh, Step};
+use crate::ssh::setup::Servers;
+use crate::ssh::setup::server::replace_key;
+
+/// Word that takes the builder from a group.
+pub(super) const NONE: &str = "none";
+
+/// Logs in to the builder. A machine that is not in the mesh yet gets baton first.
+pub(super) async fn enter(
+    shared: &Shared,
+    mesh: &Mesh,
+    group: &GroupName,
+    host: &str,
+) -> Result<Server, Failed> {
+    let is_member = mesh.nodes().await?.iter().any(|it| it.name == host);
+    let entered = match host.parse::<NodeName>() {
+        Ok(name) if is_member => preparation::members(shared, mesh, group, &[name]).await?.pop(),
+        _ => {
+            let mut added =
+                Servers::admit(shared, mesh, vec![host.to_owned()], Vec::new(), false).await?;
+            added.pop().map(|(name, access)| Server {
+                name: name.to_string(),
+                access,
+                reloads: false,
+            })
+        }
+    };
+    entered.ok_or_else(|| Failed::error(format!("{host} has not joined the mesh")))
+}
+
+/// Lets the builder sign its releases, and deploy them to this group. It keeps the rights that it has, and gets no others.
+pub(super) async fn authorize(
+    shared: &Shared,
+    mesh: &Mesh,
+    group: &GroupName,
+    builder: &Server,
+) -> Result<(), Failed> {
+    let own: Option<(KeyId, Rights)> = builder.access.take(Step::OwnKey).await?;
+    match (own, &builder.access) {
+        (Some((key, rights)), _) if !rights.services.is_empty() => {
+            if mesh.take(Step::LetDeploy(key, group.clone())).await? {
+                shared.tell(|| format!("{}: its key may deploy to {group}, too", builder.name));
+            }
+        }
+        // A daemon signs releases only if the file with its key says so.
+        (own, Mesh::There(server)) => {
+            let groups = own.map_or_else(Scope::nothing, |(_, rights)| rights.groups);
+            let rights = Rights {
+                services: Scope::All,
+                deployments: Scope::Only([group.clone()].into()),
+                groups,
+            };
+            replace_key(mesh, server, rights.clone()).await?;
+            shared.tell(|| format!("{}: has a new key, which signs {rights}", builder.name));
+        }
+        (_, Mesh::Here(_)) => {
+            return Err(Failed::refused(
+                "this server signs no releases. Run this command on the server that founded the mesh",
+            ));
+        }
+    }
+    Ok(())
+}

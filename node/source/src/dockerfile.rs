@@ -1,0 +1,320 @@
+//! What a Dockerfile declares, for `baton new` and for its build. The crate `parse-dockerfile` reads the syntax.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use parse_dockerfile::{
+    Command, Flag, HealthcheckArguments, Instruction, JsonOrStringArray, RunInstruction, Source,
+};
+use regex_lite::{Captures, Regex};
+
+use baton_files::saved;
+
+/// Size of a Dockerfile.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Size of a text with its variables filled in. Each line could otherwise double a value.
+const FILLED_BYTES_MAX: usize = 64 * 1024;
+
+/// Arguments that the engine gives values.
+const AUTOMATIC: [&str; 8] = [
+    "TARGETPLATFORM",
+    "TARGETOS",
+    "TARGETARCH",
+    "TARGETVARIANT",
+    "BUILDPLATFORM",
+    "BUILDOS",
+    "BUILDARCH",
+    "BUILDVARIANT",
+];
+
+/// Dockerfile that has been read.
+#[derive(Debug, Default)]
+pub struct Dockerfile {
+    text: String,
+    stages: Vec<Stage>,
+    /// Each `ARG`, with whether it has a default.
+    pub args: BTreeMap<String, bool>,
+    /// Id of each secret that a step mounts, by the offset of its option.
+    secrets: BTreeMap<usize, String>,
+    /// Options that would give a step the network, a device or the rights of the server.
+    pub privileges: BTreeSet<String>,
+}
+
+/// Image that a stage makes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stage {
+    pub name: Option<String>,
+    /// Image that the first of its ancestors begins with.
+    pub base: String,
+    /// Offset of the end of its `FROM`.
+    begins: usize,
+    pub env: BTreeMap<String, String>,
+    pub directory: Option<String>,
+    pub ports: Vec<u16>,
+    pub volumes: Vec<String>,
+    /// Lines of `ENTRYPOINT`, `CMD` and `HEALTHCHECK`.
+    pub entrypoint: Option<String>,
+    pub command: Option<String>,
+    pub health: Option<String>,
+    /// Patterns of the files that it copies from the context, also through other stages.
+    pub sources: BTreeSet<String>,
+}
+
+/// Replaces `$NAME`, `${NAME}` and `${NAME:-default}`, as Dockerfiles and Compose do. An unknown name stands for nothing.
+pub(crate) fn expand(text: &str, values: &BTreeMap<String, String>) -> String {
+    let Ok(variable) = Regex::new(r"\$\$|\$(\w+)|\$\{(\w+)(?::?-([^}]*)|[^}]*)\}") else {
+        return text.to_owned();
+    };
+    let mut room = FILLED_BYTES_MAX;
+    let filled = variable.replace_all(text, |found: &Captures<'_>| {
+        let Some(name) = found.get(1).or(found.get(2)) else { return "$".to_owned() };
+        let value = values.get(name.as_str()).map(String::as_str).filter(|it| !it.is_empty());
+        let value = value.or(found.get(3).map(|it| it.as_str())).filter(|it| it.len() <= room);
+        room -= value.map_or(0, str::len);
+        value.unwrap_or_default().to_owned()
+    });
+    filled.into_owned()
+}
+
+/// Returns the names and values of `ARG` or `ENV`.
+fn pairs(text: &str) -> Vec<(String, Option<String>)> {
+    let pair = |word: String| match word.split_once('=') {
+        Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
+        None => (word, None),
+    };
+    shlex::split(text).unwrap_or_default().into_iter().map(pair).collect()
+}
+
+fn line_of(command: &Command<'_>) -> String {
+    match command {
+        Command::Exec(words) => Vec::from_iter(words.value.iter().map(|it| &*it.value)).join(" "),
+        Command::Shell(line) => line.value.to_owned(),
+        _ => String::new(),
+    }
+}
+
+fn value_of<'a>(flag: &'a Flag<'_>) -> &'a str {
+    flag.value.as_ref().map_or("", |it| it.value.trim_matches(['"', '\'']))
+}
+
+impl Dockerfile {
+    /// Reads a file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is no Dockerfile, for the returned reason.
+    pub fn read(path: &Path) -> Result<Self, String> {
+        Self::of(saved::read(path, FILE_BYTES_MAX).map_err(|it| it.to_string())?)
+    }
+
+    fn of(text: String) -> Result<Self, String> {
+        let parsed = parse_dockerfile::parse(&text).map_err(|it| it.to_string())?;
+        let (mut file, mut values) = (Self::default(), BTreeMap::new());
+        for instruction in parsed.global_args() {
+            file.declare(&instruction.arguments.value, &mut values);
+        }
+        for parse_dockerfile::Stage { from, instructions, .. } in parsed.stages() {
+            let base = expand(&from.image.value, &values);
+            let mut stage =
+                file.stage(Some(&base)).cloned().unwrap_or(Stage { base, ..Stage::default() });
+            stage.name = from.as_.as_ref().map(|(_, name)| name.value.to_lowercase());
+            stage.begins = from.as_.as_ref().map_or(&from.image, |(_, name)| name).span.end;
+            let mut values = values.clone().into_iter().chain(stage.env.clone()).collect();
+            for instruction in instructions {
+                file.follow(instruction, &mut stage, &mut values);
+            }
+            file.stages.push(stage);
+        }
+        drop(parsed);
+        Ok(Self { text, ..file })
+    }
+
+    fn declare(&mut self, line: &str, values: &mut BTreeMap<String, String>) {
+        for (name, default) in pairs(line) {
+            let has_value = default.is_some() || AUTOMATIC.contains(&name.as_str());
+            *self.args.entry(name.clone()).or_default() |= has_value;
+            values.extend(default.map(|it| (name, expand(&it, values))));
+        }
+    }
+
+    fn follow(
+        &mut self,
+        instruction: &Instruction<'_>,
+        stage: &mut Stage,
+        values: &mut BTreeMap<String, String>,
+    ) {
+        match instruction {
+            Instruction::Arg(it) => self.declare(&it.arguments.value, values),
+            Instruction::Env(it) => {
+                let mut all = pairs(&it.arguments.value);
+                // The older form is: ENV NAME value
+                if let [(_, value @ None), (first, _), ..] = all.as_mut_slice() {
+                    *value = Some(first.clone());
+                }
+                for (name, value) in all.into_iter().filter_map(|(name, it)| Some((name, it?))) {
+                    let value = expand(&value, values);
+                    values.insert(name.clone(), value.clone());
+                    stage.env.insert(name, value);
+                }
+            }
+            Instruction::Workdir(it) => {
+                let path = expand(it.arguments.value.trim_matches('"'), values);
+                let path = Path::new(stage.directory.as_deref().unwrap_or("/")).join(path);
+                stage.directory = Some(path.display().to_string());
+            }
+            Instruction::Expose(it) => {
+                let port =
+                    |text: &str| expand(text, values).trim_end_matches("/tcp").parse::<u16>().ok();
+                stage.ports.extend(it.arguments.iter().filter_map(|it| port(&it.value)));
+            }
+            Instruction::Volume(it) => {
+                let paths = match &it.arguments {
+                    JsonOrStringArray::Json(all) => &all.value,
+                    JsonOrStringArray::String(all) => all,
+                };
+                stage.volumes.extend(paths.iter().map(|it| expand(&it.value, values)));
+            }
+            Instruction::Entrypoint(it) => {
+                stage.entrypoint = Some(expand(&line_of(&it.arguments), values))
+            }
+            Instruction::Cmd(it) => stage.command = Some(expand(&line_of(&it.arguments), values)),
+            Instruction::Healthcheck(it) => {
+                stage.health = match &it.arguments {
+                    HealthcheckArguments::Cmd { arguments, .. } => {
+                        Some(expand(&line_of(arguments), values))
+                    }
+                    _ => None,
+                };
+            }
+            Instruction::Copy(it) => self.copy(&it.options, &it.src, stage),
+            Instruction::Add(it) => self.copy(&it.options, &it.src, stage),
+            Instruction::Run(it) => self.run(it, stage),
+            // These steps run in the stages that begin with this one.
+            Instruction::Onbuild(it) => self.follow(&it.instruction, &mut Stage::default(), values),
+            _ => {}
+        }
+    }
+
+    fn copy(&self, options: &[Flag<'_>], sources: &[Source<'_>], stage: &mut Stage) {
+        if let Some(from) = options.iter().find(|it| it.name.value == "from") {
+            stage.sources.extend(
+                self.stage(Some(value_of(from))).map(|it| it.sources.clone()).unwrap_or_default(),
+            );
+            return;
+        }
+        for source in sources {
+            // The value of a variable may depend on the processor.
+            if let Source::Path(path) = source
+                && !path.value.contains("://")
+                && !path.value.starts_with('$')
+            {
+                stage.sources.insert(path.value.replace('$', "*"));
+            }
+        }
+    }
+
+    fn run(&mut self, step: &RunInstruction<'_>, stage: &mut Stage) {
+        for option in &step.options {
+            let value = value_of(option).replace(['"', '\''], "");
+            let field = |names: &[&str]| {
+                let mut fields = value.split(',').filter_map(|it| it.split_once('='));
+                fields.find(|(name, _)| names.contains(name)).map(|(_, it)| it)
+            };
+            match (&*option.name.value, value.as_str()) {
+                ("mount", _) if field(&["type"]) == Some("secret") => {
+                    let of_target = || field(&["target", "dst", "destination"])?.rsplit('/').next();
+                    let id = field(&["id", "source", "src"]).or_else(of_target).unwrap_or_default();
+                    self.secrets.insert(option.span().start, id.to_owned());
+                }
+                ("mount", _)
+                    if field(&["type"]).is_none_or(|it| it == "bind")
+                        && field(&["from"]).is_none() =>
+                {
+                    stage.sources.insert(field(&["source", "src"]).unwrap_or(".").to_owned());
+                }
+                ("mount", _) | ("network", "default" | "none") | ("security", "sandbox") => {}
+                (name, _) => _ = self.privileges.insert(format!("--{name}={value}")),
+            }
+        }
+    }
+
+    /// Returns the stage with a name or a number; for `None`, the last one.
+    pub(crate) fn stage(&self, name: Option<&str>) -> Option<&Stage> {
+        let Some(name) = name else { return self.stages.last() };
+        let named = self
+            .stages
+            .iter()
+            .find(|it| it.name.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(name)));
+        named.or_else(|| self.stages.get(name.parse::<usize>().ok()?))
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Returns the names of the stages.
+    pub fn names(&self) -> Vec<&str> {
+        self.stages.iter().filter_map(|it| it.name.as_deref()).collect()
+    }
+
+    /// Returns the ids of the secrets that the steps mount.
+    pub fn secrets(&self) -> BTreeSet<&str> {
+        self.secrets.values().map(String::as_str).collect()
+    }
+
+    /// Returns the text for an engine. Each step with a secret also mounts the secret `mark`, which does not exist. An engine's cache
+    /// ignores the values of secrets, but not their ids, so another mark runs these steps again. Each stage gets the `label`, if any.
+    pub fn marked(&self, mark: &str, label: Option<&str>) -> String {
+        let mounts = self.secrets.keys().map(|at| (*at, format!("--mount=type=secret,id={mark} ")));
+        let labels =
+            self.stages.iter().filter_map(|it| Some((it.begins, format!("\nLABEL {}", label?))));
+        let mut text = self.text.clone();
+        for (at, inserted) in BTreeMap::from_iter(mounts.chain(labels)).into_iter().rev() {
+            text.insert_str(at, &inserted);
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> Dockerfile {
+        Dockerfile::of(text.to_owned()).unwrap()
+    }
+
+    #[test]
+    fn only_steps_with_a_secret_get_the_mark() {
+        let file = read(
+            "from base as a\r\nRUN echo --mount=type=secret,id=NO\r\nRUN --mount=type=cache,target=/c \\\r\n  --mount=target=/x/KEY,type=secret make\r\n",
+        );
+        assert_eq!(file.secrets(), ["KEY"].into());
+        assert_eq!(
+            file.marked("m", Some("l=1")),
+            "from base as a\nLABEL l=1\r\nRUN echo --mount=type=secret,id=NO\r\nRUN --mount=type=cache,target=/c \\\r\n  --mount=type=secret,id=m \
+             --mount=target=/x/KEY,type=secret make\r\n"
+        );
+    }
+
+    #[test]
+    fn rights_of_the_server_are_found_also_behind_a_variable_or_a_trigger() {
+        let file = read(
+            "FROM a\nRUN --network=none a\nRUN --network=$N b\nONBUILD RUN --security=insecure c\n",
+        );
+        assert_eq!(Vec::from_iter(file.privileges), ["--network=$N", "--security=insecure"]);
+    }
+
+    #[test]
+    fn a_stage_has_what_its_ancestors_declare() {
+        let file = read(
+            "ARG V=22\nFROM node:$V AS base\nENV PORT 3000\nWORKDIR /app\nFROM base AS made\nCOPY src .\nFROM base\nWORKDIR web\nCOPY --from=made . .\nEXPOSE ${PORT}/tcp",
+        );
+        let stage = file.stage(None).unwrap();
+        assert_eq!(
+            (&*stage.base, stage.directory.as_deref(), &*stage.ports),
+            ("node:22", Some("/app/web"), &[3000][..])
+        );
+        assert_eq!(Vec::from_iter(&stage.sources), ["src"]);
+    }
+}

@@ -1,0 +1,173 @@
+//! Tests of proposals from what a project declares.
+
+use super::*;
+
+const DOCKERFILE: &str =
+    "FROM node:22\nWORKDIR /app\nCOPY . .\nEXPOSE 3000\nCMD [\"node\", \"server.js\"]\n";
+const NODE: (&str, &str) = ("package.json", r#"{"scripts": {"start": "node server.js"}}"#);
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    assert!(parts.iter().all(|it| text.contains(it)), "{parts:?} are not all in:\n{text}");
+}
+
+#[test]
+fn the_dockerfile_for_production_is_chosen_with_its_context_and_its_stage() {
+    let stages =
+        "FROM node AS runner\nCOPY package.json .\nCMD node a\nFROM runner AS dev\nCMD npm run dev";
+    let in_backend = "FROM python\nCOPY requirements.txt .\nCMD uvicorn a --port 8001";
+    let cases: [(&[_], _); 7] = [
+        (&[("Dockerfile", DOCKERFILE)], "dockerfile = \"Dockerfile\"\n\n"),
+        (
+            &[("Dockerfile", DOCKERFILE), ("Dockerfile.prod", DOCKERFILE)],
+            "dockerfile = \"Dockerfile.prod\"\n\n",
+        ),
+        (
+            &[("Dockerfile.dev", DOCKERFILE), ("docker/web.Dockerfile", DOCKERFILE)],
+            "dockerfile = \"docker/web.Dockerfile\"\n\n",
+        ),
+        (&[("Dockerfile", stages)], "target = \"runner\""),
+        (
+            &[("backend/Dockerfile", in_backend), ("backend/requirements.txt", "")],
+            "context = \"backend\"",
+        ),
+        (
+            &[("Dockerfile", "FROM node\nCOPY . .\nCMD [\"npm\", \"run\", \"dev\"]")],
+            "command = [\"node\", \"server.js\"]",
+        ),
+        (
+            &[("Dockerfile", "FROM node\nCOPY dist/*.js .\nCMD node a")],
+            "command = [\"node\", \"server.js\"]",
+        ),
+    ];
+    for (files, wanted) in cases {
+        let (proposal, _) = proposed(&[files, &[NODE, ("server.js", "app.listen()")]].concat());
+        assert_has(&proposal.text(), &[wanted]);
+        let told = proposal.unused.concat() + proposal.dockerfile().unwrap_or_default();
+        assert!(
+            files.iter().all(|(path, _)| told.contains(path) || !path.contains("Dockerfile")),
+            "{told}"
+        );
+    }
+}
+
+#[test]
+fn compose_gives_port_probe_data_workers_and_migration_and_the_rest_is_named() {
+    let compose = "\u{feff}x-app: &app\r\n  build: { context: ., args: [MODE=live] }\r\n  environment: { DB: /data/shop.db, KEY: '${KEY}' }\r\nservices:\r\n  \
+        web:\r\n    <<: *app\r\n    ports: ['${PORT:-80}:8080']\r\n    volumes: ['data:/data', './a.conf:/etc/a.conf:ro']\r\n    cap_add: [NET_ADMIN]\r\n    \
+        healthcheck: { test: 'curl -f http://localhost:8080/up' }\r\n  mail_queue: { <<: *app, command: 'node jobs.js \"a b\" $${HOME}' }\r\n  \
+        schema: { <<: *app, command: [node, migrate.js] }\r\n  db: { image: 'postgres:17' }\r\n";
+    let dockerfile = format!("{DOCKERFILE}ARG MODE");
+    let (proposal, file) = proposed(&[
+        ("Dockerfile", &dockerfile),
+        ("compose.yaml", compose),
+        (".env.example", "# A=1\nexport TOKEN=<yours>\n"),
+    ]);
+    assert_has(
+        &proposal.text(),
+        &["port = 8080", "${port}/up", "DB = \"/data/shop.db\"", "args = [\"MODE=live\"]"],
+    );
+    assert_has(&proposal.group_commands().concat(), &["--kind docker", "--persist /data "]);
+    assert_has(
+        &proposal.unused.concat(),
+        &["service db (postgres:17)", "cap_add", "/etc/a.conf", "EXPOSE 3000"],
+    );
+    assert_eq!(Vec::from_iter(&proposal.variables), ["KEY", "TOKEN"]);
+    let spec = baton_protocol::baton_toml::service::fill(
+        &file.spec.unwrap(),
+        &[("port".into(), "1".into())].into(),
+    )
+    .unwrap();
+    assert_eq!(spec.tasks[0].command, ["node", "migrate.js"]);
+    assert_eq!(
+        spec.workers[&"mail-queue".parse().unwrap()].command,
+        ["sh", "-c", "node jobs.js \"a b\" ${HOME}"]
+    );
+}
+
+#[test]
+fn compose_for_development_gives_no_command_and_no_volume() {
+    let compose = "services:\n  web: { build: ., command: npm run dev, volumes: ['.:/app', 'cache:/cache'] }\n  jobs: { build: ., command: nodemon jobs }";
+    let (proposal, file) = proposed(&[("Dockerfile", DOCKERFILE), ("docker-compose.yml", compose)]);
+    let spec = file.spec.unwrap();
+    assert!(
+        spec.workers.is_empty()
+            && spec.run.command.is_empty()
+            && !proposal.group_commands().concat().contains("--persist")
+    );
+    assert_has(&proposal.unused.concat(), &["npm run dev", "/cache", "nodemon jobs"]);
+}
+
+#[test]
+fn fly_and_kamal_give_the_same() {
+    let fly = "[deploy]\nrelease_command = 'bin/migrate'\n[processes]\napp = 'node a'\njob = 'bin/jobs'\n[mounts]\ndestination = '/data'\n\
+               [http_service]\ninternal_port = 81\n[[http_service.checks]]\npath = '/ok'\n[[statics]]\nguest_path = '/p'";
+    let kamal = "service: shop\nimage: <%= ENV['I'] %>\nservers:\n  web: { hosts: [a], cmd: node a }\n  job: { hosts: [a], cmd: bin/jobs }\n\
+                 proxy: { app_port: 81, healthcheck: { path: /ok } }\nvolumes: ['v:/data']\naccessories: { db: { image: mysql } }";
+    for (file, named) in
+        [(("fly.toml", fly), "statics"), (("config/deploy.yml", kamal), "accessory db")]
+    {
+        let (proposal, _) = proposed(&[("Dockerfile", DOCKERFILE), file]);
+        assert_has(
+            &proposal.text(),
+            &["port = 81", "${port}/ok", "[\"bin/jobs\"]", "[\"node\", \"a\"]"],
+        );
+        assert_eq!(proposal.text().contains("bin/migrate"), file.0 == "fly.toml");
+        assert_has(&proposal.group_commands().concat(), &["--persist /data "]);
+        assert_has(&proposal.unused.concat(), &[named]);
+    }
+}
+
+#[test]
+fn a_plain_process_takes_the_procfile_and_names_what_is_for_containers() {
+    let procfile = "web: gunicorn mysite.wsgi\nrelease: python manage.py migrate\nworker: celery -A mysite worker -B\nredis: redis-server";
+    let files = [
+        MANAGE,
+        ("mysite/celery.py", ""),
+        ("Procfile", procfile),
+        ("Dockerfile", DOCKERFILE),
+        ("fly.toml", "[deploy]\nrelease_command = '/app/seed'"),
+    ];
+    let (_root, directory) = project(&files);
+    let proposal = propose(&directory, None, Wanted::Plain).unwrap();
+    let spec = parse(&proposal.text()).unwrap().spec.unwrap();
+    let commands =
+        spec.workers.values().map(|it| &it.command).chain(spec.tasks.iter().map(|it| &it.command));
+    assert_eq!(
+        Vec::from_iter(commands.map(|it| it.join(" "))),
+        ["venv/bin/celery -A mysite worker -B", "venv/bin/python manage.py migrate"]
+    );
+    assert_has(
+        &proposal.unused.concat(),
+        &["gunicorn mysite.wsgi", "redis-server", "/app/seed", "Dockerfile"],
+    );
+}
+
+#[test]
+fn a_file_that_cannot_be_read_is_named() {
+    let (proposal, _) = proposed(&[
+        ("Dockerfile", DOCKERFILE),
+        ("compose.yml", "services: [\n"),
+        ("fly.toml", "="),
+    ]);
+    assert_has(
+        &proposal.unused.concat(),
+        &["compose.yml, which cannot be read", "fly.toml, which cannot be read"],
+    );
+}
+
+#[test]
+fn steps_that_cannot_run_here_or_that_the_image_lacks_are_named() {
+    let dockerfile = "FROM golang AS release\nCOPY . .\nCMD serve\nFROM scratch AS artifacts\nCOPY --from=release /a /";
+    let compose = "services:\n  web: { build: ., command: 'wait-for db:5432 -- serve' }\n  db: { image: postgres }";
+    let (proposal, file) = proposed(&[
+        ("Dockerfile", dockerfile),
+        ("compose.yml", compose),
+        ("ui/package.json", r#"{"scripts": {"build": "vite"}}"#),
+    ]);
+    assert!(file.spec.unwrap().run.command.is_empty());
+    assert_has(
+        &[proposal.text(), proposal.unused.concat(), proposal.unknown().concat()].concat(),
+        &["target = \"release\"", "wait-for", "ui/package.json"],
+    );
+}

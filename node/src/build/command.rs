@@ -1,0 +1,149 @@
+//! Build by a command. It runs as a user of its own, away from everything on the server that is not public.
+
+use std::io::{ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use baton_protocol::artifact::path::SafePath;
+
+use super::unit::{self, Job};
+use baton_api::caller::Caller;
+use baton_api::exit::Failed;
+use baton_api::wall_clock::since_1970;
+use baton_files::access::Access;
+use baton_files::runnable::SERVICE_FILE;
+use baton_host::user;
+
+/// Directory of the files that stay for the next build, below `/var/cache`.
+const CACHE: &str = "baton";
+
+/// Script around the build.
+///
+/// A release has no links to files outside of it. A virtual environment has one to the system's Python, so such links become
+/// copies. The build's own user makes them, because root must not follow a link of the build. systemd counts an end by SIGTERM
+/// as a success, and the trap makes it a failure.
+const SCRIPT: [&str; 4] = [
+    "/bin/sh",
+    "-c",
+    r#"exec 2>&1; trap 'exit 143' TERM; "$@" || exit
+find . -type l -lname '/*' -xtype f -exec sh -c 'cp "$1" "$1~" && mv -f "$1~" "$1"' sh {} \;"#,
+    "sh",
+];
+
+/// Restrictions of a build.
+const SETTINGS: [&str; 15] = [
+    "NoNewPrivileges=yes",
+    "RestrictSUIDSGID=yes",
+    "CapabilityBoundingSet=",
+    "ProtectSystem=strict",
+    "ProtectHome=tmpfs",
+    "ProtectProc=invisible",
+    "ProtectControlGroups=yes",
+    "ProtectKernelTunables=yes",
+    "PrivateTmp=yes",
+    "PrivateDevices=yes",
+    "RemoveIPC=yes",
+    "CacheDirectoryMode=0700",
+    // By the message bus, a build could ask other services to act for it.
+    "InaccessiblePaths=-/run/dbus",
+    "InaccessiblePaths=-/etc/baton",
+    "Environment=LANG=C.UTF-8",
+];
+
+/// Runs the command of a build until it ends. It sees its files at `directory`.
+pub(super) async fn run(
+    caller: &Caller,
+    job: &Job<'_>,
+    directory: &Path,
+    command: &[String],
+) -> Result<(), Failed> {
+    let user = user::of_builds(job.group.as_str());
+    user::ensure(&user).map_err(|error| Failed::error(format!("the user {user}: {error}")))?;
+    give(job.checkout, &user)?;
+    let mut settings = Vec::from_iter(SETTINGS.map(str::to_owned));
+    settings.extend(own_settings(caller, job, directory));
+    settings.extend(job.commit.map(|commit| format!("Environment=BATON_COMMIT={commit}")));
+    settings.extend(job.variables_file().map(|file| format!("EnvironmentFile={}", file.display())));
+    let words = Vec::from_iter(SCRIPT.map(str::to_owned).into_iter().chain(command.to_vec()));
+    unit::run(caller, job, &settings, &words, |_| {}).await
+}
+
+/// Returns the settings that differ from build to build.
+fn own_settings(caller: &Caller, job: &Job<'_>, directory: &Path) -> [String; 10] {
+    let Job { group, checkout, version, .. } = job;
+    let (checkout, directory) = (checkout.display(), directory.display());
+    [
+        format!("User={}", user::of_builds(group.as_str())),
+        // pip, npm, cargo and others keep their downloads in the home directory.
+        format!("CacheDirectory={CACHE}/{group}"),
+        format!("Environment=HOME=/var/cache/{CACHE}/{group}"),
+        // Before version 19, Java takes the home from the user's entry, which has none. Maven and Gradle write there.
+        format!("Environment=JAVA_TOOL_OPTIONS=-Duser.home=/var/cache/{CACHE}/{group}"),
+        // Python then writes bytecode that stays valid on other servers, where the files have other times.
+        format!("Environment=SOURCE_DATE_EPOCH={}", since_1970().as_secs()),
+        format!("Environment=BATON_VERSION={version}"),
+        format!("InaccessiblePaths=-{}", caller.socket.display()),
+        format!("TemporaryFileSystem={}:ro", caller.data_dir.display()),
+        format!("BindPaths={checkout}:{directory}"),
+        format!("WorkingDirectory={directory}"),
+    ]
+}
+
+/// Gives the files to a user. Nobody else could reach them so far, so no link can take the place of a directory meanwhile.
+fn give(checkout: &Path, user: &str) -> Result<(), Failed> {
+    let given = Command::new("chown").args(["-hR", &format!("{user}:")]).arg(checkout).output();
+    let given = given.map_err(|error| Failed::error(format!("chown: {error}")))?;
+    let failed = || Failed::error(String::from_utf8_lossy(&given.stderr).trim());
+    given.status.success().then_some(()).ok_or_else(failed)
+}
+
+/// Returns the directory to release, with a `baton.toml` in it. `definition` is the text of that in the repository.
+pub(super) fn output(
+    checkout: &Path,
+    inside: Option<&SafePath>,
+    definition: &str,
+) -> Result<PathBuf, Failed> {
+    let Some(inside) = inside else { return Ok(checkout.to_owned()) };
+    let checkout = checkout.canonicalize().map_err(Failed::error)?;
+    let output = checkout.join(inside);
+    // The path changes if any part of it is a link.
+    if !output.is_dir() || output.canonicalize().ok().as_ref() != Some(&output) {
+        return Err(Failed::refused(format!(
+            "the build has made no directory {inside}, which build.output in its baton.toml names"
+        )));
+    }
+    // This fails if there is a link of that name.
+    match Access::Public.new_file(output.join(SERVICE_FILE)) {
+        Ok(mut file) => file.write_all(definition.as_bytes()).map_err(Failed::error)?,
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+        Err(error) => return Err(Failed::error(format!("{}: {error}", output.display()))),
+    }
+    Ok(output)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn no_link_of_a_build_leads_out_of_its_files() {
+        let (checkout, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let checkout = checkout.path().canonicalize().unwrap();
+        let output = |inside: &str| output(&checkout, Some(&inside.parse().unwrap()), "text");
+        assert!(output("dist").unwrap_err().message.contains("no directory dist"));
+        std::fs::create_dir(checkout.join("dist")).unwrap();
+        assert_eq!(output("dist").unwrap(), checkout.join("dist"));
+        assert_eq!(std::fs::read_to_string(checkout.join("dist/baton.toml")).unwrap(), "text");
+
+        std::fs::create_dir(other.path().join("web")).unwrap();
+        symlink(other.path(), checkout.join("link")).unwrap();
+        assert!(output("link").is_err());
+        assert!(output("link/web").is_err());
+        std::fs::create_dir(checkout.join("out")).unwrap();
+        symlink(other.path().join("new"), checkout.join("out/baton.toml")).unwrap();
+        output("out").unwrap();
+        assert!(!other.path().join("new").exists());
+    }
+}

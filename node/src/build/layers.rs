@@ -1,0 +1,247 @@
+//! Layers that the builds of a group leave in an engine, and their removal once no build uses them. Those of others stay.
+//!
+//! In podman, each layer is an image with the group's label. Docker's cache has no labels, so a file lists the entries that have appeared
+//! during the group's builds. Either engine keeps a layer that another one builds on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use baton_protocol::id::GroupName;
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use baton_api::exit::Failed;
+use baton_files::access::Access;
+use baton_files::engine::Engine;
+use baton_files::file::replace_private;
+
+/// Place of each group's list and scratch files, beside the caches of builds by a command. No group has a + in its name.
+const DIRECTORY: &str = "/var/cache/baton/+images";
+
+/// Builds for which an unused entry stays in Docker's cache. Docker records no use of a stage that it can skip as a whole.
+const KEPT_FOR_BUILDS: u32 = 5;
+
+/// Entries that one command removes.
+const REMOVED_MAX: usize = 1000;
+
+/// Layers of one group, during a build.
+pub(super) struct Layers {
+    engine: Engine,
+    group: GroupName,
+    begun: Timestamp,
+    /// Beginnings of the ids that podman has printed.
+    used: BTreeSet<String>,
+}
+
+/// Entry of Docker's cache.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Entry {
+    #[serde(rename = "ID")]
+    id: String,
+    created_at: String,
+    last_used_at: String,
+}
+
+/// Line of the list.
+#[derive(Debug, Serialize, Deserialize)]
+struct Known {
+    last_used_at: String,
+    idle_builds: u32,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Image {
+    id: String,
+    names: Option<Vec<String>>,
+}
+
+impl Layers {
+    /// Begins a build, after it has removed what an interrupted one has left.
+    pub(super) async fn open(engine: Engine, group: &GroupName) -> Result<Self, Failed> {
+        let layers =
+            Self { engine, group: group.clone(), begun: Timestamp::now(), used: BTreeSet::new() };
+        let scratch = layers.scratch();
+        let made =
+            Access::Private.directory(DIRECTORY).and_then(|()| Access::Private.directory(&scratch));
+        let entries = made.and_then(|()| scratch.read_dir());
+        for entry in
+            entries.map_err(|it| Failed::error(format!("{}: {it}", scratch.display())))?.flatten()
+        {
+            // podman keeps the directories of `RUN --mount=type=cache` there.
+            if !entry.file_name().to_string_lossy().starts_with("buildah-cache") {
+                let _ = std::fs::remove_dir_all(entry.path());
+            }
+        }
+        if engine == Engine::Podman {
+            layers.remove_working_containers().await.map_err(Failed::error)?;
+        }
+        Ok(layers)
+    }
+
+    /// Returns the directory for the engine's temporary files.
+    pub(super) fn scratch(&self) -> PathBuf {
+        PathBuf::from(DIRECTORY).join(self.group.as_str())
+    }
+
+    /// Returns the label that each stage must get, if any.
+    pub(super) fn label(&self) -> Option<String> {
+        (self.engine == Engine::Podman).then(|| format!("baton.build={}", self.group))
+    }
+
+    /// Takes a line of the build's output.
+    pub(super) fn follow(&mut self, line: &str) {
+        let is_id = |it: &&str| {
+            (11..=64).contains(&it.len()) && it.bytes().all(|it| it.is_ascii_hexdigit())
+        };
+        if self.used.len() < REMOVED_MAX {
+            self.used.extend(
+                line.rsplit_once("--> ").map(|(_, it)| it).filter(is_id).map(str::to_owned),
+            );
+        }
+    }
+
+    /// Takes the `tag` from the image. After a build that `has_worked`, removes the layers that are no longer used.
+    pub(super) async fn close(&self, tag: &str, has_worked: bool) -> Result<(), String> {
+        // These fail if the build has made no image. `rmi` would also remove podman's cache.
+        let _ = match self.engine {
+            Engine::Docker => self.engine.ask(&["rmi", "--no-prune", tag]).await,
+            Engine::Podman => self.engine.ask(&["untag", tag, &format!("localhost/{tag}")]).await,
+        };
+        match self.engine {
+            Engine::Docker => self.prune_cache(has_worked).await,
+            Engine::Podman if has_worked => self.prune_images().await,
+            Engine::Podman => Ok(()),
+        }
+    }
+
+    async fn list<T: DeserializeOwned>(&self, words: &[&str]) -> Result<Vec<T>, String> {
+        let listed = serde_json::from_str::<Option<_>>(&self.engine.ask(words).await?);
+        listed
+            .map(Option::unwrap_or_default)
+            .map_err(|it| format!("{} {}: {it}", self.engine, words.join(" ")))
+    }
+
+    async fn images(&self) -> Result<Vec<Image>, String> {
+        let filter = format!("--filter=label={}", self.label().unwrap_or_default());
+        self.list(&["images", "--all", "--sort=created", "--format=json", &filter]).await
+    }
+
+    async fn remove_working_containers(&self) -> Result<(), String> {
+        let images = self.images().await?;
+        let listed = self
+            .engine
+            .ask(&[
+                "ps",
+                "--all",
+                "--external",
+                "--no-trunc",
+                "--format={{.ID}} {{.ImageID}} {{.State}}",
+            ])
+            .await?;
+        for line in listed.lines() {
+            if let [id, image, "storage" | "Storage"] = Vec::from_iter(line.split(' '))[..]
+                && images.iter().any(|it| {
+                    it.names.is_none() && it.id.starts_with(image.trim_start_matches("sha256:"))
+                })
+            {
+                // One that stays only keeps its layer.
+                let _ = self.engine.ask(&["rm", "--force", id]).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn prune_images(&self) -> Result<(), String> {
+        let images = self.images().await?;
+        let is_used = |it: &Image| self.used.iter().any(|start| it.id.starts_with(start));
+        let unused =
+            images.iter().filter(|it| it.names.as_ref().is_none_or(Vec::is_empty) && !is_used(it));
+        let words = Vec::from_iter(
+            ["rmi"].into_iter().chain(unused.map(|it| it.id.as_str()).take(REMOVED_MAX)),
+        );
+        if words.len() > 1 {
+            // This fails for each layer of a release, and removes the others.
+            let _ = self.engine.ask(&words).await;
+        }
+        Ok(())
+    }
+
+    async fn prune_cache(&self, has_worked: bool) -> Result<(), String> {
+        let file = PathBuf::from(DIRECTORY).join(format!("{}@docker.json", self.group));
+        let known = std::fs::read(&file).ok().and_then(|it| serde_json::from_slice(&it).ok());
+        let entries =
+            self.list(&["system", "df", "--verbose", "--format={{json .BuildCache}}"]).await?;
+        let known = aged(&known.unwrap_or_default(), entries, self.begun, has_worked);
+        let text = serde_json::to_string(&known).map_err(|it| it.to_string())?;
+        replace_private(&file, &text).map_err(|it| format!("{}: {it}", file.display()))?;
+        let unused = known.iter().filter(|(_, it)| it.idle_builds >= KEPT_FOR_BUILDS);
+        let unused = Vec::from_iter(unused.map(|(id, _)| id.as_str()).take(REMOVED_MAX));
+        if unused.is_empty() {
+            return Ok(());
+        }
+        let filter = format!("--filter=id={}", unused.join("|"));
+        self.engine.ask(&["builder", "prune", "--all", "--force", &filter]).await.map(drop)
+    }
+}
+
+/// Returns the list after a build that has `begun` at a time.
+fn aged(
+    known: &BTreeMap<String, Known>,
+    entries: Vec<Entry>,
+    begun: Timestamp,
+    has_worked: bool,
+) -> BTreeMap<String, Known> {
+    let is_new = |created_at: &str| {
+        let (time, _zone) = created_at.rsplit_once(' ').unwrap_or_default();
+        Timestamp::strptime("%Y-%m-%d %H:%M:%S%.f %z", time).is_ok_and(|it| it >= begun)
+    };
+    // The ids become a pattern, and an empty one would match everything.
+    let is_plain = |id: &str| !id.is_empty() && id.bytes().all(|it| it.is_ascii_alphanumeric());
+    let own = entries.into_iter().filter_map(|Entry { id, created_at, last_used_at }| {
+        // A star marks an entry that is in use.
+        let id = Some(id.trim_end_matches('*').to_owned()).filter(|it| is_plain(it))?;
+        let idle_builds = match known.get(&id) {
+            Some(it) if it.last_used_at == last_used_at => {
+                it.idle_builds.saturating_add(has_worked.into())
+            }
+            Some(_) => 0,
+            None => is_new(&created_at).then_some(0)?,
+        };
+        Some((id, Known { last_used_at, idle_builds }))
+    });
+    own.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_entries_of_its_own_builds_age_and_a_use_makes_them_young() {
+        let entries = |used: &str| {
+            let entry = |id: &str, created_at: &str, used: &str| Entry {
+                id: id.into(),
+                created_at: created_at.into(),
+                last_used_at: used.into(),
+            };
+            let (before, during) =
+                ("2030-01-01 12:59:59 +0100 CET", "2030-01-01 12:00:00.25 +0000 UTC");
+            vec![
+                entry("foreign", before, used),
+                entry("idle", during, ""),
+                entry("used", during, used),
+            ]
+        };
+        let after = |known, used, has_worked| {
+            aged(&known, entries(used), "2030-01-01T12:00:00Z".parse().unwrap(), has_worked)
+        };
+        let known = after(after(after(BTreeMap::new(), "1", true), "2", true), "2", false);
+        assert_eq!(
+            Vec::from_iter(known.iter().map(|(id, it)| (id.as_str(), it.idle_builds))),
+            [("idle", 1), ("used", 0)]
+        );
+    }
+}
