@@ -10,7 +10,7 @@ use baton_api::exit::{Failed, Outcome};
 use baton_api::view::{Status, bytes};
 use baton_node::deploy::Typed;
 use baton_source::Source;
-use baton_source::definition::needs_build;
+use baton_source::member::may_build;
 use baton_source::upload::Upload;
 use baton_source::upload::cache::Cache;
 use serde_json::Value;
@@ -39,13 +39,13 @@ pub async fn relay_with(
     source.check(&caller, version.as_ref())?;
     let source = source.for_upload(&caller, builds, &asset)?;
     let mut server = laptop.enter()?;
-    if let Some(group) = built_for.filter(|_| needs_build(&source).unwrap_or_default()) {
+    if let Some(group) = built_for.filter(|_| may_build(&source)) {
         server = builder_of(laptop, &server, group)?.unwrap_or(server);
     }
     upload(shared, &server, source)?.run(&server).await
 }
 
-/// Logs in to the builder of a group, if it has one and that is not this `server`.
+/// Logs in to the server that builds for a group, unless that is this `server`: its builder, or else one of its own.
 fn builder_of(
     laptop: &Laptop,
     server: &Remote,
@@ -56,8 +56,22 @@ fn builder_of(
         return Ok(None);
     };
     let Ok(group) = group.among(&groups) else { return Ok(None) };
-    let builder =
-        groups.into_iter().find(|it| it.name == group.as_str()).and_then(|it| it.settings.builder);
+    let Some(settings) =
+        groups.into_iter().find(|it| it.name == group.as_str()).map(|it| it.settings)
+    else {
+        return Ok(None);
+    };
+    if settings.builder.is_none()
+        && !laptop.is_named
+        && node.as_ref().is_some_and(|it| !settings.servers.contains(it))
+    {
+        // Only the servers of the project's list have a key that signs releases.
+        let logins = settings.servers.iter().map(|it| laptop.login_of(it));
+        return Ok(logins
+            .filter(|it| laptop.project.hosts().contains(&it.host.as_str()))
+            .find_map(|it| Remote::open(it).ok()));
+    }
+    let builder = settings.builder;
     let Some(builder) = builder.filter(|it| node.as_ref() != Some(it)) else { return Ok(None) };
     Remote::open(laptop.login_of(&builder)).map(Some).map_err(|failed| Failed {
         message: format!(

@@ -368,5 +368,6 @@ fn spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
         jobs: Vec::new(),
         writable: Vec::new(),
         has_workers_beside_files: false,
+        has_runtime: false,
     }
 }

@@ -18,6 +18,7 @@ mod first_forms;
 pub mod health;
 pub mod http_client;
 pub mod monitoring;
+pub mod needs;
 pub mod output;
 pub mod problem;
 mod question;

@@ -15,6 +15,7 @@ use super::environment::ServiceEnvironment;
 use super::export::Export;
 use super::health::MeshHealth;
 use super::monitoring::{Link, NumberedEvent, Trial};
+use super::needs::{Lacking, NeedsRequest};
 use super::output::{OutputPage, OutputQuery};
 use super::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
 use super::request::{
@@ -144,6 +145,8 @@ routes! {
     POST "/v1/groups/{group}/build-variables" build_variables(group) -> Option<PathBuf>;
     "Compare earlier builds with one for a group"
     GET "/v1/groups/{group}/builds" builds(group) -> Builds;
+    "Ask servers whether they have what a release needs"
+    POST "/v1/groups/{group}/needs" needs(group) with NeedsRequest -> Lacking;
     "Ask for the front page through each balancer"
     GET "/v1/groups/{group}/sites" sites(group) -> Vec<SiteView>;
     "List past rollouts"

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use baton_protocol::baton_toml::runtime;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 use super::runnable::service_file;
@@ -36,9 +37,11 @@ impl Exclusions {
         patterns.build().map(Self).map_err(refused)
     }
 
-    /// Returns whether a path below the directory is left out, given that its parent is not. `baton.toml` never is.
+    /// Returns whether a path below the directory is left out, given that its parent is not. `baton.toml` and the runtimes never are.
     pub fn covers(&self, path: &Path, is_directory: bool) -> bool {
-        path != Path::new(SERVICE_FILE) && self.0.matched(path, is_directory).is_ignore()
+        path != Path::new(SERVICE_FILE)
+            && !path.starts_with(runtime::DIRECTORY)
+            && self.0.matched(path, is_directory).is_ignore()
     }
 
     /// Returns whether a file is left out, alone or with one of its directories.

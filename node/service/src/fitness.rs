@@ -11,29 +11,17 @@ use serde::{Deserialize, Serialize};
 
 use super::container::volumes;
 use super::effect::{OwnSettings, Uses};
+use super::needs::{demands, lacks::processors};
 use super::systemd::environment::{FILE_COPY, OUTPUT_COPY, last_output};
 use super::systemd::{self, drop_in, unit_file};
 use super::variables::{Reader, Source, is_plain_name};
 use baton_api::health::{Gravity, VariablesProblem};
+use baton_api::needs::Demands;
 use baton_api::text::named;
 use baton_files::engine::Engine;
 use baton_files::image;
 use baton_files::paths::current_link;
 use baton_host::config::{Config, GroupConfig};
-
-/// Processors as the kernel and qemu call them, and the images that each runs. The first is its own kind.
-const PROCESSORS: [(&str, &[&str]); 7] = [
-    ("x86_64", &["amd64", "386"]),
-    ("aarch64", &["arm64", "arm"]),
-    ("armv7l", &["arm"]),
-    ("arm", &["arm"]),
-    ("riscv64", &["riscv64"]),
-    ("ppc64le", &["ppc64le"]),
-    ("s390x", &["s390x"]),
-];
-
-/// Directory with a file for each emulator that the kernel uses.
-const EMULATORS: &str = "/proc/sys/fs/binfmt_misc";
 
 /// Facts about one group on one server.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -69,6 +57,8 @@ pub struct Needs {
     pub uses: Option<Uses>,
     /// Each `VOLUME` of the image.
     volumes: Vec<PathBuf>,
+    /// Things that each server is asked for.
+    pub demands: Demands,
 }
 
 impl Needs {
@@ -90,6 +80,7 @@ impl Needs {
         Self {
             odd_name: names.find(|name| !is_plain_name(name)).cloned(),
             is_image: Some(false),
+            demands: demands::of_release(spec, tree),
             uses: Some(Uses::of(spec)),
             ..Self::default()
         }
@@ -227,14 +218,4 @@ fn variables(group: &GroupConfig, is_new: bool) -> Vec<VariablesProblem> {
         );
     }
     problems
-}
-
-fn processors() -> Vec<String> {
-    let uname = rustix::system::uname();
-    let own = PROCESSORS.iter().find(|(name, _)| name.as_bytes() == uname.machine().to_bytes());
-    let is_emulated = |(name, _): &&(&str, _)| {
-        own.is_some() && Path::new(EMULATORS).join(format!("qemu-{name}")).exists()
-    };
-    let all = own.into_iter().chain(PROCESSORS.iter().filter(is_emulated));
-    all.flat_map(|(_, images)| images.iter().map(ToString::to_string)).collect()
 }

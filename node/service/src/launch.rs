@@ -20,6 +20,7 @@ use super::kind::ServiceKind;
 use super::offer::SharedOffer;
 use super::preparation::Sharing;
 use super::secrets::Secrets;
+use super::{runtime, systemd};
 use baton_files::image::{self, ImageName};
 use baton_host::config::{GroupConfig, SecondSlot};
 use baton_host::store::Store;
@@ -217,6 +218,11 @@ impl Launcher {
         let port = port.filter(|_| kind.has_process());
         let listen = listen.or(port.map(|port| (Ipv4Addr::UNSPECIFIED, port).into()));
         let tree = self.store.tree(release).map_err(|it| it.to_string())?;
+        if spec.has_runtime {
+            let seen =
+                if systemd::runs_this_process() { &self.config.unit.directory } else { &tree };
+            runtime::put_first(&mut spec, &tree, seen);
+        }
         let header = self.store.header(release).map_err(|it| it.to_string())?;
         let header = header.header().map_err(|it| it.to_string())?;
         let image = ImageName { service: header.service, release };

@@ -12,7 +12,7 @@ use baton_api::exit::Failed;
 use baton_api::view::ReleaseView;
 use baton_files::access::Access;
 use baton_files::paths::current_link;
-use baton_files::runnable::{SERVICE_FILE, read_service_file};
+use baton_files::runnable::{SERVICE_FILE, read_service_file, service_file};
 
 /// Returns the directory with the files of a release that is staged on this node.
 pub fn files_of(data_dir: &Path, release: &ReleaseView) -> PathBuf {
@@ -45,6 +45,12 @@ fn with_output(directory: &Path) -> Option<(String, PathBuf, bool)> {
 
 /// Refuses the sources of a site in the place of the result of its build. A web server would publish all of them.
 pub(crate) fn refuse_unbuilt(directory: &Path) -> Result<(), Failed> {
+    if service_file(directory).is_ok_and(|it| it.build.is_some_and(|it| it.root > 0)) {
+        return Err(Failed::refused(format!(
+            "the paths in the baton.toml of {} begin at its build.root, so only a build can release it: add --build",
+            directory.display()
+        )));
+    }
     match with_output(directory) {
         Some((_, output, true)) if !directory.ends_with(&output) => Err(Failed::refused(format!(
             "the baton.toml of {} releases only {output}, and this command would publish the sources. Add --build, or build it \

@@ -1,4 +1,4 @@
-//! What a Dockerfile declares, for `baton new` and for its build. The crate `parse-dockerfile` reads the syntax.
+//! Declarations of a Dockerfile, for `baton new` and for its build. The crate `parse-dockerfile` reads the syntax.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -108,6 +108,8 @@ impl Dockerfile {
     }
 
     fn of(text: String) -> Result<Self, String> {
+        // The parser does not count a byte order mark in its offsets.
+        let text = text.trim_start_matches('\u{feff}').to_owned();
         let parsed = parse_dockerfile::parse(&text).map_err(|it| it.to_string())?;
         let (mut file, mut values) = (Self::default(), BTreeMap::new());
         for instruction in parsed.global_args() {
@@ -252,6 +254,11 @@ impl Dockerfile {
         &self.text
     }
 
+    /// Returns the images with which the stages begin, the last one first.
+    pub(crate) fn bases(&self) -> impl Iterator<Item = &str> {
+        self.stages.iter().rev().map(|it| it.base.as_str())
+    }
+
     /// Returns the names of the stages.
     pub fn names(&self) -> Vec<&str> {
         self.stages.iter().filter_map(|it| it.name.as_deref()).collect()
@@ -287,7 +294,7 @@ mod tests {
     #[test]
     fn only_steps_with_a_secret_get_the_mark() {
         let file = read(
-            "from base as a\r\nRUN echo --mount=type=secret,id=NO\r\nRUN --mount=type=cache,target=/c \\\r\n  --mount=target=/x/KEY,type=secret make\r\n",
+            "\u{feff}from base as a\r\nRUN echo --mount=type=secret,id=NO\r\nRUN --mount=type=cache,target=/c \\\r\n  --mount=target=/x/KEY,type=secret make\r\n",
         );
         assert_eq!(file.secrets(), ["KEY"].into());
         assert_eq!(

@@ -12,6 +12,7 @@ pub mod dockerfile;
 pub mod git;
 pub mod github;
 pub mod image;
+pub mod member;
 pub mod project;
 pub mod upload;
 pub(crate) mod working_copy;
@@ -155,7 +156,8 @@ impl Source {
         builds: bool,
         asset: &AssetChoice,
     ) -> Result<Self, Failed> {
-        let (own, is_copied) = (self.path.clone(), builds && !self.is_commit);
+        let is_copied = builds && !self.is_commit;
+        let own = if is_copied { member::root_of(&self)?.0 } else { self.path.clone() };
         let source = self.with_build(caller, builds, asset)?;
         let mut left = Vec::new();
         if is_copied {
@@ -193,11 +195,16 @@ impl Source {
         if was_commit {
             return Ok(source);
         }
+        let (root, member) = member::root_of(&source)?;
+        if root != source.path {
+            caller.tell(|| format!("the build gets all of {}", root.display()));
+        }
+        source.path = root;
         let checkout = temporary_directory()?;
         let path = checkout.path().join("files");
         let refused = |error| Failed::refused(format!("{shown}: {error}"));
         let files = working_copy::WorkingCopy::of(&source.path).map_err(refused)?;
-        files.copy(&path).map_err(refused)?;
+        files.copy(&path, &member.join(SERVICE_FILE)).map_err(refused)?;
         if git::is_refused(&source.path) {
             caller.console.warn(&format!(
                 "warning: git is missing, or refuses {shown}, so the build gets no file that .gitignore names, not even a tracked one"
@@ -207,7 +214,9 @@ impl Source {
             origin.is_modified |= !files.is_listed
                 || git::has_untracked(&source.path)
                 || !git::lacking(&source.path).is_empty()
-                || !git::is_tracked(&source.path, SERVICE_FILE.as_ref());
+                || !git::is_tracked(&source.path, &member.join(SERVICE_FILE))
+                || (member != Path::new("")
+                    && git::origin_of(&source.path).is_none_or(|it| it.is_modified));
         }
         let commit = source.origin.as_ref().filter(|it| !it.is_modified).map(Origin::short_commit);
         source.version = commit.and_then(|commit| commit.parse().ok());

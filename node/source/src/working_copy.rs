@@ -69,21 +69,18 @@ impl<'a> WorkingCopy<'a> {
         Ok(found.into_iter().collect())
     }
 
-    /// Copies the files and `baton.toml` into the new directory `to`. A virtual environment or `node_modules` from another machine
+    /// Copies the files into the new directory `to`, where the file `definition` becomes the `baton.toml`. A virtual environment or `node_modules` from another machine
     /// would only mislead the build.
-    pub(super) fn copy(&self, to: &Path) -> io::Result<()> {
+    pub(super) fn copy(&self, to: &Path, definition: &Path) -> io::Result<()> {
         Access::Public.new_directory(to)?;
         self.walk(|path, kind, belongs| match (self.directory.join(path), to.join(path)) {
-            _ if !belongs => Ok(()),
+            _ if !belongs || path == definition || path == Path::new(SERVICE_FILE) => Ok(()),
             (_, to) if kind.is_dir() => Access::Public.new_directory(to),
             (from, to) if kind.is_symlink() => symlink(fs::read_link(from)?, to),
             (from, to) if kind.is_file() => fs::copy(from, to).map(drop),
             _ => Ok(()), // git has no sockets or pipes either
         })?;
-        if to.join(SERVICE_FILE).symlink_metadata().is_err() {
-            fs::copy(self.directory.join(SERVICE_FILE), to.join(SERVICE_FILE))?;
-        }
-        Ok(())
+        fs::copy(self.directory.join(definition), to.join(SERVICE_FILE)).map(drop)
     }
 }
 
@@ -127,7 +124,10 @@ mod tests {
         assert!(!git::has_untracked(&site));
         shell("cd repo/site; touch new.html; rm -r old; ln -s /etc old");
         assert!(git::has_untracked(&site));
-        WorkingCopy::of(&site).unwrap().copy(&root.path().join("copy")).unwrap();
+        WorkingCopy::of(&site)
+            .unwrap()
+            .copy(&root.path().join("copy"), SERVICE_FILE.as_ref())
+            .unwrap();
         assert_eq!(
             shell("cd copy; find . ! -type d | sort | xargs"),
             "./baton.toml ./lib/app.js ./new.html ./old\n"

@@ -1,11 +1,14 @@
 //! Build by a command. It runs as a user of its own, away from everything on the server that is not public.
 
+use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use baton_protocol::artifact::path::SafePath;
+use baton_protocol::baton_toml::runtime::Tool;
 
+use super::runtime;
 use super::unit::{self, Job};
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
@@ -50,13 +53,15 @@ const SETTINGS: [&str; 15] = [
     "Environment=LANG=C.UTF-8",
 ];
 
-/// Runs the command of a build until it ends. It sees its files at `directory`.
+/// Runs the command of a build until it ends. It sees its files at `directory`. Returns the exact versions of its `tools`.
 pub(super) async fn run(
     caller: &Caller,
     job: &Job<'_>,
     directory: &Path,
     command: &[String],
-) -> Result<(), Failed> {
+    tools: &BTreeMap<Tool, String>,
+) -> Result<BTreeMap<String, String>, Failed> {
+    let wrapper = runtime::wrapper(caller, tools, directory, &job.values()?).await?;
     let user = user::of_builds(job.group.as_str());
     user::ensure(&user).map_err(|error| Failed::error(format!("the user {user}: {error}")))?;
     give(job.checkout, &user)?;
@@ -64,8 +69,14 @@ pub(super) async fn run(
     settings.extend(own_settings(caller, job, directory));
     settings.extend(job.commit.map(|commit| format!("Environment=BATON_COMMIT={commit}")));
     settings.extend(job.variables_file().map(|file| format!("EnvironmentFile={}", file.display())));
-    let words = Vec::from_iter(SCRIPT.map(str::to_owned).into_iter().chain(command.to_vec()));
-    unit::run(caller, job, &settings, &words, |_| {}).await
+    let words = Vec::from_iter(
+        SCRIPT.map(str::to_owned).into_iter().chain(wrapper).chain(command.to_vec()),
+    );
+    let mut versions = BTreeMap::new();
+    let ran =
+        unit::run(caller, job, &settings, &words, |line| runtime::note(line, tools, &mut versions));
+    ran.await.map_err(|it| runtime::with_advice(it, &versions))?;
+    Ok(versions)
 }
 
 /// Returns the settings that differ from build to build.

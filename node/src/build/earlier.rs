@@ -1,5 +1,6 @@
 //! Files of an earlier build, for a release that differs from it only in the parts of `baton.toml` that no build depends on.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 
 use baton_protocol::artifact::build::EarlierBuild;
@@ -14,16 +15,22 @@ use baton_host::store::copy_release;
 use baton_source::definition::files_of;
 use baton_source::{Temporary, temporary_directory};
 
-/// Returns a copy of the newest of these releases that was built from the same `sources`, with the new `baton.toml`. Returns `None` if
+/// Returns a copy of the newest of these releases that was built from the same `sources`, with the new `baton.toml`, and its runtimes. Returns `None` if
 /// this server has no such release. So it does if that one has this very `baton.toml`: a person has then asked for another build.
 pub(super) async fn copy(
     caller: &Caller,
     builds: impl Iterator<Item = &EarlierBuild>,
     sources: Sources,
     (text, file): (&str, &ServiceFile),
-) -> Result<Option<Temporary>, Failed> {
-    let inputs =
-        |it: &ServiceFile| (it.build.as_ref().map(|it| it.recipe.clone()), it.exclude.clone());
+) -> Result<Option<(Temporary, BTreeMap<String, String>)>, Failed> {
+    let inputs = |it: &ServiceFile| {
+        (
+            it.build.as_ref().map(|it| it.recipe.clone()),
+            it.exclude.clone(),
+            it.runtime.tools.clone(),
+            it.ships_runtime(),
+        )
+    };
     let builds = Vec::from_iter(builds.filter(|it| it.other_values.is_empty()));
     let releases = caller.client.releases().await?;
     let alike = builds.into_iter().filter_map(|earlier| {
@@ -34,10 +41,10 @@ pub(super) async fn copy(
         // The hash also proves that the build has left its `baton.toml` as it was.
         let is_alike = earlier.sources == Some(sources.with(&theirs))
             && service::parse(&theirs).is_ok_and(|it| inputs(&it) == inputs(file));
-        is_alike.then_some((earlier, tree, theirs))
+        is_alike.then_some((earlier, tree, &staged.runtimes, theirs))
     });
     let newest = alike.max_by_key(|(it, ..)| it.sequence).filter(|(.., theirs)| theirs != text);
-    let Some((EarlierBuild { id, service, version, .. }, tree, _)) = newest else {
+    let Some((EarlierBuild { id, service, version, .. }, tree, runtimes, _)) = newest else {
         return Ok(None);
     };
     let place = temporary_directory()?;
@@ -53,5 +60,5 @@ pub(super) async fn copy(
     caller.tell(|| {
         format!("only baton.toml differs from release {service} {version}, so nothing is built")
     });
-    Ok(Some(place))
+    Ok(Some((place, runtimes.clone())))
 }

@@ -21,7 +21,6 @@ use baton_files::engine::Engine;
 use baton_files::runnable::SERVICE_FILE;
 use baton_files::saved;
 use baton_service::adopted::changes::config_here;
-use baton_service::variables::entries;
 use baton_source::dockerfile::Dockerfile;
 use baton_source::{Temporary, temporary_directory};
 
@@ -49,7 +48,7 @@ const POLICY: &str = "/etc/containers/policy.json";
 const FILE_TRANSPORTS: [&str; 8] =
     ["dir", "oci", "oci-archive", "docker-archive", "docker-daemon", "tarball", "sif", "ostree"];
 
-/// Size of that policy, of a `.dockerignore`, and of the file with the variables.
+/// Size of that policy, and of a `.dockerignore`.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// First version of Docker whose BuildKit takes a control group for the steps.
@@ -132,11 +131,7 @@ impl<'a> ImageBuild<'a> {
                 stages.join(", ")
             )));
         }
-        let text = job.variables_file().map(|it| saved::read(&it, FILE_BYTES_MAX)).transpose();
-        let text = text.map_err(Failed::error)?.unwrap_or_default();
-        let values =
-            entries(&text).into_iter().filter_map(|it| Some((it.name.to_owned(), it.value?.text)));
-        let variables = BTreeMap::from_iter(values);
+        let variables = job.values()?;
         if let Some((name, _)) =
             recipe.args.iter().find(|(name, it)| it.is_none() && !variables.contains_key(*name))
         {

@@ -4,6 +4,7 @@
 //!
 //! * `sources`: the hash of the files before the build; `earlier`: files of another release that make it needless
 //! * `command`, `image`: the two kinds of builds; `layers`: removes what an engine no longer needs
+//! * `needs`: asks the servers beforehand; `runtime`: installs those of `[runtime]`
 //! * `unit`: runs either kind, within limits; `guard`: cleans up after it
 
 mod command;
@@ -12,15 +13,18 @@ mod guard;
 mod image;
 mod journal;
 mod layers;
+mod needs;
+mod runtime;
 mod sources;
 mod unit;
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
 use std::time::Instant;
 
 use baton_protocol::artifact::build::{BuildRecord, Choice, EarlierBuild, Wish};
-use baton_protocol::baton_toml::service::{BuildSpec, Recipe};
+use baton_protocol::baton_toml::service::{BuildSpec, Recipe, ServiceFile};
 use baton_protocol::id::{GroupName, ServiceName, Version};
 
 use baton_api::caller::Caller;
@@ -105,13 +109,22 @@ pub async fn run(
             )));
         }
     };
-    let record = BuildRecord { sources, group: group.clone(), variables: builds.variables };
+    let mut record = BuildRecord {
+        sources,
+        group: group.clone(),
+        variables: builds.variables,
+        runtimes: BTreeMap::new(),
+    };
     let own = builds.releases.iter().filter(|it| it.service == *service);
     let (path, guard, place) = match earlier::copy(caller, own, files, (&text, &file)).await? {
-        Some(place) => (place.path().to_owned(), None, Some(place)),
+        Some((place, runtimes)) => {
+            record.runtimes = runtimes;
+            (place.path().to_owned(), None, Some(place))
+        }
         None => {
             let (path, guard, place) =
-                make(caller, source, (&text, build), (service, &version), &record).await?;
+                make(caller, source, (&text, &file, build), (service, &version), &mut record)
+                    .await?;
             (path, Some(guard), place)
         }
     };
@@ -119,16 +132,17 @@ pub async fn run(
     Ok(Built::Files(Box::new(Files { path, version, record, _guard: guard, _place: place })))
 }
 
-/// Runs a build with the inputs of the `record`. Returns the directory with the result, and what keeps it there.
+/// Runs a build with the inputs of the `record`, and adds its runtimes there. Returns the directory with the result, and what keeps it.
 async fn make(
     caller: &Caller,
     source: &Source,
-    (text, build): (&str, &BuildSpec),
+    (text, file, build): (&str, &ServiceFile, &BuildSpec),
     (service, version): (&ServiceName, &Version),
-    record: &BuildRecord,
+    record: &mut BuildRecord,
 ) -> Result<(PathBuf, Guard, Option<Temporary>), Failed> {
-    let (group, checkout) = (&record.group, &source.path);
+    let (group, checkout, tools) = (&record.group, &source.path, &file.runtime.tools);
     let directory = caller.client.build_directory(&group).await?;
+    needs::check(caller, group, file, build).await?;
     let mut guard = Guard::start(group, checkout)?;
     let variables = take_variables(caller, group).await?;
     if caller.client.builds(&group).await?.variables != record.variables {
@@ -144,26 +158,37 @@ async fn make(
     let built = match &build.recipe {
         Recipe::Command { command, .. } => {
             caller.tell(|| format!("building {service} in {}", directory.display()));
-            command::run(caller, &job, &directory, command).await.map(|()| None)
+            command::run(caller, &job, &directory, command, tools).await.map(|it| (None, it))
         }
         Recipe::Image(recipe) => {
             let build = ImageBuild::of(caller, &job, recipe)?;
             caller.tell(|| {
                 format!("building {service} from {}, with {}", recipe.dockerfile, build.engine)
             });
-            build.run(caller, &record.variables, text).await.map(Some)
+            build.run(caller, &record.variables, text).await.map(|it| (Some(it), BTreeMap::new()))
         }
     };
     guard.stop_build().await;
-    let place = match built {
-        Ok(place) => place,
+    let (place, runtimes) = match built {
+        Ok(built) => built,
         Err(failed) => return Err(with_withheld(caller, group, &build.recipe, failed).await),
     };
-    caller.tell(|| format!("built in {} s", begun.elapsed().as_secs()));
+    let with = runtime::in_words(&runtimes);
+    caller.tell(|| {
+        format!(
+            "built in {} s{}",
+            begun.elapsed().as_secs(),
+            with.map(|it| format!(", with {it}")).unwrap_or_default()
+        )
+    });
+    record.runtimes = runtimes;
     let path = match &place {
         Some(place) => place.path().to_owned(),
         None => command::output(checkout, build.output(), text)?,
     };
+    if !tools.is_empty() {
+        runtime::settle(checkout, &path, file.ships_runtime())?;
+    }
     Ok((path, guard, place))
 }
 

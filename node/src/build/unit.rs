@@ -1,6 +1,6 @@
 //! Systemd unit in which a build runs. It leaves most of the processor and the memory to the services.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
@@ -22,6 +22,7 @@ use baton_service::secrets::Secrets;
 use baton_service::systemd::Systemd;
 use baton_service::systemd::journal::last_lines;
 use baton_service::systemd::task::TaskState;
+use baton_service::variables::entries;
 
 /// Last lines of the output in the message about a failure.
 const LINES: usize = 10;
@@ -59,6 +60,16 @@ pub(super) struct Job<'a> {
 }
 
 impl Job<'_> {
+    /// Returns the group's variables.
+    pub(super) fn values(&self) -> Result<BTreeMap<String, String>, Failed> {
+        let text = self.variables_file().map(std::fs::read_to_string).transpose();
+        let text = text.map_err(Failed::error)?.unwrap_or_default();
+        Ok(entries(&text)
+            .into_iter()
+            .filter_map(|it| Some((it.name.to_owned(), it.value?.text)))
+            .collect())
+    }
+
     /// Returns a path at which root can read the variables.
     pub(super) fn variables_file(&self) -> Option<PathBuf> {
         let file = self.variables.as_ref()?;

@@ -28,7 +28,7 @@ use baton_source::asset::AssetChoice;
 use baton_source::git::Repository;
 use baton_source::image::ImageChoice;
 use baton_source::upload::cache::Cache;
-use baton_source::{Source, definition};
+use baton_source::{Source, definition, member};
 
 /// Time that a daemon gets after its start to join the groups of its `node.toml`.
 const JOINED_WITHIN: Duration = Duration::from_secs(15);
@@ -215,6 +215,7 @@ async fn seed_complete(
     request: &Request,
     mut source: Source,
 ) -> Result<String, Failed> {
+    member::choose(caller, &mut source, &request.group, request.service.as_ref()).await?;
     if source.path.is_dir()
         && let Some(from) = definition::complete(caller, &request.group, &source.path).await?
     {
@@ -232,7 +233,7 @@ async fn seed_complete(
         Built::Release(id) => return Ok(id),
     };
     source.path.clone_from(&files.path);
-    omissions::tell(caller, &request.group, &source.path);
+    omissions::tell(caller, &request.group, &source.path, false);
     let (version, record) = (files.version.clone(), files.record.clone());
     let seeded = seeding::seed_built(caller, &source, service.cloned(), version, record).await?;
     caller.tell(|| seeding::in_words(&seeded));

@@ -4,12 +4,14 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::baton_toml::service::Probe;
+use baton_protocol::baton_toml::runtime;
+use baton_protocol::baton_toml::service::{Probe, ServiceFile};
 use baton_protocol::id::GroupName;
 
 use baton_api::caller::Caller;
 use baton_api::text;
 use baton_files::paths::current_link;
+use baton_files::runnable::service_file;
 use baton_files::saved;
 use baton_host::config::UnitConfig;
 use baton_host::site;
@@ -22,7 +24,7 @@ use baton_source::definition;
 const HTACCESS_BYTES_MAX: u64 = 64 * 1024;
 
 /// Names these files, and a probe that is missing. `persist` is a setting of each server, so only that of this machine is known.
-pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path) {
+pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path, will_build: bool) {
     let contents = Contents::of(directory);
     contents.left_out().into_iter().for_each(|line| caller.tell(|| line));
     let spec = definition::spec_of(directory);
@@ -30,6 +32,13 @@ pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path) {
         caller.console.warn(
             "warning: baton.toml has [files] and no [ready], so a broken release reaches every server, and counts as done, unless a balancer sees its errors. Name a page \
              of the site under [ready]: baton config example baton.toml",
+        );
+    }
+    let has_none =
+        |it: ServiceFile| it.ships_runtime() && !directory.join(runtime::DIRECTORY).is_dir();
+    if !will_build && service_file(directory).is_ok_and(has_none) {
+        caller.console.warn(
+            "warning: [runtime] takes effect only in a build, so these files run with the programs that each server has. To let a server build them, add --build",
         );
     }
     let Some(settings) = config_here(&caller.data_dir).and_then(|mut it| it.groups.remove(group))

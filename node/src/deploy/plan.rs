@@ -10,7 +10,7 @@ use baton_api::request::PlanRequest;
 use baton_api::view::{Plan, ReleaseView};
 use baton_files::runnable::SERVICE_FILE;
 use baton_service::adopted::changes;
-use baton_source::{Source, contents, definition};
+use baton_source::{Source, contents, definition, member};
 
 /// Returns what a deployment would do. This fetches a repository, an asset or an image as the deployment would, and builds nothing.
 pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed> {
@@ -23,7 +23,7 @@ pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed>
     };
     let (mut version, mut contents) = (version.clone(), Ok(Vec::new()));
     // A checkout vanishes with this value, and the daemon is still to read it.
-    let source = match request.uploaded()? {
+    let mut source = match request.uploaded()? {
         None if request.has_files() => {
             let source = Source::find(caller, what, &request.asset)?
                 .with_image(caller, &request.image, Some(group))
@@ -36,11 +36,14 @@ pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed>
         }
         uploaded => uploaded,
     };
+    if let Some(source) = &mut source {
+        member::choose(caller, source, group, service.as_ref()).await?;
+    }
     match &source {
         None => question.release = Some(what.clone()),
         Some(source) => {
             version = version.or_else(|| source.version.clone());
-            omissions::tell(caller, group, &source.path);
+            omissions::tell(caller, group, &source.path, source.is_commit);
             question.directory =
                 is_complete(caller, request, source).await?.then(|| source.path.clone());
         }

@@ -67,7 +67,7 @@ impl Outside {
             return planned(caller, &request.group, Some(&request.what)).await;
         }
         let source = checked_source(caller, request).await?;
-        omissions::tell(caller, &request.group, &source.path);
+        omissions::tell(caller, &request.group, &source.path, false);
         if source.path.is_file() {
             ReleaseFile::open(&source.path).map_err(Failed::refused)?;
         } else if !definition::would_take_from_project(caller, &source.path) {
@@ -203,7 +203,7 @@ async fn upload(
 ) -> Result<Chosen, Failed> {
     let source = checked_source(caller, request).await?;
     definition::take_from_project(caller, &source.path)?;
-    omissions::tell(caller, &request.group, &source.path);
+    omissions::tell(caller, &request.group, &source.path, false);
     if source.path.is_file() {
         let file = ReleaseFile::open(&source.path).map_err(Failed::refused)?;
         let header = file.signed.header().map_err(Failed::refused)?;

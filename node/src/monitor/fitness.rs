@@ -121,7 +121,14 @@ pub(crate) async fn add_to(plan: &mut Plan, node: &NodeHandle, needs: &Needs) {
     let Ok(group) = plan.group.parse() else { return };
     let Some(known) = Known::of(node, group).await else { return };
     let names = [plan.installs.clone(), plan.restarts.clone()].concat();
-    let answers = known.ask(node, move |name| names.contains(name)).await;
+    let lacking = super::needs::ask(
+        node,
+        known.name.clone(),
+        names.iter().cloned().collect(),
+        needs.demands.clone(),
+    );
+    let (answers, lacking) =
+        tokio::join!(known.ask(node, move |name| names.contains(name)), lacking);
     if known.has_separate_files() {
         plan.own_files.clear();
     } else if !plan.own_files.is_empty() {
@@ -136,4 +143,8 @@ pub(crate) async fn add_to(plan: &mut Plan, node: &NodeHandle, needs: &Needs) {
         answers.iter().flat_map(|(name, it)| it.variables.iter().map(move |it| (name, &it.text)));
     plan.variables =
         Plan::by_text(problems.filter(|(name, text)| plan.unfit.get(*name) != Some(*text)));
+    plan.warnings.extend(lacking.doubts);
+    for (name, missing) in lacking.missing {
+        plan.unfit.entry(name).and_modify(|it| *it += &format!("; {missing}")).or_insert(missing);
+    }
 }

@@ -3,7 +3,7 @@
 //! * `overview`: the state that `baton status` and the web page show; `health`: self-checks, for `baton doctor`
 //! * `events`: what has happened; `notifications`: sends it to people; `metrics`: figures for Prometheus
 //! * `queries`: questions between the monitors of two nodes; `fitness`: the one that a plan asks; `output`: that of `baton logs`;
-//!   `site`: what a user gets; `builder`: the inputs of a build
+//!   `site`: what a user gets; `builder`: the inputs of a build; `needs`: what a server lacks
 
 pub(crate) mod builder;
 pub(crate) mod data;
@@ -11,6 +11,7 @@ pub(crate) mod events;
 pub(crate) mod fitness;
 pub(crate) mod health;
 pub mod metrics;
+pub(crate) mod needs;
 pub(crate) mod notifications;
 mod output;
 pub(crate) mod overview;

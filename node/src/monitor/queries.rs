@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::health::{self, SelfCheck};
 use super::notifications::Notifier;
-use super::{Monitor, builder, data, fitness, output, site, storage};
+use super::{Monitor, builder, data, fitness, needs, output, site, storage};
 use crate::driver::{AnswerQuery, LEADER_ANSWERS_WITHIN, QueryReply};
 use baton_api::Question;
 use baton_api::health::{MeshHealth, NodeHealth};
@@ -44,6 +44,15 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
         }
         if let Ok(question) = serde_json::from_slice::<builder::Question>(question) {
             return QueryReply::Now(question.answer(from, node, &config).unwrap_or_default());
+        }
+        if let Ok(question) = serde_json::from_slice::<needs::Question>(question) {
+            let Ok(place) = Arc::clone(&looks).try_acquire_owned() else {
+                return QueryReply::Never;
+            };
+            return QueryReply::Later(Box::pin(async move {
+                let _place = place;
+                question.answer().await
+            }));
         }
         if question == health::QUESTION {
             let Ok(place) = Arc::clone(&self_checks).try_acquire_owned() else {

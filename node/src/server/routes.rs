@@ -52,6 +52,7 @@ pub(super) fn all() -> Api {
         .add(routes::settle_task(), rollouts::settle_task)
         .add(routes::deploy(), rollouts::deploy)
         .add(routes::plan(), plans::plan)
+        .add(routes::needs(), plans::lacking)
         .add(routes::seed(), releases::seed)
         .add(routes::seeds(), releases::seeds)
         .add(routes::set_group(), groups::set_group)

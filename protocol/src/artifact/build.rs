@@ -21,6 +21,9 @@ pub struct BuildRecord {
     /// Each of these variables, with the public key of the change that has set it. That key is random, so unlike a hash it allows
     /// no guess of the value.
     pub variables: BTreeMap<String, KeyId>,
+    /// Exact version of each tool of `[runtime]`.
+    #[serde(default)]
+    pub runtimes: BTreeMap<String, String>,
 }
 
 /// Release, as a build for one group sees it.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::build::BuildRecord;
 use super::origin::Origin;
 use crate::baton_toml::job::JobTitle;
+use crate::baton_toml::runtime;
 use crate::baton_toml::task::TaskTitle;
 use crate::codec::{self, DecodeError, Field};
 use crate::first_format::{FirstHeader, or_first};
@@ -136,6 +137,13 @@ impl Header {
         }
         let names = || self.build.iter().flat_map(|build| build.variables.keys());
         if names().count() > VARIABLES_MAX || names().any(|it| it.len() > VARIABLE_NAME_BYTES_MAX) {
+            return Err(HeaderError::Build);
+        }
+        let runtimes = || self.build.iter().flat_map(|build| &build.runtimes);
+        let is_word = |(name, version): (&String, &String)| {
+            runtime::is_package(name) && runtime::is_package(version)
+        };
+        if runtimes().count() > runtime::KEYS.len() || !runtimes().all(is_word) {
             return Err(HeaderError::Build);
         }
         let allowed = 1..=MANIFEST_PIECE_BYTES_MAX;

@@ -10,6 +10,7 @@ pub mod job;
 pub mod keys;
 pub mod question;
 mod reader;
+pub mod runtime;
 pub mod schedule;
 pub mod service;
 pub mod task;

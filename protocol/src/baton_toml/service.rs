@@ -56,6 +56,9 @@ pub struct ServiceSpec {
     /// Whether a release of files has workers. This keeps it from daemons of a lower level, which would refuse it.
     #[serde(with = "Field::<4>")]
     pub has_workers_beside_files: bool,
+    /// Whether a build has put runtimes into the release, which its processes find first.
+    #[serde(with = "Field::<5>")]
+    pub has_runtime: bool,
 }
 
 impl ServiceSpec {

@@ -144,6 +144,7 @@ impl From<FirstManifest> for Unverified {
                     is_files: false,
                     writable: Vec::new(),
                     has_workers_beside_files: false,
+                    has_runtime: false,
                     jobs: Vec::new(),
                 }
             });

@@ -15,6 +15,7 @@
 mod debian;
 mod engine;
 pub mod laptop;
+mod mirror;
 mod network;
 mod server;
 mod slot;

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::needs::NeedsRequest;
 use baton_api::settings::DefinitionRequest;
 use baton_node::preparation::Request;
-use baton_protocol::id::NodeName;
+use baton_protocol::id::{GroupName, NodeName};
 use serde_json::json;
 
 use crate::context::Shared;
@@ -109,6 +110,7 @@ pub async fn run(
             .run(server)
             .await;
     }
+    check_needs(shared, group, &servers).await?;
     let request = DefinitionRequest {
         servers: servers.clone(),
         port,
@@ -122,4 +124,20 @@ pub async fn run(
     let changed = servers.iter().any(|it| !settings.servers.contains(it.as_str()));
     done(shared.output, json!({"group": group, "servers": servers, "changed": changed}), &words?);
     Ok(Exit::Done)
+}
+
+/// Refuses servers that lack what the group's release needs, before they count for the group.
+async fn check_needs(
+    shared: &Shared,
+    group: &GroupName,
+    servers: &[NodeName],
+) -> Result<(), Failed> {
+    let request = NeedsRequest { servers: servers.to_vec(), demands: None };
+    let lacking = shared.client().needs(&group, &request).await?;
+    lacking.doubts.iter().for_each(|it| shared.caller().console.warn(&format!("warning: {it}")));
+    lacking.refusal().map_or(Ok(()), |why| {
+        Err(Failed::refused(format!(
+            "{why}\nNo server was added to {group}. Then repeat this command"
+        )))
+    })
 }

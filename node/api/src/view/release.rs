@@ -36,6 +36,9 @@ pub struct ReleaseView {
     /// Commit from which the release was made, if known.
     #[serde(default)]
     pub origin: Option<Origin>,
+    /// Exact version of each tool of `[runtime]` with which it was built.
+    #[serde(default)]
+    pub runtimes: BTreeMap<String, String>,
 }
 
 /// Transfer progress of one release on this node.
@@ -142,6 +145,7 @@ pub fn releases(this: &Node) -> Vec<ReleaseView> {
         held_by: held_by(id),
         registered: fleet.releases().contains_key(&id),
         origin: header.origin,
+        runtimes: header.build.map(|it| it.runtimes).unwrap_or_default(),
     };
     let mut releases: Vec<_> = all.into_iter().map(view).collect();
     releases.sort_by(|a, b| (&a.service, a.sequence).cmp(&(&b.service, b.sequence)));

@@ -11,6 +11,7 @@ use baton_protocol::artifact::header::{Header, ReleaseSignature, SignedHeader};
 use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::artifact::path::SafePath;
+use baton_protocol::baton_toml::runtime;
 use baton_protocol::baton_toml::service::Probe;
 use baton_protocol::baton_toml::service::ServiceSpec;
 use baton_protocol::codec;
@@ -189,7 +190,9 @@ impl Store {
         })?;
         let (entries, linked): (_, Vec<_>) = entries.into_iter().unzip();
         let refused = |error| StoreError::source(source, error);
-        let manifest = Manifest::new(params, file.spec, entries).map_err(refused)?;
+        let has_runtime = file.runtime.is_shipped() && tree.join(runtime::DIRECTORY).is_dir();
+        let spec = file.spec.map(|spec| ServiceSpec { has_runtime, ..spec });
+        let manifest = Manifest::new(params, spec, entries).map_err(refused)?;
         let (frame, pieces) = manifest.to_frame().map_err(refused)?;
         let header = Header {
             service,

@@ -28,7 +28,8 @@ const MANIFESTS: [&str; 10] = [
 ];
 
 /// Directory with the sources of an application.
-pub(super) struct Project(pub PathBuf);
+/// The second field is its path from the top of its workspace, if it is a member of one.
+pub(super) struct Project(pub PathBuf, pub Option<String>);
 
 /// Returns whether a text can stand in a command of the shell as it is, and leads nowhere outside of the project.
 pub(super) fn is_plain(text: &str) -> bool {
@@ -37,9 +38,24 @@ pub(super) fn is_plain(text: &str) -> bool {
 }
 
 impl Project {
-    /// Returns the existing paths that match any of the patterns, in the order of these.
+    pub(super) fn alone(directory: &Path) -> Self {
+        Self(directory.to_owned(), None)
+    }
+
+    /// Returns the way to the top of the workspace.
+    pub(super) fn root(&self) -> String {
+        self.1
+            .as_ref()
+            .map_or(".".to_owned(), |it| Vec::from_iter(it.split('/').map(|_| "..")).join("/"))
+    }
+
+    /// Returns the existing paths that match any of the patterns, in the order of these. A slash stands for the top of the workspace.
     pub(super) fn find(&self, patterns: &str) -> Vec<String> {
         let of_pattern = |pattern: &str| {
+            let pattern = match pattern.strip_prefix('/') {
+                Some(inner) if self.1.is_some() => &format!("{}/{inner}", self.root()),
+                inner => inner.unwrap_or(pattern),
+            };
             pattern.split('/').fold(vec![PathBuf::new()], |parents, name| {
                 let below = |parent: &PathBuf| {
                     Vec::from_iter(self.names(parent, name).iter().map(|it| parent.join(it)))

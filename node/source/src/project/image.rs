@@ -60,7 +60,7 @@ pub(super) struct Candidate {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fitness {
     Fit,
-    /// It is better than no proposal.
+    /// The file is better than no proposal.
     Doubtful(String),
     Unfit(String),
 }

@@ -2,10 +2,11 @@
 //!
 //! The first entry whose conditions hold makes the proposal. `<name>` in any text stands for a *fact*: a named group of a pattern that
 //! has matched, a file that a condition has found, or a value of `let`. `<name.module>` is a file as a Python module, `<name.path>` the
-//! reverse, and `<name.name>` a file's name without its endings.
+//! reverse, and `<name.name>` a file's name without its endings. `<top>` is the way to the top of the workspace.
 
 use std::collections::BTreeMap;
 
+use baton_protocol::baton_toml::runtime::Tool;
 use serde::Deserialize;
 
 /// Files with entries, in the order in which they are tried. Most projects have a `package.json` for their assets.
@@ -44,6 +45,13 @@ pub(super) struct Rule {
     pub name: Option<String>,
     pub with: Option<String>,
     pub kind: Option<Kind>,
+    /// Whether only a script of `package.json` speaks for the kind.
+    pub vague: bool,
+
+    /// Tools of `[runtime]`, whose versions the project declares, and packages of the system for each server and for the build.
+    pub runtime: Vec<Tool>,
+    pub packages: Vec<String>,
+    pub build_packages: Vec<String>,
 
     /// Commands of a shell.
     pub build: Vec<String>,
@@ -118,6 +126,10 @@ pub(super) struct Search {
     #[serde(rename = "as")]
     pub first: Option<String>,
     pub all: Option<String>,
+    /// Fact that gets `NAME=${NAME:-1}` for each match of the group `name`, in all files.
+    pub dummies: Option<String>,
+    /// Whether the project must be a member of a workspace. No file counts then.
+    pub member: bool,
 }
 
 impl Knowledge {

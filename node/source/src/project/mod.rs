@@ -1,6 +1,7 @@
 //! Proposal of a `baton.toml` for a project, from what it declares, and from the files by which its kind is known.
 //!
 //! * `declared`: what it tells other tools; `image`: its Dockerfile; `preference`: the proposals from these
+//! * `versions`: those of its runtimes; `workspace`: its members
 //! * `frameworks/`: an entry for each kind; `knowledge`: their form
 //! * `recognition`: applies them to the project's `files`; `proposal`: the result
 
@@ -13,6 +14,8 @@ mod proposal;
 mod recognition;
 #[cfg(test)]
 mod tests;
+mod versions;
+mod workspace;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -53,10 +56,15 @@ pub fn propose(
     wanted: Wanted<'_>,
 ) -> Result<Proposal, Failed> {
     let refused = |why: String| Failed::refused(format!("{}: {why}", directory.display()));
-    let project = Project(directory.canonicalize().map_err(|it| refused(it.to_string()))?);
+    let path = directory.canonicalize().map_err(|it| refused(it.to_string()))?;
+    let project = Project(path.clone(), workspace::place_of(&path));
     let (declared, knowledge) =
         (declared::all(&project), Knowledge::load().map_err(Failed::error)?);
     let framework = Recognition::of(&project, &knowledge);
+    let members = applications(&project, &knowledge);
+    // The scripts at the top of a workspace usually run those of its members.
+    let is_only_top = |it: &Proposal| members.is_some() && it.all.vague;
+    let framework = framework.map(|found| found.filter(|it| !is_only_top(it)));
     let (mut candidates, mut passed) = (Vec::new(), Vec::new());
     for path in image::find(&project) {
         match Candidate::of(&project, &path, &declared) {
@@ -99,6 +107,9 @@ pub fn propose(
         }
         None => {
             let mut proposal = framework.map_err(refused)?.ok_or_else(|| {
+                if let Some(members) = &members {
+                    return refused(format!("this is a workspace, and each of its applications gets a baton.toml of its own. Run baton new in one of: {members}"));
+                }
                 refused(format!(
                     "baton does not know how this project runs in production. `baton new --help` lists the kinds that it knows. Begin with: \
                      baton config example baton.toml >baton.toml{}",
@@ -108,14 +119,39 @@ pub fn propose(
             proposal.prefer(&declared, &candidates);
             let ignored = WorkingCopy::of(&project.0).and_then(|it| it.ignored());
             proposal.exclude_ignored(&ignored.map_err(|it| refused(it.to_string()))?);
+            proposal.choose_versions(&project, &candidates);
+            if let Some(member) = &project.1 {
+                proposal.move_to_top(
+                    member,
+                    &project.root(),
+                    project.find("/pnpm-lock.yaml").is_empty(),
+                );
+            }
             proposal
         }
     };
     proposal.unused.extend(passed);
+    proposal.unused.extend(members.map(|it| {
+        format!("the members {it} of this workspace. To deploy one by itself, run baton new there")
+    }));
     let own = || name_from(&project.0.file_name()?.to_string_lossy());
     proposal.service =
         service.map(|it| it.to_string()).or_else(own).unwrap_or_else(|| "web".to_owned());
     Ok(proposal)
+}
+
+/// Names the members of a workspace that baton knows how to run, each with its kind.
+fn applications(project: &Project, knowledge: &Knowledge) -> Option<String> {
+    let known = workspace::members(project).into_iter().filter_map(|path| {
+        let found = Recognition::of(&Project(project.0.join(&path), Some(path.clone())), knowledge)
+            .ok()??;
+        // A library has a script to build, too.
+        let is_library = found.all.vague
+            && found.all.kind == Some(knowledge::Kind::Files)
+            && !found.all.unknown.is_empty();
+        Some(format!("{path} ({})", found.all.name.filter(|_| !is_library)?))
+    });
+    known.reduce(|all, next| format!("{all}, {next}"))
 }
 
 /// Returns the name for a service, a worker or a task that is most like a text.

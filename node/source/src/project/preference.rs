@@ -1,6 +1,6 @@
 //! Proposals from what a project declares. That comes before what baton knows of its framework, and whatever is left over is named.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use baton_protocol::limits::{TASKS_MAX, WORKERS_MAX};
@@ -10,8 +10,8 @@ use super::declared::{Declared, asked_by, has_word, joined, quoted};
 use super::files::{Project, is_plain};
 use super::image::{Candidate, Fitness, PROXIES};
 use super::knowledge::{Kind, Rule};
-use super::name_from;
 use super::proposal::Proposal;
+use super::{name_from, versions};
 
 /// Arguments that `baton deploy` gives values.
 const GIVEN: [&str; 2] = ["BATON_VERSION", "BATON_COMMIT"];
@@ -89,10 +89,13 @@ impl Proposal {
                 && !stage.base.contains("unprivileged"))
             .then_some(80),
         ];
-        let port =
-            for_production().find_map(|it| it.port).or(of_image.into_iter().flatten().next());
+        // Of several, the image knows best.
+        let own = |it: &Declared| {
+            it.ports.iter().find(|it| stage.ports.contains(it)).or(it.ports.first()).copied()
+        };
+        let port = for_production().find_map(own).or(of_image.into_iter().flatten().next());
         let doubted =
-            declared.iter().find_map(|it| Some((it.port?, &it.file))).filter(|_| port.is_none());
+            declared.iter().find_map(|it| Some((own(it)?, &it.file))).filter(|_| port.is_none());
         all.assumes.extend(doubted.map(|(port, file)| {
             format!("the image listens at port {port}, as the one of {file} does")
         }));
@@ -127,13 +130,35 @@ impl Proposal {
                 .map(|port| format!("EXPOSE {port} of {file}")),
         );
 
+        for of in declared {
+            let others = BTreeSet::from_iter(of.ports.iter().filter(|it| Some(**it) != port));
+            it.unused.extend(others.iter().map(|port| format!("the port {port} of {}", of.file)));
+        }
+
         let scripts = start_scripts(project, &context, &start);
+        // The lines of a Procfile are whole commands, and would become arguments of an entry point.
+        let entry = stage
+            .entrypoint
+            .as_ref()
+            .filter(|it| !it.is_empty() && !has_word(it, &["tini", "init", "env"]));
+        let swallows = entry.is_some_and(|it| {
+            !["$@", "${@", "$*"]
+                .iter()
+                .any(|all| start_scripts(project, &context, it).contains(all))
+        });
+        if swallows
+            && declared
+                .iter()
+                .any(|it| it.file == "Procfile" && it.workers.len() + it.tasks.len() > 0)
+        {
+            it.all.warns.push(format!("the ENTRYPOINT of {file} may not run the lines of the Procfile, which it gets as arguments. If it does, add them as [[worker]] and [[task]]"));
+        }
         // An image may start the lines of its Procfile itself.
         let has_manager =
             has_word(&scripts, &["Procfile", "foreman", "honcho", "overmind", "hivemind"]);
         it.take_commands(
             declared,
-            |of| !(of.is_for_development || has_manager && of.file == "Procfile"),
+            |of| !(of.is_for_development || (has_manager || swallows) && of.file == "Procfile"),
             line,
         );
         for of in declared {
@@ -226,6 +251,22 @@ impl Proposal {
         self.take_rest(declared);
     }
 
+    /// Gives each tool the version that the project declares, also by the images of the Dockerfiles that are `passed` over.
+    pub(super) fn choose_versions(&mut self, project: &Project, passed: &[Candidate]) {
+        let images = Vec::from_iter(passed.iter().flat_map(|it| it.dockerfile.bases()));
+        for tool in BTreeSet::from_iter(self.all.runtime.clone()) {
+            let (version, declared) = versions::of(project, tool, &images);
+            let name = tool.name();
+            match declared {
+                Some(declared) => self.parts.push(format!("{name} {version} ({declared})")),
+                None => self.all.assumes.push(format!(
+                    "{name} {version} fits, as the project names no version. See [runtime]"
+                )),
+            }
+            self.versions.insert(tool, version);
+        }
+    }
+
     /// Takes the workers and the tasks of the first file that has any. They replace those of the framework that run the same program.
     fn take_commands(
         &mut self,
@@ -262,7 +303,11 @@ impl Proposal {
             }
             self.parts.extend(first.map(|it| match taken.len() {
                 1 => format!("a {kind} ({})", it.file),
-                count => format!("{count} {kind}s ({})", it.file),
+                _ => format!(
+                    "the {kind}s {} ({})",
+                    Vec::from_iter(taken.keys().map(String::as_str)).join(" and "),
+                    it.file
+                ),
             }));
         }
     }

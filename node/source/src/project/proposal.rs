@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use baton_protocol::baton_toml::runtime::Tool;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Value, value};
 
@@ -29,6 +30,10 @@ pub struct Proposal {
     pub(super) parts: Vec<String>,
     /// Build of the image, for a Dockerfile.
     pub(super) image: Option<Build>,
+    /// Version of each tool.
+    pub(super) versions: BTreeMap<Tool, String>,
+    /// Way to the top of the workspace, for a member.
+    pub(super) root: Option<String>,
     /// Things that the project declares, and that the file does not use.
     pub unused: Vec<String>,
     /// Variables that the project names, and that the file does not set.
@@ -88,6 +93,8 @@ impl Proposal {
         }
         for (to, from) in [
             (&mut all.build, &rule.build),
+            (&mut all.packages, &rule.packages),
+            (&mut all.build_packages, &rule.build_packages),
             (&mut all.assets, &rule.assets),
             (&mut all.writable, &rule.writable),
             (&mut all.exclude, &rule.exclude),
@@ -113,9 +120,11 @@ impl Proposal {
                 to.insert(name.clone(), fill(text)?);
             }
         }
+        all.runtime.extend(&rule.runtime);
         all.kind = rule.kind.or(all.kind);
         all.each_server |= rule.each_server;
         all.grpc |= rule.grpc;
+        all.vague |= rule.vague;
         self.parts.extend(rule.with.clone());
         Ok(())
     }
@@ -355,8 +364,14 @@ impl Proposal {
                     (!all.build.is_empty()).then(|| list(["sh", "-c", &all.build.join(" && ")])),
                 ),
                 ("output", all.output.as_ref().filter(|_| !all.build.is_empty()).map(value)),
+                ("packages", Some(list(&all.build_packages))),
+                ("root", self.root.as_ref().map(value)),
             ]),
         };
+        let names =
+            Vec::from_iter(self.versions.iter().map(|(tool, version)| (tool.name(), version)));
+        let versions = names.iter().map(|(name, version)| (name.as_str(), Some(value(*version))));
+        let runtime = table(versions.chain([("packages", Some(list(&all.packages)))]));
         // `[ready]` comes last, so that a person can add its keys at the end.
         let file = table([
             ("service", Some(value(&self.service))),
@@ -365,6 +380,7 @@ impl Proposal {
             ("writable", Some(list(&all.writable))),
             (section, Some(service.into())),
             ("run", beside_image),
+            ("runtime", (!runtime.is_empty()).then(|| runtime.into())),
             ("build", (!build.is_empty()).then(|| build.into())),
             ("task", commands(&all.tasks, all.each_server)),
             ("worker", commands(&all.workers, false)),

@@ -1,6 +1,6 @@
 //! Applies the entries to a project.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use regex_lite::{Captures, Regex, RegexBuilder};
 
@@ -59,8 +59,12 @@ impl<'a> Recognition<'a> {
         project: &'a Project,
         knowledge: &'a Knowledge,
     ) -> Result<Option<Proposal>, String> {
-        let mut it =
-            Self { project, knowledge, facts: Facts::new(), proposal: Proposal::default() };
+        let mut it = Self {
+            project,
+            knowledge,
+            facts: [("top".to_owned(), project.root())].into(),
+            proposal: Proposal::default(),
+        };
         it.apply_shared("any")?;
         Ok(it.apply_first(&knowledge.frameworks)?.then_some(it.proposal))
     }
@@ -104,10 +108,24 @@ impl<'a> Recognition<'a> {
 
     /// Returns whether a file is found, and adds what it tells to the facts.
     fn search(&self, search: &Search, facts: &mut Facts) -> Result<bool, String> {
+        if search.member {
+            return Ok(self.project.1.is_some());
+        }
         let (paths, wanted) = (
             self.project.find(&fill(facts, &search.file)?),
             search.has.as_deref().map(pattern).transpose()?,
         );
+        if let Some((fact, wanted)) = search.dummies.as_ref().zip(wanted.as_ref()) {
+            let text = String::from_iter(paths.iter().filter_map(|it| self.project.read(it).ok()));
+            let names = BTreeSet::from_iter(
+                wanted.captures_iter(&text).filter_map(|it| Some(it.name("name")?.as_str())),
+            );
+            facts.insert(
+                fact.clone(),
+                names.iter().map(|it| format!("{it}=${{{it}:-1}} ")).collect(),
+            );
+            return Ok(!names.is_empty());
+        }
         for path in paths.iter().filter(|it| !search.tracked || self.project.tracks(it)) {
             if let Some(wanted) = &wanted {
                 let text = self.project.read(path)?;

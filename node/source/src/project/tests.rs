@@ -1,4 +1,5 @@
 mod declared;
+mod runtimes;
 
 use baton_protocol::baton_toml::service::{Probe, ServiceFile, parse};
 
@@ -84,7 +85,7 @@ fn django_whose_settings_come_from_the_environment_is_not_taken_for_its_manual()
     assert!(proposal.text().contains("DJANGO_SETTINGS_MODULE = \"diary.settings.base\""));
     assert!(
         format!("{:?}", file.build)
-            .contains("&& DIARY_SECRET_KEY=build venv/bin/python manage.py collectstatic")
+            .contains(" DIARY_SECRET_KEY=build venv/bin/python manage.py collectstatic")
     );
 }
 

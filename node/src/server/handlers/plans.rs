@@ -8,9 +8,10 @@ use axum::extract::State;
 use baton_protocol::baton_toml::task::TaskTitle;
 use baton_protocol::id::{GroupName, ServiceName};
 
-use super::{Body, Node, Reply, look};
+use super::{Body, Node, Reply, look, parsed};
 use crate::driver::{NodeHandle, SeedError};
-use crate::monitor::fitness;
+use crate::monitor::{fitness, needs};
+use baton_api::needs::{Lacking, NeedsRequest};
 use baton_api::problem::Problem;
 use baton_api::request::PlanRequest;
 use baton_api::{Question, settings, view};
@@ -54,6 +55,21 @@ pub(crate) async fn plan(State(node): Node, Body(body): Body<PlanRequest>) -> Re
     obstacles.extend(plan.blocked.take());
     plan.blocked = (!obstacles.is_empty()).then(|| obstacles.join("; "));
     Ok(Json(plan))
+}
+
+pub(crate) async fn lacking(
+    State(node): Node,
+    axum::extract::Path(group): axum::extract::Path<String>,
+    Body(NeedsRequest { servers, demands }): Body<NeedsRequest>,
+) -> Reply<Lacking> {
+    let group: GroupName = parsed(&group)?;
+    let demands = match demands {
+        Some(demands) => demands,
+        None => needs::of_group(&node, group.clone()).await.unwrap_or_default(),
+    };
+    Ok(Json(
+        needs::ask(&node, group, servers.iter().map(ToString::to_string).collect(), demands).await,
+    ))
 }
 
 /// Returns the plan for a release. Right after a restart of daemons or an election, it would name obstacles that are about to

@@ -61,6 +61,7 @@ fn sample() -> Manifest {
         is_files: false,
         writable: Vec::new(),
         has_workers_beside_files: false,
+        has_runtime: false,
         jobs: Vec::new(),
     };
     let entries = vec![

@@ -1,12 +1,13 @@
 //! Section `[build]`: a command, or a Dockerfile.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
 use super::{SPAN_MAX, SpecError, directory, some_span, values};
 use crate::artifact::path::SafePath;
+use crate::baton_toml::runtime;
 
 /// Time that a build may take by default.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -18,6 +19,10 @@ pub struct BuildSpec {
     pub recipe: Recipe,
     /// Time that the build may take. After that it is killed.
     pub timeout: Duration,
+    /// Packages of the system that the server which builds needs.
+    pub packages: BTreeSet<String>,
+    /// Number of directories above that of the file at which the project begins, as in a workspace.
+    pub root: usize,
 }
 
 /// Steps of a build.
@@ -57,7 +62,7 @@ impl BuildSpec {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 pub(super) struct RawBuild {
     #[serde(default, deserialize_with = "values::command")]
     command: Option<Vec<String>>,
@@ -67,6 +72,9 @@ pub(super) struct RawBuild {
     target: Option<String>,
     args: Option<RawArgs>,
     timeout: Option<String>,
+    #[serde(default)]
+    packages: Vec<String>,
+    root: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -80,8 +88,17 @@ enum RawArgs {
 }
 
 impl RawBuild {
-    pub(super) fn checked(self, has_container: bool) -> Result<BuildSpec, SpecError> {
-        let Self { command, output, dockerfile, context, target, args, timeout } = self;
+    pub(super) fn checked(
+        self,
+        has_container: bool,
+        has_runtime: bool,
+    ) -> Result<BuildSpec, SpecError> {
+        let Self { command, output, dockerfile, context, target, args, timeout, packages, root } =
+            self;
+        let root = root.map_or(Ok(0), levels_up)?;
+        let command = command.or_else(|| {
+            (dockerfile.is_none() && (has_runtime || root > 0)).then(|| vec!["true".to_owned()])
+        });
         let timeout = some_span("build.timeout", timeout, BUILD_TIMEOUT)?;
         if timeout > SPAN_MAX {
             return Err(SpecError::TooLong("build.timeout"));
@@ -105,7 +122,24 @@ impl RawBuild {
                 output: output.map(directory).transpose().map_err(SpecError::BuildOutput)?,
             },
         };
-        Ok(BuildSpec { recipe, timeout })
+        Ok(BuildSpec {
+            recipe,
+            timeout,
+            packages: runtime::packages("build.packages", packages)?,
+            root,
+        })
+    }
+}
+
+fn levels_up(path: String) -> Result<usize, SpecError> {
+    let parts = Vec::from_iter(path.split('/').filter(|it| !matches!(*it, "" | ".")));
+    match parts.iter().all(|it| *it == "..") && !path.starts_with('/') {
+        true => Ok(parts.len()),
+        false => Err(SpecError::Address {
+            key: "build.root",
+            value: path,
+            wanted: "a directory above this one, such as ../..",
+        }),
     }
 }
 

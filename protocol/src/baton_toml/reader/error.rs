@@ -108,6 +108,9 @@ pub enum SpecError {
         "build.command: name a program, such as [\"make\"]. Or write: dockerfile = \"Dockerfile\""
     )]
     NoBuildCommand,
+    /// A key of `[runtime]` is wrong.
+    #[error("runtime: {0}")]
+    Runtime(String),
     /// The keys of `[build]` do not fit together.
     #[error("build: {0}")]
     Build(&'static str),

@@ -20,6 +20,7 @@ use serde::Deserialize;
 use super::container::ContainerSpec;
 use super::job::{JobSpec, JobTitle};
 use super::question::HttpQuestion;
+use super::runtime::{self, Runtime};
 use super::service::{DRAIN_TIMEOUT, Drain, OnTimeout, Probe, Readiness, Run, ServiceSpec};
 use super::task::{TaskSpec, TaskTime, TaskTitle};
 use super::{duration, keys, template};
@@ -62,6 +63,15 @@ pub struct ServiceFile {
     pub build: Option<BuildSpec>,
     /// Patterns, as in `.gitignore`, of the paths that stay out of the release.
     pub exclude: Vec<String>,
+    /// Runtimes of the build, and packages of the servers.
+    pub runtime: Runtime,
+}
+
+impl ServiceFile {
+    /// Returns whether a build puts runtimes into the release. A web server would publish those among files.
+    pub fn ships_runtime(&self) -> bool {
+        self.runtime.is_shipped() && self.spec.as_ref().is_some_and(|it| !it.is_files)
+    }
 }
 
 #[derive(Deserialize)]
@@ -85,6 +95,8 @@ struct RawFile {
     worker: Vec<RawWorker>,
     container: Option<ContainerSpec>,
     build: Option<RawBuild>,
+    #[serde(default)]
+    runtime: toml::Table,
 }
 
 #[derive(Deserialize)]
@@ -179,7 +191,7 @@ const FILES_DEADLINE: Duration = Duration::from_secs(10);
 const PORT: &str = "port";
 
 /// Sections of the file and their keys. The first one is the top level.
-const SECTIONS: [(&str, &[&str]); 10] = [
+const SECTIONS: [(&str, &[&str]); 11] = [
     (
         "",
         &[
@@ -194,6 +206,7 @@ const SECTIONS: [(&str, &[&str]); 10] = [
             "task",
             "job",
             "build",
+            "runtime",
             "worker",
             "container",
         ],
@@ -210,7 +223,21 @@ const SECTIONS: [(&str, &[&str]); 10] = [
     ("drain", &["listen", "timeout", "on_timeout", "balancer_delay"]),
     ("task", &["name", "command", "when", "each_server", "timeout"]),
     ("job", &["name", "schedule", "command", "timeout"]),
-    ("build", &["command", "output", "dockerfile", "context", "target", "args", "timeout"]),
+    (
+        "build",
+        &[
+            "command",
+            "output",
+            "packages",
+            "root",
+            "dockerfile",
+            "context",
+            "target",
+            "args",
+            "timeout",
+        ],
+    ),
+    ("runtime", &runtime::KEYS),
     ("worker", &["name", "command", "env", "stop_signal", "stop_timeout"]),
     ("container", &["port", "entrypoint", "user", "memory", "cpus", "arguments"]),
 ];
@@ -232,10 +259,19 @@ pub fn parse(text: &str) -> Result<ServiceFile, SpecError> {
     let mut raw: RawFile = toml::from_str(text).map_err(malformed)?;
     let service =
         raw.service.take().map(|name| name.parse().map_err(SpecError::Service)).transpose()?;
-    let build = raw.build.take().map(|it| it.checked(raw.container.is_some())).transpose()?;
+    let runtime = Runtime::of(core::mem::take(&mut raw.runtime))?;
+    if raw.container.is_some() && !runtime.tools.is_empty() {
+        return Err(SpecError::Runtime(
+            "an image has its own: name the version in the Dockerfile".to_owned(),
+        ));
+    }
+    // Only a build can put a runtime into the release.
+    let has_runtime = runtime.is_shipped() && raw.files.is_none();
+    let build = raw.build.take().or_else(|| has_runtime.then(RawBuild::default));
+    let build = build.map(|it| it.checked(raw.container.is_some(), has_runtime)).transpose()?;
     let exclude = core::mem::take(&mut raw.exclude);
     let spec = raw.has_service().then(|| spec_of(raw)).transpose()?;
-    Ok(ServiceFile { service, spec, build, exclude })
+    Ok(ServiceFile { service, spec, build, exclude, runtime })
 }
 
 impl RawFile {
@@ -364,6 +400,7 @@ fn spec_of(raw: RawFile) -> Result<ServiceSpec, SpecError> {
         assets: assets.collect::<Result<_, _>>()?,
         container: raw.container,
         is_files,
+        has_runtime: false,
         jobs: jobs_of(raw.job)?,
     };
     // Nodes have the same default. It stays in the manifest, so that the same files give the same release as ever.

@@ -148,6 +148,19 @@ fn the_example_names_every_key_and_says_the_defaults() {
             [build]\ncommand = ['make', 'dist']\noutput = 'dist'\n";
     let (rest, _) = rest.split_once("#[files]").unwrap();
     let rest: String = rest.lines().filter(|it| !it.starts_with("# ")).map(uncommented).collect();
+    // These keys have examples, and not all of them go with a command or with an image.
+    let cut = |text: &str, from: &str, to: &str| {
+        let (before, after) = text.split_once(from).unwrap();
+        let (taken, after) = after.split_once(to).unwrap();
+        (format!("{before}{to}{after}"), format!("{from}{taken}"))
+    };
+    let (rest, runtime) = cut(&rest, "[runtime]", "[build]");
+    let (rest, build) = cut(&rest, "packages =", "timeout = \"30m\"");
+    assert_eq!(parse(&runtime).unwrap().runtime.tools.len() + 1, runtime::KEYS.len());
+    assert_eq!(
+        parse(&format!("{all}[container]\n[build]\n{build}")).unwrap().build.unwrap().root,
+        2
+    );
     let (defaults, _) = rest.split_once("[[worker]]").unwrap();
     assert_eq!(shown(defaults), shown(least));
     assert_eq!(shown(&rest).spec.unwrap().workers.len(), 1);

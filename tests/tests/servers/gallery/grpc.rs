@@ -42,7 +42,14 @@ fn grpc_fails_no_call_on_a_channel_that_outlives_three_rollouts() {
     let download = "python3 -m venv ../venv && ../venv/bin/pip download --quiet";
     fetch(web1, &format!("{download} {}", PACKAGES.replace('\n', " ")), "/srv/wheels");
     web1.put_file("/etc/pip.conf", "[global]\nno-index = true\nfind-links = /srv/wheels\n");
+    // The wheels are for this one.
+    let python = web1.output("python3 -V | grep -o '3[.][0-9]*' | head -n 1");
+    if !web1.put_mirror(&[&format!("python={python}")]) {
+        return;
+    }
+    web1.use_mirror();
     for (path, text) in [
+        ("shop/.python-version", python.as_str()),
         ("shop/requirements.txt", PACKAGES),
         ("shop/server.py", SERVER),
         ("shop/VERSION", "v1"),

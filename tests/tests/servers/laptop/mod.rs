@@ -4,6 +4,7 @@ mod builds;
 mod commands;
 mod cuts;
 mod readme;
+mod runtimes;
 
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::lab::{Lab, Server};

@@ -38,8 +38,17 @@ fn urls(answer: &str) -> String {
     )
 }
 
+/// Python with which the project runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Python {
+    /// The one that `baton new` proposes, from a mirror.
+    OfRelease,
+    /// Debian's own, which takes half the time.
+    OfServers,
+}
+
 /// Follows the section "Set it up".
-fn set_up(lab: &Lab) {
+fn set_up(lab: &Lab, python: Python) {
     let (laptop, lb1) = (&lab[LAPTOP], &lab["lb1"]);
     // The servers of a lab reach no index of packages. Debian 11 has the oldest Python.
     let wheels = tempfile::tempdir().unwrap();
@@ -61,7 +70,12 @@ fn set_up(lab: &Lab) {
     let mut said = String::new();
     for step in &setup {
         match step {
-            Step::Run { .. } => said += &step.run(lab).code(0).stdout,
+            Step::Run { .. } => {
+                if python == Python::OfServers {
+                    laptop.typed("sed -i '/^python = /d' baton.toml");
+                }
+                said += &step.run(lab).code(0).stdout;
+            }
             Step::Write { .. } => step.follow(lab, 0),
         }
     }
@@ -93,14 +107,18 @@ fn the_program_of_the_archive_runs_the_demo_and_the_five_commands() {
         0,
     );
     say(laptop, "baton demo --nodes 3", 0);
-    set_up(&lab);
+    if lab["web1"].put_mirror(&["python=3.13"]) {
+        lab["web1"].use_mirror();
+        set_up(&lab, Python::OfRelease);
+        assert_has(&say(laptop, "baton run -- python --version", 0), &["Python 3.13."]);
+    }
 }
 
 #[test]
 fn five_commands_deploy_a_django_project_and_a_bad_release_goes_back() {
     let Some(lab) = Lab::start(["web1", "web2", "web3", "lb1", LAPTOP]) else { return };
     let (laptop, lb1) = (lab.set_up_laptop(&debian_package()), &lab["lb1"]);
-    set_up(&lab);
+    set_up(&lab, Python::OfServers);
     let [deploy, roll_back, add, logs] = exact_steps(README, "Every day");
     // Visitors, whose requests only baton counts.
     lb1.output("systemd-run --unit=visitors -p RuntimeMaxSec=300 -p StandardOutput=null sh -c 'while sleep 0.1; do curl -s lb1/?[1-4]; done'");

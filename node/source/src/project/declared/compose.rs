@@ -24,6 +24,23 @@ const WEB: [&str; 7] = ["web", "app", "server", "backend", "api", "django", "rai
 const ONCE: [&str; 7] =
     ["migrate", "migration", "migrations", "migrator", "prestart", "release", "init"];
 
+/// Words in the name or the command of a worker.
+const WORKERS: [&str; 13] = [
+    "worker",
+    "workers",
+    "work",
+    "queue",
+    "job",
+    "jobs",
+    "consumer",
+    "scheduler",
+    "clock",
+    "cron",
+    "beat",
+    "celery",
+    "sidekiq",
+];
+
 /// Directories that a build fills. A volume would hide those of the next image.
 const BUILT: [&str; 6] = ["node_modules", "static", "staticfiles", "assets", "bundle", "dist"];
 
@@ -105,6 +122,15 @@ fn build_of(directory: &str, service: &Value) -> Option<Build> {
     Some(Build { dockerfile, context: Some(context), target: key("target"), args })
 }
 
+/// Returns whether a service is meant to keep running. Others fill a database, or run tests.
+fn goes_on(name: &str, service: &Value, command: &[String]) -> bool {
+    match service.get("restart").and_then(text).as_deref() {
+        Some("always" | "unless-stopped") => true,
+        Some("no" | "false") => false,
+        _ => has_word(name, &WORKERS) || has_word(&command.join(" "), &WORKERS),
+    }
+}
+
 /// Returns whether a command has one of these hosts with a port, as in `db:5432` and `/dev/tcp/db/5432`.
 fn names_host(command: &[String], hosts: &[&str]) -> bool {
     let line = command.join(" ");
@@ -169,8 +195,10 @@ fn of_file(project: &Project, name: &str, mut file: Value) -> Declared {
             Some(command) if has_word(&name, &ONCE) || has_word(&command.join(" "), &ONCE[..3]) => {
                 _ = declared.tasks.insert(name, command)
             }
-            Some(command) => _ = declared.workers.insert(name, command),
-            None => declared.name_service("service", &name, &service),
+            Some(command) if goes_on(&name, &service, &command) => {
+                _ = declared.workers.insert(name, command)
+            }
+            _ => declared.name_service("service", &name, &service),
         }
     }
     file.as_object_mut().into_iter().for_each(|it| it.retain(|key, _| !key.starts_with("x-")));
@@ -224,14 +252,13 @@ impl Declared {
                 .parse::<u16>()
                 .ok()
         };
-        let mut ports = Vec::from_iter(
+        let ports = Vec::from_iter(
             [key("/ports"), key("/expose")].into_iter().flat_map(items).filter_map(|it| port(&it)),
         );
         let check = words(&key("/healthcheck/test")).filter(|it| *it != ["NONE"]);
         let asked = check.as_ref().and_then(|it| asked_by(&it.join(" ")));
-        self.port =
-            asked.as_ref().and_then(|it| it.0).or(ports.iter().copied().find(|it| *it != 443));
-        ports.retain(|it| Some(*it) != self.port);
+        self.ports = asked.as_ref().and_then(|it| it.0).into_iter().chain(ports).collect();
+        self.ports.sort_by_key(|it| *it == 443);
         self.probe = asked.map(|it| it.1);
         let place = format!("of the service {name} in {}", self.file);
         self.unused.extend(
@@ -239,7 +266,6 @@ impl Declared {
                 .filter(|_| self.probe.is_none())
                 .map(|it| format!("the health check {} {place}", quoted(&it))),
         );
-        self.unused.extend(ports.iter().map(|it| format!("the port {it} {place}")));
         self.env = variables(key("/environment"));
         key("/healthcheck");
         service.get_mut("build").filter(|it| it.is_string()).map(Value::take);

@@ -40,7 +40,9 @@ pub(super) fn read(project: &Project) -> Option<Declared> {
         items(key("/mounts")).iter().filter_map(|it| text(it.get("destination")?)).collect();
     let mut services = items(key("/http_service")).into_iter().chain(items(key("/services")));
     let mut main = services.next().unwrap_or_default();
-    declared.port = text(&take(&mut main, "/internal_port")).and_then(|it| it.parse().ok());
+    declared
+        .ports
+        .extend(text(&take(&mut main, "/internal_port")).and_then(|it| it.parse::<u16>().ok()));
     let checks = ["/checks", "/http_checks"].map(|it| items(take(&mut main, it))).concat();
     let checks = checks.into_iter().chain(entries(key("/checks")).into_iter().map(|(_, it)| it));
     declared.probe = checks.filter_map(|it| text(it.get("path")?)).next();

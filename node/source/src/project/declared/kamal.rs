@@ -36,7 +36,9 @@ pub(super) fn read(project: &Project) -> Option<Declared> {
         args: variables(key("/builder/args")),
     });
     let mut either = |paths: [_; 2]| paths.map(|it| text(&key(it))).into_iter().flatten().next();
-    declared.port = either(["/proxy/app_port", "/healthcheck/port"]).and_then(|it| it.parse().ok());
+    declared.ports.extend(
+        either(["/proxy/app_port", "/healthcheck/port"]).and_then(|it| it.parse::<u16>().ok()),
+    );
     declared.probe =
         either(["/proxy/healthcheck/path", "/healthcheck/path"]).or(Some("/up".to_owned()));
     // `env` has the lists `clear` and `secret`, or the variables themselves.

@@ -1,4 +1,4 @@
-//! What a project tells other tools about how it runs in production. Each reader takes the keys that it knows out of its file, and names
+//! Files in which a project tells other tools how it runs in production. Each reader takes the keys that it knows out of its file, and names
 //! the rest.
 
 mod compose;
@@ -45,7 +45,8 @@ pub(super) struct Declared {
     /// Whether the file describes a developer's machine.
     pub is_for_development: bool,
     pub build: Option<Build>,
-    pub port: Option<u16>,
+    /// Ports of the service, the likeliest first.
+    pub ports: Vec<u16>,
     /// Path of the health check.
     pub probe: Option<String>,
     /// Paths in the container that outlast it.

@@ -171,3 +171,16 @@ fn steps_that_cannot_run_here_or_that_the_image_lacks_are_named() {
         &["target = \"release\"", "wait-for", "ui/package.json"],
     );
 }
+
+#[test]
+fn nothing_becomes_a_worker_or_the_port_that_was_not_meant_so() {
+    let compose = "services:\n  web: { build: ., ports: ['9229:9229', '80:3000'] }\n  seed: { build: ., command: node seed.js }\n  jobs: { build: ., command: once, restart: 'no' }";
+    let dockerfile = format!("{DOCKERFILE}ENTRYPOINT [\"./serve\"]");
+    let (proposal, file) = proposed(&[
+        ("Dockerfile", &dockerfile),
+        ("compose.yml", compose),
+        ("Procfile", "worker: node mail.js"),
+    ]);
+    assert!(file.spec.unwrap().workers.is_empty() && proposal.text().contains("port = 3000"));
+    assert_has(&proposal.unused.concat(), &["seed.js", "`once`", "mail.js", "port 9229"]);
+}

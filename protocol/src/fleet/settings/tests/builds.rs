@@ -69,6 +69,7 @@ impl Mesh {
             sources: ChunkHash([sources; 32]),
             group: group.clone(),
             variables,
+            runtimes: [("node".to_owned(), "22.1.0".to_owned())].into(),
         });
         Header { build, ..self.fleet.releases()[&self.new].header.clone() }
     }

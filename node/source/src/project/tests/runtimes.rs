@@ -1,0 +1,119 @@
+//! Tests of the versions of runtimes, of workspaces, and of builds for production.
+
+use super::*;
+
+const NODE: &str = r#""scripts": {"start": "node server.js"}"#;
+
+fn text(files: &[(&str, &str)]) -> String {
+    proposed(files).0.text()
+}
+
+#[test]
+fn the_runtime_has_the_version_that_the_project_declares() {
+    let package = |more: &str| format!("{{{NODE}, {more}}}");
+    let (range, pinned) = (
+        package(r#""engines": {"node": "^20.19 || ~22.12"}"#),
+        package(r#""packageManager": "pnpm@9.1.2+sha512.1""#),
+    );
+    let flask = ("app.py", "app = Flask(__name__)");
+    let cases: [(&[_], _); 9] = [
+        (&[("package.json", range.as_str())], "node = \"22\"\n"),
+        (&[("package.json", &range), (".nvmrc", "v20.19.1\r\n")], "node = \"20\"\n"),
+        (&[("package.json", &pinned), ("pnpm-lock.yaml", "")], "node = \"24\"\npnpm = \"9.1.2\"\n"),
+        (
+            &[flask, ("pyproject.toml", "[project]\nrequires-python = '>=3.9,<3.12'")],
+            "python = \"3.11\"\n",
+        ),
+        (
+            &[flask, ("pyproject.toml", "[project]\nrequires-python = '>=3.14'")],
+            "python = \"3.14\"\n",
+        ),
+        (
+            &[flask, ("requirements.txt", "psycopg>=3"), (".tool-versions", "python 3.12.1")],
+            "python = \"3.12\"\npackages = [\"libpq5\"]",
+        ),
+        (
+            &[
+                ("config.ru", ""),
+                ("Gemfile", "ruby file: '.ruby-version'"),
+                (".ruby-version", "ruby-3.4.5"),
+            ],
+            "ruby = \"3.4.5\"\n",
+        ),
+        (&[("pom.xml", "<java.version>17</java.version>")], "java = \"17\"\nmaven = \"3\"\n"),
+        (&[("go.mod", "module a\n\ngo 1.26.0"), ("main.go", "package main")], "go = \"1.26\"\n"),
+    ];
+    for (files, wanted) in cases {
+        assert!(text(files).contains(&format!("[runtime]\n{wanted}")), "{}", text(files));
+    }
+}
+
+#[test]
+fn a_workspace_names_its_members_and_each_is_built_from_its_top() {
+    let (_root, top) = project(&[
+        (
+            "package.json",
+            r#"{"workspaces": ["apps/*", "lib"], "engines": {"node": "22.x"}, "scripts": {"build": "turbo build"}}"#,
+        ),
+        ("package-lock.json", ""),
+        ("lib/package.json", r#"{"scripts": {"build": "tsup"}}"#),
+        ("apps/api/package.json", &format!("{{{NODE}}}")),
+        ("apps/site/package.json", r#"{"scripts": {"build": "vite build"}}"#),
+    ]);
+    let refusal = propose(&top, None, Wanted::Best).unwrap_err().message;
+    assert!(
+        refusal.ends_with("one of: apps/api (Node.js), apps/site (a static site that npm builds)"),
+        "{refusal}"
+    );
+    let of =
+        |member| parse(&propose(&top.join(member), None, Wanted::Best).unwrap().text()).unwrap();
+    let (api, site) = (of("apps/api"), of("apps/site").build.unwrap());
+    assert_eq!(api.spec.unwrap().run.command, ["env", "-C", "apps/api", "node", "server.js"]);
+    assert_eq!(Vec::from_iter(api.runtime.tools.values()), ["22"]);
+    assert_eq!((site.root, site.output().unwrap().as_str()), (2, "apps/site/dist"));
+    assert!(
+        format!("{site:?}").contains("cd apps/site && (cd ../.. && npm ci) && npm run build"),
+        "{site:?}"
+    );
+}
+
+#[test]
+fn the_build_and_the_database_are_those_for_production() {
+    let pom = "spring-boot-starter-actuator <profile><id>war</id></profile> <profile>\n<id>prod</id></profile>";
+    let (spring, _) = proposed(&[
+        ("pom.xml", pom),
+        ("src/main/resources/config/application.yml", "base-path: /ops"),
+    ]);
+    assert!(
+        spring.text().contains(" -Pprod package")
+            && spring.probe().contains("/ops/health")
+            && !spring.unknown().concat().contains("WAR")
+    );
+    let scripts = r#"{"scripts": {"build": "vite build --mode dev", "production": "vite build"}}"#;
+    assert!(text(&[("package.json", scripts)]).contains("npm run production"));
+    let django = text(&[
+        MANAGE,
+        (
+            "mysite/settings/base.py",
+            "DATABASES = {'NAME': BASE_DIR / 'db.sqlite3'}\nSTATIC_ROOT = BASE_DIR / 'static'",
+        ),
+        (
+            "mysite/settings/production.py",
+            "DATABASES['default'] = dj_database_url.config()\nALLOWED_HOSTS = os.environ['HOSTS'].split()",
+        ),
+    ]);
+    assert!(
+        !django.contains("each_server")
+            && django.contains("HOSTS=${HOSTS:-1} ")
+            && django.contains("PYTHONUNBUFFERED"),
+        "{django}"
+    );
+    assert!(
+        !text(&[
+            ("index.php", ""),
+            ("composer.json", r#"{"require": {}}"#),
+            ("vendor/autoload.php", "")
+        ])
+        .contains("composer")
+    );
+}

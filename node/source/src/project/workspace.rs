@@ -1,0 +1,80 @@
+//! Workspaces of npm, pnpm, Yarn and uv: their members, and the proposal for one of these.
+
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::files::Project;
+use super::knowledge::Kind;
+use super::proposal::Proposal;
+
+/// Directories between a member and the top of its workspace.
+const DEPTH_MAX: usize = 4;
+
+/// Returns the directories of the members, if the project is a workspace.
+pub(super) fn members(project: &Project) -> Vec<String> {
+    let read = |file| project.read_whole(file).unwrap_or_default();
+    let files: [(Option<Value>, &[&str]); 3] = [
+        (serde_saphyr::from_str(&read("pnpm-workspace.yaml")).ok(), &["/packages"]),
+        (
+            serde_json::from_str(&read("package.json")).ok(),
+            &["/workspaces", "/workspaces/packages"],
+        ),
+        (toml::from_str(&read("pyproject.toml")).ok(), &["/tool/uv/workspace/members"]),
+    ];
+    let lists = files.iter().flat_map(|(file, keys)| {
+        keys.iter().filter_map(move |it| file.as_ref()?.pointer(it)?.as_array())
+    });
+    let patterns = lists
+        .flatten()
+        .filter_map(Value::as_str)
+        .filter(|it| !it.starts_with(['!', '/']) && !it.contains(".."));
+    let patterns = patterns.map(|it| it.trim_start_matches("./").trim_end_matches('/'));
+    let mut found = Vec::from_iter(
+        patterns
+            .flat_map(|it| [it.replace("**", "*"), it.replace("**", "*/*")])
+            .flat_map(|it| project.find(&it)),
+    );
+    found.retain(|it| it != "." && project.has_application(it));
+    found.sort();
+    found.dedup();
+    found
+}
+
+/// Returns the path of a directory from the top of the workspace that has it as a member.
+pub(super) fn place_of(directory: &Path) -> Option<String> {
+    directory.ancestors().skip(1).take(DEPTH_MAX).find_map(|top| {
+        let inside = directory.strip_prefix(top).ok()?.to_str()?;
+        members(&Project::alone(top)).into_iter().find(|it| it == inside)
+    })
+}
+
+impl Proposal {
+    /// Lets the paths and the commands of a member begin at the top of its workspace, which is `root` from there.
+    pub(super) fn move_to_top(&mut self, member: &str, root: &str, is_hoisted: bool) {
+        let all = &mut self.all;
+        all.build.insert(0, format!("cd {member}"));
+        self.root = Some(root.to_owned());
+        all.assumes.push(format!("the build gets the whole workspace, with its lock file. The paths in baton.toml begin at its top, {root}"));
+        let inside = |path: &mut String| *path = format!("{member}/{path}");
+        if let Some(output) = &mut all.output {
+            return inside(output);
+        }
+        all.assets.iter_mut().chain(&mut all.writable).chain(&mut all.persist).for_each(inside);
+        all.exclude
+            .iter_mut()
+            .filter(|it| it.starts_with('/'))
+            .for_each(|it| it.insert_str(0, &format!("/{member}")));
+        for command in
+            all.run.iter_mut().chain(all.tasks.values_mut()).chain(all.workers.values_mut())
+        {
+            // npm and Yarn install the packages of all members at the top.
+            let hoisted = is_hoisted
+                .then(|| command.replace("node_modules/", &format!("{root}/node_modules/")));
+            *command = format!("env -C {member} {}", hoisted.as_ref().unwrap_or(command));
+        }
+        all.warns.extend((all.kind == Some(Kind::Files)).then(|| {
+            format!("the release has the whole workspace. Set output under [build] to {member}")
+        }));
+    }
+}
