@@ -23,6 +23,9 @@ use baton_host::store::Store;
 /// Beginning of each unit file that baton writes. An administrator's unit may have the same name.
 const WRITTEN_BY_BATON: &str = "# Written by baton";
 
+/// Directory with the downloads and runtimes that the builds of each group keep.
+const BUILD_CACHES: &str = "/var/cache/baton";
+
 /// Places of a group's service on this server.
 pub(super) struct Removal<'a> {
     pub(super) group: &'a GroupName,
@@ -41,6 +44,8 @@ impl Removal<'_> {
         runs.iter().for_each(|run| leftovers::forget(run));
         if systemd::runs_this_process() {
             remove_units(self.group).await?;
+            // Most servers have built nothing.
+            let _ = std::fs::remove_dir_all(Path::new(BUILD_CACHES).join(self.group.as_str()));
         }
         let instances = Slot::BOTH.map(|slot| slot.of(self.group));
         let states = instances.each_ref().map(|it| state_dir(self.run_dir, it));

@@ -11,6 +11,9 @@ use super::needs::PROGRAMS;
 const CERTIFICATES: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
+/// Variables that lead a runtime to its files. Another group sees them at another place than the build did.
+const PLACES: [(&str, &str); 2] = [("JAVA_HOME", "lib/jvm"), ("PYTHONTZPATH", "share/zoneinfo")];
+
 /// Returns the directories with the programs of a release that has runtimes. A virtual environment has the same Python, with its packages.
 pub(crate) fn directories(tree: &Path) -> Vec<String> {
     let virtual_ones =
@@ -24,7 +27,8 @@ pub(crate) fn put_first(spec: &mut ServiceSpec, tree: &Path, seen: &Path) {
     let certificates = CERTIFICATES.into_iter().find(|it| Path::new(it).is_file());
     let certificates =
         certificates.map_or_else(|| shown(&format!("{DIRECTORY}/ssl/cacert.pem")), str::to_owned);
-    let java = Some(format!("{DIRECTORY}/lib/jvm")).filter(|it| tree.join(it).is_dir());
+    let places = PLACES.map(|(name, it)| (name, format!("{DIRECTORY}/{it}")));
+    let places = Vec::from_iter(places.iter().filter(|(_, it)| tree.join(it).is_dir()));
     for run in [&mut spec.run].into_iter().chain(spec.workers.values_mut()) {
         let usual = run.env.remove("PATH").unwrap_or_else(|| PROGRAMS.join(":"));
         run.env.insert(
@@ -32,8 +36,9 @@ pub(crate) fn put_first(spec: &mut ServiceSpec, tree: &Path, seen: &Path) {
             Vec::from_iter(own.iter().map(|it| shown(it)).chain([usual])).join(":"),
         );
         run.env.entry("SSL_CERT_FILE".to_owned()).or_insert_with(|| certificates.clone());
-        java.iter()
-            .for_each(|it| _ = run.env.entry("JAVA_HOME".to_owned()).or_insert_with(|| shown(it)));
+        for (name, path) in &places {
+            run.env.entry((*name).to_owned()).or_insert_with(|| shown(path));
+        }
     }
     let probe = match &mut spec.ready.probe {
         Probe::Command(command) => Some(command),

@@ -41,8 +41,8 @@ pub(crate) fn root_of(source: &Source) -> Result<(PathBuf, PathBuf), Failed> {
     Ok((root.to_owned(), source.path.strip_prefix(root).map_err(Failed::error)?.to_owned()))
 }
 
-/// Returns the directories below the top of a commit that have a `baton.toml`, each with its service.
-fn members(top: &Path) -> Vec<(PathBuf, ServiceName)> {
+/// Returns the directories below the top of a commit that have a `baton.toml`, each with its service, and the faults of such files.
+fn members(top: &Path) -> (Vec<(PathBuf, ServiceName)>, Vec<String>) {
     let mut walk = WalkBuilder::new(top);
     walk.standard_filters(false)
         .hidden(true)
@@ -50,11 +50,16 @@ fn members(top: &Path) -> Vec<(PathBuf, ServiceName)> {
         .sort_by_file_name(Ord::cmp);
     let files =
         walk.build().flatten().filter(|it| it.depth() > 1 && it.file_name() == SERVICE_FILE);
-    let directories = files.filter_map(|it| Some(it.path().parent()?.to_owned()));
-    directories
-        .filter_map(|it| Some((service_file(&it).ok()?.service?, it)))
-        .map(|(service, it)| (it, service))
-        .collect()
+    let (mut found, mut faults) = (Vec::new(), Vec::new());
+    for directory in files.filter_map(|it| Some(it.path().parent()?.to_owned())) {
+        match service_file(&directory) {
+            Ok(file) => found.extend(file.service.map(|it| (directory, it))),
+            Err(error) => {
+                faults.push(error.to_string().replace(&format!("{}/", top.display()), ""))
+            }
+        }
+    }
+    (found, faults)
 }
 
 /// Returns whether a deployment of these files may run a build.
@@ -85,18 +90,31 @@ pub async fn choose(
     }) {
         return Ok(());
     }
-    let all = members(&source.path);
+    let (all, faults) = members(&source.path);
     let named = Vec::from_iter(
         all.iter().filter(|(_, it)| it.as_str() == wanted.as_deref().unwrap_or(group.as_str())),
     );
+    let names = || Vec::from_iter(all.iter().map(|(_, it)| it.as_str())).join(", ");
     let has_top = source.path.join(SERVICE_FILE).symlink_metadata().is_ok();
     let directory = match (named.as_slice(), all.as_slice()) {
         ([(directory, _)], _) if wanted.is_some() || !has_top => directory,
-        // The top has its own file, or gets that of the last release.
-        (_, all) if has_top || present.is_some() || all.is_empty() => return Ok(()),
-        (_, [(directory, _)]) => directory,
+        _ if has_top => return Ok(()),
+        _ if !faults.is_empty() => {
+            return Err(Failed::refused(faults.join(
+                "
+",
+            )));
+        }
+        // The top gets the file of the last release.
+        (_, []) => return Ok(()),
+        ([], _) if present.is_some() => {
+            let (wanted, names) = (wanted.unwrap_or_default(), names());
+            caller.console.warn(&format!("warning: this repository has the services {names}, and not {wanted}, so its top is deployed"));
+            return Ok(());
+        }
+        (_, [(directory, _)]) if wanted.is_none() => directory,
         _ => {
-            let names = Vec::from_iter(all.iter().map(|(_, it)| it.as_str())).join(", ");
+            let names = names();
             return Err(Failed::refused(format!(
                 "this repository has the services {names}. To name the one of {group}: baton group set {group} --service SERVICE"
             )));

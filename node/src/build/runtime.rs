@@ -120,8 +120,11 @@ pub(super) fn note(
 
 /// Adds the remedies to a failure of the installer, or of a build with these `versions`.
 pub(super) fn with_advice(mut failed: Failed, versions: &BTreeMap<String, String>) -> Failed {
-    if failed.message.contains(NOT_INSTALLED) {
-        failed.message += "\nIf conda-forge lacks that version, write fewer of its numbers under [runtime]. If this server has no internet, name \
+    if failed.message.contains("No space left on device") {
+        failed.message +=
+            "\nThe disk of this server is full. Whatever is below /var/cache/baton may be deleted";
+    } else if failed.message.contains(NOT_INSTALLED) {
+        failed.message += "\nIf conda-forge lacks that version, write fewer of its numbers under [runtime], and loosen it in a Gemfile, too. If this server has no internet, name \
                            a mirror: baton env set MAMBA_CHANNEL_ALIAS --build=only. To use the servers' own programs, remove [runtime]";
     } else if let Some(versions) = in_words(versions) {
         failed.message += &format!(

@@ -37,12 +37,13 @@ else
     ln -s "/usr/bin/$name" "$kept/compilers/$(uname -m)-conda-linux-gnu-$name"
   done
   cp -a "$runtime" "$kept/runtime"
+  rm -rf "$HOME/mamba"
   sync -f "$kept"
   touch "$kept/whole"
 fi
 touch "$kept"
 # shellcheck disable=SC2012 # The names are hashes.
-ls -t "$HOME/runtimes" | tail -n +4 | while read -r old; do rm -rf "$HOME/runtimes/${old:?}"; done
+ls -t "$HOME/runtimes" | tail -n +3 | while read -r old; do rm -rf "$HOME/runtimes/${old:?}"; done
 
 for pair in $named; do
   package=${pair#*=}
@@ -55,10 +56,16 @@ done
 
 [ ! -d "$runtime/lib/jvm" ] || export JAVA_HOME="$runtime/lib/jvm"
 [ ! -d "$runtime/include/node" ] || export npm_config_nodedir="$runtime"
-[ ! -x /usr/bin/cc ] || export CGO_ENABLED="${CGO_ENABLED-1}"
+# Go's own builds use a compiler for C wherever there is one.
+[ ! -x "$kept/tools/bin/go" ] || [ ! -x /usr/bin/cc ] || export CGO_ENABLED="${CGO_ENABLED-1}" CC="${CC-cc}" CXX="${CXX-c++}"
 [ ! -f /etc/ssl/certs/ca-certificates.crt ] || export SSL_CERT_FILE="${SSL_CERT_FILE-/etc/ssl/certs/ca-certificates.crt}"
 "$@"
 
 # Another group sees the same release at another place. Without the line, Python finds its runtime by the links.
 find . -type l -lname "$PWD/*" -exec sh -c 'for link; do ln -sfnr "$(readlink "$link")" "$link"; done' sh {} +
 find . -maxdepth 5 -name pyvenv.cfg -exec sed -i "\\|^home = $runtime|d" {} +
+# These lines run the Python beside a script, which takes them for a text without effect.
+first="#!/bin/sh\\n'''exec' \"\$(dirname \"\$(readlink -f \"\$0\")\")/python3\" \"\$0\" \"\$@\"\\n' '''"
+# shellcheck disable=SC2016
+find . -maxdepth 6 -name node_modules -prune -o -path '*/bin/*' -type f -size -1024k -exec grep -qI "^#!$PWD/.*/bin/python[0-9.]*\$" {} \; \
+  -exec sh -c 'test -e "${1%/*}/python3"' sh {} \; -exec sed -i "1s|^#!$PWD/.*|$first|" {} \;

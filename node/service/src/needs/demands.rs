@@ -88,7 +88,9 @@ pub fn of_build(file: &ServiceFile, build: &BuildSpec) -> Demands {
         Recipe::Command { command, .. } => match command.as_slice() {
             [shell, option, line] if shell.ends_with("sh") && option.ends_with('c') => {
                 Vec::from_iter(
-                    line.split("&&").map(|it| it.split_whitespace().next().unwrap_or_default()),
+                    line.split("&&")
+                        .map(|it| it.split_whitespace().next().unwrap_or_default())
+                        .skip_while(|it| *it == "cd"),
                 )
             }
             words => Vec::from_iter(words.first().map(String::as_str)),

@@ -23,45 +23,14 @@ use baton_host::user::ProcessUser;
 /// Bytes of a page in which its text is looked for. Error pages often begin with a long style sheet.
 const BODY_BYTES_MAX: usize = 32 * 1024;
 
-/// Redirects within the site that a probe of the front page follows.
-const REDIRECTS_MAX: usize = 3;
-
 pub(super) async fn ask(
     address: &str,
     question: &HttpQuestion,
     user: Option<ProcessUser>,
     secrets: &Secrets,
 ) -> Result<(), String> {
-    // Many sites lead from their front page to another one. A health check that redirects may lead to a login, or to an installer.
-    let is_front_page = address.parse::<Uri>().is_ok_and(|it| it.path() == "/");
-    let (mut address, mut hops) =
-        (address.to_owned(), if is_front_page { 0 } else { REDIRECTS_MAX });
-    loop {
-        let (response, _connection) = send(&address, question, user.clone()).await?;
-        let is_led_on = response.status().is_redirection()
-            && question.statuses.is_empty()
-            && hops < REDIRECTS_MAX;
-        let location = response.headers().get("location").and_then(|it| it.to_str().ok());
-        match location.filter(|_| is_led_on).and_then(|it| within_site(&address, it, question)) {
-            Some(next) => (address, hops) = (next, hops + 1),
-            None => return judge(response, question, secrets).await,
-        }
-    }
-}
-
-/// Returns the address at which the same instance has the page that a redirect names; `None` for another site or scheme.
-fn within_site(address: &str, location: &str, question: &HttpQuestion) -> Option<String> {
-    let mut asked = url::Url::parse(address).ok()?;
-    let next = asked.join(location).ok()?;
-    let named = question.headers.get("host").and_then(|it| it.split(':').next());
-    let is_forwarded =
-        question.headers.get("x-forwarded-proto").is_some_and(|it| it == next.scheme());
-    let is_own = next.origin() == asked.origin()
-        || ((next.scheme() == asked.scheme() || is_forwarded)
-            && next.host_str() == named.or(asked.host_str()));
-    asked.set_path(next.path());
-    asked.set_query(next.query());
-    (is_own && asked.as_str() != address).then(|| asked.into())
+    let (response, _connection) = send(address, question, user).await?;
+    judge(response, question, secrets).await
 }
 
 /// Answer whose body arrives as long as the task beside it runs.
@@ -210,24 +179,5 @@ fn in_full(error: &hyper::Error) -> String {
     match std::error::Error::source(error) {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_redirect_is_followed_only_to_another_page_of_the_same_instance() {
-        let mut question = HttpQuestion::default();
-        question.headers.insert("host".to_owned(), "wiki.example".to_owned());
-        let next = |location| within_site("http://127.0.0.1:8000/", location, &question);
-        for own in ["/wiki?a=b", "wiki?a=b", "http://wiki.example/wiki?a=b"] {
-            assert_eq!(next(own).unwrap(), "http://127.0.0.1:8000/wiki?a=b");
-        }
-        assert_eq!(
-            ["https://wiki.example/a", "//other.example/a", "/"].map(next),
-            [None, None, None]
-        );
     }
 }

@@ -67,6 +67,8 @@ pub(super) struct Rule {
 
     /// Path of a page that answers with 200 only if the application works.
     pub probe: Option<String>,
+    /// Good statuses of `/`, if they are others than 200.
+    pub statuses: Vec<i64>,
     pub grpc: bool,
     pub host: Option<String>,
     pub headers: BTreeMap<String, String>,

@@ -124,6 +124,7 @@ impl Proposal {
         all.kind = rule.kind.or(all.kind);
         all.each_server |= rule.each_server;
         all.grpc |= rule.grpc;
+        all.statuses.extend(&rule.statuses);
         all.vague |= rule.vague;
         self.parts.extend(rule.with.clone());
         Ok(())
@@ -209,7 +210,7 @@ impl Proposal {
     /// Returns what the files do not tell. Each text continues "baton does not know".
     pub fn unknown(&self) -> Vec<String> {
         let page = "a health check, so the probe asks for /. If that page redirects or needs a login, name one that answers with 200";
-        let lacks_page = self.all.probe.is_none() && !self.all.grpc;
+        let lacks_page = self.all.probe.is_none() && !self.all.grpc && self.all.statuses.is_empty();
         self.all.unknown.iter().cloned().chain(lacks_page.then(|| page.to_owned())).collect()
     }
 
@@ -229,6 +230,10 @@ impl Proposal {
                         "http://127.0.0.1:${{port}}{}",
                         all.probe.as_deref().unwrap_or("/")
                     ))),
+                ),
+                (
+                    "status",
+                    all.probe.is_none().then(|| value(Array::from_iter(all.statuses.clone()))),
                 ),
                 ("host", all.host.as_ref().map(value)),
                 ("headers", Some(pairs(&all.headers))),

@@ -29,6 +29,8 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("protocol/src/limits.rs", "WORKERS_MAX", Count, "workers of a release"),
         ("protocol/src/limits.rs", "WRITABLE_MAX", Count, "paths in `writable`"),
         ("protocol/src/baton_toml/reader/mod.rs", "SPAN_MAX", Seconds, "any duration in `baton.toml`"),
+        ("protocol/src/baton_toml/runtime.rs", "PACKAGES_MAX", Count, "packages in one list of `baton.toml`"),
+        ("node/source/src/dockerfile.rs", "FILE_BYTES_MAX", Bytes, "size of a Dockerfile"),
         ("node/files/src/image/mod.rs", "LAYERS_MAX", Count, "layers of an image"),
         ("node/source/src/archive.rs", "UNPACKED_BYTES_MAX", Bytes, "size of the files in an archive"),
         ("node/source/src/archive.rs", "ENTRIES_MAX", Count, "entries of an archive"),

@@ -116,4 +116,5 @@ fn the_build_and_the_database_are_those_for_production() {
         ])
         .contains("composer")
     );
+    assert!(text(&[("index.php", ""), ("includes/WebStart.php", "")]).contains("status = [301]"));
 }
