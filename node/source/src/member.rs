@@ -100,10 +100,7 @@ pub async fn choose(
         ([(directory, _)], _) if wanted.is_some() || !has_top => directory,
         _ if has_top => return Ok(()),
         _ if !faults.is_empty() => {
-            return Err(Failed::refused(faults.join(
-                "
-",
-            )));
+            return Err(Failed::refused(faults.join("\n")));
         }
         // The top gets the file of the last release.
         (_, []) => return Ok(()),

@@ -16,7 +16,7 @@ use baton_source::definition::files_of;
 use baton_source::{Temporary, temporary_directory};
 
 /// Returns a copy of the newest of these releases that was built from the same `sources`, with the new `baton.toml`, and its runtimes. Returns `None` if
-/// this server has no such release. So it does if that one has this very `baton.toml`: a person has then asked for another build.
+/// this server has no such release, or if `baton.toml` is unchanged too: then a person has asked for another build.
 pub(super) async fn copy(
     caller: &Caller,
     builds: impl Iterator<Item = &EarlierBuild>,

@@ -36,7 +36,7 @@ pub(super) async fn enter(
     entered.ok_or_else(|| Failed::error(format!("{host} has not joined the mesh")))
 }
 
-/// Lets the builder sign its releases, and deploy them to this group. It keeps the rights that it has, and gets no others.
+/// Lets the builder sign its releases, and deploy them to this group. It keeps the rights that it has.
 pub(super) async fn authorize(
     shared: &Shared,
     mesh: &Mesh,
