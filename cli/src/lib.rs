@@ -1,10 +1,12 @@
 //! Program `baton`: the daemon and the command line. It is also a library, so that the tests can build the same
 //! program with failpoints.
 
+mod balancers;
 mod cli;
 mod commands;
 mod context;
 mod demo;
+mod domain_options;
 mod founding;
 mod group_option;
 mod help;
@@ -20,6 +22,7 @@ mod settings;
 mod signals;
 mod source_options;
 mod ssh;
+mod succession;
 mod terminal;
 mod transfer;
 mod value;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::{SettingsChanged, SettingsRequest};
-use baton_api::view::{GroupView, Outlook, ServiceState};
+use baton_api::view::{GroupView, Outlook, ServiceState, named};
 use baton_node::deploy::wait::wait;
 use baton_protocol::id::{GroupName, NodeName};
 use serde_json::json;
@@ -232,8 +232,11 @@ pub async fn await_serving(
             };
             if !names.iter().any(|it| view.states.contains_key(it)) {
                 let (runs, them) = if is_one { ("runs", "it") } else { ("run", "them") };
-                let balancers = (!view.watchers.is_empty())
-                    .then(|| format!(", and {} sends to {them}", view.watchers.join(" and ")));
+                let balancers = match view.watchers.as_slice() {
+                    [] => None,
+                    [only] => Some(format!(", and {only} sends to {them}")),
+                    all => Some(format!(", and the balancers on {} send to {them}", named(all))),
+                };
                 return Ok(format!("{servers} {runs} {version}{}", balancers.unwrap_or_default()));
             }
         }

@@ -85,6 +85,8 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::RollbackWaitsForDead => return scenario!("rollback-past-the-dead.toml"),
         Mutant::MovingServerCounted => return scenario!("database-down-with-two-servers.toml"),
         Mutant::LastServerTaken => return scenario!("rollback-of-the-last.toml"),
+        Mutant::RollbackWaitsForBalancer => return scenario!("rollback-past-a-balancer.toml"),
+        Mutant::SilentBalancerPassed => return scenario!("balancer-off.toml"),
         Mutant::GroupsCoupled
         | Mutant::SwitchOfProcess
         | Mutant::FilesDrained
@@ -106,7 +108,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 92] = [
+pub const MUTANTS: [Mutant; 94] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -177,6 +179,8 @@ pub const MUTANTS: [Mutant; 92] = [
     Mutant::UnreadyKeptIn,
     Mutant::RollbackWaitsForDead,
     Mutant::LastServerTaken,
+    Mutant::RollbackWaitsForBalancer,
+    Mutant::SilentBalancerPassed,
     Mutant::AnyRolloutReplaced,
     Mutant::AlarmLeftOut,
     Mutant::ForeignPortBelieved,

@@ -72,6 +72,7 @@ pub async fn run(mut config: Config, load: Load) -> Result<(), DaemonError> {
     serve_page_and_metrics(&served, monitoring).await?;
     tokio::task::spawn_blocking(baton_source::checkouts::delete_abandoned);
     listing::start(handle.clone(), socket.clone())?;
+    crate::domains::start(handle.clone())?;
     let api = serve_api(socket, served);
     if let Some(address) = remote_listen {
         let key = keys::load_or_create(&data_dir, KeyFile::Node)?;

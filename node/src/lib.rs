@@ -6,6 +6,7 @@ pub mod build;
 pub mod daemon;
 pub mod deploy;
 pub mod disk;
+mod domains;
 pub mod driver;
 pub mod follow;
 mod gates;

@@ -53,7 +53,7 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 18] = [
+const FEATURES: [(Level, &str); 19] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -93,6 +93,7 @@ const FEATURES: [(Level, &str); 18] = [
     (Level::FIFTH, "the error guard notices requests that hang, redirects and slow answers"),
     (Level::FIFTH, "baton env undo brings the previous values back"),
     (Level::FIFTH, "a group can have --kind and --separate-files"),
+    (Level::FIFTH, "a group can have --domain, and a dead balancer blocks no rollback"),
 ];
 
 impl Default for Level {

@@ -15,6 +15,7 @@ pub mod codec;
 pub mod consensus;
 pub mod coordinator;
 pub mod disk;
+pub mod domain;
 pub mod failpoint;
 pub mod first_format;
 pub mod fleet;

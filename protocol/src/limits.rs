@@ -73,6 +73,9 @@ pub const TASKS_MAX: usize = 16;
 /// Maximum number of watched balancers for one group.
 pub const WATCHERS_MAX: usize = 16;
 
+/// Maximum number of domains of one group.
+pub const DOMAINS_MAX: usize = 20;
+
 /// Maximum number of servers that are read from a balancer for one group, so that they fit into a report.
 pub const BALANCER_SERVERS_MAX: usize = 4_096;
 

@@ -150,6 +150,10 @@ pub enum Mutant {
     RollbackWaitsForDead,
     /// A rollback takes the last serving server out.
     LastServerTaken,
+    /// A balancer whose node is silent holds up a rollback.
+    RollbackWaitsForBalancer,
+    /// A new release spreads although a balancer's node is silent, and nobody has said that it is off.
+    SilentBalancerPassed,
     /// A deployment replaces any rollout that is under way.
     AnyRolloutReplaced,
     /// A release that refuses most requests counts as one that serves them.

@@ -60,6 +60,12 @@ impl Command {
                 Local(Needs::Node)
             }
 
+            Self::Group(group::Command::Set(arguments)) if arguments.changes_sites() => {
+                Divided(Needs::Node)
+            }
+            Self::Server(server::Arguments {
+                command: Some(server::Command::Replace(arguments)),
+            }) if arguments.names_machine() => Divided(Needs::Node),
             Self::Deploy(_) | Self::Plan(_) => Divided(Needs::Nothing),
             Self::Logs(arguments) => Divided(unless(arguments.names_server())),
             Self::Run(arguments) => Divided(unless(arguments.names_server())),
@@ -107,7 +113,8 @@ impl Command {
                         server::Command::List
                         | server::Command::Show { .. }
                         | server::Command::Remove { .. }
-                        | server::Command::Replace { .. }
+                        | server::Command::Replace(_)
+                        | server::Command::Off { .. }
                         | server::Command::Allow { .. }
                         | server::Command::Quarantine { .. },
                     ),

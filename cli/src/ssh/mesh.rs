@@ -9,9 +9,9 @@ use baton_api::view::{NodeView, Status};
 use baton_node::admission::{credential, token};
 use baton_node::monitor::rules::{Finding, Observations, connections};
 use baton_node::preparation::model::Model;
-use baton_node::preparation::{Plan, Request, Shown};
+use baton_node::preparation::{Plan, Request, Shown, front};
 use baton_node::succession::import;
-use baton_protocol::id::{GroupName, KeyId, KeyName};
+use baton_protocol::id::{GroupName, KeyId, KeyName, NodeName};
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::trust::credential::Rights;
 use serde::de::DeserializeOwned;
@@ -21,6 +21,7 @@ use tokio::task::block_in_place;
 
 use super::{Input, Remote};
 use crate::context::Shared;
+use crate::succession::{Succession, make_room};
 
 /// Time limit for the new servers to connect to each other and to become voters.
 const COMPLETE_WITHIN: Duration = Duration::from_secs(20);
@@ -89,6 +90,14 @@ pub enum Step {
     Complete,
     /// Gives what a group needs on this server.
     Describe(GroupName),
+    /// Gives the certificate that a person has given to a group on this server, if any.
+    Certificate(GroupName),
+    /// Gives the roles of a dead or removed server.
+    Roles(NodeName),
+    /// Removes a dead server. Gives the permit that it still holds.
+    MakeRoom(NodeName),
+    /// Gives roles to the successor of a dead server. Gives the lines for a person.
+    Succeed(Succession),
     /// Gives the changes that a request would make.
     Plan(Box<Request>),
     /// Makes those changes, if they still are the ones that were shown.
@@ -123,6 +132,10 @@ impl Step {
             Self::Describe(group) => {
                 json!(block_in_place(|| Model::here(&group)).map_err(Failed::refused)?)
             }
+            Self::Certificate(group) => json!(front::certificate_here(&group)),
+            Self::Roles(name) => json!(shared.client().roles(&name).await?),
+            Self::MakeRoom(name) => json!(make_room(shared, &name).await?),
+            Self::Succeed(succession) => json!(succession.carry_out(shared).await?),
             Self::Plan(request) => {
                 json!(block_in_place(|| Plan::of(&request)).map_err(Failed::refused)?.shown())
             }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use baton_api::settings::Effects;
 use baton_api::settings::SettingsView;
-use baton_api::view::GroupView;
+use baton_api::view::{CertificateView, GroupView, local_time};
 use baton_protocol::fleet::absence::AbsentAfter;
 use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::id::GateName;
@@ -58,6 +58,7 @@ pub fn settings_lines(settings: &SettingsView) -> String {
     let lines = [
         ("servers", joined(&settings.servers)),
         ("balancers", joined(&settings.balancers)),
+        ("domains", Vec::from_iter(settings.domains.names.iter().map(|it| it.as_str())).join(", ")),
         ("builder", settings.builder.clone().unwrap_or_default()),
         ("kind", settings.kind.map(|it| it.name().to_owned()).unwrap_or_default()),
         ("port", port(settings.port)),
@@ -71,6 +72,22 @@ pub fn settings_lines(settings: &SettingsView) -> String {
         .filter(|(_, text)| !text.is_empty())
         .map(|(name, text)| format!("\n{name}: {text}"))
         .collect()
+}
+
+/// Returns a line for each certificate that a balancer has or lacks.
+pub fn certificate_lines(certificates: &[CertificateView]) -> String {
+    let line =
+        |CertificateView { balancer, domain, valid_until, problem, .. }: &CertificateView| match (
+            problem,
+            valid_until,
+        ) {
+            (Some(problem), _) => format!("\nwarning: on {balancer}, {}", in_one_line(problem)),
+            (None, Some(end)) => {
+                format!("\ncertificate of {domain} on {balancer}: valid until {}", local_time(*end))
+            }
+            (None, None) => format!("\ncertificate of {domain} on {balancer}: not known yet"),
+        };
+    certificates.iter().map(line).collect()
 }
 
 /// Describes the values that come from the servers, and the settings of the group that have no effect.

@@ -91,6 +91,10 @@ impl Report {
                 node.cause.as_deref().filter(|_| node.failure.is_none() && view.reason.is_none());
             lines.extend(self.causes.news(&node.name, cause));
         }
+        let unread = view.passed_over.iter().map(|it| {
+            format!("warning: the balancer on {it} cannot be read, and the rollback goes on without it. If it still gets requests, some may fail")
+        });
+        lines.extend(unread.filter(|it| self.notes.insert(it.clone())));
         // While a server is on its way, the rollout does not wait for the guard.
         let is_due = view.permits == 0
             && self.suspicion_told_at.is_none_or(|it| it.elapsed() >= TRAFFIC_EVERY * 2);

@@ -201,6 +201,13 @@ impl World {
                 let operation = Operation::Quarantine { group, node, on: true, person };
                 (self.order(operation) && member).into()
             }
+            Fault::BalancerOff => {
+                let node = self.shape.balancer.as_ref().map(|it| self.node_name(it.host));
+                node.is_some_and(|node| {
+                    self.order(Operation::BalancerOff { node, person: person() })
+                })
+                .into()
+            }
             Fault::Override { host } => self.override_at(host).into(),
             Fault::Upgrade { host } => self.install(host, Level::HIGHEST).into(),
             Fault::Downgrade { host } => self.install(host, Level::LOWEST).into(),

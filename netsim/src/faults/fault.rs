@@ -226,6 +226,8 @@ pub(crate) enum Fault {
     Remove { host: Host },
     /// Operator order: put a node into quarantine.
     Quarantine { host: Host },
+    /// Operator order: state that the balancer is off.
+    BalancerOff,
     /// Operator order: override a permit that has not begun.
     Override { host: Host },
     /// Operator order: run a command on a server while it is out of service.
@@ -295,6 +297,7 @@ impl Fault {
             Self::Cap { .. } => "order: cap",
             Self::Remove { .. } => "order: remove",
             Self::Quarantine { .. } => "order: quarantine",
+            Self::BalancerOff => "order: the balancer is off",
             Self::Override { .. } => "order: override",
             Self::Guard { .. } => "order: guard",
             Self::Reboot { .. } => "order: reboot",
@@ -357,6 +360,7 @@ impl Fault {
             | Self::MoveAll
             | Self::Leave { .. }
             | Self::Reload
+            | Self::BalancerOff
             | Self::PortTaken { .. }
             | Self::Hurry { .. }
             | Self::Reboot { .. } => Duration::ZERO,
@@ -414,6 +418,7 @@ impl Fault {
             | Self::Steer { .. }
             | Self::RaiseLevel
             | Self::DatabaseDown { .. }
+            | Self::BalancerOff
             | Self::Burst { .. }
             | Self::Reload
             | Self::Hurry { .. }

@@ -303,6 +303,7 @@ impl World {
     /// Advances the balancer by one tick, and passes a reading to the daemon if one is due.
     pub(crate) fn balance(&mut self) {
         self.send_requests();
+        crate::invariants::dead_balancer::follow(self);
         let Some(balancer) = &mut self.balancer else { return };
         balancer.tick(self.now, &mut self.hosts);
         for ((host, slot), server) in &balancer.servers {

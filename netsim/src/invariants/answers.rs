@@ -4,6 +4,7 @@
 //!
 //! The judge passes in the log, entry by entry, each with its result.
 
+use baton_protocol::fleet::balancers::BalancerCommand;
 use baton_protocol::fleet::command::Command;
 use baton_protocol::fleet::event::{Event, Refusal};
 use baton_protocol::fleet::group::Group;
@@ -164,6 +165,9 @@ fn is_of(fleet: &Fleet, command: &Command, operation: &Operation) -> bool {
         }
         (C::ReportWork { node, state, .. }, O::ReportWork { node: name, state: to, .. }) => {
             state == to && name.as_ref().is_none_or(|name| is_called(fleet, node, name))
+        }
+        (C::Balancers(BalancerCommand::Off { node, .. }), O::BalancerOff { node: name, .. }) => {
+            is_called(fleet, node, name)
         }
         (C::LimitRollback(order), O::LimitRollback { group, limits, .. }) => {
             order.group == *group && order.limits == *limits

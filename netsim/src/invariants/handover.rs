@@ -114,7 +114,7 @@ impl Judge {
             .and_then(|it| it.up_for(machine.local(self.now)));
         let is_seen = match known.is_some_and(|group| !group.watchers.is_empty()) {
             _ if machine.shares_socket() => !other.is_hidden,
-            true => !other.unseen,
+            true => !other.unseen || self.silence.excuses(self.now),
             false => told.is_some_and(|told| told + SLACK >= BALANCER_DELAY),
         };
         if is_seen && self.proven(host, other.slot).is_some() {

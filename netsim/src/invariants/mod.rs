@@ -11,6 +11,7 @@ mod assets;
 mod canary;
 pub(crate) mod cap;
 mod closing;
+pub(crate) mod dead_balancer;
 mod drain;
 mod durable;
 mod evidence;
@@ -123,6 +124,7 @@ pub(crate) struct Judge {
     drains: drain::Drains,
     pub(crate) users: users::Users,
     rollbacks: way_back::Rollbacks,
+    silence: dead_balancer::Silence,
     starts: presence::Starts,
     watch: watch::Watch,
     pub(crate) pushes: follow::Pushes,

@@ -149,7 +149,7 @@ pub(super) fn check(
         span.is_some_and(|span| span >= needed.saturating_sub(SLACK))
     };
     let runs = release.is_some() && machine.service.release() == release;
-    let seen = !watched || !machine.service.unseen;
+    let seen = !watched || !machine.service.unseen || judge.silence.excuses(now);
     if runs && seen && long(ready, judge.min_healthy(release)) && long(up, delay) {
         return Ok(());
     }

@@ -30,7 +30,7 @@ const REQUESTS_MIN: usize = 100;
 /// Forbidden state: its description, the seconds for which it is tolerated, and the function that finds it.
 type Rule = (&'static str, u64, fn(&World, &Group) -> bool);
 
-const RULES: [Rule; 9] = [
+const RULES: [Rule; 10] = [
     (
         "rule Error guard: the last old server leaves for a release that has served nobody",
         0,
@@ -63,6 +63,11 @@ const RULES: [Rule; 9] = [
         keeps_in_for_release,
     ),
     ("rule Way back: no server goes back although several serve", 30, way_back::is_stuck),
+    (
+        "rule Dead balancer: a new release spreads while the balancer's node is silent",
+        0,
+        super::dead_balancer::is_passed,
+    ),
     (
         "rule All is well: the leader sees no trouble, and a third of the requests fail",
         20,

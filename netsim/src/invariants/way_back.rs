@@ -109,7 +109,7 @@ pub(super) fn is_stuck(world: &World, _: &Group) -> bool {
     let serving = || world.hosts.iter().filter(serves);
     let is_read =
         world.shape.balancer.as_ref().is_some_and(|it| world.hosts[it.host].daemon.is_some());
-    is_read
+    (is_read || fleet.level() >= Level::FIFTH)
         && !fleet.permits().values().any(super::site::is_for_service)
         && serving().count() > 1
         && serving().any(|it| it.service.release() != rollout.target())

@@ -25,6 +25,9 @@ impl Director {
         if let Some(permit) = fleet.permits().values().next() {
             return Some(format!("a permit is open: {permit:?}"));
         }
+        if crate::invariants::dead_balancer::stays_off(world) {
+            return Some("the balancer counts as off, although its node is back".to_owned());
+        }
         if let Some(reason) = super::site::unsettled(world) {
             return Some(reason);
         }

@@ -30,7 +30,7 @@ use super::settings::{
 };
 use super::view::{
     AuditView, BalancerView, CredentialView, Fetch, GateView, GroupView, JobView, MaintenanceView,
-    NodeView, Overview, PastRollout, PermitView, Plan, ReleaseView, RolloutView, SeedView,
+    NodeView, Overview, PastRollout, PermitView, Plan, ReleaseView, Roles, RolloutView, SeedView,
     SeededView, ServerData, SiteView, Status, TokenView, Transfer,
 };
 use crate::exit::Failed;
@@ -137,6 +137,8 @@ routes! {
     POST "/v1/groups/{group}/definition" define_group(group) with DefinitionRequest -> Accepted;
     "Begin or follow the setup of a balancer that the definition names"
     POST "/v1/groups/{group}/balancers/{name}" set_up_balancer(group, name) -> BalancerSetup;
+    "Let a group do without the balancers that it has lost"
+    DELETE "/v1/groups/{group}/lost-balancers" forget_balancers(group) with ByPerson -> Accepted;
     "Change vars and variables"
     POST "/v1/groups/{group}/settings" change_settings(group) with SettingsRequest -> SettingsChanged;
     "List the variables, without their values"
@@ -181,6 +183,10 @@ routes! {
     POST "/v1/maintenance/report" report_work() with WorkReport -> Accepted;
     "Begin or end a quarantine"
     POST "/v1/nodes/{name}/quarantine" quarantine(name) with QuarantineRequest -> Accepted;
+    "State that the balancer beside a silent server is off, until that server is back"
+    POST "/v1/nodes/{name}/off" balancer_off(name) with ByPerson -> Accepted;
+    "Show what a dead or removed server has done, for its replacement"
+    GET "/v1/nodes/{name}/roles" roles(name) -> Roles;
     "Name the data of users that a server holds"
     GET "/v1/nodes/{name}/data" server_data(name) -> ServerData;
     "Remove a server"

@@ -6,7 +6,7 @@ use baton_protocol::artifact::build::EarlierBuild;
 use baton_protocol::artifact::header::Header;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::settings::definition::{Builder, GroupKind};
+use baton_protocol::fleet::settings::definition::{Builder, Domains, GroupKind};
 use baton_protocol::fleet::settings::edit::Reach;
 use baton_protocol::fleet::settings::keys::Secret;
 use baton_protocol::id::{GroupName, KeyId, NodeId, NodeName, ReleaseId};
@@ -36,6 +36,8 @@ pub struct DefinitionRequest {
     pub balancers: Vec<NodeName>,
     /// Place of the builds: "any" server of the group, or {"server": NAME}.
     pub builder: Option<Builder<NodeName>>,
+    /// Domains in place of the present ones. `baton server prepare` gives them to a balancer.
+    pub domains: Option<Domains>,
     /// Person who acts.
     pub person: String,
 }
@@ -101,6 +103,8 @@ pub struct SettingsView {
     pub balancers: BTreeSet<String>,
     /// Server that an order has named for the builds.
     pub builder: Option<String>,
+    /// Domains that the balancers serve.
+    pub domains: Domains,
     /// Values of placeholders.
     pub vars: BTreeMap<String, String>,
     /// Names of the changed `vars` and variables that wait for a deployment or a restart.
@@ -177,6 +181,7 @@ impl SettingsView {
             balancers: names(&definition.balancers),
             builder: definition.builder.and_then(|it| fleet.builder(it)).map(|it| fleet.called(it)),
             port: definition.layout.port,
+            domains: definition.domains.unwrap_or_default(),
             second_port: definition.layout.second_port,
             kind: definition.layout.kind,
             separate_files: definition.layout.separate_files == Some(true),

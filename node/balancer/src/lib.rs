@@ -2,11 +2,12 @@
 //!
 //! * `haproxy`, `stats`, `pace`, `checks`, `processes`, `state_file`: reading HAProxy; `configuration`: changing its file
 //! * `nginx`: steering and reading nginx; `reach`: the address that a balancer gets for a server; `entrance`: the one at which users come in
-//! * `backlog`: requests that wait
+//! * `domains`: the sites that baton writes itself, and their certificates; `backlog`: requests that wait
 
 mod backlog;
 pub mod checks;
 pub mod configuration;
+pub mod domains;
 pub mod entrance;
 pub mod haproxy;
 pub mod invitation;

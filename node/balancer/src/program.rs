@@ -8,9 +8,9 @@ pub fn find() -> Option<PathBuf> {
 }
 
 /// Returns the path of a program. Also looks where distributions put it for root only.
-pub(super) fn named(name: &str) -> Option<PathBuf> {
+pub fn named(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut places: Vec<_> = std::env::split_paths(&path).collect();
-    places.extend(["/usr/sbin", "/usr/local/sbin"].map(PathBuf::from));
+    places.extend(["/usr/sbin", "/usr/local/sbin", "/snap/bin"].map(PathBuf::from));
     places.into_iter().map(|place| place.join(name)).find(|file| file.is_file())
 }

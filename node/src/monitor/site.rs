@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use baton_protocol::agent::reach::is_private;
 use baton_protocol::agent::visit::{Answer, NEW_ANSWERS_WITHIN};
 use baton_protocol::baton_toml::question::HttpQuestion;
 use baton_protocol::id::GroupName;
@@ -12,6 +11,7 @@ use futures::future::join_all;
 
 use crate::driver::NodeHandle;
 use baton_api::view::SiteView;
+use baton_balancer::domains::challenge::own_address;
 use baton_balancer::entrance::{self, Entrance, Found};
 use baton_service::visit::Visitor;
 
@@ -82,9 +82,7 @@ async fn visit(Entrance { address, site, path }: Entrance) -> SiteView {
 
 /// Returns the address by which others know a site without a name, which this machine reaches at `local`.
 fn name_of(local: IpAddr) -> String {
-    let own = if_addrs::get_if_addrs().unwrap_or_default().into_iter().map(|it| it.ip());
-    let own = own.filter(|it| it.is_ipv4() && !it.is_loopback()).min_by_key(|it| is_private(*it));
-    match own.filter(|_| local.is_loopback()).unwrap_or(local) {
+    match own_address().filter(|_| local.is_loopback()).unwrap_or(local) {
         IpAddr::V4(ip) => ip.to_string(),
         IpAddr::V6(ip) => format!("[{ip}]"),
     }

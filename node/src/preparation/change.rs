@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use baton_api::systemctl::systemctl;
 use baton_files::access::{Access, temporary_file};
-use baton_files::file::replace;
+use baton_files::file::{Replacement, replace};
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_protocol::text::shorten;
 
@@ -46,6 +46,13 @@ pub(super) enum Change {
     Run(Vec<String>),
     Directory(PathBuf, Rights),
     File(NewFile),
+    /// File of baton's own, with the words for its effect.
+    Replace {
+        path: PathBuf,
+        text: String,
+        access: Access,
+        words: String,
+    },
     /// File for nginx, which tests it before it is kept.
     Site {
         path: PathBuf,
@@ -64,8 +71,6 @@ impl Change {
     }
 
     pub(super) fn in_words(&self) -> String {
-        let indented =
-            |text: &str| String::from_iter(text.trim().lines().map(|it| format!("\n    {it}")));
         match self {
             Self::Install(packages) => format!("install the packages {}", packages.join(" ")),
             Self::DropDefaultSite => "turn off the welcome page of the new nginx".to_owned(),
@@ -84,6 +89,7 @@ impl Change {
             Self::File(NewFile { path, text, rights, .. }) => {
                 format!("write {} ({}):{}", path.display(), rights.in_words(), indented(text))
             }
+            Self::Replace { words, .. } => words.clone(),
             Self::Site { path, text } => {
                 format!("write {}, and start or reload nginx:{}", path.display(), indented(text))
             }
@@ -107,6 +113,10 @@ impl Change {
             Self::Run(words) => output(words).map(drop),
             Self::Directory(path, rights) => make_directory(path, rights).map_err(at(path)),
             Self::File(file) => file.write().map_err(at(&file.path)),
+            Self::Replace { path, text, access, .. } => Access::Public
+                .directory(path.with_file_name(""))
+                .and_then(|()| Replacement::with(*access).write(path, text.as_bytes()))
+                .map_err(at(path)),
             Self::Site { path, text } => {
                 let before = fs::read_to_string(path).ok();
                 replace(path, text).map_err(at(path))?;
@@ -126,6 +136,11 @@ impl Change {
             }
         }
     }
+}
+
+/// Returns the lines of a file as they follow the words of a change.
+pub(super) fn indented(text: &str) -> String {
+    text.trim().lines().map(|it| format!("\n    {it}")).collect()
 }
 
 impl Rights {

@@ -90,6 +90,18 @@ fn add_packages(plan: &mut Plan, packages: Vec<&'static str>) -> Result<(), Stri
     Ok(())
 }
 
+/// Adds further packages, together with nginx if neither the server nor the plan has it.
+pub(super) fn add_nginx(
+    plan: &mut Plan,
+    further: impl IntoIterator<Item = &'static str>,
+) -> Result<(), String> {
+    let is_new = !has_program("nginx")
+        && !plan.changes.iter().any(|it| matches!(it, Change::DropDefaultSite));
+    add_packages(plan, is_new.then_some("nginx").into_iter().chain(further).collect())?;
+    plan.changes.extend(is_new.then_some(Change::DropDefaultSite));
+    Ok(())
+}
+
 pub(super) fn add_engine(plan: &mut Plan, engine: Engine) -> Result<(), String> {
     engine.obstacle().map_or(Ok(()), Err)?;
     // Debian 12 has no package docker-buildx, because its Docker has BuildKit itself.
@@ -118,7 +130,7 @@ fn add_site(
     let own = || settings.vars.get("port").and_then(|it| it.parse().ok());
     let port = request.port.filter(|_| !settings.overridden.contains(&"port")).or_else(own);
     let port = port.ok_or("nginx needs a port for the site: add --port")?;
-    let (path, lacks_nginx) = (site::nginx_file(group), !has_program("nginx"));
+    let path = site::nginx_file(group);
     let present = std::fs::read_to_string(&path).ok();
     if let Some(own) = own().filter(|it| *it != port && present.is_some()) {
         return Err(format!(
@@ -132,8 +144,7 @@ fn add_site(
         ));
     }
     let php = PHP.into_iter().filter(|_| is_php && site::php_fpm().is_none());
-    add_packages(plan, lacks_nginx.then_some("nginx").into_iter().chain(php).collect())?;
-    plan.changes.extend(lacks_nginx.then_some(Change::DropDefaultSite));
+    add_nginx(plan, php)?;
     let fill = |template: &str| {
         template
             .replace("@GROUP@", group.as_str())

@@ -2,9 +2,11 @@
 //!
 //! All this gives power over the machine. So only a command of root does it, after a person has seen the [`Plan`], and never a daemon.
 //!
-//! * `change`: single changes; `kind`: those for a container or a site; [`model`]: those that make a server like another one
+//! * `change`: single changes; `kind`: those for a container or a site; [`model`]: those that make a server like another one;
+//!   [`front`]: those for the domains of a balancer
 
 mod change;
+pub mod front;
 mod kind;
 pub mod model;
 
@@ -17,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::config::{self, Config, edit};
 use change::Change;
+use front::Front;
 use model::Model;
 
 /// State that a server is to get.
@@ -33,6 +36,23 @@ pub struct Request {
     /// Whether the server only builds the group's releases, and runs none.
     #[serde(default)]
     pub only_builds: bool,
+    /// Site that the server is to have as a balancer of the group.
+    #[serde(default)]
+    pub front: Option<Front>,
+}
+
+impl Request {
+    /// Returns the request that asks for nothing.
+    pub fn of(group: &GroupName) -> Self {
+        Self {
+            group: group.clone(),
+            port: None,
+            kind: None,
+            like: None,
+            only_builds: false,
+            front: None,
+        }
+    }
 }
 
 /// Changes that this server still needs. After a failure or a kill, a new plan has the remaining ones.
@@ -78,6 +98,9 @@ impl Plan {
             (Some((kind, settings)), _) => kind::add_to(&mut plan, request, kind, settings)?,
             (None, Some(engine)) => kind::add_engine(&mut plan, *engine)?,
             (None, None) => {}
+        }
+        if let Some(front) = &request.front {
+            front.add_to(&mut plan, group)?;
         }
         // The last change, so that the daemon never has a group that cannot run.
         if after != before {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::requests::RequestCount;
-use crate::codec::Field;
+use crate::codec::{Field, Variant};
 use crate::fleet::canary::Weight;
 use crate::id::Round;
 use crate::mutant::{self, Mutant};
@@ -146,6 +146,8 @@ pub enum Traffic {
     },
     /// Only clients that a cookie binds to the node still reach it.
     Sticky,
+    /// No balancer can be read, and a rollback goes on without them.
+    Unread(#[serde(with = "Variant::<5>")] ()),
 }
 
 /// Traffic update from the leader to a node with a permit or with two instances.
@@ -164,6 +166,11 @@ impl TrafficUpdate {
     /// Returns the traffic to one slot.
     pub fn to(self, slot: Slot) -> Traffic {
         slot.pick(self.traffic)
+    }
+
+    /// Returns whether no balancer sends to either slot.
+    pub fn is_cut_off(self) -> bool {
+        self.traffic.iter().all(|it| matches!(it, Traffic::Nowhere { .. }))
     }
 }
 

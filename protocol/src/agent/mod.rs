@@ -6,7 +6,7 @@
 //! * [`desired_state`]: the part of the log for this node; [`report`]: this node's evidence for the leader
 //! * [`maintenance`]: work of people on this server; [`task`]: commands of a release; `begin`: the first step of both
 //! * [`log_wait`]: the start of services after a boot; [`listing`]: the servers that the balancer beside this node is to have,
-//!   and [`reach`] their addresses; [`remark`]: lines of its configuration that work against baton
+//!   and [`reach`] their addresses; [`remark`]: lines of its configuration that work against baton; [`certificate`]: its domains
 //! * [`jobs`]: runs of scheduled jobs; [`removed_groups`]: the end of a service
 //! * [`balancer`]: traffic that load balancers send to a service, and their [`requests`]; [`gates`]: checks that a release must pass;
 //!   [`visit`]: whether the pages of a new instance work
@@ -15,6 +15,7 @@
 
 pub mod balancer;
 mod begin;
+pub mod certificate;
 pub mod controller;
 pub mod desired_state;
 pub mod gates;

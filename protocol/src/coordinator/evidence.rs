@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::agent::balancer::BalancerStatus;
 use crate::agent::report::{Condition, Report, ServiceReport};
 use crate::coordinator::errors::history::RequestHistory;
 use crate::coordinator::outage::Outage;
@@ -35,6 +36,8 @@ pub struct Evidence {
     incarnations: BTreeMap<NodeId, (Incarnation, Instant)>,
     /// Members whose older incarnation was heard beside the current one, and when last.
     doubles: BTreeMap<NodeId, Instant>,
+    /// Time of the last reading that each watcher has had of each of its balancers, or of its first attempt.
+    read_at: BTreeMap<NodeId, BTreeMap<GroupName, Instant>>,
     pub(super) requests: BTreeMap<GroupName, RequestHistory>,
     pub(super) outages: BTreeMap<GroupName, Outage>,
     pub(super) doubts: BTreeMap<GroupName, Doubts>,
@@ -49,6 +52,7 @@ impl Evidence {
             reports: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             doubles: BTreeMap::new(),
+            read_at: BTreeMap::new(),
             requests: BTreeMap::new(),
             outages: BTreeMap::new(),
             doubts: BTreeMap::new(),
@@ -95,6 +99,16 @@ impl Evidence {
             let news = self.reports.get(&node).is_none_or(|(at, last)| {
                 asked_at.since(*at) > EVIDENCE_AGE_MAX || !last.says_the_same(&report)
             });
+            if !report.balancers.is_empty() {
+                let before = self.read_at.remove(&node).unwrap_or_default();
+                let times = report.balancers.iter().map(|(name, reading)| {
+                    let kept = before
+                        .get(name)
+                        .filter(|_| !matches!(reading.status, BalancerStatus::Seen(_)));
+                    (name.clone(), *kept.unwrap_or(asked_at))
+                });
+                self.read_at.insert(node, times.collect());
+            }
             self.reports.insert(node, (*asked_at, report));
             news
         }
@@ -105,6 +119,7 @@ impl Evidence {
         self.reports.retain(|node, _| fleet.members().contains_key(node));
         self.incarnations.retain(|node, _| fleet.members().contains_key(node));
         self.doubles.retain(|node, _| fleet.members().contains_key(node));
+        self.read_at.retain(|node, _| fleet.members().contains_key(node));
         for (node, member) in fleet.members() {
             let known =
                 self.incarnations.get(node).is_some_and(|(known, _)| *known == member.incarnation);
@@ -143,6 +158,12 @@ impl Evidence {
             Silence { node, occasion: since.as_micros(), length: now.since(since) }
         };
         reports.filter(|(_, report)| report.is_none()).map(silence).collect()
+    }
+
+    /// Returns the time since which `node` has had no reading of its balancer for a group. It begins with this leader at the earliest.
+    pub(super) fn last_read(&self, node: NodeId, group: &GroupName) -> Option<Instant> {
+        let read = self.read_at.get(&node).and_then(|it| it.get(group));
+        read.or_else(|| self.incarnations.get(&node).map(|(_, since)| since)).copied()
     }
 
     /// Returns the last report of `node`, however old.

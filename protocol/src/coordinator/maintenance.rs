@@ -71,6 +71,9 @@ pub fn judge(
     };
     for (name, group) in fleet.groups().iter().filter(|(_, group)| group.counts(node)) {
         let limit = group.maintenance_limit().map_err(|error| format!("{name}: {error}"))?;
+        if !evidence.passed_over(now, fleet, name).is_empty() {
+            return Err(format!("{name} goes back, and one of its balancers cannot be read"));
+        }
         let unavailable = evidence.unavailable(now, fleet, name, group);
         let mut out = fleet.disrupted(name, group);
         out.extend(&unavailable);

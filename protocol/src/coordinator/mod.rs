@@ -20,6 +20,7 @@ mod presence;
 mod returns;
 mod services;
 pub mod traffic;
+mod unread;
 pub mod users;
 pub mod visits;
 pub mod voters;
@@ -211,7 +212,9 @@ impl Coordinator {
         }
         self.ask(now, fleet);
         self.news |= news;
-        if news || traffic {
+        // Without a reading, no report would cause the updates that a rollback needs.
+        let is_unread = |name| !self.evidence.passed_over(now, fleet, name).is_empty();
+        if news || traffic || fleet.groups().keys().any(is_unread) {
             self.tell_holders(now, fleet);
         }
         if now >= if self.news { self.judge_from } else { self.judge_by } {
@@ -359,7 +362,7 @@ impl Coordinator {
         });
         for (node, name, permit) in holders.chain(with_spare) {
             let key = (node, name.clone());
-            let update = self.evidence.traffic(now, fleet, name, node);
+            let update = self.evidence.traffic_to_tell(now, fleet, name, node);
             let Some(update) = update.filter(|_| !self.told.contains_key(&key)) else { continue };
             if before.get(&key) != Some(&(permit, update)) {
                 self.outputs.push_back(Output::Tell(node, permit, name.clone(), update));

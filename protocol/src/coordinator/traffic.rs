@@ -1,9 +1,9 @@
 //! Traffic from the load balancers in front of a group, as read by the nodes that watch them.
 //!
 //! If a group has watchers, silence is no consent: a node is available, and its permit can close, only if every
-//! balancer is freshly seen to send to it. Other groups are judged without this.
+//! balancer is freshly seen to send to it. Other groups are judged without this, and `unread` has the exception for rollbacks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::agent::balancer::{
     AgentLink, BalancerStatus, Server, ServerCounters, Traffic, TrafficUpdate,
@@ -11,7 +11,7 @@ use crate::agent::balancer::{
 use crate::agent::report::Condition;
 use crate::coordinator::evidence::Evidence;
 use crate::fleet::Fleet;
-use crate::fleet::group::{Group, Ports};
+use crate::fleet::group::Ports;
 use crate::id::{GroupName, NodeId, NodeName, Round};
 use crate::mutant::{self, Mutant};
 use crate::slot::{ServerName, Slot};
@@ -27,11 +27,20 @@ impl Evidence {
         name: &GroupName,
         node: NodeId,
     ) -> Option<TrafficUpdate> {
-        let watchers = fleet.groups().get(name).map(|group| &group.watchers)?;
-        if watchers.is_empty() {
-            return None;
-        }
-        let readings = watchers.iter().map(|it| self.fresh(now, fleet, *it)?.balancers.get(name));
+        self.traffic_without(now, fleet, (name, node), &BTreeSet::new())
+    }
+
+    /// Like [`Self::traffic`], as if the group did not have the balancers of `left_out`.
+    pub(super) fn traffic_without(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        (name, node): (&GroupName, NodeId),
+        left_out: &BTreeSet<NodeId>,
+    ) -> Option<TrafficUpdate> {
+        let watchers = fleet.groups().get(name)?.watchers.difference(left_out);
+        watchers.clone().next()?;
+        let readings = watchers.map(|it| self.fresh(now, fleet, *it)?.balancers.get(name));
         let count = |slot| {
             let (server, mut counters) =
                 (server_name(fleet, name, node, slot)?, ServerCounters::default());
@@ -57,9 +66,9 @@ impl Evidence {
             .unwrap_or_default()
     }
 
-    /// Whether every balancer sends to the active instance of `node`, if any node watches them.
+    /// Whether every balancer that counts sends to the active instance of `node`.
     pub fn is_sent_to(&self, now: Instant, fleet: &Fleet, name: &GroupName, node: NodeId) -> bool {
-        let update = self.traffic(now, fleet, name, node);
+        let update = self.heeded_traffic(now, fleet, name, node);
         update.is_none_or(|update| update.to(self.active_slot(name, node)) == Traffic::Everywhere)
             || mutant::active(Mutant::UnseenByBalancer)
     }
@@ -73,7 +82,8 @@ impl Evidence {
         name: &GroupName,
         node: NodeId,
     ) -> bool {
-        let cut_off = self.is_cut_off(now, fleet, name, node);
+        let cut_off =
+            self.heeded_traffic(now, fleet, name, node).is_some_and(TrafficUpdate::is_cut_off);
         match self.service(now, fleet, name, node).map(|service| &service.condition) {
             Some(Condition::Dead { .. }) => true,
             Some(Condition::Unready { .. }) => cut_off,
@@ -83,10 +93,7 @@ impl Evidence {
 
     /// Whether every balancer is seen to send nothing to `node`.
     pub fn is_cut_off(&self, now: Instant, fleet: &Fleet, name: &GroupName, node: NodeId) -> bool {
-        let update = self.traffic(now, fleet, name, node);
-        update.is_some_and(|update| {
-            update.traffic.iter().all(|it| matches!(it, Traffic::Nowhere { .. }))
-        })
+        self.traffic(now, fleet, name, node).is_some_and(TrafficUpdate::is_cut_off)
     }
 
     /// Whether a person has set `node` to maintenance in a balancer. No release changes that.
@@ -97,34 +104,6 @@ impl Evidence {
         self.readings(now, fleet, name).any(|(_, servers)| {
             servers.get(&called).is_some_and(|it| it.state.starts_with("MAINT"))
         })
-    }
-
-    /// Describes the first problem in reading the balancers of `group`.
-    pub fn blindness(
-        &self,
-        now: Instant,
-        fleet: &Fleet,
-        name: &GroupName,
-        group: &Group,
-    ) -> Option<String> {
-        let watchers = group.watchers.iter();
-        watchers.filter_map(|node| Some((*node, fleet.members().get(node)?))).find_map(
-            |(node, member)| {
-                let called = &member.name;
-                let Some(report) = self.fresh(now, fleet, node) else {
-                    return Some(format!(
-                        "{called}, which watches the balancer of {name}, is silent: bring it back, or \
-                         take it out for good: baton server remove {called}"
-                    ));
-                };
-                let why = match report.balancers.get(name).map(|reading| &reading.status) {
-                    Some(BalancerStatus::Seen(_)) => return None,
-                    Some(BalancerStatus::Unreadable { reason }) => reason,
-                    None => "it has no recent reading",
-                };
-                Some(format!("{called} cannot read its balancer for {name}: {why}"))
-            },
-        )
     }
 
     /// Names a balancer that sends nothing to `node`, and the state that it reports.
@@ -237,7 +216,6 @@ pub(super) fn server_name(
 #[cfg(test)]
 mod tests {
     use core::time::Duration;
-    use std::collections::BTreeSet;
 
     use super::*;
     use crate::agent::balancer::BalancerReading;

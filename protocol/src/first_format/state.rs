@@ -198,6 +198,7 @@ impl FirstGroup {
             watchers,
             health: Default::default(),
             switches_files: false,
+            balancers: Default::default(),
             settings: Settings::default(),
         }
     }

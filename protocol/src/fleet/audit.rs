@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::fleet::Fleet;
 use crate::fleet::absence::Presence;
+use crate::fleet::balancers::BalancerCommand;
 use crate::fleet::command::{CloseProof, Command, Direction, Verdict};
 use crate::fleet::departure::Departure;
 use crate::fleet::event::{Event, Refusal};
@@ -139,7 +140,12 @@ pub(super) fn describe(
             } else {
                 format!(" on {}", servers.join(", "))
             };
-            (Some(&order.person), format!("define group {}{on}", order.group))
+            let domains =
+                order.added.domains.as_ref().map(|it| format!(", with {}", it.in_words()));
+            (
+                Some(&order.person),
+                format!("define group {}{on}{}", order.group, domains.unwrap_or_default()),
+            )
         }
         Command::Settings(SettingsCommand::Change(change)) => {
             (Some(&change.person), change.in_words())
@@ -155,6 +161,12 @@ pub(super) fn describe(
         Command::Depart(Departure::Leave { person }) => (Some(person), "leave the mesh".to_owned()),
         Command::Depart(Departure::Dismiss { node: gone, person }) => {
             (Some(person), format!("remove {} from the mesh, and keep its token", node(gone)))
+        }
+        Command::Balancers(BalancerCommand::Off { node: off, person }) => {
+            (Some(person), format!("state that the balancer on {} is off", node(off)))
+        }
+        Command::Balancers(BalancerCommand::Forget { group, person }) => {
+            (Some(person), format!("let {group} do without its lost balancers"))
         }
         Command::LimitRollback(order) => {
             let count = order
@@ -277,6 +289,7 @@ pub(super) fn describe(
             (None, format!("{verb} the balancer of {group}"))
         }
         Command::Describe { .. }
+        | Command::Balancers(BalancerCommand::Certificates(..))
         | Command::Live { .. }
         | Command::Begin { .. }
         | Command::Close { .. }

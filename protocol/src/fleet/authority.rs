@@ -2,6 +2,7 @@
 //! commands are orders, which need the signature of an operator.
 
 use crate::fleet::Fleet;
+use crate::fleet::balancers::BalancerCommand;
 use crate::fleet::command::{Command, Direction, NewRollout};
 use crate::fleet::departure::Departure;
 use crate::fleet::event::Refusal;
@@ -58,6 +59,7 @@ impl Command {
             | Self::Job(JobCommand::Report(..))
             | Self::Depart(Departure::Leave { .. })
             | Self::Settings(SettingsCommand::Share(..))
+            | Self::Balancers(BalancerCommand::Certificates(..))
             | Self::TakeOver { .. } => Authority::Member,
             // A server may take itself out of service, within the cap.
             Self::Restart { only: Some(node), .. }
@@ -87,6 +89,7 @@ impl Command {
             | Self::RemoveGroup(GroupRemoval::Order { group, .. })
             | Self::Steer { group, .. }
             | Self::Quarantine { group, .. }
+            | Self::Balancers(BalancerCommand::Forget { group, .. })
             | Self::SettleTask { group, .. } => Authority::Operator(Some(group)),
             Self::CreateRollout(new) if new.direction == Direction::Urgent => {
                 Authority::Operator(Some(&new.group))
@@ -95,6 +98,7 @@ impl Command {
             Self::Override { .. }
             | Self::RaiseLevel(_)
             | Self::Remove { .. }
+            | Self::Balancers(BalancerCommand::Off { .. })
             | Self::Depart(Departure::Dismiss { .. })
             | Self::WithdrawToken { .. }
             | Self::ExtendRights { .. }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::artifact::header::SignedHeader;
 use crate::codec::{self, Field, Variant};
 use crate::fleet::absence::Presence;
+use crate::fleet::balancers::BalancerCommand;
 use crate::fleet::convergence::CatchUp;
 use crate::fleet::departure::Departure;
 use crate::fleet::findings::Findings;
@@ -319,6 +320,8 @@ pub enum Command {
     Depart(#[serde(with = "Variant::<4>")] Departure),
     /// Defines a group, or changes its settings.
     Settings(#[serde(with = "Variant::<4>")] SettingsCommand),
+    /// States that a balancer is off or not needed, or reports its certificates.
+    Balancers(#[serde(with = "Variant::<5>")] BalancerCommand),
 }
 
 impl Command {
@@ -339,6 +342,9 @@ impl Command {
             | Self::RemoveGroup(GroupRemoval::Order { person, .. })
             | Self::LimitRollback(LimitsOrder { person, .. })
             | Self::Remove { person, .. }
+            | Self::Balancers(
+                BalancerCommand::Off { person, .. } | BalancerCommand::Forget { person, .. },
+            )
             | Self::Depart(Departure::Leave { person } | Departure::Dismiss { person, .. })
             | Self::Quarantine { person, .. } => (Some(person), None),
             Self::CreateRollout(new) => (Some(&new.person), None),

@@ -11,6 +11,7 @@ use crate::baton_toml::task::TaskTime;
 use crate::codec::Field;
 use crate::fleet::Fleet;
 use crate::fleet::absence::ABSENT_AFTER_MIN;
+use crate::fleet::balancers::Balancers;
 use crate::fleet::command::Direction;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::health::Health;
@@ -76,6 +77,9 @@ pub struct Group {
     /// Definition, variables and secrets.
     #[serde(with = "Field::<4>")]
     pub settings: Settings,
+    /// Balancers that are off or lost, and the certificates of each.
+    #[serde(with = "Field::<5>")]
+    pub balancers: Balancers,
 }
 
 /// State of a node as a member of a group.
@@ -163,6 +167,7 @@ impl Group {
             health: Health::default(),
             switches_files: false,
             settings: Settings::default(),
+            balancers: Balancers::default(),
         }
     }
 
@@ -396,10 +401,14 @@ impl Fleet {
         node: NodeId,
         on: bool,
     ) -> Result<Vec<Event>, Refusal> {
+        let called = self.members.get(&node).map(|it| it.name.clone());
         let group = self.group_mut(name)?;
         if on && group.watchers.len() >= WATCHERS_MAX && !group.watchers.contains(&node) {
             let text = format!("at most {WATCHERS_MAX} servers may read the balancers of {name}");
             return Err(Refusal::Limit(text));
+        }
+        if let Some(called) = called.filter(|_| on) {
+            group.balancers.welcome(node, &called);
         }
         let changed = if on { group.watchers.insert(node) } else { group.watchers.remove(&node) };
         if !changed {

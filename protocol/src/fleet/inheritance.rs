@@ -132,6 +132,7 @@ impl Group {
         let mut group = Self {
             members: Arc::default(),
             watchers: BTreeSet::new(),
+            balancers: Default::default(),
             health: Health::default(),
             settings: self.settings.for_new_mesh(),
             ..self.clone()

@@ -8,7 +8,7 @@
 //!   results
 //! * [`roster`]: members and voters; [`join_token`]: tokens with which servers join; [`output_pass`]: who may read a service's output
 //! * [`group`], [`policy`] and [`removed_group`]: groups; [`freeze`]: times without new releases; [`release`]: releases
-//! * [`settings`]: definitions, variables and secrets of groups
+//! * [`settings`]: definitions, variables and secrets of groups; [`balancers`]: balancers that are off or lost, and their certificates
 //! * [`rollout`] with [`rollout_lifecycle`]: rollouts; [`permit`] with [`permit_lifecycle`]: permits
 //! * [`canary`]: weights that give a release a share of the users; [`gate`]: checks between two stages
 //! * [`findings`]: what the leader has seen in a rollout; [`health`]: crashes and alarms; [`way_back`]: rules of a rollback
@@ -23,6 +23,7 @@ pub mod absence;
 mod advice;
 pub mod audit;
 pub mod authority;
+pub mod balancers;
 pub mod canary;
 pub mod cap;
 pub mod command;
@@ -236,6 +237,7 @@ impl Fleet {
             Command::SetPresence(presence) => self.set_presence(presence),
             Command::Depart(departure) => self.depart(by, departure),
             Command::Settings(command) => self.apply_settings(index, verified, command),
+            Command::Balancers(command) => self.apply_balancers((index, verified.at), by, command),
             Command::Admit(candidate) => self.admit(candidate, verified.at),
             Command::Describe { addresses, incarnation } => {
                 self.check_incarnation(by, *incarnation)?;

@@ -241,7 +241,13 @@ impl Fleet {
     /// Takes `node` out of the members and the watchers of each group. Its open permits go on counting there.
     pub(super) fn leave_all_groups(&mut self, node: NodeId) -> Vec<Event> {
         let mut events = Vec::new();
+        let member = self.members.get(&node).or_else(|| self.removed.get(&node));
+        let called = member.map(|it| it.name.clone()).filter(|_| self.level >= Level::FIFTH);
         for (name, group) in &mut self.groups {
+            let was_balancer = group.watchers.contains(&node)
+                || group.balancers.off.contains(&node)
+                || group.names_balancer(node);
+            group.balancers.part_with(node, called.clone().filter(|_| was_balancer));
             for permit in
                 self.permits.values_mut().filter(|it| it.node == node && group.counts(node))
             {

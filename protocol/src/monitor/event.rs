@@ -95,11 +95,13 @@ pub enum EventKind {
     RequestsFailing,
     /// Most servers of a group fail their probe, and stay in the balancer.
     SharedFailure,
+    /// A balancer gets no certificate for a domain, or its certificate is not renewed. This is repeated as the end comes nearer.
+    CertificateFailing,
 }
 
 impl EventKind {
     /// All kinds that the mesh causes.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::RolloutStarted,
         Self::RolloutAdvanced,
         Self::RolloutWaiting,
@@ -124,6 +126,7 @@ impl EventKind {
         Self::CrashLoop,
         Self::RequestsFailing,
         Self::SharedFailure,
+        Self::CertificateFailing,
     ];
 
     /// Returns whether a person should act.
@@ -141,6 +144,7 @@ impl EventKind {
                 | CrashLoop
                 | RequestsFailing
                 | SharedFailure
+                | CertificateFailing
         )
     }
 

@@ -1,7 +1,8 @@
-//! Events of services: crashes and alarms.
+//! Events of services: crashes, alarms, and trouble with certificates.
 
 use super::event::{Event, EventKind};
 use crate::fleet::Fleet;
+use crate::fleet::group::Group;
 use crate::fleet::health::{AlarmKind, Crash};
 use crate::id::{GroupName, LogIndex};
 
@@ -11,6 +12,7 @@ pub(super) fn observe(fleet: &Fleet, seen: LogIndex) -> Vec<Event> {
     for (name, group) in fleet.groups() {
         let crashes = group.health.crashes.iter().filter(|it| it.index > seen);
         events.extend(crashes.map(|crash| crashed(fleet, name, crash)));
+        events.extend(certificates(fleet, (name, group), seen));
         for (kind, alarm) in group.health.alarms.iter().filter(|(_, it)| it.index > seen) {
             let detail = Some(fleet.describe_alarm(name, group, (kind, alarm)));
             let (kind, what) = match kind {
@@ -43,4 +45,27 @@ fn crashed(fleet: &Fleet, name: &GroupName, Crash { index, at, node, report }: &
         version: Some(version),
         ..Event::new(EventKind::ServiceCrashed, &format!("{index}/{}", node.short()), *at, summary)
     }
+}
+
+fn certificates(fleet: &Fleet, (name, group): (&GroupName, &Group), seen: LogIndex) -> Vec<Event> {
+    let mut events = Vec::new();
+    for (node, known) in &group.balancers.certificates {
+        for (domain, (index, at)) in known.raised.iter().filter(|(_, (index, _))| *index > seen) {
+            let trouble = known.report.domains.get(domain).and_then(|it| it.trouble.as_ref());
+            let (Some((_, words)), server) = (trouble, fleet.called(*node)) else { continue };
+            let summary = format!("{name}: the certificate of {domain} on {server} needs you");
+            events.push(Event {
+                detail: Some(words.clone()),
+                group: Some(name.to_string()),
+                server: Some(server),
+                ..Event::new(
+                    EventKind::CertificateFailing,
+                    &format!("{index}/{domain}"),
+                    *at,
+                    summary,
+                )
+            });
+        }
+    }
+    events
 }

@@ -12,11 +12,12 @@ use crate::agent::task::TaskAction;
 use crate::agent::visit::Site;
 use crate::artifact::header::SignedHeader;
 use crate::disk::{Batch, Token};
+use crate::fleet::balancers::CertificateReport;
 use crate::fleet::command::{Direction, Order};
 use crate::fleet::job::RunId;
 use crate::fleet::maintenance::{MaintenanceKind, WorkState};
 use crate::fleet::policy::PolicyChange;
-use crate::fleet::settings::definition::{Builder, Layout};
+use crate::fleet::settings::definition::{Builder, Domains, Layout};
 use crate::fleet::settings::revision::Change;
 use crate::fleet::signed_command::OutsideOrder;
 use crate::fleet::task::TaskOutcome;
@@ -215,9 +216,27 @@ pub enum Operation {
         balancers: Vec<NodeName>,
         /// New place of its builds.
         builder: Option<Builder<NodeName>>,
+        /// Domains in place of the present ones.
+        domains: Option<Domains>,
         /// Person who gives the order.
         person: String,
     },
+    /// State that the balancer beside a silent node is off.
+    BalancerOff {
+        /// Node beside the balancer.
+        node: NodeName,
+        /// Person who asked.
+        person: String,
+    },
+    /// Let a group do without the balancers that it has lost.
+    ForgetBalancers {
+        /// Group that has lost them.
+        group: GroupName,
+        /// Person who asked.
+        person: String,
+    },
+    /// Report the certificates that this node's balancer has for a group.
+    ReportCertificates(GroupName, CertificateReport),
     /// Changes `vars` and variables of a group.
     ChangeSettings(Change),
     /// Set a group's policy, and make the group if there is none.

@@ -2,6 +2,7 @@
 
 use crate::codec;
 use crate::fleet::Applied;
+use crate::fleet::balancers::BalancerCommand;
 use crate::fleet::command::{Command, NewRollout};
 use crate::fleet::departure::Departure;
 use crate::fleet::event::{Event, Refusal};
@@ -70,7 +71,15 @@ impl Node {
             Operation::SetGroup { group, change, person } => {
                 Command::SetGroup { group, change, person }
             }
-            Operation::DefineGroup { group, layout, servers, balancers, builder, person } => {
+            Operation::DefineGroup {
+                group,
+                layout,
+                servers,
+                balancers,
+                builder,
+                domains,
+                person,
+            } => {
                 let ids = |names: &[NodeName]| {
                     names.iter().map(|it| self.named(it)).collect::<Result<_, _>>()
                 };
@@ -80,8 +89,17 @@ impl Node {
                     None => None,
                 };
                 let (servers, balancers) = (ids(&servers)?, ids(&balancers)?);
-                let added = Definition { layout, servers, balancers, builder };
+                let added = Definition { layout, servers, balancers, builder, domains };
                 Command::Settings(SettingsCommand::Define(DefinitionOrder { group, added, person }))
+            }
+            Operation::BalancerOff { node, person } => {
+                Command::Balancers(BalancerCommand::Off { node: self.named(&node)?, person })
+            }
+            Operation::ForgetBalancers { group, person } => {
+                Command::Balancers(BalancerCommand::Forget { group, person })
+            }
+            Operation::ReportCertificates(group, report) => {
+                Command::Balancers(BalancerCommand::Certificates(group, report))
             }
             Operation::ChangeSettings(change) => Command::Settings(SettingsCommand::Change(change)),
             Operation::Register { header } => {

@@ -48,7 +48,7 @@ pub struct Credential {
 }
 
 /// Releases and orders that a key may sign.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rights {
     /// Services whose releases the key may sign.
     pub services: Scope<ServiceName>,

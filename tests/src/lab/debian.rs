@@ -13,7 +13,7 @@ use super::slot::HOME;
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,procps,curl,git,\
                         ca-certificates,less,haproxy,gunicorn,nodejs,openssh-server,sudo,python3-apt,\
                         docker.io,podman,runc,busybox-static,node-ws,python3-django,python3-celery,\
-                        python3-redis,redis-server,nginx-light,python3-venv";
+                        python3-redis,redis-server,nginx-light,python3-venv,certbot,pebble,keepalived";
 
 /// Packages of the servers for the applications of the guide. Only `./check full` needs them.
 const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,git,haproxy,openssh-server,sudo,\
@@ -47,7 +47,7 @@ const RELEASES: [(&str, &str, &str); 3] =
 
 /// Units that do not start at boot.
 const DISABLED: &str = "haproxy ssh containerd docker docker.socket podman podman.socket podman-restart \
-                        podman-auto-update podman-auto-update.timer redis-server nginx";
+                        podman-auto-update podman-auto-update.timer redis-server nginx certbot.timer keepalived";
 
 /// Returns the root directory of the system, which must not be changed. Builds the system if it is missing.
 pub(super) fn root(system: System) -> Result<PathBuf, String> {

@@ -19,20 +19,23 @@ impl Lab {
         let laptop = &self[LAPTOP];
         laptop.install_package(package);
         laptop.output(&format!("useradd -m -s /bin/bash ann && install -d -o ann {PROJECT}"));
-        let public = laptop.typed("mkdir ~/.ssh && ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519 && cat ~/.ssh/id_ed25519.pub").code(0).stdout;
-        let mut known = String::new();
-        for server in self.servers().iter().filter(|it| it.name != LAPTOP) {
-            server.output("useradd -m -s /bin/bash -p '*' dev && echo 'dev ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/dev && systemctl start ssh");
-            server.put_file("/home/dev/.ssh/authorized_keys", &public);
-            known.push_str(&format!(
-                "{} {}\n",
-                server.name,
-                server.output("cat /etc/ssh/ssh_host_ed25519_key.pub")
-            ));
-        }
-        laptop.put_file("/home/ann/.ssh/known_hosts", known);
+        laptop.typed("mkdir ~/.ssh && ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519").code(0);
+        self.servers().iter().filter(|it| it.name != LAPTOP).for_each(|it| self.let_laptop_in(it));
         laptop.put_file("/etc/ssh/ssh_config.d/lab.conf", "KexAlgorithms curve25519-sha256\n");
         laptop
+    }
+
+    /// Gives a machine the login for the laptop's user, who then knows its host key.
+    #[track_caller]
+    pub fn let_laptop_in(&self, server: &Server) {
+        let laptop = &self[LAPTOP];
+        server.output("useradd -m -s /bin/bash -p '*' dev && echo 'dev ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/dev && systemctl start ssh");
+        server.put_file(
+            "/home/dev/.ssh/authorized_keys",
+            laptop.output("cat /home/ann/.ssh/id_ed25519.pub") + "\n",
+        );
+        let key = server.output("cat /etc/ssh/ssh_host_ed25519_key.pub");
+        laptop.output(&format!("echo '{} {key}' >>/home/ann/.ssh/known_hosts", server.name));
     }
 }
 

@@ -12,6 +12,7 @@
 //! own. Its disk is an overlay in memory over one Debian system that all labs share. Only root can start a
 //! lab. `cargo run --bin lab` does so for manual use.
 
+pub mod authority;
 mod debian;
 mod engine;
 pub mod laptop;
@@ -161,6 +162,14 @@ impl Lab {
         }
         server.put_file("/etc/baton/node.toml", CONFIG);
         server.shell("systemctl daemon-reload").code(0);
+    }
+
+    /// Starts a new machine with the name and the address of one that is off.
+    #[track_caller]
+    pub fn wipe(&self, name: &str) {
+        self[name].wipe(&self.debian).unwrap();
+        self.write_hosts();
+        self[name].power_on();
     }
 
     /// Gives a server the address that it has not had, as DHCP would. Its name leads there from now on.

@@ -76,6 +76,16 @@ impl Server {
         Ok(())
     }
 
+    /// Gives a server that is off a new disk.
+    pub(super) fn wipe(&self, debian: &Path) -> Result<(), String> {
+        run(Command::new("umount").arg("--lazy").arg(self.disk())).code(0);
+        for part in ["changes", "work"] {
+            std::fs::remove_dir_all(self.directory().join(part))
+                .map_err(|error| error.to_string())?;
+        }
+        self.create_disk(debian)
+    }
+
     fn directory(&self) -> PathBuf {
         self.slot.directory().join(&self.name)
     }

@@ -9,6 +9,7 @@ mod bad_days;
 mod balancers;
 mod churn;
 mod containers;
+mod domains;
 mod first_steps;
 mod from_a_server;
 mod gallery;

@@ -1,11 +1,11 @@
 //! `baton group create`: defines a group in the mesh, so that no server needs a line for it.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::settings::{BalancerSetup, DefinitionRequest, SettingsRequest};
+use baton_api::request::ByPerson;
+use baton_api::settings::{DefinitionRequest, SettingsRequest};
 use baton_node::preparation::Request;
 use baton_protocol::fleet::settings::definition::{Builder, GroupKind, Layout};
 use baton_protocol::id::{GroupName, NodeName};
@@ -13,31 +13,25 @@ use baton_protocol::level::Level;
 use serde_json::json;
 
 use super::builder;
+use crate::balancers;
 use crate::context::Shared;
+use crate::domain_options::{DomainOptions, Merge};
 use crate::laptop::relay::Relay;
 use crate::output::done;
 use crate::preparation::{self, Consent, Server};
-use crate::settings::{
-    LOOK_EVERY, await_joined, await_serving, view_among, view_of, warn_of_effects,
-};
+use crate::settings::{await_joined, await_serving, view_of, warn_of_effects};
 use crate::ssh::destination;
 use crate::ssh::mesh::Mesh;
 use crate::value::parse_item;
 
-/// Time for which the node beside a balancer may be silent. It restarts during the setup.
-const SILENT_AT_MOST: Duration = Duration::from_secs(30);
-
-/// Time for the whole setup of a balancer, which waits for its checks.
-const SET_UP_WITHIN: Duration = Duration::from_secs(300);
-
 /// Define a group for all its servers at once. Repeat the command to add to it.
 ///
-/// A plain process needs nothing on its servers. For any other --kind, the command logs in to them, shows what it will install and write,
-/// and asks once. A value in a server's node.toml overrides that of the group.
+/// A plain process needs nothing on its servers. For any other --kind, and for the balancers of a --domain, the command logs in to them,
+/// shows what it will install and write, and asks once. A value in a server's node.toml overrides that of the group.
 ///
 /// Examples:
 ///
-///   baton group create web --servers web1,web2 --port 8000 --balancer lb1
+///   baton group create web --servers web1,web2 --port 8000 --balancer lb1 --domain shop.example
 ///
 ///   baton group create wiki --kind php --servers web1,web2 --port 8001 --persist data --balancer lb1
 #[derive(Debug, clap::Args)]
@@ -47,7 +41,7 @@ pub struct Arguments {
     /// Servers of the mesh that run the service, separated by commas.
     #[arg(long, alias = "server", value_name = "SERVER", value_delimiter = ',', value_parser = parse_item::<NodeName>)]
     servers: Vec<NodeName>,
-    /// Server of the mesh whose nginx or HAProxy sends users to the group; separate several by commas.
+    /// Server of the mesh whose nginx or HAProxy sends users to the group; separate several by commas. With none, the group does without a balancer that it has lost.
     #[arg(long = "balancer", value_name = "SERVER", value_delimiter = ',', value_parser = parse_item::<NodeName>)]
     balancers: Vec<NodeName>,
     /// Programs that run the releases, unless they are plain processes: nginx for a static site, nginx and PHP-FPM, or an engine for images.
@@ -56,6 +50,8 @@ pub struct Arguments {
     /// Server that builds the releases, so that those with users need not: one of the mesh, USER@HOST of a new one, or none. It gets the variables of builds, and a key that deploys to this group.
     #[arg(long, value_name = "SERVER", value_parser = destination)]
     builder: Option<String>,
+    #[command(flatten)]
+    site: DomainOptions,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -116,18 +112,51 @@ impl Options {
     }
 }
 
+impl Arguments {
+    /// Refuses a balancer for a group that it could send nothing to.
+    fn check_balancers(&self, exists: bool) -> Result<(), Failed> {
+        match self.balancers.is_empty()
+            || exists
+            || self.options.port.is_some() && !self.servers.is_empty()
+        {
+            true => Ok(()),
+            false => Err(Failed::refused(
+                "a balancer needs servers and their port: add --servers and --port",
+            )),
+        }
+    }
+}
+
 /// Prepares the servers of a group that has a kind. With `--kind`, these are all its servers, and otherwise those that it names.
-/// Returns the name of a new builder.
+/// Also prepares the balancers of a group with domains. Returns the name of a new builder.
 async fn prepare(
     shared: &Shared,
     mesh: &Mesh,
     arguments: &Arguments,
 ) -> Result<Option<String>, Failed> {
     let (group, status) = (&arguments.group, mesh.status().await?);
-    let before = view_among(status.groups, group).map(|it| it.settings).unwrap_or_default();
+    let before = status.group(group).map(|it| it.settings.clone()).unwrap_or_default();
+    arguments.check_balancers(status.group(group).is_some())?;
+    let fronted = arguments
+        .site
+        .balancers((shared, mesh), &status, (group, &arguments.balancers), Merge::Add)
+        .await?;
+    let (front, balancers) = fronted.unzip();
+    let balancers = balancers.unwrap_or_default();
     let (kind, host) = (arguments.kind.or(before.kind), arguments.builder.as_deref());
-    if kind.is_none() && host.is_none() {
+    if kind.is_none() && host.is_none() && front.is_none() {
         return Ok(None);
+    }
+    let serves = |name: &String| {
+        before.servers.contains(name) || arguments.servers.iter().any(|it| it.as_str() == name)
+    };
+    if let Some(port @ (80 | 443)) = arguments.options.port.or(before.port)
+        && let Some(both) = balancers.iter().find(|it| serves(&it.name))
+    {
+        return Err(Failed::refused(format!(
+            "nginx on {} needs port {port} for the domain. Give the service another one, such as --port 8000",
+            both.name
+        )));
     }
     // The mesh would refuse these, but only after the servers have been changed.
     if status.level.is_none_or(|it| Level(it.mesh) < Level::FIFTH) {
@@ -167,9 +196,15 @@ async fn prepare(
         builder.clone().filter(|builder| servers.iter().all(|it| it.name != builder.name));
     let name = only_builds.as_ref().map(|it| it.name.clone());
     servers.extend(only_builds);
-    let request = |server: &Server| {
-        let only_builds = name.as_ref() == Some(&server.name);
-        Request { group: group.clone(), port, kind, like: None, only_builds }
+    let names_of = |all: &[Server]| Vec::from_iter(all.iter().map(|it| it.name.clone()));
+    let (of_kind, of_front) = (names_of(&servers), names_of(&balancers));
+    servers.extend(balancers.into_iter().filter(|it| !of_kind.contains(&it.name)));
+    let request = |server: &Server| Request {
+        port,
+        kind: kind.filter(|_| of_kind.contains(&server.name)),
+        only_builds: name.as_ref() == Some(&server.name),
+        front: front.clone().filter(|_| of_front.contains(&server.name)),
+        ..Request::of(group)
     };
     preparation::prepare(shared, servers, request, arguments.consent.yes).await?;
     let Some(builder) = builder.filter(|_| arguments.builder.is_some()) else { return Ok(None) };
@@ -178,7 +213,9 @@ async fn prepare(
 }
 
 /// Prepares the servers, defines the group, and waits for its servers and its balancers.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
+    let does_without = arguments.balancers.iter().any(|it| it.as_str() == builder::NONE);
+    arguments.balancers.retain(|it| it.as_str() != builder::NONE);
     let mesh = Mesh::of(shared)?;
     let name = match arguments.consent.prepares() {
         true => prepare(shared, &mesh, &arguments).await?,
@@ -188,24 +225,24 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     if let Mesh::There(server) = &mesh {
         return Relay::typed()?.with_option("--builder", builder.as_deref()).run(server).await;
     }
-    let Arguments { group, servers, balancers, kind, options, .. } = arguments;
+    let before = view_of(shared, &arguments.group).await.ok().map(|it| it.settings);
+    arguments.check_balancers(before.is_some())?;
+    let Arguments { group, servers, balancers, kind, site, options, .. } = arguments;
     let builder = match builder.as_deref() {
         Some(builder::NONE) => Some(Builder::Any),
         Some(name) => Some(Builder::Server(name.parse().map_err(Failed::refused)?)),
         None => None,
     };
     let client = shared.client();
-    let before = view_of(shared, &group).await.ok().map(|it| it.settings);
-    if !balancers.is_empty() && before.is_none() && (options.port.is_none() || servers.is_empty()) {
-        return Err(Failed::refused(
-            "a balancer needs servers and their port: add --servers and --port",
-        ));
+    if does_without {
+        client.forget_balancers(&group, &ByPerson { person: person() }).await?;
     }
     let request = DefinitionRequest {
         servers: servers.clone(),
         balancers: balancers.clone(),
         builder: builder.clone(),
         kind,
+        domains: site.applied_to(&before.clone().unwrap_or_default().domains, Merge::Add)?,
         ..options.definition()
     };
     client.define_group(&group, &request).await?;
@@ -225,8 +262,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         client.change_settings(&group, &request).await?;
     }
     let mut lines = Vec::new();
-    for balancer in &balancers {
-        lines.push(format!("{balancer}: {}", set_up(shared, &group, balancer).await?));
+    if !balancers.is_empty() || site.are_given() {
+        lines = balancers::finish(shared, &group, &balancers).await?;
     }
     if !servers.is_empty() {
         lines.insert(0, await_serving(shared, &group, &servers).await?);
@@ -256,29 +293,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let changed = before.as_ref() != Some(&view.settings);
     done(
         shared.output,
-        json!({"group": group, "changed": changed, "settings": view.settings}),
+        json!({"group": group, "changed": changed, "settings": view.settings, "certificates": view.front.certificates}),
         &lines.join("\n"),
     );
     Ok(Exit::Done)
-}
-
-/// Lets the node beside a balancer give the group to it, and returns what that node says.
-async fn set_up(shared: &Shared, group: &GroupName, server: &NodeName) -> Result<String, Failed> {
-    let (began, mut heard) = (Instant::now(), Instant::now());
-    let failed = |why| {
-        Failed::error(format!(
-            "{group} is defined, and its balancer does not have it yet. {server}: {why}"
-        ))
-    };
-    while began.elapsed() < SET_UP_WITHIN {
-        match shared.client().set_up_balancer(&group, &server).await {
-            Ok(BalancerSetup::Done { words }) => return Ok(words),
-            Ok(BalancerSetup::Failed { why }) => return Err(failed(why)),
-            Ok(BalancerSetup::Working) => heard = Instant::now(),
-            Err(error) if heard.elapsed() >= SILENT_AT_MOST => return Err(failed(error.message)),
-            Err(_) => {}
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-    Err(failed("the setup is still under way; repeat this command".to_owned()))
 }

@@ -10,9 +10,10 @@ use std::time::Duration;
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::GroupRequest;
-use baton_api::settings::{Effects, SettingsRequest};
+use baton_api::settings::{DefinitionRequest, Effects, SettingsRequest};
 use baton_api::view::GroupView;
 use baton_api::wall_clock::since_1970;
+use baton_node::preparation::Request;
 use baton_protocol::fleet::absence::ABSENT_AFTER_MIN;
 use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
@@ -21,12 +22,17 @@ use baton_protocol::time::UnixTime;
 use baton_service::directory::persist;
 use clap::builder::{BoolishValueParser, PossibleValue};
 
+use crate::balancers;
 use crate::context::Shared;
+use crate::domain_options::{DomainOptions, Merge};
 use crate::group_option::GroupOption;
+use crate::laptop::relay::Relay;
 use crate::output::show;
+use crate::preparation::{self, Consent};
 use crate::settings::{Activation, await_joined, view_of, warn_of_effects};
+use crate::ssh::mesh::Mesh;
 use crate::value::{Percent, named, parse_duration, parse_item, parse_percent, percentages};
-use crate::views::groups::{effects_lines, groups_table, settings_lines};
+use crate::views::groups::{certificate_lines, effects_lines, groups_table, settings_lines};
 
 /// Time in which a daemon starts again after the ports or paths of one of its groups have changed.
 const RELOADED_AFTER: Duration = Duration::from_secs(3);
@@ -35,7 +41,7 @@ const RELOADED_AFTER: Duration = Duration::from_secs(3);
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Create(create::Arguments),
-    /// Set the rollout policy of a group, or its vars, ports and paths. Options that you leave out keep their values.
+    /// Set the rollout policy of a group, or its domains, vars, ports and paths. Options that you leave out keep their values.
     ///
     /// Examples:
     ///
@@ -48,6 +54,8 @@ pub enum Command {
     ///   baton group set web --freeze "Fri 15:00..Mon 08:00" --time-zone Europe/Berlin
     ///
     ///   baton group set staging --jobs off
+    ///
+    ///   baton group set web --domain shop.example,www.shop.example
     ///
     ///   baton group set web --var workers=8 --persist uploads
     Set(Box<SetArguments>),
@@ -129,11 +137,35 @@ pub struct SetArguments {
     allow_unproven: Option<bool>,
     #[command(flatten)]
     options: create::Options,
+    #[command(flatten)]
+    site: DomainOptions,
+    #[command(flatten)]
+    consent: Consent,
     /// Placeholder of --var to remove; may be given more than once.
     #[arg(long = "unset-var", value_name = "NAME")]
     unset_vars: Vec<String>,
     #[command(flatten)]
     activation: Activation,
+}
+
+impl SetArguments {
+    /// Returns whether the command logs in to the balancers.
+    pub fn changes_sites(&self) -> bool {
+        self.site.are_given()
+    }
+
+    async fn prepare_balancers(&self, shared: &Shared, mesh: &Mesh) -> Result<(), Failed> {
+        let status = mesh.status().await?;
+        let group = &GroupOption { group: self.group.clone().or(self.named.clone()) }
+            .among(&status.groups)?;
+        let Some((front, servers)) =
+            self.site.balancers((shared, mesh), &status, (group, &[]), Merge::Replace).await?
+        else {
+            return Ok(());
+        };
+        let request = Request { front: Some(front), ..Request::of(group) };
+        preparation::prepare(shared, servers, |_| request.clone(), self.consent.yes).await.map(drop)
+    }
 }
 
 /// Result of `baton group show`.
@@ -166,12 +198,22 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
                 });
                 groups_table(std::slice::from_ref(it))
                     + &settings_lines(&it.settings)
+                    + &certificate_lines(&it.front.certificates)
                     + &effects_lines(effects)
                     + &data.collect::<String>()
             });
             return Ok(Exit::Done);
         }
     };
+    if arguments.changes_sites() {
+        let mesh = Mesh::of(shared)?;
+        if arguments.consent.prepares() {
+            arguments.prepare_balancers(shared, &mesh).await?;
+        }
+        if let Mesh::There(server) = &mesh {
+            return Relay::typed()?.run(server).await;
+        }
+    }
     let group = GroupOption { group: arguments.group.or(arguments.named) }.resolve(&client).await?;
     let change = PolicyChange {
         max_unavailable: arguments.max_unavailable,
@@ -231,6 +273,18 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         if let Some(port) = definition.second_port {
             shared.tell(|| format!("a new release now starts beside the old one, and the two take turns on the port and on {port}. Open {port} to the balancer, too"));
         }
+    }
+    if arguments.site.are_given() {
+        let domains = arguments
+            .site
+            .applied_to(&view_of(shared, &group).await?.settings.domains, Merge::Replace)?;
+        client
+            .define_group(
+                &group,
+                &DefinitionRequest { domains, person: person(), ..Default::default() },
+            )
+            .await?;
+        balancers::finish(shared, &group, &[]).await?.into_iter().for_each(|it| shared.tell(|| it));
     }
     if !vars.is_empty() {
         return arguments

@@ -72,6 +72,12 @@ pub async fn run(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcom
             file.display()
         );
     }
+    if !settings.domains.names.is_empty() {
+        words += &format!(
+            "\nits balancers answer {} with an error, until another group gets a domain of it. To remove the site, there: baton server prepare -g {group} --domain none",
+            settings.domains.in_words()
+        );
+    }
     done(shared.output, json!({"group": group, "servers": servers, "not_stopped": left}), &words);
     Ok(Exit::Done)
 }

@@ -79,13 +79,8 @@ pub async fn run(
         .map(|it| it.parse())
         .collect::<Result<Vec<NodeName>, _>>()
         .map_err(Failed::refused)?;
-    let request = Request {
-        group: group.clone(),
-        port: settings.port.or(port),
-        kind: settings.kind,
-        like,
-        only_builds: false,
-    };
+    let request =
+        Request { port: settings.port.or(port), kind: settings.kind, like, ..Request::of(group) };
     let prepares = consent.prepares() && (request.kind.is_some() || request.like.is_some());
     let mut entered = if prepares {
         preparation::members(shared, &mesh, group, &servers).await?

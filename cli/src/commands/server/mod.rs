@@ -2,17 +2,16 @@
 
 mod add;
 mod prepare;
+mod replace;
 
 use baton_api::caller::person;
 use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::{ByPerson, QuarantineRequest, RightsRequest};
-use baton_api::view::{NodeView, Status};
+use baton_api::view::NodeView;
 use baton_node::admission::token;
 use baton_protocol::id::{GroupName, NodeName};
-use baton_protocol::membership::FULL_MESH_MAX;
 use baton_protocol::trust::certificate::ServerRights;
-use serde::Serialize;
 use serde_json::json;
 
 use crate::context::Shared;
@@ -51,13 +50,14 @@ pub enum Command {
         #[arg(long)]
         keep_token: bool,
     },
-    /// Replace a dead server by a new machine with the same name.
+    Replace(replace::Arguments),
+    /// State that the balancer on a silent server is off, so that rollouts go on without it until that server is back.
     ///
-    /// Removes the dead node from the mesh, and prints a token for the new machine:
+    /// If its nginx or HAProxy does get requests, some of them fail during each rollout.
     ///
-    ///   baton server replace web2
-    Replace {
-        /// Dead server to replace.
+    /// Example:  baton server off lb2
+    Off {
+        /// Server of the balancer.
         #[arg(value_name = "SERVER")]
         node: NodeName,
     },
@@ -140,7 +140,23 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         }
         Some(Command::Add(arguments)) => return add::run(shared, arguments).await,
         Some(Command::Prepare(arguments)) => return prepare::run(shared, arguments).await,
-        Some(Command::Replace { node }) => replace(shared, &node).await?,
+        Some(Command::Replace(arguments)) => return replace::run(shared, arguments).await,
+        Some(Command::Off { node }) => {
+            let status = client.status().await?;
+            // Its node would take the word back within a second.
+            if status.silent.is_some_and(|it| !it.contains(&node.to_string()))
+                && client.nodes().await?.iter().any(|it| it.name == node.as_str())
+            {
+                return Err(Failed::refused(format!(
+                    "{node} answers, so baton sees its balancer. If that does not work: baton doctor"
+                )));
+            }
+            client.balancer_off(&node, &ByPerson { person: person() }).await?;
+            let words = format!(
+                "rollouts go on without the balancer on {node}, until {node} is back. For a new machine: baton server replace USER@{node}"
+            );
+            done(shared.output, json!({"node": node, "off": true}), &words);
+        }
         Some(Command::Allow { node, groups, balancers }) => {
             let rights =
                 ServerRights { groups: token::only(&groups), balancers: token::only(&balancers) };
@@ -174,87 +190,6 @@ async fn remove(client: &Client, node: &NodeName) -> Result<bool, Failed> {
     let request = ByPerson { person: person() };
     let accepted = client.remove_node(&node, &request).await?;
     Ok(accepted.waits_for_quorum)
-}
-
-#[derive(Serialize)]
-struct Replaced {
-    replaced: NodeName,
-    /// Absent if this node does not hold the mesh's key.
-    token: Option<String>,
-    /// Open permit of the dead node. It still counts against the cap.
-    permit: Option<String>,
-}
-
-async fn replace(shared: &Shared, name: &NodeName) -> Result<(), Failed> {
-    let client = shared.client();
-    let status = client.status().await?;
-    let nodes = client.nodes().await?;
-    let node = nodes.iter().find(|node| node.name == name.as_str());
-    let node = node.ok_or_else(|| Failed::refused(format!("there is no node {name}")))?;
-    check_dead(&status, node)?;
-    // Issue the token before the removal, so that a failure here changes nothing.
-    let token = match token::can_issue(&shared.caller()) {
-        true => {
-            let new = token::NewToken::for_one(node.role, &node.rights);
-            Some(token::issue(&shared.caller(), new).await?.to_string())
-        }
-        false => None,
-    };
-    let permits = client.permits().await?;
-    let permit = permits.into_iter().find(|permit| permit.node == name.as_str());
-    if remove(&client, name).await? {
-        let text = format!(
-            "{name} is cut off, but the mesh has no majority of its voters, and admits no new machine before it has one: baton recover"
-        );
-        return Err(Failed { exit: Exit::NoQuorum, ..Failed::error(text) });
-    }
-    let permit = permit.map(|permit| permit.id);
-    show(shared.output, &Replaced { replaced: name.clone(), token, permit }, next_steps);
-    Ok(())
-}
-
-/// Refuses to replace a server that is alive. In a large mesh, only the leader is connected to every node.
-fn check_dead(status: &Status, node: &NodeView) -> Result<(), Failed> {
-    let name = &node.name;
-    if node.connected {
-        return Err(Failed::refused(format!(
-            "{name} is alive and in the mesh; nothing was changed. If another machine is to be called \
-             {name} by mistake, change the `name` in its config"
-        )));
-    }
-    match &status.leader {
-        Some(leader) if status.members > FULL_MESH_MAX && status.node.as_ref() != Some(leader) => {
-            Err(Failed::refused(format!(
-                "only {leader}, which leads, knows whether {name} is dead: run this there"
-            )))
-        }
-        _ => Ok(()),
-    }
-}
-
-fn next_steps(it: &Replaced) -> String {
-    let name = &it.replaced;
-    let join = it.token.as_ref().map_or_else(
-        || {
-            format!(
-                "baton join\nIt needs a token, and this server cannot make one. Run baton token on the server that founded the mesh. \
-                 If that was {name}, run here: baton recover && baton token"
-            )
-        },
-        |token| format!("baton join, with this token:\n{token}"),
-    );
-    let permit = it.permit.as_ref().map(|permit| {
-        format!(
-            "\nthe old {name} holds permit {permit}, which counts until you state that it is powered off: \
-             baton rollout override {permit} --fenced --reason WHY"
-        )
-    });
-    format!(
-        "the old {name} is out of the mesh\non the new machine, with name = \"{name}\" in its config: {join}{}\n\
-         A signing key of the old {name} is still valid. If others may have its disk, read: baton key remove --help\n\
-         To let the new one give orders, such as a rollback, run afterwards: baton init MESH --with {name}",
-        permit.unwrap_or_default()
-    )
 }
 
 fn in_rows(nodes: &[NodeView]) -> String {

@@ -1,21 +1,24 @@
 //! `baton server prepare`: the preparation for a group, on the server itself.
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_balancer::domains::Grant;
 use baton_node::preparation::Request;
+use baton_node::preparation::front::Front;
 use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::id::GroupName;
 use serde_json::json;
 
 use crate::context::Shared;
+use crate::domain_options::{DomainOptions, Merge};
 use crate::output::done;
 use crate::preparation::{self, Server};
 use crate::settings::view_of;
 use crate::ssh::mesh::Mesh;
 
-/// Prepare this server for a group of containers, a static site or PHP.
+/// Prepare this server for a group of containers, a static site or PHP, or as the balancer for its domains.
 ///
 /// `baton group create` and `baton server add` do the same over ssh. This command is for Ansible and cloud-init, and needs no mesh if it
-/// has --kind and --port. It shows its changes, and never replaces a file of yours.
+/// has --kind and --port, or --domain. It shows its changes, and never replaces a file of yours.
 ///
 /// Example:  baton server prepare -g web --kind php --port 8000 --yes
 #[derive(Debug, clap::Args)]
@@ -29,31 +32,44 @@ pub struct Arguments {
     /// Port at which nginx serves a site [default: the one that the mesh has].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
+    #[command(flatten)]
+    site: DomainOptions,
     /// Make the changes without asking.
     #[arg(long, short)]
     yes: bool,
 }
 
-pub async fn run(shared: &Shared, Arguments { group, kind, port, yes }: Arguments) -> Outcome {
+pub async fn run(
+    shared: &Shared,
+    Arguments { group, kind, port, site, yes }: Arguments,
+) -> Outcome {
     if !rustix::process::geteuid().is_root() {
         return Err(Failed::refused("this changes the server, and needs root: run it with sudo"));
     }
     let known = match kind {
         Some(kind) if port.is_some() || !kind.is_site() => Default::default(),
+        None if site.are_given() => Default::default(),
         _ => view_of(shared, &group).await?.settings,
     };
-    let kind = kind.or(known.kind).ok_or_else(|| {
-        Failed::refused(format!(
-            "{group} has no kind, and a plain process needs no preparation. Otherwise add --kind"
-        ))
-    })?;
+    let granted =
+        Grant::load(&group).map_err(Failed::error)?.map(|it| it.domains).unwrap_or_default();
+    let certificate = site.bundle()?;
+    let front = site.applied_to(&granted, Merge::Replace)?.map(|domains| Front {
+        domains,
+        certificate,
+        groups: None,
+    });
     let request = Request {
-        group: group.clone(),
         port: port.or(known.port),
-        kind: Some(kind),
-        like: None,
-        only_builds: false,
+        kind: kind.or(known.kind),
+        front,
+        ..Request::of(&group)
     };
+    if request.kind.is_none() && request.front.is_none() {
+        return Err(Failed::refused(format!(
+            "{group} has no kind, and a plain process needs no preparation. Otherwise add --kind"
+        )));
+    }
     let here = Server {
         name: "this server".to_owned(),
         access: Mesh::Here(shared.clone()),
@@ -63,7 +79,10 @@ pub async fn run(shared: &Shared, Arguments { group, kind, port, yes }: Argument
     done(
         shared.output,
         json!({"group": group, "changed": changed}),
-        &format!("this server can run {group}"),
+        &format!(
+            "this server can {} {group}",
+            if request.kind.is_some() { "run" } else { "be a balancer of" }
+        ),
     );
     Ok(Exit::Done)
 }

@@ -50,14 +50,31 @@ impl Servers {
         package: Vec<PathBuf>,
         gives_keys: bool,
     ) -> Result<Vec<(NodeName, Mesh)>, Failed> {
+        Self::enter(shared, mesh, Self::members(hosts, package))
+            .await?
+            .with_keys(gives_keys)
+            .add(shared, mesh)
+            .await
+    }
+
+    /// Logs in to machines that are to get into the mesh. Changes nothing.
+    pub async fn enter(shared: &Shared, mesh: &Mesh, new: Self) -> Result<Connected, Failed> {
         if !mesh.take::<bool>(Step::CanAdmit).await? {
             return Err(Failed::refused(
                 "only the server that founded the mesh can let a new one in: run this there. If it is lost: baton recover",
             ));
         }
-        let new = Self::members(hosts, package);
-        let new = if shared.laptop.is_some() { new.open()? } else { new.connect().await? };
-        Connected { gives_keys, ..new }.add(shared, mesh).await
+        if shared.laptop.is_some() { new.open() } else { new.connect().await }
+    }
+
+    /// Returns one host with this role.
+    pub fn of_role(host: String, role: MemberRole, package: Vec<PathBuf>) -> Self {
+        match role {
+            MemberRole::Member => Self::members(vec![host], package),
+            MemberRole::Witness => {
+                Self { witnesses: vec![host], ..Self::members(Vec::new(), package) }
+            }
+        }
     }
 
     /// Returns these hosts, as `--with` names them.

@@ -85,6 +85,22 @@ struct Completed {
 }
 
 impl Connected {
+    /// Says whether the new members get keys for orders.
+    pub fn with_keys(self, gives_keys: bool) -> Self {
+        Self { gives_keys, ..self }
+    }
+
+    /// Returns the id that the first machine has in the mesh, if it is a member.
+    pub async fn member_id(&self, mesh: &Mesh) -> Result<Option<String>, Failed> {
+        match self.servers.first() {
+            Some((_, remote)) if server::is_member(mesh, remote).await? => {
+                Ok(server::status(remote)?.map(|it| it.id))
+            }
+            Some(_) => Ok(None),
+            None => Ok(Some(mesh.status().await?.id)),
+        }
+    }
+
     /// Writes the configuration that an inventory has for this server. Returns whether the daemon must read it.
     pub fn configure_here(&self, shared: &Shared) -> Result<bool, Failed> {
         let mut is_new = false;

@@ -20,6 +20,7 @@ use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::front::FrontView;
 use super::job::jobs_of;
 use super::level::{LevelView, level};
 use super::maintenance::{MaintenanceView, maintenance};
@@ -227,6 +228,9 @@ pub struct GroupView {
     pub last_rollout: Option<RolloutView>,
     /// Nodes that read a balancer in front of the group.
     pub watchers: Vec<String>,
+    /// State of these balancers, and their certificates.
+    #[serde(default)]
+    pub front: FrontView,
     /// Members that have changed settings since their service was started, with the names of these.
     #[serde(default)]
     pub outdated: Vec<String>,
@@ -478,7 +482,10 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
                 .is_some_and(|it| it.is_half_given_back)
         });
         let unavailable = evidence.map(|it| {
-            let out = it.unavailable(now, fleet, group_name, group).into_iter();
+            let out = it
+                .unavailable(now, fleet, group_name, group)
+                .into_iter()
+                .filter(|node| !it.is_in_use(now, fleet, (group_name, group), *node));
             let reason = |node| it.reason_for_absence(now, fleet, group_name, node);
             out.map(|node| (fleet.called(node), reason(node))).collect::<BTreeMap<_, _>>()
         });
@@ -573,7 +580,10 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             obstacle: limit.err().map(|error| error.to_string()),
             permits: fleet.disrupted(group_name, group).len(),
             rollout: group.rollouts.last().map(|rollout| phase_and_reason(&rollout.phase).0),
-            watchers: group.watchers.iter().map(|node| fleet.called(*node)).collect(),
+            watchers: BTreeSet::from_iter(group.watchers.iter().map(|node| fleet.called(*node)))
+                .into_iter()
+                .collect(),
+            front: FrontView::of(this, now, (group_name, group)),
             outdated: outdated.into_iter().collect(),
         }
     };

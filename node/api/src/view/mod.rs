@@ -7,6 +7,7 @@ mod balanced;
 mod balancer;
 mod credential;
 mod data;
+mod front;
 mod history;
 mod job;
 mod join_token;
@@ -19,6 +20,7 @@ mod overview;
 mod permit;
 mod plan;
 mod release;
+mod roles;
 mod rollout;
 mod site;
 mod spread;
@@ -26,7 +28,7 @@ mod traffic;
 mod words;
 
 pub use {
-    action::*, audit::*, balanced::*, balancer::*, credential::*, data::*, history::*, job::*,
-    join_token::*, level::*, maintenance::*, mesh::*, notice::*, obstacle::*, overview::*,
-    permit::*, plan::*, release::*, rollout::*, site::*, spread::*, traffic::*, words::*,
+    action::*, audit::*, balanced::*, balancer::*, credential::*, data::*, front::*, history::*,
+    job::*, join_token::*, level::*, maintenance::*, mesh::*, notice::*, obstacle::*, overview::*,
+    permit::*, plan::*, release::*, roles::*, rollout::*, site::*, spread::*, traffic::*, words::*,
 };

@@ -202,7 +202,7 @@ pub(super) fn service_state(
         return ServiceState::Updating;
     }
     match report.services.get(name).map(|service| &service.condition) {
-        _ if evidence.is_available(now, fleet, name, node) => ServiceState::Serving,
+        _ if evidence.is_in_use(now, fleet, (name, group), node) => ServiceState::Serving,
         Some(Condition::Settling | Condition::Unseen | Condition::Moving { .. }) => {
             ServiceState::Starting
         }

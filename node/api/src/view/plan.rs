@@ -285,7 +285,10 @@ pub fn plan(
         list.sort();
     }
     if let Some(coordinator) = this.coordinator() {
-        let unavailable = coordinator.evidence().unavailable(now, fleet, group_name, group);
+        let mut unavailable = coordinator.evidence().unavailable(now, fleet, group_name, group);
+        unavailable.retain(|node| {
+            !coordinator.evidence().is_in_use(now, fleet, (group_name, group), *node)
+        });
         let service = |node| coordinator.evidence().service(now, fleet, group_name, node);
         let starts = |node: &&NodeId| service(**node).is_some_and(|it| it.condition.is_starting());
         plan.starting = unavailable.iter().filter(starts).map(|node| fleet.called(*node)).collect();
@@ -506,7 +509,10 @@ fn obstacles(
     let goes_back = fleet.level() >= Level::FOURTH
         && release.is_some_and(|it| group.completed.contains(&it) && group.stable != Some(it));
     obstacles.extend(silent(this, now, group).filter(|_| !goes_back));
-    obstacles.extend(balancer_obstacle(this, now, name, group));
+    obstacles.extend(
+        balancer_obstacle(this, now, name, group)
+            .filter(|_| !goes_back || fleet.level() < Level::FIFTH),
+    );
     obstacles.extend(unmeasurable_gate(this, now, name, group));
     obstacles
 }

@@ -70,6 +70,9 @@ pub struct RolloutView {
     /// Silent servers without which the rollout has ended. They follow when they answer again.
     #[serde(default)]
     pub left_behind: Vec<String>,
+    /// Balancers that cannot be read, and without which this rollback goes on; known to the leader alone.
+    #[serde(default)]
+    pub passed_over: Vec<String>,
     /// Judgment of the error guard, as of the last decision.
     pub error_guard: Option<ErrorGuardView>,
     /// Reason why the error guard waits for more requests; known to the leader alone.
@@ -517,6 +520,13 @@ pub fn rollout_summary(
         replaced_by: rollout.replaced_by.map(|release| fleet.version_of(release)),
         goes_back: is_last && group.is_going_back(),
         left_behind: rollout.findings.left_behind.iter().map(|node| fleet.called(*node)).collect(),
+        passed_over: this
+            .coordinator()
+            .filter(|_| is_last)
+            .into_iter()
+            .flat_map(|it| it.evidence().passed_over(now, fleet, name))
+            .map(|node| fleet.called(node))
+            .collect(),
         error_guard: traffic::error_guard(this, group, rollout),
         suspicion: judged.and_then(|(it, progress)| it.suspicion(progress)),
         traffic: traffic::of_last_rollout(this, now, (name, group)).filter(|_| is_last),

@@ -33,6 +33,7 @@ pub(super) async fn hand_over(
         server_options: Vec::new(),
         shares: Vec::new(),
         is_shared: false,
+        site: None,
         file: haproxy.file.clone(),
         backend: edited.backend.clone(),
         further: edited.further.clone(),

@@ -12,12 +12,13 @@ use baton_protocol::id::GroupName;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
+use crate::domains::Site;
 use crate::nginx::Shares;
 use baton_files::access::Access;
 use baton_files::file;
 use baton_host::config::BalancerKind;
 
-const DIRECTORY: &str = "balancer";
+pub(crate) const DIRECTORY: &str = "balancer";
 
 /// Backend that the node keeps up to date.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +33,9 @@ pub struct Mandate {
     /// Whether the group has other balancers, too.
     #[serde(default)]
     pub is_shared: bool,
+    /// Site that baton writes for the group, if a person has given it domains.
+    #[serde(default)]
+    pub site: Option<Site>,
     /// Configuration file that has the backend.
     pub file: PathBuf,
     /// Main backend of the group.

@@ -20,6 +20,7 @@ use super::workers::Workers;
 use crate::configuration::handover::list_of;
 use crate::configuration::mandate::{self, Mandate};
 use crate::configuration::{self, Applied, Lookup, lookup, lookup_among, reader};
+use crate::domains::{Grant, Site};
 use crate::reach;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
@@ -173,6 +174,13 @@ impl Change {
         let earlier = Mandate::load(&caller.data_dir, group).ok().flatten();
         let is_shared =
             earlier.as_ref().is_some_and(|it| it.is_shared) || (view.watched && !view.read_here);
+        let site = earlier.as_ref().and_then(|it| it.site.clone());
+        let site = match Grant::load(group).map_err(Failed::error)? {
+            Some(grant) => {
+                Some(site.unwrap_or_else(|| Site::empty(&grant)).following(group, &grant))
+            }
+            None => site,
+        };
         lanes.ask(group, &list, is_shared).await;
 
         let (mut backend, mut file, mut takeover) =
@@ -202,6 +210,7 @@ impl Change {
             has_cookie: !request.no_cookie && program.can_set_cookies(),
             layout: &layout,
             servers: &lanes.for_disk(&on_disk),
+            site: site.as_ref(),
         };
         let mut files = Vec::new();
         for (path, new) in own.all().into_iter().chain(theirs.iter().cloned()) {
@@ -216,6 +225,7 @@ impl Change {
             server_options,
             shares,
             is_shared,
+            site,
             file,
             backend,
             further: Vec::new(),

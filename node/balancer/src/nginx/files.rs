@@ -10,8 +10,10 @@ use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::slot::{ServerName, Slot};
 
 use super::layout::Layout;
+use super::site;
+use crate::domains::Site;
 
-const HEAD: &str = "# baton writes this file, and replaces any edit.\n";
+pub(super) const HEAD: &str = "# baton writes this file, and replaces any edit.\n";
 
 /// Fields of baton's log, with `@` for the beginning of the group's variables. The path has no query. A request that its client has given up has the status 499. Version 0.4 reads up to the second `|`.
 const LOG_FORMAT: &str = "$upstream_addr|$upstream_status |$upstream_header_time|$upstream_response_time|$status|$proxy_host|$request_method $@_path";
@@ -57,6 +59,8 @@ pub(super) struct Places {
     pub(super) count: PathBuf,
     /// File with the cookie for canaries alone.
     pub(super) cookie: PathBuf,
+    /// File with the locations for the challenges of an authority.
+    pub(super) challenge: PathBuf,
     /// Log with the server and the status of each request.
     pub(super) log: PathBuf,
 }
@@ -69,6 +73,7 @@ impl Places {
             location: format!("/etc/nginx/baton/{group}.conf").into(),
             count: format!("/etc/nginx/baton/{group}.count").into(),
             cookie: format!("/etc/nginx/baton/{group}.cookie").into(),
+            challenge: format!("/etc/nginx/baton/{group}.challenge").into(),
             log: format!("/var/log/nginx/baton-{group}.log").into(),
         }
     }
@@ -78,6 +83,7 @@ impl Places {
 pub(super) fn is_batons(file: &Path) -> bool {
     file.starts_with("/etc/nginx/baton")
         || file.to_string_lossy().starts_with("/etc/nginx/conf.d/00-baton-")
+        || file.file_name().is_some_and(|it| it.to_string_lossy().starts_with(site::FILE_PREFIX))
 }
 
 /// Address of each server, and its weight if it gets users.
@@ -115,19 +121,22 @@ pub(super) struct Files<'a> {
     pub(super) has_cookie: bool,
     pub(super) layout: &'a Layout,
     pub(super) servers: &'a Servers,
+    pub(super) site: Option<&'a Site>,
 }
 
 impl Files<'_> {
     /// Returns the files with their texts.
     pub(super) fn all(&self) -> Vec<(PathBuf, String)> {
         let places = Places::of(self.group);
-        vec![
+        let mut all = vec![
             (places.servers, self.servers()),
             (places.http, self.http()),
             (places.count, format!("{HEAD}{}", self.log())),
             (places.cookie, format!("{HEAD}{}", self.cookie())),
             (places.location, self.location() + &self.logs_of_location()),
-        ]
+        ];
+        all.extend(self.site.into_iter().flat_map(|it| site::files(self.group, it)));
+        all
     }
 
     /// Returns the files in an order of writing in which each step is a valid configuration. `present` is the old text for `http`.

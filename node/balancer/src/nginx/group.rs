@@ -154,6 +154,7 @@ impl Group {
             has_cookie: !mandate.no_cookie && program.can_set_cookies(),
             layout,
             servers,
+            site: mandate.site.as_ref(),
         })
     }
 
@@ -208,7 +209,9 @@ impl Group {
         let servers = self.to_load(empty);
         let Some(files) = self.files(program, &self.layout, &servers) else { return Ok(()) };
         let present = program::read(&self.places.http).ok().flatten().unwrap_or_default();
-        program.change(&files.steps(&present), |_| Ok(()))?;
+        let texts = program.change(&files.steps(&present), |_| Ok(()))?;
+        // baton's own site may have become the entrance.
+        self.read_layout(program, &texts);
         (self.on_disk, self.loaded) = (self.to_load(EmptyList::Forbidden), servers);
         Ok(())
     }

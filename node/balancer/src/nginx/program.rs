@@ -31,11 +31,8 @@ impl Program {
         let said =
             Command::new(&path).arg("-V").output().map_err(|error| format!("nginx: {error}"))?;
         let program = Self { path, options: String::from_utf8_lossy(&said.stderr).into_owned() };
-        let numbers = |version: &str| {
-            Vec::from_iter(version.split('.').map_while(|it| it.parse::<u32>().ok()))
-        };
         // Earlier versions have no `keepalive_timeout` for an upstream.
-        match program.option("nginx/").filter(|it| numbers(it) < vec![1, 15, 3]) {
+        match program.option("nginx/").filter(|_| program.version() < Some(vec![1, 15, 3])) {
             Some(old) => Err(format!(
                 "baton needs nginx 1.15.3 or newer, and this is {old}. On Red Hat 8: dnf module switch-to nginx:1.22"
             )),
@@ -45,6 +42,14 @@ impl Program {
 
     fn option(&self, name: &str) -> Option<&str> {
         self.options.split_whitespace().find_map(|it| it.strip_prefix(name))
+    }
+
+    pub(super) fn version(&self) -> Option<Vec<u32>> {
+        Some(self.option("nginx/")?.split('.').map_while(|it| it.parse().ok()).collect())
+    }
+
+    pub(super) fn has_module(&self, name: &str) -> bool {
+        self.option(&format!("--with-{name}")).is_some()
     }
 
     pub(super) fn can_set_cookies(&self) -> bool {

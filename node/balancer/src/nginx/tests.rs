@@ -243,6 +243,7 @@ fn a_later_daemon_reads_the_servers_back() {
             has_cookie: true,
             layout,
             servers: &servers,
+            site: None,
         };
         assert_eq!(servers_in(&files.servers()), servers);
     }

@@ -26,6 +26,7 @@ pub(super) fn judge(status: &Status) -> Vec<Judgment> {
     for group in &status.groups {
         notices.of_users(group);
         notices.of_servers(status, group);
+        notices.of_balancers(status, group);
         notices.of_group(group);
         group.last_rollout.iter().for_each(|rollout| notices.of_rollout(group, rollout));
     }
@@ -208,6 +209,36 @@ impl Notices {
                 true => self.symptom("services", &text, &details, OUTAGES),
                 false => self.activity(text),
             }
+        }
+    }
+
+    fn of_balancers(&mut self, status: &Status, group: &GroupView) {
+        let (name, front) = (&group.name, &group.front);
+        let is_expected =
+            |node: &str| status.maintenance.iter().any(|it| it.node == node && it.permit.is_some());
+        for (_, why) in front.unread.iter().filter(|(node, _)| !is_expected(node)) {
+            // Without any other balancer, that is the reason why each server is out of service.
+            if !group.unavailable.values().any(|it| it == why) {
+                self.symptom("balancer", &format!("{name}: {why}"), STATUS, &[]);
+            }
+        }
+        match front.off.iter().chain(&front.lost).next() {
+            Some(server) if group.watchers.is_empty() => {
+                let other = match front.off.is_empty() {
+                    true => format!(". If another balancer sends to {name}: baton group create {name} --balancer none"),
+                    false => String::new(),
+                };
+                let text = format!("{name} has lost its balancer {server}, so users may not reach it. For a new machine: baton server replace USER@{server}{other}");
+                self.symptom("balancer", &text, STATUS, &[]);
+            }
+            _ => front.off.iter().for_each(|it| {
+                self.advice(format!("{name}: rollouts go on without the balancer on {it}, until that server is back. For a new machine: baton server replace USER@{it}"));
+            }),
+        }
+        let troubles =
+            front.certificates.iter().filter_map(|it| Some((&it.balancer, it.problem.as_ref()?)));
+        for (balancer, problem) in troubles.take(NAMED_MAX) {
+            self.symptom("certificates", &format!("{name}: on {balancer}, {problem}"), STATUS, &[]);
         }
     }
 

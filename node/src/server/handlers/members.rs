@@ -112,6 +112,33 @@ pub(crate) async fn quarantine(
     operate(&handle, Operation::Quarantine { group, node, on, person }).await
 }
 
+pub(crate) async fn balancer_off(
+    State(handle): Node,
+    Path(name): Path<String>,
+    Body(body): Body<ByPerson>,
+) -> Reply<Accepted> {
+    operate(&handle, Operation::BalancerOff { node: parsed(&name)?, person: body.person }).await
+}
+
+pub(crate) async fn forget_balancers(
+    State(handle): Node,
+    Path(group): Path<String>,
+    Body(body): Body<ByPerson>,
+) -> Reply<Accepted> {
+    operate(&handle, Operation::ForgetBalancers { group: parsed(&group)?, person: body.person })
+        .await
+}
+
+pub(crate) async fn roles(State(handle): Node, Path(name): Path<String>) -> Reply<view::Roles> {
+    let node: NodeName = parsed(&name)?;
+    let roles = look(&handle, move |this, _| view::roles(this, &node)).await?.0;
+    roles.map(Json).ok_or_else(|| {
+        Problem::refused(format!(
+            "no dead or removed server is called {name}; to list the servers: baton server list"
+        ))
+    })
+}
+
 pub(crate) async fn remove(
     State(handle): Node,
     Path(name): Path<String>,

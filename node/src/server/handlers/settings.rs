@@ -48,6 +48,7 @@ pub(crate) async fn define(
         servers,
         balancers,
         builder,
+        domains,
         person,
     } = body;
     let layout = Layout { port, second_port, persist, kind, separate_files };
@@ -59,6 +60,7 @@ pub(crate) async fn define(
             servers,
             balancers,
             builder,
+            domains,
             person,
         },
     )

@@ -237,16 +237,20 @@ impl ServiceController {
             Traffic::Nowhere { sessions, waiting } => {
                 drain.judge_connections(at.now, timeout, Some((sessions, waiting)), false)
             }
-            Traffic::Unknown if !is_unread_over => {
+            Traffic::Unknown | Traffic::Unread(()) if !is_unread_over => {
                 drain.connections = None;
                 Progress::AwaitsBalancers
             }
-            Traffic::Unknown if is_counted => {
+            Traffic::Unknown | Traffic::Unread(()) if is_counted => {
                 // The probes and health checks of a service that hangs stay open, and must not keep it from being replaced.
-                let counts_arrivals = !timeout.is_zero() && !instance.process.is_failing();
+                // Nor must a balancer whose node is silent keep the users on a bad release.
+                let goes_back =
+                    self.assignment.watched && self.moving_under().is_some_and(|it| it.goes_back);
+                let counts_arrivals =
+                    !timeout.is_zero() && !instance.process.is_failing() && !goes_back;
                 drain.judge_connections(at.now, timeout, None, counts_arrivals)
             }
-            Traffic::Unknown => Progress::Ended { left_open: 0 },
+            Traffic::Unknown | Traffic::Unread(()) => Progress::Ended { left_open: 0 },
         };
         drain
     }

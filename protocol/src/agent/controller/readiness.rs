@@ -83,7 +83,10 @@ impl ServiceController {
     /// must have passed since it was told to send: a service whose drain was called off has been ready all along.
     pub(super) fn proven_at(&self, ready: Instant, spec: Option<&ServiceSpec>) -> Instant {
         let healthy = ready.max(self.active.visitor.passed_at()).after(self.assignment.min_healthy);
-        if self.assignment.watched {
+        let is_unread = self
+            .traffic_update
+            .is_some_and(|(_, it)| it.to(self.active.slot) == Traffic::Unread(()));
+        if self.assignment.watched && !is_unread {
             return healthy;
         }
         healthy.max(ready.max(self.active.told_at).after(balancer_delay(spec)))
@@ -92,7 +95,7 @@ impl ServiceController {
     /// Whether all balancers that are read send to the service again, and its hook has put it into use.
     pub(super) fn is_sent_to(&self, now: Instant) -> bool {
         let is_seen = !self.assignment.watched
-            || self.traffic(&self.active, now) == Traffic::Everywhere
+            || matches!(self.traffic(&self.active, now), Traffic::Everywhere | Traffic::Unread(()))
             || mutant::active(Mutant::UnseenByBalancer);
         is_seen && !self.awaits_hook(&self.active, TrafficHook::AfterReady)
     }

@@ -53,7 +53,9 @@ impl<'a> RolloutEvaluation<'a> {
             .or_else(|| self.slow_disks(behind, target))
             .or_else(|| self.task_obstacle())
             .or_else(|| self.other_task())
-            .or_else(|| self.evidence.blindness(self.now, self.fleet, self.name, self.group))
+            .or_else(|| {
+                self.evidence.blocking_balancer(self.now, self.fleet, (self.name, self.group))
+            })
             .or_else(|| self.balancer_obstacle())
             .or_else(|| self.out_of_reach())
             .or_else(|| self.fleet.blue_green_obstacle(self.name, self.group))

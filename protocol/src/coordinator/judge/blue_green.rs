@@ -122,7 +122,7 @@ impl<'a> RolloutEvaluation<'a> {
             ));
         }
         evidence
-            .blindness(now, fleet, name, self.group)
+            .blocking_balancer(now, fleet, (name, self.group))
             .or_else(|| evidence.balancer_obstacle(now, fleet, name, node))
             .or_else(|| evidence.unreachable_spare(now, fleet, name, node))
     }
@@ -148,7 +148,7 @@ impl<'a> RolloutEvaluation<'a> {
     pub(super) fn unswitched(self, target: ReleaseId) -> Option<String> {
         let has_arrived = |node| {
             let Some(service) = self.service(node) else { return false };
-            let update = self.evidence.traffic(self.now, self.fleet, self.name, node);
+            let update = self.evidence.heeded_traffic(self.now, self.fleet, self.name, node);
             let is_cut_off = update
                 .is_none_or(|it| matches!(it.to(service.slot.other()), Traffic::Nowhere { .. }));
             self.is_in_service(node, target)

@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use super::{RolloutEvaluation, RolloutProgress, WORDS_BYTES_MAX};
+use crate::agent::balancer::TrafficUpdate;
 use crate::agent::report::Condition;
 use crate::fleet::command::{Decision, Verdict};
 use crate::fleet::rollout::RolloutPhase;
@@ -82,7 +83,7 @@ impl RolloutEvaluation<'_> {
         }
         let silent = evidence.silent(now, fleet).into_iter().filter(|it| it.length >= GONE_AFTER);
         let is_unused = |node: &NodeId| {
-            group.watchers.is_empty() || evidence.is_cut_off(now, fleet, name, *node)
+            evidence.heeded_traffic(now, fleet, name, *node).is_none_or(TrafficUpdate::is_cut_off)
         };
         let has_no_step =
             |node: &NodeId| fleet.permit_in(name, *node).is_none_or(|it| it.step().is_none());

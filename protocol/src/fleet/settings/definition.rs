@@ -6,10 +6,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::Field;
+use crate::domain::Domain;
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use crate::id::{GroupName, NodeId};
-use crate::limits::{PATH_COMPONENT_BYTES_MAX, PERSIST_MAX, WATCHERS_MAX};
+use crate::limits::{DOMAINS_MAX, PATH_COMPONENT_BYTES_MAX, PERSIST_MAX, WATCHERS_MAX};
 use crate::trust::certificate::MemberRole;
 
 /// Definition of a group.
@@ -24,6 +25,42 @@ pub struct Definition {
     /// Place of the builds; `None` if nobody has named one.
     #[serde(default, with = "Field::<5>")]
     pub builder: Option<Builder<NodeId>>,
+    /// Domains; `None` if nobody has named any. Those of an order replace the earlier ones.
+    #[serde(default, with = "Field::<5>")]
+    pub domains: Option<Domains>,
+}
+
+/// Domains for which a person's command sets up each balancer. No daemon takes one from here, because that takes the rights of root.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Domains {
+    /// Domains, the main one first.
+    pub names: Vec<Domain>,
+    /// Whether a person has given a certificate, in place of those that the balancers get by themselves.
+    #[serde(default)]
+    pub has_own_certificate: bool,
+}
+
+impl Domains {
+    /// Returns the domains for people.
+    pub fn in_words(&self) -> String {
+        match self.names.as_slice() {
+            [] => "no domain".to_owned(),
+            names => Vec::from_iter(names.iter().map(Domain::as_str)).join(", "),
+        }
+    }
+
+    /// Checks the number of the domains.
+    ///
+    /// # Errors
+    /// There are too many, or one is there twice.
+    pub fn check(&self) -> Result<(), String> {
+        match self.names.len() <= DOMAINS_MAX
+            && BTreeSet::from_iter(&self.names).len() == self.names.len()
+        {
+            true => Ok(()),
+            false => Err(format!("a group has up to {DOMAINS_MAX} different domains")),
+        }
+    }
 }
 
 /// Place at which the releases of a group are built.
@@ -93,7 +130,7 @@ pub struct LocalDefinition {
     pub is_named: bool,
 }
 
-/// Order that creates a definition, or adds to it. Nothing is ever taken away, so it can be repeated.
+/// Order that creates a definition, or adds to it. It can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DefinitionOrder {
     /// Group to define.
@@ -111,7 +148,7 @@ impl Definition {
     }
 
     pub(super) fn without_servers(&self) -> Self {
-        Self { layout: self.layout.clone(), ..Self::default() }
+        Self { layout: self.layout.clone(), domains: self.domains.clone(), ..Self::default() }
     }
 
     fn and(mut self, added: &Self) -> Self {
@@ -121,6 +158,7 @@ impl Definition {
         self.layout.kind = added.layout.kind.or(self.layout.kind);
         self.layout.separate_files = added.layout.separate_files.or(self.layout.separate_files);
         self.builder = added.builder.or(self.builder);
+        self.domains = added.domains.clone().or(self.domains);
         self.servers.extend(&added.servers);
         self.balancers.extend(&added.balancers);
         self
@@ -199,7 +237,15 @@ impl Fleet {
         }
         self.check_named(name, added)?;
         self.check_ports_free(name, &definition)?;
-        self.group_or_new(name)?.settings.definition = Some(definition);
+        self.check_domains_free(name, &definition)?;
+        let (index, domains) = (self.applied, definition.domains.clone());
+        let group = self.group_or_new(name)?;
+        group.settings.definition = Some(definition);
+        if let Some(domains) =
+            domains.filter(|_| added.domains.is_some() || !added.balancers.is_empty())
+        {
+            group.balancers.ask(index, &domains.names);
+        }
         for node in &added.servers {
             self.member_mut(*node)?.admitted_to.insert(name.clone());
         }
@@ -248,6 +294,23 @@ impl Fleet {
             {
                 return Err(Refusal::Order(format!(
                     "the group {other} has port {port} on {}",
+                    self.called(*node)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a domain that another group has on one of the balancers.
+    fn check_domains_free(&self, name: &GroupName, definition: &Definition) -> Result<(), Refusal> {
+        let Some(domains) = &definition.domains else { return Ok(()) };
+        domains.check().map_err(Refusal::Limit)?;
+        for (other, group) in self.groups.iter().filter(|(other, _)| *other != name) {
+            let domain = domains.names.iter().find(|it| group.domains().contains(it));
+            let balancer = definition.balancers.iter().find(|it| group.names_balancer(**it));
+            if let Some((domain, node)) = domain.zip(balancer) {
+                return Err(Refusal::Order(format!(
+                    "the group {other} has {domain} on {}",
                     self.called(*node)
                 )));
             }

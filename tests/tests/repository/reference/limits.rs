@@ -71,6 +71,10 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("protocol/src/limits.rs", "GATE_TIMEOUT_MAX", Seconds, "time limit of a gate"),
         ("protocol/src/fleet/group.rs", "FREEZE_WINDOWS_MAX", Count, "freeze windows of a group"),
         ("protocol/src/limits.rs", "WATCHERS_MAX", Count, "servers that read a balancer of one group"),
+        ("protocol/src/limits.rs", "DOMAINS_MAX", Count, "domains of one group"),
+        ("protocol/src/domain.rs", "DOMAIN_BYTES_MAX", Bytes, "length of a domain"),
+        ("node/balancer/src/domains/certificate.rs", "FILE_BYTES_MAX", Bytes, "size of a file of `--certificate`"),
+        ("protocol/src/agent/certificate.rs", "ATTEMPTS_AN_HOUR_MAX", Count, "attempts of a balancer to get one certificate, in an hour"),
         ("protocol/src/limits.rs", "BALANCER_SERVERS_MAX", Count, "servers in a backend that baton reads"),
     ]),
     ("One server", &[

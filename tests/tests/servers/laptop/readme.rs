@@ -34,7 +34,7 @@ git init -q && git config user.name ann && git config user.email ann@shop.exampl
 fn urls(answer: &str) -> String {
     format!(
         "import os\nfrom django.contrib import admin\nfrom django.http import HttpResponse\nfrom django.urls import path\nfrom django.views.decorators.csrf import csrf_exempt\n\
-         urlpatterns = [\n    path('admin/', admin.site.urls),\n    path('', csrf_exempt(lambda request: HttpResponse({answer}))),\n]\n"
+         urlpatterns = [\n    path('admin/', admin.site.urls),\n    path('upload', csrf_exempt(lambda request: HttpResponse(request.FILES['photo'].size))),\n    path('', csrf_exempt(lambda request: HttpResponse({answer}))),\n]\n"
     )
 }
 
@@ -49,7 +49,7 @@ enum Python {
 
 /// Follows the section "Set it up".
 fn set_up(lab: &Lab, python: Python) {
-    let (laptop, lb1) = (&lab[LAPTOP], &lab["lb1"]);
+    let laptop = &lab[LAPTOP];
     // The servers of a lab reach no index of packages. Debian 11 has the oldest Python.
     let wheels = tempfile::tempdir().unwrap();
     let download = format!(
@@ -59,7 +59,8 @@ fn set_up(lab: &Lab, python: Python) {
     run(Command::new("sh").args(["-c", &download]).current_dir(&wheels)).code(0);
     lab["web1"].copy_file(&wheels.path().join("all.tar"), "/srv/all.tar");
     lab["web1"].output(r"tar -C /srv -xf /srv/all.tar && chmod -R a+rX /srv/wheels && printf '[global]\nno-index = true\nfind-links = /srv/wheels\n' >/etc/pip.conf");
-    lb1.output("systemctl enable --now nginx");
+    lab.start_authority(90 * 24 * 3600);
+    lab.lead("shop.example", &["lb1"]);
     laptop.put_file("/tmp/settings", SETTINGS);
     say(laptop, PROJECT, 0);
     laptop.put_in_project("requirements.txt", REQUIREMENTS);
@@ -69,29 +70,32 @@ fn set_up(lab: &Lab, python: Python) {
     assert_eq!(setup.iter().filter(|it| matches!(it, Step::Run { server: LAPTOP, .. })).count(), 5);
     let mut said = String::new();
     for step in &setup {
-        match step {
-            Step::Run { .. } => {
-                if python == Python::OfServers {
-                    laptop.typed("sed -i '/^python = /d' baton.toml");
-                }
-                said += &step.run(lab).code(0).stdout;
-            }
-            Step::Write { .. } => step.follow(lab, 0),
+        let Step::Run { command, .. } = step else { panic!("no file is edited on any server") };
+        if python == Python::OfServers {
+            laptop.typed("sed -i '/^python = /d' baton.toml");
         }
+        let line = if command.contains("group create") { "{} --yes" } else { "{}" };
+        said += &step.run_within(lab, line).code(0).stdout;
     }
     assert_has(
         &said,
         &[
             "Recovery key",
             "found Django",
-            "include /etc/nginx/baton/web.conf;",
+            "https://shop.example has its certificate",
             "not uploaded: .env, .env.production",
             "migrate",
             "done: 2 of 2",
         ],
     );
     assert!(!said.contains("node.toml") && !said.contains("warning"), "{said}");
-    lb1.wait_for("curl -sf lb1 | grep -x 'hello there' && curl -sf lb1/static/admin/css/base.css");
+    laptop.wait_for("curl -sfL shop.example | grep -x 'hello there' && curl -sf https://shop.example/static/admin/css/base.css");
+    assert_eq!(
+        laptop.output(
+            "head -c 20000000 /dev/urandom | curl -sSf -F photo=@- https://shop.example/upload"
+        ),
+        "20000000"
+    );
     laptop.output("! test -e /var/lib/baton/mesh");
     assert_has(&say(laptop, "baton audit", 0), &["dev"]);
 }
@@ -117,21 +121,21 @@ fn the_program_of_the_archive_runs_the_demo_and_the_five_commands() {
 #[test]
 fn five_commands_deploy_a_django_project_and_a_bad_release_goes_back() {
     let Some(lab) = Lab::start(["web1", "web2", "web3", "lb1", LAPTOP]) else { return };
-    let (laptop, lb1) = (lab.set_up_laptop(&debian_package()), &lab["lb1"]);
+    let laptop = lab.set_up_laptop(&debian_package());
     set_up(&lab, Python::OfServers);
     let [deploy, roll_back, add, logs] = exact_steps(README, "Every day");
     // Visitors, whose requests only baton counts.
-    lb1.output("systemd-run --unit=visitors -p RuntimeMaxSec=300 -p StandardOutput=null sh -c 'while sleep 0.1; do curl -s lb1/?[1-4]; done'");
+    laptop.output("systemd-run --unit=visitors -p RuntimeMaxSec=300 -p StandardOutput=null sh -c 'while sleep 0.1; do curl -s --cacert /srv/pebble/root.pem https://shop.example/?[1-4]; done'");
     laptop.put_in_project("shop/urls.py", &urls("os.environ['STRIPE_KEY']"));
     assert_has(&deploy.run(&lab).code(3).stdout, &["requests", "rolled back"]);
-    lb1.output("systemctl stop visitors");
+    laptop.output("systemctl stop visitors");
     laptop.put_in_project("shop/urls.py", &urls("'second'"));
     say(laptop, "baton group set web --min-healthy 1s", 0);
     deploy.follow(&lab, 0);
-    assert_eq!(lb1.output("curl -sf lb1 lb1"), "secondsecond");
+    assert_eq!(laptop.output("curl -sf https://shop.example https://shop.example"), "secondsecond");
     roll_back.follow(&lab, 0);
     assert_has(&add.run(&lab).code(0).stdout, &["web3 runs", "lb1 sends to it"]);
-    lb1.output("for i in 1 2 3 4 5 6; do curl -sf lb1 | grep -x 'hello there' || exit; done");
+    laptop.output("for i in 1 2 3 4 5 6; do curl -sf https://shop.example | grep -x 'hello there' || exit; done");
     logs.run_within(&lab, "grep -m 1 ' web3 web: .*Listening at' <(timeout 60 {} 2>&1) && kill $!")
         .code(0);
     for server in &lab.servers()[..3] {

@@ -1,0 +1,114 @@
+//! Last steps of a command that has named balancers or domains: each balancer takes the group, and gets its certificates.
+
+use std::time::{Duration, Instant};
+
+use baton_api::caller::person;
+use baton_api::exit::Failed;
+use baton_api::settings::{BalancerSetup, DefinitionRequest};
+use baton_api::view::CertificateView;
+use baton_protocol::id::{GroupName, NodeName};
+
+use crate::context::Shared;
+use crate::settings::{LOOK_EVERY, view_of};
+
+/// Time for which the node beside a balancer may be silent. It restarts during the setup.
+const SILENT_AT_MOST: Duration = Duration::from_secs(30);
+
+/// Time for the whole setup of a balancer, which waits for its checks.
+const SET_UP_WITHIN: Duration = Duration::from_secs(300);
+
+/// Time for the first attempts at the certificates. A slow authority takes a minute.
+const CERTIFIED_WITHIN: Duration = Duration::from_secs(180);
+
+/// Sets up the `new` balancers of a group, and waits for the first attempt at each certificate. Returns the lines for a person.
+pub async fn finish(
+    shared: &Shared,
+    group: &GroupName,
+    new: &[NodeName],
+) -> Result<Vec<String>, Failed> {
+    let mut lines = Vec::new();
+    for balancer in new {
+        lines.push(format!("{balancer}: {}", set_up(shared, group, balancer).await?));
+    }
+    let view = view_of(shared, group).await?;
+    if view.settings.domains.names.is_empty() {
+        return Ok(lines);
+    }
+    let is_awaited =
+        |name: &&String| !view.front.off.contains(name) && !view.front.unread.contains_key(*name);
+    let awaited = Vec::from_iter(view.settings.balancers.iter().filter(is_awaited));
+    // An earlier command may have ended between its order and the setup.
+    for balancer in awaited
+        .iter()
+        .filter(|it| !view.watchers.contains(it) && new.iter().all(|new| new.as_str() != **it))
+    {
+        lines.push(format!(
+            "{balancer}: {}",
+            set_up(shared, group, &balancer.parse().map_err(Failed::error)?).await?
+        ));
+    }
+    if !lines.is_empty() {
+        // The first balancer has looked while a challenge could still reach another one that had no site.
+        let request = DefinitionRequest {
+            domains: Some(view.settings.domains.clone()),
+            person: person(),
+            ..Default::default()
+        };
+        shared.client().define_group(&group, &request).await?;
+    }
+    let (until, mut certificates) =
+        (Instant::now() + CERTIFIED_WITHIN, view.front.certificates.clone());
+    loop {
+        // The leader has applied the order before any other node, and its view is the one that a node shows.
+        if let Ok(view) = view_of(shared, group).await {
+            certificates = view.front.certificates;
+        }
+        certificates.retain(|it| awaited.contains(&&it.balancer));
+        if certificates.iter().all(|it| it.is_current) || Instant::now() >= until {
+            break;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    lines.extend(certificates.chunk_by(|a, b| a.domain == b.domain).flat_map(in_words));
+    Ok(lines)
+}
+
+/// Describes the certificates of one domain.
+fn in_words(all: &[CertificateView]) -> Vec<String> {
+    let trouble =
+        |CertificateView { balancer, domain, problem, is_current, .. }: &CertificateView| {
+            match is_current {
+                true => Some(format!("{balancer}: {}", problem.as_ref()?)),
+                false => Some(format!(
+                    "{balancer}: still waits for the certificate of {domain}. For the result: baton status"
+                )),
+            }
+        };
+    match Vec::from_iter(all.iter().filter_map(trouble)) {
+        none if none.is_empty() => Vec::from_iter(
+            all.first().map(|it| format!("https://{} has its certificate", it.domain)),
+        ),
+        lines => lines,
+    }
+}
+
+/// Lets the node beside a balancer give the group to it, and returns what that node says.
+async fn set_up(shared: &Shared, group: &GroupName, server: &NodeName) -> Result<String, Failed> {
+    let (began, mut heard) = (Instant::now(), Instant::now());
+    let failed = |why| {
+        Failed::error(format!(
+            "{group} is defined, and its balancer does not have it yet. {server}: {why}"
+        ))
+    };
+    while began.elapsed() < SET_UP_WITHIN {
+        match shared.client().set_up_balancer(&group, &server).await {
+            Ok(BalancerSetup::Done { words }) => return Ok(words),
+            Ok(BalancerSetup::Failed { why }) => return Err(failed(why)),
+            Ok(BalancerSetup::Working) => heard = Instant::now(),
+            Err(error) if heard.elapsed() >= SILENT_AT_MOST => return Err(failed(error.message)),
+            Err(_) => {}
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    Err(failed("the setup is still under way; repeat this command".to_owned()))
+}

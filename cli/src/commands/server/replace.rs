@@ -1,0 +1,242 @@
+//! `baton server replace`: gives the roles of a dead server to a new machine.
+
+use std::path::PathBuf;
+
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::view::{NodeView, Roles, Status};
+use baton_node::admission::token;
+use baton_node::preparation::Request;
+use baton_node::preparation::front::Front;
+use baton_protocol::id::{GroupName, NodeName};
+use baton_protocol::membership::FULL_MESH_MAX;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::context::Shared;
+use crate::domain_options::certificate_among;
+use crate::output::{done, show};
+use crate::preparation::{self, Server};
+use crate::ssh::mesh::{Mesh, Step};
+use crate::ssh::setup::Servers;
+use crate::ssh::setup::server::replace_key;
+use crate::ssh::{destination, without_user};
+use crate::succession::{Succession, make_room, open_permit};
+
+/// Replace a dead server by a new machine, which gets its groups, its work as a balancer, and its sites.
+///
+/// The command installs baton there over ssh, and can be repeated. With only a name, it removes the dead server and prints a token for a
+/// machine that you set up yourself.
+///
+/// Examples:
+///
+///   baton server replace dev@lb1
+///
+///   baton server replace web2 dev@203.0.113.7
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Dead server to replace, or USER@SERVER if the new machine has the same name.
+    #[arg(value_name = "SERVER", value_parser = destination)]
+    node: String,
+    /// HOST or USER@HOST of a new machine with another name.
+    #[arg(value_name = "HOST", value_parser = destination)]
+    machine: Option<String>,
+    /// Make the changes to the new machine without asking.
+    #[arg(long, short)]
+    yes: bool,
+    /// File to install there instead of this program: a .deb, an .rpm, a .tar.gz, or a directory with them.
+    #[arg(long, value_name = "FILE")]
+    package: Vec<PathBuf>,
+}
+
+impl Arguments {
+    /// Returns whether the command logs in to the new machine.
+    pub fn names_machine(&self) -> bool {
+        self.machine.is_some() || self.node.contains('@')
+    }
+}
+
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    let name = without_user(&arguments.node).parse().map_err(Failed::refused)?;
+    match arguments.names_machine() {
+        true => by_ssh(shared, &name, arguments).await?,
+        false => by_token(shared, &name).await?,
+    }
+    Ok(Exit::Done)
+}
+
+async fn by_ssh(
+    shared: &Shared,
+    name: &NodeName,
+    Arguments { node, machine, yes, package }: Arguments,
+) -> Result<(), Failed> {
+    let (mesh, host) = (Mesh::of(shared)?, machine.unwrap_or(node));
+    let (status, nodes) = (mesh.status().await?, mesh.nodes().await?);
+    let present = nodes.iter().find(|it| it.name == name.as_str());
+    let roles = mesh.take::<Roles>(Step::Roles(name.clone())).await;
+    let roles = roles.map_err(|failed| match present.map(|it| check_dead(&status, it)) {
+        Some(Err(alive)) => alive,
+        None if !name.as_str().starts_with(|it: char| it.is_ascii_alphabetic()) || name.as_str().contains('.') => {
+            Failed::refused(format!("name the dead server first, as baton server list has it: baton server replace SERVER {host}"))
+        }
+        _ => failed,
+    })?;
+    let new =
+        Servers::enter(shared, &mesh, Servers::of_role(host.clone(), roles.role, package)).await?;
+    let mut lines = Vec::new();
+    // If the name is that of the new machine, an earlier attempt has got this far.
+    let is_repeated = match (present, new.member_id(&mesh).await?) {
+        (Some(old), Some(id)) if old.id == id && !old.connected => {
+            return Err(Failed::refused(format!(
+                "{host} is the old {name}, whose baton runs again now; nothing was changed. If it stays silent: baton doctor"
+            )));
+        }
+        (Some(old), id) => id.as_ref() == Some(&old.id),
+        (None, _) => true,
+    };
+    if let Some(old) = present.filter(|_| !is_repeated) {
+        check_dead(&status, old)?;
+        let permit: Option<String> = mesh.take(Step::MakeRoom(name.clone())).await?;
+        shared.tell(|| format!("the old {name} is out of the mesh"));
+        lines.extend(permit.map(|it| open_permit(name, &it)));
+    }
+    let added = new.with_keys(roles.key.is_none()).add(shared, &mesh).await?.pop();
+    let (successor, access) =
+        added.ok_or_else(|| Failed::error(format!("{host} has not joined the mesh")))?;
+    if let (Some(rights), Mesh::There(server)) = (&roles.key, &access) {
+        if access.take::<Option<serde_json::Value>>(Step::OwnKey).await?.is_none() {
+            replace_key(&mesh, server, rights.clone()).await?;
+        }
+        lines.push(format!("the key of the old {name} is still valid. If others may have its disk, read: baton key remove --help"));
+    }
+    let server = Server { name: successor.to_string(), access, reloads: false };
+    let mut told = Vec::new();
+    for group in &(&roles.serves | &roles.balances) | &roles.builds {
+        let succession = Succession::of(&roles, &group, &successor);
+        match request(shared, &status, name, &succession).await {
+            Some(request) => {
+                _ = preparation::prepare(shared, vec![server.clone()], |_| request.clone(), yes)
+                    .await?
+            }
+            None => {
+                lines.push(by_hand(&group, &succession));
+                continue;
+            }
+        }
+        told.extend(mesh.take::<Vec<String>>(Step::Succeed(succession)).await?);
+    }
+    told.push(format!("{successor} has replaced the old {name}"));
+    done(
+        shared.output,
+        json!({"replaced": name, "server": successor, "roles": roles}),
+        &[told, lines].concat().join("\n"),
+    );
+    Ok(())
+}
+
+/// Returns what the new machine needs for a group; `None` if only the files of its servers describe that group.
+async fn request(
+    shared: &Shared,
+    status: &Status,
+    old: &NodeName,
+    succession: &Succession,
+) -> Option<Request> {
+    let Succession { group, serves, balances, builds, .. } = succession;
+    let view = status.group(group).filter(|it| it.settings.defined)?;
+    let (settings, mut front) = (&view.settings, None);
+    if *balances && !settings.domains.names.is_empty() {
+        let others = settings
+            .balancers
+            .iter()
+            .filter(|it| *it != old.as_str() && settings.domains.has_own_certificate);
+        let certificate = certificate_among(shared, group, others).await;
+        front = Some(Front { domains: settings.domains.clone(), certificate, groups: None });
+    }
+    let kind = settings.kind.filter(|_| *serves || *builds);
+    Some(Request {
+        port: settings.port,
+        kind,
+        only_builds: *builds && !serves,
+        front,
+        ..Request::of(group)
+    })
+}
+
+fn by_hand(group: &GroupName, Succession { server, serves, .. }: &Succession) -> String {
+    match serves {
+        true => format!(
+            "only the node.toml of each server describes {group}. To copy it: baton server add {server} -g {group} --like SERVER"
+        ),
+        false => format!(
+            "{group} had its balancer there. Install nginx or HAProxy, and then: baton group create {group} --balancer {server}"
+        ),
+    }
+}
+
+#[derive(Serialize)]
+struct Replaced {
+    replaced: NodeName,
+    /// Absent if this node does not hold the mesh's key.
+    token: Option<String>,
+    /// Open permit of the dead node. It still counts against the cap.
+    permit: Option<String>,
+}
+
+/// Removes a dead server, and prints a token for a machine that a person sets up by hand.
+async fn by_token(shared: &Shared, name: &NodeName) -> Result<(), Failed> {
+    let client = shared.client();
+    let status = client.status().await?;
+    let nodes = client.nodes().await?;
+    let node = nodes.iter().find(|node| node.name == name.as_str());
+    let node = node.ok_or_else(|| Failed::refused(format!("there is no node {name}")))?;
+    check_dead(&status, node)?;
+    // Issue the token before the removal, so that a failure here changes nothing.
+    let token = match token::can_issue(&shared.caller()) {
+        true => {
+            let new = token::NewToken::for_one(node.role, &node.rights);
+            Some(token::issue(&shared.caller(), new).await?.to_string())
+        }
+        false => None,
+    };
+    let permit = make_room(shared, name).await?;
+    show(shared.output, &Replaced { replaced: name.clone(), token, permit }, next_steps);
+    Ok(())
+}
+
+/// Refuses to replace a server that is alive. In a large mesh, only the leader is connected to every node.
+fn check_dead(status: &Status, node: &NodeView) -> Result<(), Failed> {
+    let name = &node.name;
+    if node.connected {
+        return Err(Failed::refused(format!(
+            "{name} is alive and in the mesh; nothing was changed. If another machine is to be called \
+             {name} by mistake, change the `name` in its config"
+        )));
+    }
+    match &status.leader {
+        Some(leader) if status.members > FULL_MESH_MAX && status.node.as_ref() != Some(leader) => {
+            Err(Failed::refused(format!(
+                "only {leader}, which leads, knows whether {name} is dead: run this there"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn next_steps(it: &Replaced) -> String {
+    let name = &it.replaced;
+    let join = it.token.as_ref().map_or_else(
+        || {
+            format!(
+                "baton join\nIt needs a token, and this server cannot make one. Run baton token on the server that founded the mesh. \
+                 If that was {name}, run here: baton recover && baton token"
+            )
+        },
+        |token| format!("baton join, with this token:\n{token}"),
+    );
+    let permit = it.permit.as_ref().map(|permit| format!("\n{}", open_permit(name, permit)));
+    format!(
+        "the old {name} is out of the mesh\non the new machine, with name = \"{name}\" in its config: {join}{}\n\
+         A signing key of the old {name} is still valid. If others may have its disk, read: baton key remove --help\n\
+         To set up the new machine over ssh instead, with the groups and sites of the old one: baton server replace USER@{name}",
+        permit.unwrap_or_default()
+    )
+}

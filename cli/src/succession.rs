@@ -1,0 +1,80 @@
+//! Steps in the mesh by which a new machine takes the place of a dead server.
+
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed};
+use baton_api::request::ByPerson;
+use baton_api::settings::DefinitionRequest;
+use baton_api::view::Roles;
+use baton_protocol::fleet::settings::definition::Builder;
+use baton_protocol::id::{GroupName, NodeName};
+use serde::{Deserialize, Serialize};
+
+use crate::balancers;
+use crate::context::Shared;
+use crate::settings::{await_joined, await_serving};
+
+/// Roles that a server gets in one group.
+#[derive(Serialize, Deserialize)]
+pub struct Succession {
+    pub group: GroupName,
+    pub server: NodeName,
+    pub serves: bool,
+    pub balances: bool,
+    pub builds: bool,
+}
+
+impl Succession {
+    pub fn of(roles: &Roles, group: &GroupName, server: &NodeName) -> Self {
+        Self {
+            group: group.clone(),
+            server: server.clone(),
+            serves: roles.serves.contains(group),
+            balances: roles.balances.contains(group),
+            builds: roles.builds.contains(group),
+        }
+    }
+
+    /// Gives the orders, and waits for their effect. Returns the lines for a person.
+    pub async fn carry_out(&self, shared: &Shared) -> Result<Vec<String>, Failed> {
+        let (group, named) =
+            (&self.group, |is: bool| Vec::from_iter(is.then(|| self.server.clone())));
+        let request = DefinitionRequest {
+            servers: named(self.serves),
+            balancers: named(self.balances),
+            builder: self.builds.then(|| Builder::Server(self.server.clone())),
+            person: person(),
+            ..Default::default()
+        };
+        shared.client().define_group(&group, &request).await?;
+        await_joined(shared, group, &request.servers).await?;
+        let mut lines =
+            Vec::from_iter(self.builds.then(|| format!("{} builds for {group}", self.server)));
+        if self.balances {
+            lines.extend(balancers::finish(shared, group, &request.balancers).await?);
+        }
+        if self.serves {
+            lines.push(await_serving(shared, group, &request.servers).await?);
+        }
+        Ok(lines)
+    }
+}
+
+/// Removes a dead server, so that its name is free. Returns the permit that it still holds.
+pub async fn make_room(shared: &Shared, name: &NodeName) -> Result<Option<String>, Failed> {
+    let client = shared.client();
+    let permit = client.permits().await?.into_iter().find(|permit| permit.node == name.as_str());
+    if client.remove_node(&name, &ByPerson { person: person() }).await?.waits_for_quorum {
+        let text = format!(
+            "{name} is cut off, but the mesh has no majority of its voters, and admits no new machine before it has one: baton recover"
+        );
+        return Err(Failed { exit: Exit::NoQuorum, ..Failed::error(text) });
+    }
+    Ok(permit.map(|it| it.id))
+}
+
+/// Says how the permit of a removed server ends.
+pub fn open_permit(name: &NodeName, permit: &str) -> String {
+    format!(
+        "the old {name} holds permit {permit}, which counts until you state that it is powered off: baton rollout override {permit} --fenced --reason WHY"
+    )
+}

@@ -1,0 +1,80 @@
+//! State of the balancers in front of a group.
+
+use std::collections::BTreeMap;
+
+use baton_protocol::fleet::balancers::Urgency;
+use baton_protocol::fleet::group::Group;
+use baton_protocol::id::GroupName;
+use baton_protocol::node::Node;
+use baton_protocol::time::Instant;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Balancers of a group that need attention, and their certificates.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct FrontView {
+    /// Balancers that cannot be read, each with the reason and the remedy; known to the leader alone.
+    pub unread: BTreeMap<String, String>,
+    /// Balancers that are off by a person's word.
+    pub off: Vec<String>,
+    /// Balancers that were removed from the mesh, and not replaced.
+    pub lost: Vec<String>,
+    /// Each domain on each balancer.
+    pub certificates: Vec<CertificateView>,
+}
+
+/// Certificate of one domain on one balancer.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct CertificateView {
+    /// Server of the balancer.
+    pub balancer: String,
+    /// Domain.
+    pub domain: String,
+    /// End of the certificate in seconds since 1970, if there is one.
+    pub valid_until: Option<u64>,
+    /// Reason why a person is needed, with the remedy.
+    pub problem: Option<String>,
+    /// Urgency of that problem.
+    pub urgency: Option<Urgency>,
+    /// Whether the balancer has looked since the last order that has named domains or balancers.
+    pub is_current: bool,
+}
+
+impl FrontView {
+    pub(super) fn of(this: &Node, now: Instant, (name, group): (&GroupName, &Group)) -> Self {
+        let (fleet, state) = (this.fleet(), &group.balancers);
+        let unread = this.coordinator().map(|it| it.evidence()).into_iter().flat_map(|evidence| {
+            let all = evidence.unread(now, fleet, (name, group)).into_iter();
+            all.map(move |node| (fleet.called(node), evidence.why_unread(now, fleet, name, node)))
+        });
+        let mut certificates = Vec::new();
+        for domain in group.domains() {
+            let named = group.settings.definition.iter().flat_map(|it| &it.balancers);
+            let first = certificates.len();
+            certificates.extend(named.map(|node| {
+                let report = state.certificates.get(node).map(|it| &it.report);
+                let known = report.and_then(|it| it.domains.get(domain));
+                let (urgency, problem) = known.and_then(|it| it.trouble.clone()).unzip();
+                CertificateView {
+                    balancer: fleet.called(*node),
+                    domain: domain.to_string(),
+                    valid_until: known.and_then(|it| it.valid_until).map(|it| it.0),
+                    problem,
+                    urgency,
+                    is_current: report.is_some_and(|it| it.answers >= state.asked_at),
+                }
+            }));
+            certificates
+                .split_at_mut(first)
+                .1
+                .sort_by(|a: &CertificateView, b| a.balancer.cmp(&b.balancer));
+        }
+        Self {
+            unread: unread.collect(),
+            off: state.off.iter().map(|it| fleet.called(*it)).collect(),
+            lost: state.lost.iter().map(ToString::to_string).collect(),
+            certificates,
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! certbot, which asks the authority for a certificate, and whose own timer renews it.
+
+use std::process::Stdio;
+
+use baton_protocol::domain::Domain;
+use baton_protocol::text::shorten;
+use tokio::process::Command;
+
+use super::Pair;
+use super::challenge::WEBROOT;
+
+/// File in which a person names another authority, an e-mail address or a key type.
+const SETTINGS: &str = "/etc/letsencrypt/cli.ini";
+
+/// Seconds that one attempt may take.
+const SECONDS_MAX: &str = "150";
+
+/// Bytes of certbot's words that a message quotes.
+const QUOTED_BYTES_MAX: usize = 300;
+
+/// Returns certbot's name for the certificate of a domain. A person's own certificates keep theirs.
+pub fn name(domain: &Domain) -> String {
+    format!("baton-{domain}")
+}
+
+/// Returns the files of that certificate.
+pub fn pair(domain: &Domain) -> Pair {
+    let file = |called| format!("/etc/letsencrypt/live/{}/{called}.pem", name(domain)).into();
+    Pair { chain: file("fullchain"), key: file("privkey") }
+}
+
+/// Returns the words for the terms to which a person agrees.
+pub fn terms() -> String {
+    let settings = std::fs::read_to_string(SETTINGS).unwrap_or_default();
+    let server = settings.lines().rev().find_map(|line| {
+        let (key, value) = line.split_once(['=', ':'])?;
+        (key.trim() == "server").then(|| value.trim())
+    });
+    match server {
+        Some(server) => format!("the terms of the authority at {server}"),
+        None => "the terms of Let's Encrypt (https://letsencrypt.org/repository/)".to_owned(),
+    }
+}
+
+/// Gets the certificate of a domain, or renews it if that is due.
+pub async fn obtain(domain: &Domain) -> Result<(), String> {
+    let program = crate::program::named("certbot").ok_or("certbot is not installed")?;
+    let mut command = Command::new("timeout");
+    command.arg(SECONDS_MAX).arg(program).args([
+        "certonly",
+        "--non-interactive",
+        "--quiet",
+        "--agree-tos",
+    ]);
+    command.args([
+        "--register-unsafely-without-email",
+        "--keep-until-expiring",
+        "--webroot",
+        "--webroot-path",
+        WEBROOT,
+    ]);
+    // certbot stores the hook, so nginx gets each renewal also while baton is down.
+    command.args(["--deploy-hook", "systemctl try-reload-or-restart nginx"]);
+    command.args(["--cert-name", &name(domain), "--domain", domain.as_str()]);
+    let ended =
+        command.stdin(Stdio::null()).output().await.map_err(|error| format!("certbot: {error}"))?;
+    match ended.status.code() {
+        Some(0) => Ok(()),
+        Some(124) => Err(format!("certbot has not ended within {SECONDS_MAX} s")),
+        _ => Err(cause(&String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()))),
+    }
+}
+
+/// Chooses the line of certbot's output that says why it has failed.
+fn cause(output: &str) -> String {
+    let lines = || {
+        output.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with("Ask for help"))
+    };
+    let line = lines().find_map(|it| it.strip_prefix("Detail: ")).or_else(|| lines().next_back());
+    match line.unwrap_or("certbot has failed") {
+        // The line has the address of an object, which would make each failure a new one.
+        line if line.contains("ConnectionError")
+            || line.contains("Max retries")
+            || line.starts_with("ValueError: Requesting") =>
+        {
+            let why = line.rsplit([':', ']']).next().unwrap_or_default();
+            format!(
+                "certbot cannot reach the authority ({})",
+                why.trim_matches([' ', '\'', ')', '('])
+            )
+        }
+        line => shorten(line.trim_end_matches('.'), QUOTED_BYTES_MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cause_is_the_detail_of_the_authority_or_the_last_line() {
+        let refused = "Certbot failed to authenticate some domains\n  Type:   connection\n  Detail: Timeout during connect\n\nSome challenges have failed.\n";
+        assert_eq!(cause(refused), "Timeout during connect");
+        let limited = "An unexpected error occurred:\ntoo many certificates already issued.\nAsk for help or search for solutions\n";
+        assert_eq!(cause(limited), "too many certificates already issued");
+        let down =
+            "An unexpected error occurred:\nValueError: Requesting ca/dir: Connection refused\n";
+        assert_eq!(cause(down), "certbot cannot reach the authority (Connection refused)");
+    }
+}

@@ -1,0 +1,198 @@
+//! Certificates in PEM: what they are valid for, and whether a key belongs to one.
+
+use std::fmt;
+use std::path::Path;
+
+use baton_protocol::agent::certificate::Validity;
+use baton_protocol::domain::Domain;
+use baton_protocol::time::UnixTime;
+use rustls::InconsistentKeys;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use serde::{Deserialize, Serialize};
+use x509_parser::extensions::GeneralName;
+
+use baton_api::view::local_time;
+use baton_files::saved;
+
+/// Bytes of a file with certificates.
+pub const FILE_BYTES_MAX: u64 = 64 * 1024;
+
+/// Certificate of a site.
+#[derive(Clone, Debug)]
+pub struct Certificate {
+    /// Time in which it is valid.
+    pub validity: Validity,
+    /// Serial number.
+    pub serial: String,
+    /// Domains, which may begin with `*.`.
+    names: Vec<String>,
+}
+
+impl Certificate {
+    /// Reads the first certificate of a file.
+    pub fn read(path: &Path) -> Result<Self, String> {
+        let text = saved::read(path, FILE_BYTES_MAX).map_err(|it| it.to_string())?;
+        Self::of(&CertificateDer::from_pem_slice(text.as_bytes()).map_err(|it| it.to_string())?)
+    }
+
+    fn of(der: &[u8]) -> Result<Self, String> {
+        let (_, parsed) = x509_parser::parse_x509_certificate(der)
+            .map_err(|error| format!("a certificate is damaged: {error}"))?;
+        let time =
+            |it: x509_parser::time::ASN1Time| UnixTime(u64::try_from(it.timestamp()).unwrap_or(0));
+        let alternatives = parsed.subject_alternative_name().ok().flatten();
+        let names =
+            alternatives.iter().flat_map(|it| &it.value.general_names).filter_map(|it| match it {
+                GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+                _ => None,
+            });
+        Ok(Self {
+            validity: Validity {
+                from: time(parsed.validity().not_before),
+                until: time(parsed.validity().not_after),
+            },
+            serial: parsed.raw_serial_as_string().replace(':', ""),
+            names: names.collect(),
+        })
+    }
+
+    /// Returns whether browsers take the certificate for a domain.
+    pub fn covers(&self, domain: &Domain) -> bool {
+        let parent = domain.as_str().split_once('.').map(|(_, parent)| parent);
+        self.names.iter().any(|it| it == domain.as_str() || it.strip_prefix("*.") == parent)
+    }
+}
+
+/// Certificate that a person has given, with its chain and its key, as nginx reads them from one file.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bundle(String);
+
+impl fmt::Debug for Bundle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Bundle(..)")
+    }
+}
+
+impl Bundle {
+    /// Takes the certificates and the key from a text that has them in any order, with any other lines between them.
+    pub fn of(text: &str) -> Result<Self, String> {
+        let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| match text.contains("ENCRYPTED") {
+            true => "the key has a password, with which nginx cannot start. To remove it: openssl pkey -in KEY -out NEW",
+            false => "there is no private key in PEM. Name both files: --certificate fullchain.pem,privkey.pem",
+        })?;
+        let key = rustls::crypto::ring::default_provider().key_provider.load_private_key(key);
+        let key = key.map_err(
+            |_| "the key is neither RSA with 2048 to 4096 bits, nor ECDSA with P-256 or P-384",
+        )?;
+        let (mut own, mut chain) = (None, Vec::new());
+        for block in blocks(text, "CERTIFICATE") {
+            let der = CertificateDer::from_pem_slice(block.as_bytes())
+                .map_err(|error| format!("a certificate is damaged: {error}"))?;
+            match CertifiedKey::new(vec![der], key.clone()).keys_match() {
+                Ok(()) if own.is_none() => own = Some(block),
+                Ok(()) => {}
+                Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => {
+                    return Err("the key cannot be compared with a certificate".to_owned());
+                }
+                Err(_) => chain.push(block),
+            }
+        }
+        let own = own.ok_or(match chain.is_empty() {
+            true => "there is no certificate in PEM. Name both files: --certificate fullchain.pem,privkey.pem",
+            false => "the key does not belong to the certificate",
+        })?;
+        Ok(Self(
+            [own].into_iter().chain(chain).chain(blocks(text, "PRIVATE KEY").take(1)).collect(),
+        ))
+    }
+
+    /// Returns the text of the file.
+    pub fn text(&self) -> &str {
+        &self.0
+    }
+
+    /// Refuses a certificate that browsers would refuse for one of these domains. Returns its end.
+    pub fn check(&self, domains: &[Domain], now: UnixTime) -> Result<UnixTime, String> {
+        let der = CertificateDer::from_pem_slice(self.0.as_bytes()).map_err(|it| it.to_string())?;
+        let certificate = Certificate::of(&der)?;
+        let Validity { from, until } = certificate.validity;
+        if !(from..until).contains(&now) {
+            return Err(format!(
+                "the certificate is valid only from {} to {}",
+                local_time(from.0),
+                local_time(until.0)
+            ));
+        }
+        match domains.iter().find(|it| !certificate.covers(it)) {
+            Some(domain) if certificate.names.is_empty() => Err(format!(
+                "the certificate lacks {domain} in its subjectAltName, which browsers need"
+            )),
+            Some(domain) => Err(format!(
+                "the certificate is for {}, and not for {domain}",
+                certificate.names.join(", ").escape_debug()
+            )),
+            None => Ok(until),
+        }
+    }
+}
+
+/// Returns the blocks of PEM whose label ends in `label`, each with clean lines.
+fn blocks(text: &str, label: &str) -> impl Iterator<Item = String> {
+    text.split("-----BEGIN ").skip(1).filter_map(move |rest| {
+        let (name, rest) = rest.split_once("-----").filter(|(name, _)| name.ends_with(label))?;
+        let lines = rest.split_once("-----END ")?.0.split_whitespace().map(|it| format!("{it}\n"));
+        Some(format!("-----BEGIN {name}-----\n{}-----END {name}-----\n", String::from_iter(lines)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a certificate for these names, and its key.
+    fn issue(names: &[&str]) -> (String, String) {
+        let made = rcgen::generate_simple_self_signed(Vec::from_iter(
+            names.iter().map(|it| (*it).to_owned()),
+        ))
+        .unwrap();
+        (made.cert.pem(), made.key_pair.serialize_pem())
+    }
+
+    fn check(bundle: &Bundle, domain: &str) -> Result<UnixTime, String> {
+        bundle.check(&[domain.parse().unwrap()], UnixTime(1_800_000_000))
+    }
+
+    #[test]
+    fn files_in_any_order_and_with_any_line_ends_give_the_same_bundle() {
+        let ((own, key), (issuer, _)) = (issue(&["shop.example"]), issue(&["ca.example"]));
+        let clean = Bundle::of(&format!("{own}{issuer}{key}")).unwrap();
+        let saved =
+            format!("Bag Attributes\n{key}\n{issuer}subject=x\n{own}{own}").replace('\n', "\r\n");
+        assert_eq!(Bundle::of(&saved).unwrap().text(), clean.text());
+        assert!(check(&clean, "shop.example").is_ok());
+    }
+
+    #[test]
+    fn a_missing_or_foreign_key_is_named() {
+        let ((own, key), (_, other)) = (issue(&["shop.example"]), issue(&["shop.example"]));
+        for (text, words) in [
+            (own.clone(), "no private key"),
+            (key, "no certificate"),
+            (own + &other, "does not belong"),
+        ] {
+            assert!(Bundle::of(&text).unwrap_err().contains(words), "{words}");
+        }
+    }
+
+    #[test]
+    fn a_wildcard_stands_for_one_label() {
+        let (own, key) = issue(&["*.Shop.example"]);
+        let bundle = Bundle::of(&(own + &key)).unwrap();
+        assert!(check(&bundle, "www.shop.example").is_ok());
+        assert!(check(&bundle, "shop.example").unwrap_err().contains("is for *.shop.example"));
+        assert!(check(&bundle, "a.b.shop.example").is_err());
+        assert!(bundle.check(&[], UnixTime(0)).unwrap_err().contains("valid only from"));
+    }
+}

@@ -1,0 +1,77 @@
+//! Trial of the way that the authority's challenge will take. It costs none of the attempts that the authority allows.
+
+use std::io::{self, Write as _};
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use baton_protocol::agent::certificate::Lead;
+use baton_protocol::agent::reach::is_private;
+use baton_protocol::domain::Domain;
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use baton_api::http_client;
+use baton_files::access::{Access, temporary_file};
+
+/// Directory from which nginx serves the answers. SELinux lets it read below `/var/www`.
+pub const WEBROOT: &str = "/var/www/baton-challenges";
+
+/// Path of the answers, in that directory and in a request.
+pub const PATH: &str = ".well-known/acme-challenge";
+
+/// Time for a lookup, and for an answer.
+const WITHIN: Duration = Duration::from_secs(5);
+
+/// Addresses of a domain that are tried.
+const ADDRESSES_MAX: usize = 16;
+
+/// Returns where a domain leads, with the address that decides this.
+pub async fn lead_of(domain: &Domain) -> io::Result<(Lead, Option<IpAddr>)> {
+    let directory = Path::new(WEBROOT).join(PATH);
+    Access::Public.directory(&directory)?;
+    let mut file = temporary_file(&directory, "baton-")?;
+    let name = file.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let expected = format!("{name} is here");
+    file.write_all(expected.as_bytes())?;
+    file.as_file().set_permissions(std::fs::Permissions::from_mode(Access::Public.file_mode()))?;
+
+    let found = timeout(WITHIN, tokio::net::lookup_host((domain.as_str(), 80))).await;
+    let addresses = found.ok().and_then(Result::ok).into_iter().flatten().take(ADDRESSES_MAX);
+    let tries = addresses.map(async |address| {
+        let lead = match timeout(WITHIN, fetch(domain, address, &name)).await {
+            Ok(Some(text)) if text == expected => Lead::Here,
+            Ok(Some(_)) => Lead::Elsewhere,
+            Ok(None) | Err(_) => Lead::Unreachable,
+        };
+        (lead, Some(address.ip()))
+    });
+    Ok(join_all(tries).await.into_iter().max().unwrap_or((Lead::Nowhere, None)))
+}
+
+/// Returns the body of any answer; `None` if there is none.
+async fn fetch(domain: &Domain, address: SocketAddr, name: &str) -> Option<String> {
+    let client =
+        http_client::builder().ok()?.no_proxy().resolve(domain.as_str(), address).build().ok()?;
+    let answer = client.get(format!("http://{domain}/{PATH}/{name}")).send().await.ok()?;
+    Some(http_client::text(answer).await.unwrap_or_default())
+}
+
+/// Returns the address by which others most likely know this machine.
+pub fn own_address() -> Option<IpAddr> {
+    let own = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
+    let own = own.filter(|it| !it.is_loopback() && !it.is_link_local()).map(|it| it.ip());
+    own.min_by_key(|it| (it.is_ipv6(), is_private(*it)))
+}
+
+/// Returns the record of DNS that would lead a domain here.
+pub fn record(domain: &Domain) -> String {
+    match own_address() {
+        Some(ip) if is_private(ip) => {
+            format!("{domain} A {ip} (behind NAT, the public address that leads there)")
+        }
+        Some(ip) => format!("{domain} {} {ip}", if ip.is_ipv4() { "A" } else { "AAAA" }),
+        None => format!("{domain} A ADDRESS"),
+    }
+}

@@ -1,0 +1,213 @@
+//! Steps of the node for the certificates of one group: it looks where each domain leads, lets certbot ask, and says what is wrong.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use baton_protocol::agent::certificate::{Attempts, Lead, Validity};
+use baton_protocol::domain::Domain;
+use baton_protocol::fleet::balancers::{CertificateState, TROUBLE_BYTES_MAX, Urgency};
+use baton_protocol::id::GroupName;
+use baton_protocol::text::shorten;
+use serde::{Deserialize, Serialize};
+
+use super::{Grant, certbot, challenge};
+use crate::configuration::mandate;
+use baton_api::view::local_time;
+use baton_files::file;
+use baton_host::clock;
+
+/// Time after an order in which nginx and the other balancers may not be ready for a challenge yet.
+const SETTLES_WITHIN: Duration = Duration::from_secs(8);
+
+/// Pauses between two looks at where a domain leads. They grow to a twentieth of the time since the last order.
+const LOOK_PAUSE_MIN: Duration = Duration::from_secs(1);
+const LOOK_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Attempts for one domain, as the disk has them.
+#[derive(Default, Serialize, Deserialize)]
+struct Record {
+    attempts: Attempts,
+    /// Reason why the last one has failed.
+    failure: Option<String>,
+}
+
+/// Last look at where a domain leads.
+#[derive(Clone, Copy)]
+struct Look {
+    at: Instant,
+    lead: Lead,
+    address: Option<IpAddr>,
+}
+
+/// State of the certificates of one group.
+pub struct Keeper {
+    group: GroupName,
+    file: PathBuf,
+    records: BTreeMap<Domain, Record>,
+    looks: BTreeMap<Domain, Look>,
+    /// Time of the last order, or of this daemon's start.
+    asked_at: Instant,
+}
+
+impl Keeper {
+    /// Takes up the attempts of earlier daemons.
+    pub fn new(data_dir: &Path, group: &GroupName) -> Self {
+        let file = data_dir.join(mandate::DIRECTORY).join(format!("{group}+attempts"));
+        let records = std::fs::read(&file).ok().and_then(|it| serde_json::from_slice(&it).ok());
+        Self {
+            group: group.clone(),
+            file,
+            records: records.unwrap_or_default(),
+            looks: BTreeMap::new(),
+            asked_at: Instant::now(),
+        }
+    }
+
+    /// Ends all pauses, because a person has asked.
+    pub fn hurry(&mut self) {
+        self.asked_at = Instant::now();
+        self.looks.clear();
+        self.records.values_mut().for_each(|it| it.attempts.hurry());
+    }
+
+    /// Takes the next step for a domain. Returns its state; `None` if that is about to change.
+    pub async fn step(
+        &mut self,
+        grant: &Grant,
+        domain: &Domain,
+    ) -> Result<Option<CertificateState>, String> {
+        let [pair, _] = grant.pairs(&self.group, domain);
+        let validity = pair.read_for(domain).map(|it| it.validity);
+        let valid_until = validity.map(|it| it.until);
+        if validity.is_some_and(|it| it.urgency(clock::wall()).is_none()) {
+            self.looks.remove(domain);
+            if let Some(record) = self.records.get_mut(domain) {
+                record.attempts.hurry();
+                record.failure = None;
+            }
+            return Ok(Some(CertificateState { valid_until, trouble: None }));
+        }
+        let group = &self.group.clone();
+        let (urgency, remedy) = match grant.domains.has_own_certificate {
+            true => (
+                Urgency::Overdue,
+                format!("Give a new one: baton group set {group} --certificate FILE"),
+            ),
+            false => {
+                let Some(look) = self.look(domain).await? else { return Ok(None) };
+                if self.attempt(domain, look.lead, validity).await? {
+                    return Ok(None);
+                }
+                self.obstacle(grant, domain, look)
+            }
+        };
+        let urgency = validity.and_then(|it| it.urgency(clock::wall())).unwrap_or(urgency);
+        let lack = match valid_until {
+            Some(end) if urgency == Urgency::Expired => {
+                format!("the certificate of {domain} has expired on {}", local_time(end.0))
+            }
+            Some(end) => format!(
+                "the certificate of {domain} ends on {}, and is not renewed",
+                local_time(end.0)
+            ),
+            None => format!("{domain} has no certificate yet"),
+        };
+        Ok(Some(CertificateState {
+            valid_until,
+            trouble: Some((urgency, shorten(&format!("{lack}. {remedy}"), TROUBLE_BYTES_MAX))),
+        }))
+    }
+
+    /// Returns where a domain leads; `None` if it is too early to believe that this is not here.
+    async fn look(&mut self, domain: &Domain) -> Result<Option<Look>, String> {
+        let pause = (self.asked_at.elapsed() / 20).clamp(LOOK_PAUSE_MIN, LOOK_PAUSE_MAX);
+        let look = match self.looks.get(domain).copied() {
+            Some(last) if last.at.elapsed() < pause => last,
+            last => {
+                let (lead, address) = challenge::lead_of(domain)
+                    .await
+                    .map_err(|error| format!("{}: {error}", challenge::WEBROOT))?;
+                if lead == Lead::Here && last.is_some_and(|it| it.lead != Lead::Here) {
+                    self.records.entry(domain.clone()).or_default().attempts.hurry();
+                }
+                Look { at: Instant::now(), lead, address }
+            }
+        };
+        self.looks.insert(domain.clone(), look);
+        let is_settled = look.at.duration_since(self.asked_at) >= SETTLES_WITHIN;
+        Ok((is_settled || matches!(look.lead, Lead::Here | Lead::Nowhere)).then_some(look))
+    }
+
+    /// Lets certbot ask the authority if that is due. Returns whether it was.
+    async fn attempt(
+        &mut self,
+        domain: &Domain,
+        lead: Lead,
+        before: Option<Validity>,
+    ) -> Result<bool, String> {
+        let record = self.records.entry(domain.clone()).or_default();
+        if !record.attempts.is_due(clock::wall(), lead) {
+            return Ok(false);
+        }
+        record.attempts.begin(clock::wall());
+        record.failure = Some("baton was stopped while certbot ran".to_owned());
+        self.store()?;
+        let is_new =
+            || certbot::pair(domain).read_for(domain).is_some_and(|it| Some(it.validity) != before);
+        let failure = match certbot::obtain(domain).await {
+            Ok(()) => {
+                (!is_new()).then(|| "certbot has kept what it has: certbot certificates".to_owned())
+            }
+            Err(why) => Some(why),
+        };
+        match &failure {
+            Some(why) => {
+                tracing::warn!(group = %self.group, %domain, why, "the authority gives no certificate")
+            }
+            None => tracing::info!(group = %self.group, %domain, "there is a new certificate"),
+        }
+        self.records.entry(domain.clone()).or_default().failure = failure;
+        self.store().map(|()| true)
+    }
+
+    /// Says why certbot gets no certificate now.
+    fn obstacle(&self, grant: &Grant, domain: &Domain, look: Look) -> (Urgency, String) {
+        let (group, record) = (&self.group, challenge::record(domain));
+        let address = look.address.map(|it| it.to_string()).unwrap_or_default();
+        let failure = self.records.get(domain).and_then(|it| it.failure.as_deref());
+        let failure = failure.unwrap_or("the attempts of this hour are used up");
+        let follows = "and the certificate follows by itself";
+        match look.lead {
+            Lead::Nowhere => {
+                (Urgency::Awaited, format!("Set this record in DNS, {follows}: {record}"))
+            }
+            Lead::Elsewhere => (
+                Urgency::Awaited,
+                format!(
+                    "It leads to {address}, which does not pass challenges to this balancer. If that is a balancer of {group}, open tcp/80 between the two. Otherwise set this record in its place, {follows}: {record}"
+                ),
+            ),
+            Lead::Unreachable => (
+                Urgency::Overdue,
+                format!(
+                    "It leads to {address}, which takes no connection at port 80, and the last attempt has failed: {failure}. Open tcp/80 and tcp/443 there, or set this record, {follows}: {record}"
+                ),
+            ),
+            Lead::Here => (
+                Urgency::Overdue,
+                format!(
+                    "The last attempt has failed: {failure}. Details are in /var/log/letsencrypt. baton tries again by itself; to hurry that: baton group set {group} --domain {}",
+                    grant.domains.in_words().replace(' ', "")
+                ),
+            ),
+        }
+    }
+
+    fn store(&self) -> Result<(), String> {
+        let text = serde_json::to_string(&self.records).map_err(|it| it.to_string())?;
+        file::replace(&self.file, &text)
+            .map_err(|error| format!("{}: {error}", self.file.display()))
+    }
+}

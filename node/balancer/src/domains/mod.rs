@@ -1,0 +1,138 @@
+//! Domains for which baton writes the whole site of nginx.
+//!
+//! Root leaves a [`Grant`] on the balancer. From that and the certificates on the disk follows the [`Site`], which the node writes
+//! like its other files. Each balancer has keys of its own, and certbot renews them also while baton is down.
+//!
+//! * [`certificate`]: reading certificates; [`certbot`]: getting them; [`challenge`]: whether a domain leads here;
+//!   [`keeper`]: the node's steps for one group
+
+pub mod certbot;
+pub mod certificate;
+pub mod challenge;
+pub mod keeper;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, TcpListener};
+use std::path::PathBuf;
+
+use baton_protocol::domain::Domain;
+use baton_protocol::fleet::settings::definition::Domains;
+use baton_protocol::id::{GroupName, NodeId};
+use serde::{Deserialize, Serialize};
+
+use certificate::Certificate;
+
+/// Directory with the grants, and with the certificates that people have given.
+const DIRECTORY: &str = "/etc/baton/domains";
+
+/// Consent of root that the node serves domains for a group, and asks the authority for their certificates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// Domains to serve.
+    pub domains: Domains,
+    /// File of nginx for the site.
+    pub file: PathBuf,
+}
+
+impl Grant {
+    /// Returns the file with the grant for a group.
+    pub fn path(group: &GroupName) -> PathBuf {
+        format!("{DIRECTORY}/{group}.json").into()
+    }
+
+    /// Returns the grant for a group, if there is one.
+    pub fn load(group: &GroupName) -> Result<Option<Self>, String> {
+        let path = Self::path(group);
+        let read = match std::fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read.and_then(|it| Ok(serde_json::from_slice(&it)?)),
+        };
+        read.map(Some).map_err(|error| format!("{}: {error}", path.display()))
+    }
+
+    /// Returns the groups that have a grant.
+    pub fn groups() -> Vec<GroupName> {
+        let files = std::fs::read_dir(DIRECTORY).into_iter().flatten().flatten();
+        files
+            .filter_map(|it| it.file_name().to_str()?.strip_suffix(".json")?.parse().ok())
+            .collect()
+    }
+
+    /// Returns the files of a domain's certificate: those that are meant, and those of the other kind.
+    pub fn pairs(&self, group: &GroupName, domain: &Domain) -> [Pair; 2] {
+        let own = Pair { chain: own_certificate(group), key: own_certificate(group) };
+        match self.domains.has_own_certificate {
+            true => [own, certbot::pair(domain)],
+            false => [certbot::pair(domain), own],
+        }
+    }
+}
+
+/// Returns the file with the certificate that a person has given to a group, and its key.
+pub fn own_certificate(group: &GroupName) -> PathBuf {
+    format!("{DIRECTORY}/{group}.pem").into()
+}
+
+/// Returns the directory of the files with a person's own lines for the site of a group.
+pub fn own_lines(group: &GroupName) -> PathBuf {
+    format!("/etc/nginx/baton-domain/{group}").into()
+}
+
+/// Files of a certificate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pair {
+    /// Certificate with its chain.
+    pub chain: PathBuf,
+    /// Private key.
+    pub key: PathBuf,
+}
+
+impl Pair {
+    /// Returns the certificate, if nginx can serve `domain` with these files.
+    pub fn read_for(&self, domain: &Domain) -> Option<Certificate> {
+        Certificate::read(&self.chain).ok().filter(|it| it.covers(domain) && self.key.is_file())
+    }
+}
+
+/// Facts that decide the text of a site.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Site {
+    /// File of nginx.
+    pub file: PathBuf,
+    /// Domains, each with its certificate and that one's serial number. A new number makes the node reload nginx.
+    pub domains: Vec<(Domain, Option<(Pair, String)>)>,
+    /// Addresses of the group's other balancers, which may have the answer to a challenge.
+    pub others: BTreeMap<NodeId, Vec<IpAddr>>,
+    /// Whether the machine can listen on IPv6.
+    pub has_ipv6: bool,
+    /// Whether nginx has the directive `http2`, and warns of that word in `listen`.
+    pub has_http2_directive: bool,
+}
+
+impl Site {
+    /// Returns the site for a grant, without domains and other balancers.
+    pub fn empty(grant: &Grant) -> Self {
+        Self {
+            file: grant.file.clone(),
+            domains: Vec::new(),
+            others: BTreeMap::new(),
+            has_ipv6: TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok(),
+            has_http2_directive: crate::nginx::has_http2_directive(),
+        }
+    }
+
+    /// Returns the site with the domains of a grant, and the certificates that are on the disk now. After a change of the kind of
+    /// certificate, the earlier one serves until the other one is there.
+    pub fn following(self, group: &GroupName, grant: &Grant) -> Self {
+        let with_certificate = |domain: &Domain| {
+            let usable = |pair: Pair| pair.read_for(domain).map(|it| (pair, it.serial));
+            (domain.clone(), grant.pairs(group, domain).into_iter().find_map(usable))
+        };
+        Self {
+            file: grant.file.clone(),
+            domains: grant.domains.names.iter().map(with_certificate).collect(),
+            ..self
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Changes that a balancer needs for the domains of a group: nginx, certbot, and the grant by which its node writes the site.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::PathBuf;
+
+use baton_protocol::domain::Domain;
+use baton_protocol::fleet::settings::definition::Domains;
+use baton_protocol::id::GroupName;
+use serde::{Deserialize, Serialize};
+
+use super::Plan;
+use super::change::{Change, NewFile, Rights, indented, output};
+use super::kind::add_nginx;
+use baton_api::systemctl::systemctl;
+use baton_api::view::local_time;
+use baton_balancer::domains::certificate::{Bundle, FILE_BYTES_MAX};
+use baton_balancer::domains::{Grant, Site, certbot, own_certificate, own_lines};
+use baton_balancer::nginx::{Survey, site_files};
+use baton_balancer::program;
+use baton_files::access::Access;
+use baton_files::saved;
+use baton_host::clock;
+
+/// Timers by which the packages of certbot renew certificates.
+const TIMERS: [&str; 3] = ["certbot.timer", "certbot-renew.timer", "snap.certbot.renew.timer"];
+
+/// Longest name that nginx takes without `server_names_hash_bucket_size`.
+const NAME_BYTES_MAX: usize = 46;
+
+/// Site that a balancer is to have.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Front {
+    /// Domains to serve.
+    pub domains: Domains,
+    /// New certificate of a person's own. Without it, the balancer keeps the one that it has.
+    pub certificate: Option<Bundle>,
+    /// Groups of the mesh, if they are known. A site of any other group is left over, and gives up its domains.
+    pub groups: Option<BTreeSet<GroupName>>,
+}
+
+/// Returns the certificate that a person has given to a group on this server.
+pub fn certificate_here(group: &GroupName) -> Option<Bundle> {
+    Bundle::of(&saved::read(&own_certificate(group), FILE_BYTES_MAX).ok()?).ok()
+}
+
+impl Front {
+    pub(super) fn add_to(&self, plan: &mut Plan, group: &GroupName) -> Result<(), String> {
+        let (names, before) = (&self.domains.names, Grant::load(group)?);
+        let dropped =
+            before.iter().flat_map(|it| &it.domains.names).filter(|it| !names.contains(it));
+        for domain in dropped.filter(|it| certbot::pair(it).chain.exists()) {
+            plan.notes.push(format!("certbot goes on renewing {domain}. To end that afterwards: certbot delete --cert-name {}", certbot::name(domain)));
+        }
+        let file = match &before {
+            None if names.is_empty() => return Ok(()),
+            Some(grant) if names.is_empty() => grant.file.clone(),
+            // Another file would leave the site in the earlier one.
+            _ => self
+                .add_programs(plan, group)
+                .map(|file| before.as_ref().map_or(file, |it| it.file.clone()))?,
+        };
+        self.take_from_others(plan, group)?;
+        self.add_certificate(plan, group)?;
+        let grant = Grant { domains: self.domains.clone(), file };
+        if before.as_ref() != Some(&grant) {
+            plan.changes.push(change_to(group, before.as_ref(), &grant)?);
+        }
+        Ok(())
+    }
+
+    /// Adds nginx and certbot. Returns the file for the site.
+    fn add_programs(&self, plan: &mut Plan, group: &GroupName) -> Result<PathBuf, String> {
+        let runs = |unit| systemctl(&["is-active", "--quiet", unit]).is_ok();
+        if runs("haproxy") {
+            return Err("HAProxy runs there, and --domain writes a site for nginx. Keep your frontend in HAProxy, and leave --domain out".to_owned());
+        }
+        let has_nginx = program::named("nginx").is_some();
+        for port in [80, 443] {
+            let by_nginx =
+                || runs("nginx") && output(&["nginx", "-T"]).is_ok_and(|it| listens(&it, port));
+            if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() && !by_nginx() {
+                return Err(format!(
+                    "another program than nginx has port {port}. To find it: ss -ltnp 'sport = {port}'"
+                ));
+            }
+        }
+        let survey = if has_nginx {
+            Survey::of(group, &self.domains.names)?
+        } else {
+            Survey::of_package(group)
+        };
+        let lacks_certbot =
+            !self.domains.has_own_certificate && program::named("certbot").is_none();
+        add_nginx(plan, lacks_certbot.then_some("certbot"))?;
+        if !has_nginx || !runs("nginx") {
+            plan.changes.push(Change::run(&["systemctl", "enable", "--now", "nginx"]));
+        }
+        if !self.domains.has_own_certificate && !lacks_certbot && !TIMERS.into_iter().any(runs) {
+            match TIMERS.into_iter().find(|it| systemctl(&["cat", it]).is_ok()) {
+                Some(timer) => plan.changes.push(Change::run(&["systemctl", "enable", "--now", timer])),
+                None => plan.notes.push("certbot has no timer. Unless cron runs `certbot renew`, only a running baton renews certificates".to_owned()),
+            }
+        }
+        let new = |path, text: &str| {
+            Change::File(NewFile {
+                path,
+                text: text.to_owned(),
+                rights: Rights::public(),
+                is_secret: false,
+            })
+        };
+        // A person may have deleted or renamed the file.
+        if !own_lines(group).exists() {
+            let text = "# Files *.conf in this directory are for the block server, and *.location for its location.\nclient_max_body_size 100m;\n";
+            plan.changes.push(new(own_lines(group).join("uploads.conf"), text));
+        }
+        if !survey.has_name_size
+            && self.domains.names.iter().any(|it| it.as_str().len() > NAME_BYTES_MAX)
+        {
+            plan.changes.push(new(
+                "/etc/nginx/conf.d/baton-long-names.conf".into(),
+                "server_names_hash_bucket_size 256;\n",
+            ));
+        }
+        plan.notes.extend(survey.notes);
+        Ok(survey.file)
+    }
+
+    /// Refuses a domain that another group has here, unless the mesh no longer has that group.
+    fn take_from_others(&self, plan: &mut Plan, group: &GroupName) -> Result<(), String> {
+        for other in Grant::groups().iter().filter(|it| *it != group) {
+            let Some(before) = Grant::load(other)? else { continue };
+            let Some(domain) =
+                before.domains.names.iter().find(|it| self.domains.names.contains(it))
+            else {
+                continue;
+            };
+            if self.groups.as_ref().is_none_or(|it| it.contains(other)) {
+                return Err(format!(
+                    "the group {other} has {domain}. Take it from there first: baton group set {other} --domain none"
+                ));
+            }
+            let grant = Grant { domains: Domains::default(), ..before.clone() };
+            plan.changes.push(change_to(other, Some(&before), &grant)?);
+        }
+        Ok(())
+    }
+
+    fn add_certificate(&self, plan: &mut Plan, group: &GroupName) -> Result<(), String> {
+        if !self.domains.has_own_certificate || self.domains.names.is_empty() {
+            return Ok(());
+        }
+        let (path, present) = (own_certificate(group), certificate_here(group));
+        let advice = "Add --certificate FILE, or --certificate none to let certbot get one";
+        let bundle = self.certificate.as_ref().or(present.as_ref());
+        let bundle = bundle.ok_or_else(|| {
+            format!("{group} has a certificate of your own, which this server lacks. {advice}")
+        })?;
+        let end = bundle
+            .check(&self.domains.names, clock::wall())
+            .map_err(|why| format!("{why}. {advice}"))?;
+        if present.as_ref() != Some(bundle) {
+            let words = format!(
+                "write your certificate, which ends on {}, and its key into {}",
+                local_time(end.0),
+                path.display()
+            );
+            plan.changes.push(Change::Replace {
+                path,
+                text: bundle.text().to_owned(),
+                access: Access::Private,
+                words,
+            });
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a configuration of nginx has a `listen` with this port.
+fn listens(config: &str, port: u16) -> bool {
+    let lines =
+        config.lines().flat_map(|it| it.split('#').next().unwrap_or_default().split([';', '{']));
+    let mut addresses =
+        lines.filter_map(|it| it.trim().strip_prefix("listen")?.split_whitespace().next());
+    addresses.any(|it| it.rsplit(':').next() == Some(&port.to_string()))
+}
+
+/// Returns the change that stores a grant. A first one shows the site as it will be with its certificates.
+fn change_to(group: &GroupName, before: Option<&Grant>, grant: &Grant) -> Result<Change, String> {
+    let (path, Domains { names, has_own_certificate }) = (Grant::path(group), &grant.domains);
+    let earlier = before.map_or(&[][..], |it| &it.domains.names);
+    let dropped =
+        Vec::from_iter(earlier.iter().filter(|it| !names.contains(it)).map(Domain::as_str));
+    let mut words = Vec::new();
+    if !dropped.is_empty() {
+        words.push(format!("stop serving {} for {group}", dropped.join(", ")));
+    }
+    if !names.is_empty() && !has_own_certificate {
+        words.push(format!(
+            "let certbot get certificates, for which you agree to {}",
+            certbot::terms()
+        ));
+    }
+    if !names.is_empty() {
+        words.push(format!(
+            "serve {} for {group}, and note that in {}",
+            grant.domains.in_words(),
+            path.display()
+        ));
+    }
+    let mut words = words.join("\n");
+    if let Some(first) = names.first().filter(|_| earlier.is_empty()) {
+        let [pair, _] = grant.pairs(group, first);
+        let site = Site {
+            domains: vec![(first.clone(), Some((pair, "its number".to_owned())))],
+            ..Site::empty(grant)
+        };
+        let text = site_files(group, &site).pop().map(|(_, text)| text).unwrap_or_default();
+        let servers = text
+            .split("\nupstream ")
+            .next()
+            .and_then(|it| it.split_once('\n'))
+            .map_or("", |(_, rest)| rest);
+        words += &format!(
+            "\nkeep {} up to date, with this for each domain:{}",
+            grant.file.display(),
+            indented(servers)
+        );
+    }
+    let text = serde_json::to_string_pretty(grant).map_err(|it| it.to_string())? + "\n";
+    Ok(Change::Replace { path, text, access: Access::Public, words })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_line_in_force_gives_a_port_to_nginx() {
+        let config =
+            "server { listen [::]:80 default_server;\n\t# listen 443 ssl;\n\tlisten 8443; }";
+        assert!(listens(config, 80) && !listens(config, 443));
+    }
+}

@@ -1,0 +1,155 @@
+//! Balancers that the leader cannot read (rule Dead balancer of `docs/safety.md`).
+//!
+//! Such a balancer may still send, so a forward rollout waits for it. A rollback does not, because its users may suffer meanwhile.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use super::evidence::Evidence;
+use crate::agent::balancer::{BalancerStatus, Traffic, TrafficUpdate};
+use crate::fleet::Fleet;
+use crate::fleet::group::Group;
+use crate::id::{GroupName, NodeId};
+use crate::level::Level;
+use crate::mutant::{self, Mutant};
+use crate::time::Instant;
+
+/// Time without a reading after which a rollback goes on without a balancer. A restart of its node takes less.
+const PASSED_OVER_AFTER: Duration = Duration::from_secs(10);
+
+impl Evidence {
+    /// Returns the watchers without a fresh reading.
+    pub fn unread(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        (name, group): (&GroupName, &Group),
+    ) -> BTreeSet<NodeId> {
+        let is_unread = |node: &NodeId| {
+            let reading = self.fresh(now, fleet, *node).and_then(|it| it.balancers.get(name));
+            !reading.is_some_and(|it| matches!(it.status, BalancerStatus::Seen(_)))
+        };
+        group.watchers.iter().copied().filter(is_unread).collect()
+    }
+
+    /// Returns the watchers without which the rollout under way goes on.
+    pub fn passed_over(&self, now: Instant, fleet: &Fleet, name: &GroupName) -> BTreeSet<NodeId> {
+        let is_exempt = |group: &&Group| {
+            fleet.level() >= Level::FIFTH
+                && !group.watchers.is_empty()
+                && (group.is_going_back() || mutant::active(Mutant::SilentBalancerPassed))
+                && !mutant::active(Mutant::RollbackWaitsForBalancer)
+        };
+        let Some(group) = fleet.groups().get(name).filter(is_exempt) else {
+            return BTreeSet::new();
+        };
+        let mut unread = self.unread(now, fleet, (name, group));
+        unread.retain(|node| {
+            self.last_read(*node, name).is_some_and(|at| now.since(at) >= PASSED_OVER_AFTER)
+        });
+        unread
+    }
+
+    /// Returns the traffic to `node` from the balancers that count now; `None` if there are none.
+    pub(super) fn heeded_traffic(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        name: &GroupName,
+        node: NodeId,
+    ) -> Option<TrafficUpdate> {
+        self.traffic_without(now, fleet, (name, node), &self.passed_over(now, fleet, name))
+    }
+
+    /// Returns the traffic as `node` is to hear it. A balancer that is passed over may still send, so each drain takes its blind wait.
+    pub(super) fn traffic_to_tell(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        name: &GroupName,
+        node: NodeId,
+    ) -> Option<TrafficUpdate> {
+        let passed_over = self.passed_over(now, fleet, name);
+        let update = self.traffic_without(now, fleet, (name, node), &passed_over);
+        if passed_over.is_empty() {
+            return update;
+        }
+        let doubt = |traffic| {
+            if matches!(traffic, Traffic::Nowhere { .. }) { Traffic::Unknown } else { traffic }
+        };
+        let of_none = TrafficUpdate {
+            traffic: [Traffic::Unread(()); 2],
+            round: self.round(),
+            agent: Default::default(),
+        };
+        Some(update.map_or(of_none, |it| TrafficUpdate { traffic: it.traffic.map(doubt), ..it }))
+    }
+
+    /// Whether users get to a ready service on `node` through each balancer that can be read. This is for people: a permit needs more.
+    pub fn is_in_use(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        (name, group): (&GroupName, &Group),
+        node: NodeId,
+    ) -> bool {
+        let is_ready =
+            || self.service(now, fleet, name, node).is_some_and(|it| it.condition.is_available());
+        let through_others = || {
+            self.traffic_without(now, fleet, (name, node), &self.unread(now, fleet, (name, group)))
+        };
+        self.is_available(now, fleet, name, node)
+            || is_ready()
+                && through_others()
+                    .is_some_and(|it| it.to(self.active_slot(name, node)) == Traffic::Everywhere)
+    }
+
+    /// Describes the first problem in reading the balancers of `group`.
+    pub fn blindness(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        name: &GroupName,
+        group: &Group,
+    ) -> Option<String> {
+        let node = *self.unread(now, fleet, (name, group)).first()?;
+        Some(self.why_unread(now, fleet, name, node))
+    }
+
+    /// Like [`Self::blindness`], for the balancers that hold up the rollout under way.
+    pub(super) fn blocking_balancer(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        (name, group): (&GroupName, &Group),
+    ) -> Option<String> {
+        let blocking =
+            &self.unread(now, fleet, (name, group)) - &self.passed_over(now, fleet, name);
+        Some(self.why_unread(now, fleet, name, *blocking.first()?))
+    }
+
+    /// Says why the leader has no reading from `node`, and what helps.
+    pub fn why_unread(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        name: &GroupName,
+        node: NodeId,
+    ) -> String {
+        let called = fleet.called(node);
+        let Some(report) = self.fresh(now, fleet, node) else {
+            let remedy = match fleet.level() >= Level::FIFTH {
+                true => format!("if its balancer is off, too: baton server off {called}"),
+                false => format!("take it out for good: baton server remove {called}"),
+            };
+            return format!(
+                "{called}, which watches the balancer of {name}, is silent: bring it back, or {remedy}"
+            );
+        };
+        let why = match report.balancers.get(name).map(|reading| &reading.status) {
+            Some(BalancerStatus::Unreadable { reason }) => reason,
+            _ => "it has no recent reading",
+        };
+        format!("{called} cannot read its balancer for {name}: {why}")
+    }
+}

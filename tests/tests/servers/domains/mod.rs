@@ -1,0 +1,97 @@
+//! Domains with HTTPS, on one balancer or two. The authority is pebble, on the laptop.
+
+mod certificates;
+mod pairs;
+
+use std::time::Duration;
+
+use baton_tests::guide::command;
+use baton_tests::lab::laptop::LAPTOP;
+use baton_tests::lab::{Lab, Server};
+use baton_tests::mesh::wait;
+use baton_tests::package::debian_package;
+
+use crate::groups::typed;
+
+const DOMAINS: &str = include_str!("../../../../docs/guide/domains.md");
+const PAIRS: &str = include_str!("../../../../docs/guide/two-balancers.md");
+
+const NINETY_DAYS: u32 = 90 * 24 * 3600;
+
+const RELEASE: &str = r#"
+service = "shop"
+[run]
+command = ["node", "shop.js", "${port}"]
+[ready]
+http = "http://127.0.0.1:${port}/"
+"#;
+
+/// Service that answers with its version, the address that it was asked for, and the bytes of the request. It echoes on a WebSocket.
+const SHOP: &str = r#"
+const version = require("fs").readFileSync("VERSION", "utf8");
+const server = require("http").createServer((request, answer) => {
+  let bytes = 0;
+  request.on("data", it => bytes += it.length);
+  request.on("end", () => answer.end(`${version} ${request.headers["x-forwarded-proto"]}://${request.headers.host} ${bytes}`));
+});
+new (require("/usr/share/nodejs/ws").Server)({ server }).on("connection", socket => socket.on("message", it => socket.send(`echo ${it}`)));
+server.listen(process.argv[2]);
+"#;
+
+/// Starts `web1`, `web2`, these witnesses and a laptop with the project, whose authority gives certificates for so many seconds.
+fn start(witnesses: &[&str], seconds: u32) -> Option<Lab> {
+    let lab = Lab::start([LAPTOP, "web1", "web2"].iter().chain(witnesses).copied())?;
+    let laptop = lab.set_up_laptop(&debian_package());
+    lab.start_authority(seconds);
+    laptop.put_in_project("baton.toml", RELEASE);
+    laptop.put_in_project("shop.js", SHOP);
+    typed(
+        &lab,
+        &format!(
+            "baton init acme --with dev@web1,dev@web2 --witness dev@{}",
+            witnesses.join(",dev@")
+        ),
+        0,
+    );
+    typed(&lab, "baton group set web --min-healthy 1s", 0);
+    Some(lab)
+}
+
+/// Types a command of a page, and agrees to its changes.
+#[track_caller]
+fn follow(lab: &Lab, page: &str, words: &str) -> String {
+    command(page, words).run_within(lab, "{} --yes 2>&1").code(0).stdout
+}
+
+#[track_caller]
+fn deploy(lab: &Lab, version: &str) -> String {
+    lab[LAPTOP].put_in_project("VERSION", version);
+    typed(lab, &format!("baton deploy -g web --version {version}"), 0)
+}
+
+/// Returns the line with which a user asks one balancer for `shop.example`.
+fn through(balancer: &Server) -> String {
+    format!(
+        "curl -sSf --max-time 20 --resolve shop.example:443:{} https://shop.example/",
+        balancer.address
+    )
+}
+
+/// Returns the number of the certificate that a balancer shows for `shop.example`.
+fn serial(balancer: &Server) -> String {
+    balancer.output("openssl s_client -connect localhost:443 -servername shop.example </dev/null 2>/dev/null | openssl x509 -noout -serial")
+}
+
+/// Repeats a line as the laptop's user until it succeeds.
+#[track_caller]
+fn wait_for(lab: &Lab, line: &str) {
+    wait(line, || {
+        std::thread::sleep(Duration::from_millis(500));
+        (lab[LAPTOP].typed(line).code == 0).then_some(())
+    });
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    assert!(parts.iter().all(|it| text.contains(it)), "{parts:?} are not all in:\n{text}");
+}
